@@ -237,7 +237,8 @@ impl Commands {
         Self { templates, turn: 0, keys }
     }
 
-    /// Commands from a pattern: `<key>` is the next key and `<number>` its digits, `<value>` a value, and `<n>` counts from 0 to 60.
+    /// Commands from a pattern: `<key>` is the next key and `<number>` its digits, `<value>` a value, and
+    /// `<n>` counts from 0 to 60.
     pub(crate) fn like(pattern: &str, keys: Keys, value_bytes: usize) -> Self {
         let line = pattern.replace("<value>", &value(value_bytes));
         let variants = if line.contains("<n>") { 61 } else { 1 };
@@ -276,7 +277,8 @@ mod tests {
 
     #[test]
     fn commands_are_written_as_clients_write_them() {
-        let mut commands = Commands::new(&[CommandKind::Set, CommandKind::Get], "key:", Keys::Sequence(99), 3);
+        let mut commands =
+            Commands::new(&[CommandKind::Set, CommandKind::Get], "key:", Keys::Sequence(99), 3);
         let mut out = Vec::new();
         commands.append(&mut out);
         commands.append(&mut out);

@@ -53,7 +53,8 @@ struct Args {
     /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
     #[arg(long, global = true)]
     redis: Option<PathBuf>,
-    /// For `types`, `applications`, `security` and `strict`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
+    /// For `types`, `applications`, `security` and `strict`: Valkey's binary (default: Valkey 9.1 as
+    /// `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
     #[arg(long, global = true)]
     valkey: Option<PathBuf>,
     /// Use a standalone node, which checks no lease, instead of a cluster node.
@@ -112,13 +113,15 @@ enum Scenario {
         #[arg(long)]
         pipeline: Option<usize>,
     },
-    /// Every data type: server CPU of 20 commands, resident bytes per key, and growth with the size of a value.
+    /// Every data type: server CPU of 20 commands, resident bytes per key, and growth with the size of a
+    /// value.
     Types {
         /// All servers write a log, with one fsync a second.
         #[arg(long)]
         everysec: bool,
     },
-    /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a cache.
+    /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a
+    /// cache.
     Applications,
     /// Server CPU per SET and GET over TLS, and as a user with key patterns.
     Security,
@@ -148,7 +151,8 @@ enum Scenario {
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// How long failovers, slot migrations and hung disks keep clients waiting (ours only; needs the checkout and cargo).
+    /// How long failovers, slot migrations and hung disks keep clients waiting (ours only; needs the checkout
+    /// and cargo).
     Failovers,
     /// A full sync under load: its duration, the clients' p99, and the primary's memory.
     Resync {
@@ -377,7 +381,8 @@ fn failover_times(args: &Args) -> io::Result<bool> {
 }
 
 fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool> {
-    let mut run = disk::Run { kinds, rounds: args.rounds, scale: args.scale, print: say, servers: Vec::new() };
+    let mut run =
+        disk::Run { kinds, rounds: args.rounds, scale: args.scale, print: say, servers: Vec::new() };
     let rows = run.measure(plan)?;
     finish(args, &format!("disk-{:?}", plan.part).to_lowercase(), run.servers, rows)
 }

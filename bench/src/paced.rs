@@ -64,7 +64,8 @@ impl Progress {
     }
 }
 
-/// Runs until the last stream but the first (the probes) is done, and then `after` longer; gives each stream's samples.
+/// Runs until the last stream but the first (the probes) is done, and then `after` longer; gives each
+/// stream's samples.
 pub(crate) fn run(
     engine: &mut Engine,
     streams: Vec<Stream>,

@@ -3,7 +3,7 @@
 
 use crate::admin::Admin;
 use crate::process::{Process, kill_9};
-use crate::servers::{Configuration, Kind, READY_TIMEOUT, POLL_TIMEOUT, Server, serves};
+use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Server, serves};
 use capstan_tests::dev::META_OFFSET;
 use capstan_tests::ports::local;
 use capstan_tests::wait::try_until;
@@ -99,13 +99,14 @@ impl Pair {
         if let Keeper::Bench(_) = self.keeper {
             // Redis' replica alone has no majority: it is told to, once it saw the end of the stream.
             let mut replica = self.replica.admin()?;
-            try_until(TAKE_OVER_TIMEOUT, "the replica does not see that its primary is gone", || match replica
-                .replication()?
-                .link_up
-            {
-                false => Ok(()),
-                true => Err(io::Error::other("its link is up")),
-            })?;
+            try_until(
+                TAKE_OVER_TIMEOUT,
+                "the replica does not see that its primary is gone",
+                || match replica.replication()?.link_up {
+                    false => Ok(()),
+                    true => Err(io::Error::other("its link is up")),
+                },
+            )?;
             replica.ok(&["CLUSTER", "FAILOVER", "TAKEOVER"])?;
         }
         try_until(TAKE_OVER_TIMEOUT, "the replica does not take over", || {

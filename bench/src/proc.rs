@@ -33,8 +33,8 @@ impl Cpu {
         Ok(Self { nanos, threads, ticks: ticks(&stat)? })
     }
 
-    /// The nanoseconds since an earlier reading. If a thread ended meanwhile, its own count is lost: then the whole
-    /// process' is taken, which is coarser (10 ms) and misses nothing.
+    /// The nanoseconds since an earlier reading. If a thread ended meanwhile, its own count is lost: then the
+    /// whole process' is taken, which is coarser (10 ms) and misses nothing.
     pub(crate) fn since(&self, earlier: &Self) -> u64 {
         match self.nanos.checked_sub(earlier.nanos) {
             Some(nanos) if earlier.threads.is_subset(&self.threads) => nanos,
@@ -43,8 +43,8 @@ impl Cpu {
     }
 }
 
-/// `utime` and `stime` of `/proc/PID/stat`, which the kernel keeps exact as a sum. The name of the process before them
-/// may hold blanks and brackets.
+/// `utime` and `stime` of `/proc/PID/stat`, which the kernel keeps exact as a sum. The name of the process
+/// before them may hold blanks and brackets.
 fn ticks(stat: &str) -> io::Result<u64> {
     let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("no times in {stat:?}"));
     let (_, fields) = stat.rsplit_once(')').ok_or_else(bad)?;

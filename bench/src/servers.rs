@@ -28,13 +28,9 @@ pub(crate) enum Kind {
         meta: u16,
     },
     /// A standalone `capstan node`, with no meta group or lease.
-    CapstanEmulated {
-        binary: PathBuf,
-    },
+    CapstanEmulated { binary: PathBuf },
     /// `redis-server` in cluster mode with all slots, without persistence.
-    Redis {
-        binary: PathBuf,
-    },
+    Redis { binary: PathBuf },
 }
 
 /// A server's version and settings, for the report.

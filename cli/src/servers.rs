@@ -131,7 +131,8 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         Some((_, Ok(trace))) => Some(trace),
         Some((path, Err(why))) => return Ended::usage(format!("--trace-serving {}: {why}", path.display())),
     };
-    // The standard library takes the affinity mask and the CPU quota of cgroup v1 or v2 into account, rounded down.
+    // The standard library takes the affinity mask and the CPU quota of cgroup v1 or v2 into account, rounded
+    // down.
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let worker_threads = workers(config.number(Key::WorkerThreads), cpus);
     tracing::info!(version = capstan_node::CAPSTAN_VERSION, cpus, worker_threads, "starting");
@@ -253,8 +254,8 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
             port => Some(Endpoint::start(&env, &metrics_bind, port, monitor).await.map_err(Ended::refused)?),
         };
         let loading = tokio::spawn(report_loading());
-        // The server first polls this when its store is loaded and its port is open. Readiness does not wait for a quorum, so
-        // that the servers of a group can be started one after the other.
+        // The server first polls this when its store is loaded and its port is open. Readiness does not wait
+        // for a quorum, so that the servers of a group can be started one after the other.
         let stop = async {
             loading.abort();
             let _ = loading.await;
@@ -295,7 +296,10 @@ fn server_env() -> Env {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("CAPSTAN_DISK_AILS") {
         tracing::warn!(file = %file.display(), "fault injection: the disk ails as this file says");
-        return Env { disk: Arc::new(capstan_proto::env::FaultInjectingDisk::controlled_by(file.into())), ..Env::real() };
+        return Env {
+            disk: Arc::new(capstan_proto::env::FaultInjectingDisk::controlled_by(file.into())),
+            ..Env::real()
+        };
     }
     Env::real()
 }

@@ -27,7 +27,8 @@ pub(crate) fn time_of_day(ms: u64) -> String {
     utc(ms).strftime("%H:%M:%S UTC").to_string()
 }
 
-/// Formats a range of Unix milliseconds as `between 20:07:44.123 and 20:07:44.200 UTC`, with dates if they differ.
+/// Formats a range of Unix milliseconds as `between 20:07:44.123 and 20:07:44.200 UTC`, with dates if they
+/// differ.
 pub(crate) fn between(from_ms: u64, until_ms: u64) -> String {
     let (from, until) = (utc(from_ms), utc(until_ms));
     if from.date() == until.date() {

@@ -36,7 +36,11 @@ impl Service {
         };
         let socket = UnixDatagram::bind_addr(&address.expect("an address")).expect("a socket");
         socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
-        command.args(line.split(' ')).current_dir(dir.path()).envs(IGNORE_DISK_STALLS).env("NOTIFY_SOCKET", name);
+        command
+            .args(line.split(' '))
+            .current_dir(dir.path())
+            .envs(IGNORE_DISK_STALLS)
+            .env("NOTIFY_SOCKET", name);
         let process = Process::logged(command, dir.path().join("log")).expect("it runs");
         Self { process, socket, received: String::new(), dir }
     }
@@ -46,7 +50,8 @@ impl Service {
         let mut buffer = [0; 1024];
         loop {
             let read = self.socket.recv(&mut buffer);
-            let count = read.unwrap_or_else(|_| panic!("no {text} after:\n{}\n{}", self.received, self.log()));
+            let count =
+                read.unwrap_or_else(|_| panic!("no {text} after:\n{}\n{}", self.received, self.log()));
             let message = String::from_utf8_lossy(&buffer[..count]);
             self.received.push_str(&message);
             if message.contains(text) {
@@ -117,7 +122,12 @@ fn a_node_of_a_cluster_is_ready_only_when_it_has_registered() {
     let mut node = cluster_node(port, meta_port);
     node.notifies("STATUS=waiting for the meta group");
     node.logs("check --meta");
-    assert!(!node.received.contains("READY") && !node.log().contains(" ready"), "{}{}", node.received, node.log());
+    assert!(
+        !node.received.contains("READY") && !node.log().contains(" ready"),
+        "{}{}",
+        node.received,
+        node.log()
+    );
 
     let mut meta = Service::start(&format!("meta --port {meta_port}"));
     meta.notifies("READY=1");

@@ -118,8 +118,10 @@ fn cluster_is_created_grows_and_explains_its_state() {
 #[test]
 fn watch_and_follow_print_changes_until_interrupted() {
     let servers = Servers::start(1, &[]);
-    let (history, status) =
-        (servers.spawn_subcommand(&["history", "--follow"]), servers.spawn_subcommand(&["status", "--watch"]));
+    let (history, status) = (
+        servers.spawn_subcommand(&["history", "--follow"]),
+        servers.spawn_subcommand(&["status", "--watch"]),
+    );
     history.line_with("founded group");
     status.line_with("state    down");
     servers.json(&["settings", "set", "cluster-node-timeout", "4000"]);

@@ -21,7 +21,7 @@ struct Node {
 impl Node {
     /// Starts a node from a shell that runs the commands in `first` beforehand.
     fn start(first: &str) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         // Under `nohup` this test inherits an ignored SIGHUP, which a shell cannot undo.
         let mut command = utility("env");
         command.args(["--default-signal=HUP", "sh"]);

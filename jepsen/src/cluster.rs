@@ -67,8 +67,8 @@ impl ClusterClient {
         self.owners[slot.index()] = at;
     }
 
-    /// Reads the slot map again from any node that answers; each time the next one is asked first, so that one that is
-    /// behind is not asked again and again.
+    /// Reads the slot map again from any node that answers; each time the next one is asked first, so that
+    /// one that is behind is not asked again and again.
     pub async fn refresh(&mut self) -> Result<(), CallError> {
         self.refreshes += 1;
         let mut last = CallError::NotSent { to: "the cluster".into(), why: "no address is known".into() };

@@ -101,7 +101,8 @@ pub(crate) fn execute(command: Command) -> ExitCode {
     }))
 }
 
-/// The first signal interrupts the work. The second ends this process, and the recording process then ends too.
+/// The first signal interrupts the work. The second ends this process, and the recording process then ends
+/// too.
 fn on_runtime(work: impl AsyncFnOnce(Interrupt) -> Result<Verdict, String>) -> Result<Verdict, String> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.map_err(|why| why.to_string())?.block_on(async {
@@ -197,7 +198,8 @@ pub(crate) async fn record(
         Some(Some(why)) => eprintln!("the servers run on loopback, because {why}"),
         None => {}
     }
-    // In a process group of its own, Ctrl-C does not reach it or the servers; closing its input stops it in order.
+    // In a process group of its own, Ctrl-C does not reach it or the servers; closing its input stops it in
+    // order.
     command.args(flags::with_seed(std::env::args().skip(2), seed)).arg("--out").arg(dir);
     command.env(RECORDER, "1").stdin(Stdio::piped()).process_group(0);
     if progress == Progress::File {

@@ -107,7 +107,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Whether the server is known to have hung up: what would be sent now cannot be done, and need not be tried.
+    /// Whether the server is known to have hung up: what would be sent now cannot be done, and need not be
+    /// tried.
     pub fn has_ended(&mut self) -> bool {
         let mut byte = [0; 1];
         let mut read = ReadBuf::new(&mut byte);
@@ -133,8 +134,8 @@ impl Connection {
         error.map_or(Ok(replies), Err)
     }
 
-    /// Sends many commands at once. What comes back are the replies that came, in order, and what went wrong before the
-    /// others did, if any are missing: those commands may or may not have been executed.
+    /// Sends many commands at once. What comes back are the replies that came, in order, and what went wrong
+    /// before the others did, if any are missing: those commands may or may not have been executed.
     pub async fn pipeline_as_far<A: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<A>],
@@ -156,7 +157,8 @@ impl Connection {
         CallError::Unknown { to: self.address.clone(), why: why.to_owned() }
     }
 
-    /// Writes and reads at the same time, so that a pipeline larger than the sockets' buffers cannot get stuck.
+    /// Writes and reads at the same time, so that a pipeline larger than the sockets' buffers cannot get
+    /// stuck.
     async fn write_and_read(
         &mut self,
         mut bytes: &[u8],

@@ -95,7 +95,8 @@ impl Counter {
         self.keys[at].1 = Some(expected);
     }
 
-    /// Reads every key once more, so that the last increments are checked too. Ends at the first that cannot be read.
+    /// Reads every key once more, so that the last increments are checked too. Ends at the first that cannot
+    /// be read.
     pub async fn read_all(&mut self) -> Result<(), String> {
         for at in 0..self.keys.len() {
             if self.read(at).await.is_none() {

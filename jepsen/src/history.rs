@@ -257,7 +257,8 @@ pub(crate) enum Promise {
     /// No anomaly at all
     #[default]
     Linearizable,
-    /// Writes are lost only where the cluster reports it, or by a power loss; a primary's reads are never stale
+    /// Writes are lost only where the cluster reports it, or by a power loss; a primary's reads are never
+    /// stale
     Async,
     /// Around a fault, writes may be lost and reads may be stale
     BestEffort,
@@ -414,7 +415,8 @@ impl History {
     }
 }
 
-/// A text from outside with its control characters spelled out, also those that turn the direction of writing or have no width.
+/// A text from outside with its control characters spelled out, also those that turn the direction of writing
+/// or have no width.
 pub(crate) fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {

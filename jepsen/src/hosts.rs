@@ -17,7 +17,8 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Holds the shared hosts file and a directory for each host. It is in memory, and exists only inside the namespaces.
+/// Holds the shared hosts file and a directory for each host. It is in memory, and exists only inside the
+/// namespaces.
 const ROOT: &str = "/run/capstan-hosts";
 
 /// The script that runs as PID 1 of the test bed. Its arguments are [`ROOT`] and the command to run.
@@ -55,7 +56,8 @@ cat >/dev/null
 exit
 "#;
 
-/// A command that runs a program where it can make a [`Bed`]. All of it dies with the thread that starts the command.
+/// A command that runs a program where it can make a [`TestBed`]. All of it dies with the thread that starts
+/// the command.
 pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare", "--map-root-user", "--net", "--mount", "--pid"]);
@@ -76,7 +78,8 @@ pub fn unavailable() -> Option<String> {
     Some(format!("the test bed needs `unshare -r`, util-linux and iproute2: {why}"))
 }
 
-/// The address with this last byte on the bed's network. Hosts take 2 to 254; the program that runs the bed has 1.
+/// The address with this last byte on the bed's network. Hosts take 2 to 254; the program that runs the bed
+/// has 1.
 #[must_use]
 pub const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, number)
@@ -132,7 +135,8 @@ impl TestBed {
         }
         self.boots += 1;
         let (port, pid) = (format!("port{}", self.boots), holder.id());
-        // The MAC address follows from the IP address, so the neighbours' ARP caches stay right when an address is reused.
+        // The MAC address follows from the IP address, so the neighbours' ARP caches stay right when an
+        // address is reused.
         let mac = format!("02:00:00:00:00:{:02x}", ip.octets()[3]);
         let cable = format!("link add {port} up type veth peer name eth0 address {mac} netns {pid}");
         self.running.insert(name.to_owned(), Host { holder, port, started: Vec::new() });
@@ -143,8 +147,8 @@ impl TestBed {
         self.resolve(name, Some(ip))
     }
 
-    /// Kills a host as a power cut does: its link goes first, so no peer gets a FIN or a reset. Its name still resolves. What it
-    /// wrote without syncing is not lost.
+    /// Kills a host as a power cut does: its link goes first, so no peer gets a FIN or a reset. Its name
+    /// still resolves. What it wrote without syncing is not lost.
     pub fn kill(&mut self, name: &str) -> io::Result<()> {
         self.disconnect(name)?;
         let Host { mut holder, started, .. } = self.running.remove(name).ok_or_else(|| not_running(name))?;
@@ -179,7 +183,8 @@ impl TestBed {
         file.set_len(text.len() as u64)
     }
 
-    /// A command that runs a program on a host, in the host's directory. Process ids there are the host's own.
+    /// A command that runs a program on a host, in the host's directory. Process ids there are the host's
+    /// own.
     pub fn command(&self, name: &str, program: impl AsRef<OsStr>) -> io::Result<Command> {
         let pid = self.host(name)?.holder.id();
         let mut command = Command::new("nsenter");
@@ -188,7 +193,8 @@ impl TestBed {
         Ok(command)
     }
 
-    /// Starts a [`Self::command`] in the background. Its output is appended to the file `log` in the host's directory.
+    /// Starts a [`Self::command`] in the background. Its output is appended to the file `log` in the host's
+    /// directory.
     pub fn start(&mut self, name: &str, command: &mut Command, log: &str) -> io::Result<()> {
         let log = File::options().create(true).append(true).open(self.dir(name).join(log))?;
         let host = self.running.get_mut(name).ok_or_else(|| not_running(name))?;

@@ -1,10 +1,12 @@
 //! `capstan-jepsen`: workloads against a cluster, under faults, and what became of what was acknowledged.
 //!
-//! `run`, `soak` and `check` record histories of many workloads under many faults (`trial/`), and judge them (`check/`, `verdict.rs`).
+//! `run`, `soak` and `check` record histories of many workloads under many faults (`trial/`), and judge them
+//! (`check/`, `verdict.rs`).
 //!
-//! `increments` counts up keys; `kills` does so while it kills the primaries in turn; both say per shard how long nothing
-//! was acknowledged and per key what was lost. The same program runs against Capstan and against Redis: only addresses and
-//! the list of processes differ. `redis-cluster` starts the latter. `count` is for watching: it says each second what it has seen.
+//! `increments` counts up keys; `kills` does so while it kills the primaries in turn; both say per shard how
+//! long nothing was acknowledged and per key what was lost. The same program runs against Capstan and against
+//! Redis: only addresses and the list of processes differ. `redis-cluster` starts the latter. `count` is for
+//! watching: it says each second what it has seen.
 //!
 //! `increments/` has the load and the reports of `increments` and `kills`.
 
@@ -90,7 +92,8 @@ struct Kills {
     /// File with PORT PID on each line, kept current by `capstan dev` or `redis-cluster`
     #[arg(long)]
     pids: PathBuf,
-    /// The shards whose primaries are killed in turn, counted from 0 in the order of their slots; all of them by default
+    /// The shards whose primaries are killed in turn, counted from 0 in the order of their slots; all of them
+    /// by default
     #[arg(long, value_delimiter = ',')]
     shards: Vec<usize>,
     /// Number of kills

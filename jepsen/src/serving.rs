@@ -143,7 +143,8 @@ impl Traces {
 /// The first two spans of different nodes that share an instant.
 fn first_overlap(mut spans: Vec<Span>) -> Option<(Span, Span)> {
     spans.sort();
-    // For each node the span that ends last so far: a later one of another node must not begin before its end.
+    // For each node the span that ends last so far: a later one of another node must not begin before its
+    // end.
     let mut open: BTreeMap<Arc<str>, Span> = BTreeMap::new();
     for span in spans {
         let other = open.values().find(|other| other.node != span.node && span.from < other.to);

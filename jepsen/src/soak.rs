@@ -18,7 +18,8 @@ const TRIES_PER_RUN: u64 = 3;
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Series {
-    /// Number of runs that must count; with faults, a run counts if it had a failover and half of its operations were ok
+    /// Number of runs that must count; with faults, a run counts if it had a failover and half of its
+    /// operations were ok
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=100_000))]
     runs: u64,
     /// Number of runs at the same time; above 1, each writes its progress into its file progress.log
@@ -60,7 +61,8 @@ impl Totals {
             *self.faults.entry(fault.name.clone()).or_default() += 1;
         }
         for group in &judgement.groups {
-            *(if group.allowed_by.is_some() { &mut self.allowed } else { &mut self.ruled_out }) += group.count;
+            *(if group.allowed_by.is_some() { &mut self.allowed } else { &mut self.ruled_out }) +=
+                group.count;
         }
         let note = if counts { "" } else { " (does not count)" };
         let (seed, verdict) = (history.run.seed, judgement.verdict.words());

@@ -92,7 +92,8 @@ impl Object {
     }
 }
 
-/// A request of a random kind. `fresh` and the next three numbers are unused values, and `old` is one to remove or acknowledge.
+/// A request of a random kind. `fresh` and the next three numbers are unused values, and `old` is one to
+/// remove or acknowledge.
 pub(crate) fn request(
     model: Model,
     rng: &mut SmallRng,
@@ -148,7 +149,8 @@ pub(crate) fn history(shape: &Shape, seed: u64) -> History {
     history
 }
 
-/// The operations of one key without their actions, each with the time at which it takes effect, in that order.
+/// The operations of one key without their actions, each with the time at which it takes effect, in that
+/// order.
 fn schedule(shape: &Shape, key: u32, rng: &mut SmallRng) -> Vec<(u64, Op)> {
     let mut clocks = vec![0; shape.clients as usize];
     let mut ops = Vec::new();

@@ -124,7 +124,10 @@ async fn poll_founders(host: &Host, me: u64, peers: &[Peer]) -> FounderPoll {
             match host.links.status(&peer.address).await {
                 Ok(status) => status,
                 Err(status) => {
-                    return FounderPoll::NotYet(format!("no answer from {peer} ({})", redirect::reason(&status)));
+                    return FounderPoll::NotYet(format!(
+                        "no answer from {peer} ({})",
+                        redirect::reason(&status)
+                    ));
                 }
             }
         };

@@ -18,7 +18,11 @@ use std::time::Duration;
 
 /// Checks that this group may answer a node. Tools and earlier releases name no group, and are always
 /// answered.
-pub(crate) fn check_group(state: &State, obeys: Option<&v1::Obeyed>, rules: Rules) -> Result<(), &'static str> {
+pub(crate) fn check_group(
+    state: &State,
+    obeys: Option<&v1::Obeyed>,
+    rules: Rules,
+) -> Result<(), &'static str> {
     let Some(obeys) = obeys.filter(|_| rules.on(Rule::LostGroupIsFenced)) else { return Ok(()) };
     if state.group().is_none_or(|ours| ours.0 != obeys.group[..]) {
         return Err(
@@ -38,7 +42,13 @@ pub(crate) struct RestoreWait(Option<((Option<GroupId>, Version), BootInstant)>)
 impl RestoreWait {
     /// Returns how long a lease of the lost group may still last. `leases_ms` covers leases that nodes know
     /// to be longer than the group's last TTL (rule `delay-shorter-lease`).
-    pub(crate) fn remaining(&mut self, last: &Topology, leases_ms: u64, now: BootInstant, rules: Rules) -> Duration {
+    pub(crate) fn remaining(
+        &mut self,
+        last: &Topology,
+        leases_ms: u64,
+        now: BootInstant,
+        rules: Rules,
+    ) -> Duration {
         if !rules.on(Rule::LostGroupIsFenced) {
             return Duration::ZERO;
         }

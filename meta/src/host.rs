@@ -127,7 +127,8 @@ impl Host {
             self.member_id.send_replace(Some(id));
             return Ok(());
         }
-        let held = identity.member_id.filter(|_| !self.log.is_pristine() || self.member_id.borrow().is_some());
+        let held =
+            identity.member_id.filter(|_| !self.log.is_pristine() || self.member_id.borrow().is_some());
         if let Some(held) = held {
             let text = format!(
                 "this directory already belongs to meta server {held}: start again with an empty --dir"

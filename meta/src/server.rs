@@ -5,20 +5,20 @@
 //! identity if it has none, and grant leases. The server stops on request, when openraft fails (for example
 //! on a storage error), or when it is removed from the group.
 
-use crate::bootstrap::{self, Peer, Admission};
+use crate::bootstrap::{self, Admission, Peer};
 use crate::controller::Controller;
-use crate::host::{Host, GroupMember};
+use crate::host::{GroupMember, Host};
 use crate::maintenance;
 use crate::members;
 use crate::monitor::Monitor;
 use crate::raft::wire::MemberIdentity;
-use crate::raft::{LoadedRecords, Identity, Links, LogStore, Machine, MetaRaft, StoreToken};
+use crate::raft::{Identity, Links, LoadedRecords, LogStore, Machine, MetaRaft, StoreToken};
 use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
 use crate::state::{Body, Command};
 use capstan_proto::auth::{Secret, Service};
-use capstan_proto::env::{Env, DirLock, Listener, Store};
+use capstan_proto::env::{DirLock, Env, Listener, Store};
 use capstan_proto::ids::{GroupId, RequestId};
-use capstan_proto::rpc::door::Authenticator;
+use capstan_proto::rpc::authenticator::Authenticator;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming, is_loopback};
 use capstan_proto::rpc::{DESCRIPTORS, v1};
 use std::io;
@@ -82,10 +82,7 @@ pub enum MetaError {
     InUse(PathBuf),
     /// The data directory, or the store in it, cannot be used.
     #[error("{dir}: {error}", dir = .dir.display())]
-    Dir {
-        dir: PathBuf,
-        error: io::Error,
-    },
+    Dir { dir: PathBuf, error: io::Error },
     /// The listen address cannot be bound.
     #[error("cannot listen on {at}: {error}")]
     Listen {
@@ -227,7 +224,12 @@ async fn serve(
 }
 
 /// Serves gRPC on `listener` until `end` completes.
-async fn serve_grpc(door: Authenticator, host: Arc<Host>, listener: Box<dyn Listener>, end: impl Future<Output = ()>) {
+async fn serve_grpc(
+    door: Authenticator,
+    host: Arc<Host>,
+    listener: Box<dyn Listener>,
+    end: impl Future<Output = ()>,
+) {
     let gate = services(&host);
     let server = Server::builder()
         .http2_keepalive_interval(Some(PING_EVERY))

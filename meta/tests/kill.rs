@@ -64,7 +64,7 @@ fn writer() {
 #[test]
 fn what_was_durable_survives_kill_9() {
     let kills = std::env::var("CAPSTAN_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(KILLS_IN_CI);
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut steps = 0;
     for kill in 0..kills {
         let mut child = Command::new(std::env::current_exe().expect("this test"))

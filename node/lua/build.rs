@@ -17,7 +17,8 @@ struct Patch {
 }
 
 const PATCHES: [Patch; 4] = [
-    // Hash every byte of a string. Lua samples at most 31 bytes, so interning many long, similar strings takes quadratic time.
+    // Hash every byte of a string. Lua samples at most 31 bytes, so interning many long, similar strings
+    // takes quadratic time.
     Patch { file: "lstring.c", old: "size_t step = (l>>5)+1;", new: "size_t step = 1;" },
     // CVE-2025-46817: `key-1` overflows for the lowest `int`.
     Patch {
@@ -25,13 +26,15 @@ const PATCHES: [Patch; 4] = [
         old: "if (cast(unsigned int, key-1) < cast(unsigned int, t->sizearray))",
         new: "if (1 <= key && key <= t->sizearray)",
     },
-    // CVE-2025-46817: the number of results of `unpack` overflows. Its limit stays at 8,000 stack slots, as in Redis.
+    // CVE-2025-46817: the number of results of `unpack` overflows. Its limit stays at 8,000 stack slots, as
+    // in Redis.
     Patch {
         file: "lbaselib.c",
         old: "if (n <= 0 || !lua_checkstack(L, n))",
         new: "if ((long long)e - i + 1 + lua_gettop(L) > 8000 || !lua_checkstack(L, n))",
     },
-    // mlua needs stack slots beside a function's arguments and results. The limit must stay below Lua's pseudo-indices.
+    // mlua needs stack slots beside a function's arguments and results. The limit must stay below Lua's
+    // pseudo-indices.
     Patch { file: "luaconf.h", old: "#define LUAI_MAXCSTACK\t8000", new: "#define LUAI_MAXCSTACK\t9900" },
 ];
 
@@ -81,8 +84,9 @@ impl Patch {
     }
 }
 
-/// Returns the directory of Lua's sources. `lua-src` can compile them but does not export their path, so this lets it compile
-/// them into `stock` with `-MD`, which makes the C compiler list the files that it reads. Setting `CFLAGS` needs a child process.
+/// Returns the directory of Lua's sources. `lua-src` can compile them but does not export their path, so this
+/// lets it compile them into `stock` with `-MD`, which makes the C compiler list the files that it reads.
+/// Setting `CFLAGS` needs a child process.
 fn find_sources(stock: &Path) -> Result<PathBuf> {
     let flags = format!("{} -MD", env::var("CFLAGS").unwrap_or_default());
     if !Command::new(env::current_exe()?).arg(BUILD_STOCK).env("CFLAGS", flags).status()?.success() {

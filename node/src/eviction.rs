@@ -68,7 +68,8 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         }
         Progress::Blocked => {
             !may_evict(core)
-                || used.saturating_sub(state.blocked_at_bytes.load(Relaxed)) <= core.engine.memory.excess_max()
+                || used.saturating_sub(state.blocked_at_bytes.load(Relaxed))
+                    <= core.engine.memory.excess_max()
         }
         Progress::Exhausted => !core.engine.memory.is_full(),
     }

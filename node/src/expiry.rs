@@ -45,7 +45,8 @@ fn may_expire(core: &NodeCore) -> bool {
         && !core.pause.is_on(clock.boot())
 }
 
-/// Removes expired data in proportion to the expiry times that a command has set, while it still holds its lanes.
+/// Removes expired data in proportion to the expiry times that a command has set, while it still holds its
+/// lanes.
 #[inline]
 pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
     data.pay_expiry_debt(|| may_expire(core));
@@ -112,7 +113,8 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     }
 }
 
-/// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a long command holds.
+/// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a
+/// long command holds.
 fn sweep_lane(core: &NodeCore, number: usize) -> bool {
     let now = core.engine.wall_time();
     // Lock the lane even if nothing is due, because that updates its slots' access, for example after a

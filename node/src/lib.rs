@@ -1,6 +1,7 @@
 //! The data node: speaks RESP, keeps the data, serves under a lease.
 //!
-//! This crate has the upper layers, and re-exports the lower ones. `docs/internals/architecture.md` has their order.
+//! This crate has the upper layers, and re-exports the lower ones. `docs/internals/architecture.md` has their
+//! order.
 //!
 //! # Stability
 //!
@@ -8,12 +9,12 @@
 //!
 //! * the [`server`] module, with the types that its functions and [`server::NodeConfig`] take;
 //! * [`config::Config`], and [`config::load`], which builds one from flags and files;
-//! * [`NodeCore::new`](crate::core::NodeCore::new) and [`connection::accept::clients`], for a node without files or
-//!   a meta group, as in `examples/bare.rs`;
+//! * [`NodeCore::new`](crate::core::NodeCore::new) and [`connection::accept::clients`], for a node without
+//!   files or a meta group, as in `examples/bare.rs`;
 //! * the allocator [`store::raw::Heap`].
 //!
-//! Everything else, including the fields and other methods of `NodeCore`, is internal. It is public for Capstan's own
-//! binary and tests, and can change in any release.
+//! Everything else, including the fields and other methods of `NodeCore`, is internal. It is public for
+//! Capstan's own binary and tests, and can change in any release.
 #![forbid(unsafe_code)]
 
 pub mod acl;

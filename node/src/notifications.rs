@@ -50,7 +50,8 @@ fn publish(core: &NodeCore, channels: Class, db: u8, name: &'static str, key: &[
 
 impl Listener for NodeCore {
     fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]) {
-        if self.pubsub.has_subscribers() && !self.held_events.try_defer(&self.engine, channels, db, name, key) {
+        if self.pubsub.has_subscribers() && !self.held_events.try_defer(&self.engine, channels, db, name, key)
+        {
             publish(self, channels, db, name, key);
         }
     }

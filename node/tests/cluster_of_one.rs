@@ -38,7 +38,7 @@ fn redis_clis_cluster_manager_finds_a_healthy_cluster() {
 
 #[test]
 fn standalone_node_keeps_its_id_only_with_a_data_dir() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let flags = [("dir", dir.path().to_str().expect("text"))];
     let id = |flags: &[(&str, &str)]| {
         let mut node = Node::start(flags);

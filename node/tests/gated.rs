@@ -127,7 +127,8 @@ fn wait_is_answered_by_the_acknowledgement_of_a_replica() {
     client.ok("SET a 1");
     assert_eq!(client.ask("WAIT 1 20"), Value::Integer(0));
     let incarnation = Incarnation { counter: 1, token: SpawnToken([0; 16]) };
-    let follower = node.core.engine.log.follow(NodeId([1; 20]), incarnation, FollowerOut::new(tokio::io::sink()));
+    let follower =
+        node.core.engine.log.follow(NodeId([1; 20]), incarnation, FollowerOut::new(tokio::io::sink()));
     let waiter = std::thread::spawn(move || client.ask("WAIT 1 0"));
     let mut other = node.client();
     wait_until("the client waits", || other.ask("PING").string() == "PONG");

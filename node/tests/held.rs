@@ -146,7 +146,9 @@ fn waiting_node_wide_commands_leave_threads_for_other_commands() {
         let held = node.core.engine.lanes.lock_long(node.core.engine.lanes.count() - 1);
         let mut asking: Vec<Client> = (0..70).map(|_| node.client()).collect();
         asking.iter_mut().for_each(|client| client.send(command));
-        wait_until("they have all the room there is", || node.core.multi_lane_permits.available_permits() == 0);
+        wait_until("they have all the room there is", || {
+            node.core.multi_lane_permits.available_permits() == 0
+        });
         drop(asking);
         assert_eq!(client.ask("LPOS a none"), Value::Null);
         drop(held);

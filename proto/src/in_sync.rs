@@ -1,4 +1,5 @@
-//! What the cluster state records for strict mode (`write-safety strict`), from feature level 6 on: each shard's in-sync set.
+//! What the cluster state records for strict mode (`write-safety strict`), from feature level 6 on: each
+//! shard's in-sync set.
 
 use crate::ids::{Incarnation, NodeId, ShardId};
 use crate::rpc::convert::BadMessage;
@@ -53,7 +54,8 @@ pub struct Member {
     pub incarnation: Incarnation,
 }
 
-/// The replicas that hold every write which a strict shard has acknowledged. The primary holds them too, and is not listed.
+/// The replicas that hold every write which a strict shard has acknowledged. The primary holds them too, and
+/// is not listed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct InSyncSet {
     /// Incremented with every change. A proposal names the revision that it replaces, so a stale proposal is

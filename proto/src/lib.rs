@@ -1,9 +1,10 @@
-//! The contract between the parts of Capstan: the rows of the cluster state, the RPC messages and the gRPC client.
+//! The contract between the parts of Capstan: the rows of the cluster state, the RPC messages and the gRPC
+//! client.
 //!
 //! Nothing here decides anything. `meta` decides, `node` serves; both speak in the words of this crate.
 //!
-//! Ids, slots and timing come from `capstan-base`, and `Env` and the handshake from `capstan-io`. Those two crates are internal:
-//! other programs use the re-exports here.
+//! Ids, slots and timing come from `capstan-base`, and `Env` and the handshake from `capstan-io`. Those two
+//! crates are internal: other programs use the re-exports here.
 #![forbid(unsafe_code)]
 
 pub mod access;
@@ -23,8 +24,9 @@ pub mod users;
 pub use capstan_base::{ids, level, rules, slot, timing};
 pub use capstan_io::{auth, env};
 
-// The modules below keep the paths of release 0.2.0 working. The compiler warns about a deprecated alias but not about a re-export,
-// so structs are aliases. Enums and tuple structs stay re-exports, because an alias cannot replace them in every position.
+// The modules below keep the paths of release 0.2.0 working. The compiler warns about a deprecated alias but
+// not about a re-export, so structs are aliases. Enums and tuple structs stay re-exports, because an alias
+// cannot replace them in every position.
 
 /// The former path of `capstan_io::metrics`.
 #[deprecated(since = "0.3.0", note = "moved to `capstan_io::metrics`")]

@@ -87,3 +87,7 @@ impl Staged {
         *self == Self::default()
     }
 }
+
+/// The former name of [`MigrationKind`].
+#[deprecated(since = "0.3.0", note = "renamed to `MigrationKind`")]
+pub use self::MigrationKind as Way;

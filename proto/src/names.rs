@@ -1,4 +1,5 @@
-//! Names of nodes and shards in logs and messages: the same addresses and numbers that the command line shows.
+//! Names of nodes and shards in logs and messages: the same addresses and numbers that the command line
+//! shows.
 
 use crate::ids::{NodeId, ShardId};
 use crate::migration::MigrationId;

@@ -15,19 +15,11 @@ pub const VALUE_MAX: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// An integer in `min..=max`.
-    Number {
-        min: u64,
-        max: u64,
-    },
+    Number { min: u64, max: u64 },
     /// An integer up to `max`. A value below `floor` is accepted, raised to `floor` and reported as clamped.
-    Clamped {
-        floor: u64,
-        max: u64,
-    },
+    Clamped { floor: u64, max: u64 },
     /// A number of bytes, with an optional suffix such as `kb`, `mb` or `gb`, as in Redis' configuration.
-    Bytes {
-        max: u64,
-    },
+    Bytes { max: u64 },
     /// `yes` or `no`.
     YesNo,
     /// One of these words.
@@ -432,7 +424,10 @@ mod tests {
         for pair in CLUSTER_SETTINGS.windows(2) {
             assert!(pair[0].name < pair[1].name, "{} stands before {}", pair[0].name, pair[1].name);
         }
-        assert!(PROGRESS_MARKERS.iter().all(|row| row.since() >= Level::SIXTH), "earlier releases refuse them");
+        assert!(
+            PROGRESS_MARKERS.iter().all(|row| row.since() >= Level::SIXTH),
+            "earlier releases refuse them"
+        );
         for row in CLUSTER_SETTINGS.iter().chain(PROGRESS_MARKERS) {
             let same = Accepted { value: row.default.to_owned(), clamped: false };
             assert_eq!(row.check(row.default), Ok(same.clone()), "{}", row.name);

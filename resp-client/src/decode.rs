@@ -105,8 +105,8 @@ impl Decoder {
         }
     }
 
-    /// Creates a decoder for a connection that may become a replication link. It refuses the types of RESP3, and skips the
-    /// bare line feeds that a primary sends as keepalives while it prepares a snapshot.
+    /// Creates a decoder for a connection that may become a replication link. It refuses the types of RESP3,
+    /// and skips the bare line feeds that a primary sends as keepalives while it prepares a snapshot.
     #[must_use]
     pub fn for_replica(limits: Limits) -> Self {
         Self { dialect: Dialect::Replica, ..Self::new(limits) }
@@ -118,7 +118,8 @@ impl Decoder {
         self.buffer.len()
     }
 
-    /// Takes up to `limit` buffered bytes without decoding them, as for a snapshot. Call it only between replies.
+    /// Takes up to `limit` buffered bytes without decoding them, as for a snapshot. Call it only between
+    /// replies.
     pub fn take_raw(&mut self, limit: usize) -> Bytes {
         self.scanned = 0;
         self.buffer.split_to(limit.min(self.buffer.len())).freeze()
@@ -162,8 +163,8 @@ impl Decoder {
         }
     }
 
-    /// Takes the next line without its CR LF and without decoding it. Returns `None` until the line is complete.
-    /// Call it only between replies.
+    /// Takes the next line without its CR LF and without decoding it. Returns `None` until the line is
+    /// complete. Call it only between replies.
     pub fn take_line(&mut self) -> Result<Option<Bytes>, DecodeError> {
         while self.dialect == Dialect::Replica && self.buffer.first() == Some(&b'\n') {
             self.buffer.advance(1);

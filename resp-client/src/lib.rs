@@ -1,10 +1,13 @@
-//! RESP2 and RESP3 as a client sees them: one value type, an encoder, and a decoder that can be fed any bytes.
+//! RESP2 and RESP3 as a client sees them: one value type, an encoder, and a decoder that can be fed any
+//! bytes.
 //!
-//! The decoder goes on where it stopped (it never reads a byte twice), reserves nothing on the word of a header, and
-//! refuses what passes its [`Limits`]. It refuses streamed types (`$?`, `*?`): no supported server sends them.
-//! It does no I/O. It shares no code with the server's codec on purpose, so that a test can catch a bug in either.
+//! The decoder goes on where it stopped (it never reads a byte twice), reserves nothing on the word of a
+//! header, and refuses what passes its [`Limits`]. It refuses streamed types (`$?`, `*?`): no supported
+//! server sends them. It does no I/O. It shares no code with the server's codec on purpose, so that a test
+//! can catch a bug in either.
 //!
-//! The import, the consistency checker and the test kit use this crate. It is internal to Capstan and has no stable API.
+//! The import, the consistency checker and the test kit use this crate. It is internal to Capstan and has no
+//! stable API.
 #![forbid(unsafe_code)]
 
 mod decode;
@@ -162,7 +165,8 @@ pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a value as RESP3. Only the kinds that RESP2 has look the same there; [`Value::Null`] is written `_`.
+/// Appends a value as RESP3. Only the kinds that RESP2 has look the same there; [`Value::Null`] is written
+/// `_`.
 pub fn encode(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Simple(b) => line(b'+', b, out),

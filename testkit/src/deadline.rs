@@ -1,5 +1,5 @@
-//! Deadlines for child processes. A test that waits for a child, or reads its pipes, fails instead of hanging: the child is
-//! killed when the deadline passes.
+//! Deadlines for child processes. A test that waits for a child, or reads its pipes, fails instead of
+//! hanging: the child is killed when the deadline passes.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;

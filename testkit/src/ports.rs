@@ -48,8 +48,8 @@ impl Block {
     }
 }
 
-/// Binds without listening: a child that another thread starts just now keeps the socket for a moment, and a listening one
-/// would keep the port's owner out.
+/// Binds without listening: a child that another thread starts just now keeps the socket for a moment, and a
+/// listening one would keep the port's owner out.
 fn bind(port: u16) -> io::Result<()> {
     let socket = tokio::net::TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

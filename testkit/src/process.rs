@@ -125,7 +125,8 @@ pub fn signal(pid: u32, signal: Signal) {
     try_signal(pid, signal).expect("a process of this test");
 }
 
-/// Sends SIGSTOP, and waits until no thread of the process runs: the signal takes time, and the process goes on meanwhile.
+/// Sends SIGSTOP, and waits until no thread of the process runs: the signal takes time, and the process goes
+/// on meanwhile.
 pub fn pause(pid: u32) {
     signal(pid, Signal::STOP);
     until("the process is stopped", || is_stopped(pid));
@@ -172,7 +173,7 @@ pub fn capstan_binary() -> io::Result<PathBuf> {
     })
 }
 
-/// Our binary with these arguments and [`PATIENT`].
+/// Our binary with these arguments and [`IGNORE_DISK_STALLS`].
 #[must_use]
 pub fn capstan(args: &[&str]) -> Command {
     let mut command = Command::new(capstan_binary().expect("the capstan binary"));
@@ -187,8 +188,9 @@ pub fn on_path(program: impl AsRef<OsStr>) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(program.as_ref())).find(|file| file.is_file())
 }
 
-/// Returns a command for a utility that every Linux has, such as `sh` or `tar`. The system's directories are appended to
-/// its PATH, so that it and the utilities that it starts are found even if the test's PATH has only a compiler.
+/// Returns a command for a utility that every Linux has, such as `sh` or `tar`. The system's directories are
+/// appended to its PATH, so that it and the utilities that it starts are found even if the test's PATH has
+/// only a compiler.
 #[must_use]
 pub fn utility(name: &str) -> Command {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
@@ -260,7 +262,8 @@ pub fn capstan_node(settings: &[&str]) -> io::Result<Server> {
     capstan_node_in(Path::new("data"), &[&["--save", ""], settings].concat())
 }
 
-/// A standalone node with the default of `save`, on a data directory that may outlive it. If it refuses to start, the error has its output.
+/// A standalone node with the default of `save`, on a data directory that may outlive it. If it refuses to
+/// start, the error has its output.
 pub fn capstan_node_in(dir: &Path, settings: &[&str]) -> io::Result<Server> {
     Server::start(&capstan_binary()?, |port, own| {
         let (port, dir) = (port.to_string(), own.join(dir).display().to_string());

@@ -17,7 +17,8 @@ pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Opti
         if found.is_some() || waited > limit {
             return found;
         }
-        // The pause grows to 5 ms. It is longer after a costly poll: one that starts a process would take a core from the servers.
+        // The pause grows to 5 ms. It is longer after a costly poll: one that starts a process would take a
+        // core from the servers.
         std::thread::park_timeout(
             cost.clamp(waited.min(Duration::from_millis(5)), Duration::from_millis(50)),
         );

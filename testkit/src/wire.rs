@@ -51,7 +51,8 @@ impl Wire {
         self.value()
     }
 
-    /// Sends an inline command. Returns the content of a bulk string and any other reply as it arrived, without white space at the end.
+    /// Sends an inline command. Returns the content of a bulk string and any other reply as it arrived,
+    /// without white space at the end.
     pub fn tell(&mut self, line: &str) -> io::Result<String> {
         self.send(format!("{line}\r\n").as_bytes())?;
         let (value, bytes) = self.next_reply()?;

@@ -79,8 +79,8 @@ impl Counting {
         self.lost_at_most(0);
     }
 
-    /// The same after a crash, which may take the writes that were not yet at the replica. Those are some of the last
-    /// round; a key that is gone counts for all rounds.
+    /// The same after a crash, which may take the writes that were not yet at the replica. Those are some of
+    /// the last round; a key that is gone counts for all rounds.
     #[track_caller]
     pub(crate) fn survived_a_crash(&mut self) {
         self.lost_at_most(self.keys.len() as u64);

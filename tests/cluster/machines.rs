@@ -6,7 +6,9 @@ use crate::operator::{Ended, LIMIT, Operator};
 use capstan_tests::admin::{Admin, run};
 use capstan_tests::fleet::Fleet;
 use capstan_tests::process::utility;
-use capstan_tests::process::{IGNORE_DISK_STALLS, Process, capstan_binary, free_ports, signal, try_signal, wait_until};
+use capstan_tests::process::{
+    IGNORE_DISK_STALLS, Process, capstan_binary, free_ports, signal, try_signal, wait_until,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -176,7 +178,8 @@ fn rolling_restart_upgrades_a_machine_and_its_keeper_still_supervises() {
     let mut machines = Machines::new();
     machines.start(&ALL, &[]);
     let mut counting = machines.counting();
-    // By another process: a file that this one has open for writing while it starts others may not be executed.
+    // By another process: a file that this one has open for writing while it starts others may not be
+    // executed.
     let upgrade = "cp -L capstan newer && ln -s newer link && mv link capstan";
     assert!(
         utility("sh")
@@ -206,7 +209,7 @@ fn rolling_restart_upgrades_a_machine_and_its_keeper_still_supervises() {
     for node in &lost {
         machines.does(&["remove-node", node["id"].as_str().expect("an id"), "--yes"]);
     }
-    std::fs::remove_dir_all(machines.path(3)).expect("its folder");
+    std::fs::remove_dir_all(machines.path(3)).expect("its directory");
     machines.start(&[3], &["--join"]);
     machines.does(&["meta", "members", "replace", "3", "4", &machines.node(3, 50).to_string()]);
     let is_ready = || machines.keeper(3).output().contains("ready after");
@@ -235,7 +238,7 @@ fn beyond_loopback_a_machine_needs_a_secret_and_a_password() {
 fn the_dir_of_a_machine_is_not_started_at_another_address() {
     let machines = Machines::new();
     let dir = machines.path("capstan-machine");
-    std::fs::create_dir(&dir).expect("a folder");
+    std::fs::create_dir(&dir).expect("a directory");
     for (name, text) in [("formed", ""), ("address", "127.0.0.9:7050")] {
         std::fs::write(dir.join(name), text).expect("a file");
     }

@@ -38,7 +38,8 @@ impl RedisCli {
         Self { program, output: tempfile::tempdir().expect("a temporary folder") }
     }
 
-    /// Runs `redis-cli --cluster`, types `yes` whenever it asks, and returns whether it ended well, and what it printed.
+    /// Runs `redis-cli --cluster`, types `yes` whenever it asks, and returns whether it ended well, and what
+    /// it printed.
     pub(crate) fn cluster(&self, args: &[&str]) -> (bool, String) {
         let path = self.output.path().join("output");
         let output = File::create(&path).expect("room");

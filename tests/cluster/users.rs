@@ -103,7 +103,8 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-/// All that the meta group tells the holder of a token, sent over loopback: State, Past, History and the start of Watch.
+/// All that the meta group tells the holder of a token, sent over loopback: State, Past, History and the
+/// start of Watch.
 fn told_to(cluster: &DevCluster, token: &str) -> String {
     fn with<T>(token: &str, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
@@ -112,8 +113,8 @@ fn told_to(cluster: &DevCluster, token: &str) -> String {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let asking = async {
-        let channel =
-            login::for_token(&Env::real(), &TokenTransport::Loopback, &cluster.admin.meta).expect("an address");
+        let channel = login::for_token(&Env::real(), &TokenTransport::Loopback, &cluster.admin.meta)
+            .expect("an address");
         let (mut admin, mut watch) = (AdminClient::new(channel.clone()), WatchClient::new(channel));
         let state = admin.state(with(token, Default::default())).await?.into_inner();
         let past = admin.past(with(token, Default::default())).await?.into_inner();
@@ -125,7 +126,8 @@ fn told_to(cluster: &DevCluster, token: &str) -> String {
     runtime.block_on(asking).expect("the answers")
 }
 
-/// Creates and uses a token of each role, and an unknown one. Returns them all, and what the subcommands have printed.
+/// Creates and uses a token of each role, and an unknown one. Returns them all, and what the subcommands have
+/// printed.
 fn plant_tokens(cluster: &DevCluster, password_hash: &str) -> (Vec<String>, String) {
     let stranger = Admin { secret: None, ..cluster.admin.clone() };
     let (mut tokens, mut seen) = (Vec::new(), String::new());

@@ -9,7 +9,8 @@ use rustix::process::Signal;
 
 pub(crate) const MAXMEMORY_BYTES: usize = 12 << 20;
 const SLOTS: usize = 16384;
-/// Commands in one pipeline. Few, so that the replies fit the socket's buffers while the commands are being sent.
+/// Commands in one pipeline. Few, so that the replies fit the socket's buffers while the commands are being
+/// sent.
 const PIPELINE: usize = 200;
 
 pub(crate) struct Site {
@@ -49,7 +50,8 @@ impl Site {
             json("nodes --json").as_array().is_some_and(|nodes| nodes.len() == ports.len())
                 && json("topology --json")["level"].as_u64() >= Some(6)
         });
-        // A busy machine must cause no failover, and a strict shard must accept writes while its replica is stopped.
+        // A busy machine must cause no failover, and a strict shard must accept writes while its replica is
+        // stopped.
         site.run("settings set cluster-node-timeout 60000");
         site.run("settings set min-in-sync 0");
         site.run(&format!("settings set write-safety {write_safety}"));
@@ -127,8 +129,8 @@ pub(crate) fn info(port: u16, field: &str) -> usize {
     info_field(&text, field).and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("no {field} in {text}"))
 }
 
-/// Sends commands to one database of a server, and returns their replies. The commands are repeated while the server has not
-/// yet learned of a change of roles or slots. Any other error, such as OOM, fails the test.
+/// Sends commands to one database of a server, and returns their replies. The commands are repeated while the
+/// server has not yet learned of a change of roles or slots. Any other error, such as OOM, fails the test.
 pub(crate) fn send(port: u16, database: u8, commands: &[Command]) -> Vec<Value> {
     let is_transient =
         |error: &String| ["MOVED", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|it| error.starts_with(it));

@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const FILL_BYTES: usize = MAXMEMORY_BYTES / 100 * 82;
 /// No step takes a shard beyond this size.
 const FITS_BYTES: usize = MAXMEMORY_BYTES / 100 * 94;
-/// Hash tags of a slot in each half of the slots. Each slot holds more than its node has free, and never migrates.
+/// Hash tags of a slot in each half of the slots. Each slot holds more than its node has free, and never
+/// migrates.
 const HOT_TAGS: [&str; 2] = ["{b}", "{a}"];
 const HOT_SLOT_BYTES: usize = MAXMEMORY_BYTES / 100 * 45;
 const STANDALONE_DATABASES: u8 = 4;
@@ -27,7 +28,8 @@ const STANDALONE_DATABASES: u8 = 4;
 pub(crate) enum Step {
     /// Deletes, overwrites and adds keys, and writes some that expire at once.
     Write,
-    /// Restores a backup over other data. The restore may be refused for lack of memory, and must then change nothing.
+    /// Restores a backup over other data. The restore may be refused for lack of memory, and must then change
+    /// nothing.
     RestoreOverData,
     /// Restores a backup into the flushed cluster, which must accept it.
     RestoreAfterFlush,
@@ -160,7 +162,8 @@ impl Run {
         }
     }
 
-    /// Adds keys until every shard is at `FILL_BYTES`. Half of the names on a standalone node resemble those of an import.
+    /// Adds keys until every shard is at `FILL_BYTES`. Half of the names on a standalone node resemble those
+    /// of an import.
     fn fill(&mut self) {
         let (mut bytes, mut added) = (self.shard_bytes(), Model::new());
         while bytes.iter().any(|it| it + 2000 < FILL_BYTES) {
@@ -206,7 +209,8 @@ impl Run {
         self.site.path(&format!("directory-{}", self.directories))
     }
 
-    /// Runs `step` while a client of each primary overwrites one short-lived key, because eviction runs on behalf of writers.
+    /// Runs `step` while a client of each primary overwrites one short-lived key, because eviction runs on
+    /// behalf of writers.
     fn under_writes<T>(&self, step: impl FnOnce() -> T) -> T {
         /// Stops the writers, also when the step panics.
         struct StopOnDrop<'a>(&'a AtomicBool);

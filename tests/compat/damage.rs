@@ -48,7 +48,7 @@ fn element(number: usize) -> String {
 }
 
 fn names(dir: &Path, beginning: &str) -> BTreeSet<String> {
-    let all = std::fs::read_dir(dir).expect("a folder");
+    let all = std::fs::read_dir(dir).expect("a directory");
     let all = all.map(|it| it.expect("a file").file_name().into_string().expect("a name"));
     all.filter(|it| it.starts_with(beginning)).collect()
 }
@@ -61,7 +61,7 @@ fn prepare(top: &Path) {
     };
     let save = |node: &Server, to: PathBuf| {
         assert_eq!(ask(node.address(), "SAVE"), "+OK");
-        std::fs::create_dir_all(to.parent().expect("a folder")).expect("made");
+        std::fs::create_dir_all(to.parent().expect("a directory")).expect("made");
         std::fs::rename(own.join("dump.rdb"), to).expect("moved");
     };
     let end = |mut node: Server| assert!(ask(node.address(), "SHUTDOWN").is_empty() && node.ends_well());
@@ -92,7 +92,8 @@ fn prepare(top: &Path) {
     .expect("written");
 }
 
-/// For a row of the table: which of the three, a folder in it, how the file's name begins, and how many newer ones there are.
+/// For a row of the table: which of the three, a folder in it, how the file's name begins, and how many newer
+/// ones there are.
 fn place(row: &str) -> (&'static str, &'static str, &'static str, usize) {
     match row {
         "`identity`" => ("own", "", "identity", 0),
@@ -126,7 +127,7 @@ fn data_of(node: &Server) -> &'static str {
 
 /// How a start ends, in the words of the table.
 fn outcome(top: &Path, row: &str, damage: Damage) -> String {
-    let (scratch, (which, within, name, newer)) = (tempfile::tempdir().expect("a folder"), place(row));
+    let (scratch, (which, within, name, newer)) = (tempfile::tempdir().expect("a directory"), place(row));
     let (dir, before) = (scratch.path().join("node"), scratch.path().join("before"));
     copy(&top.join(which), &dir);
     let names = names(&dir.join(within), name);
@@ -162,7 +163,7 @@ fn outcome(top: &Path, row: &str, damage: Damage) -> String {
 
 /// Only a node with `--meta` reads it, which listens before it does.
 fn of_adoption(top: &Path, damage: Damage) -> String {
-    let scratch = tempfile::tempdir().expect("a folder");
+    let scratch = tempfile::tempdir().expect("a directory");
     let (dir, secret) = (scratch.path().join("node"), scratch.path().join("secret"));
     copy(&top.join("own"), &dir);
     damage.done_to(&dir.join("adoption"));
@@ -198,7 +199,7 @@ fn of_cluster_state() -> Vec<String> {
 
 #[test]
 fn each_start_on_a_damaged_dir_ends_as_documented() {
-    let top = tempfile::tempdir().expect("a folder");
+    let top = tempfile::tempdir().expect("a directory");
     prepare(top.path());
     let page = include_str!("../../docs/operations/damaged-files.md");
     let table = page.lines().skip_while(|line| *line != HEADING).skip(2);
@@ -218,7 +219,7 @@ fn each_start_on_a_damaged_dir_ends_as_documented() {
 
 #[test]
 fn inspect_takes_single_files_too() {
-    let top = tempfile::tempdir().expect("a folder");
+    let top = tempfile::tempdir().expect("a directory");
     prepare(top.path());
     let inspect = |path| {
         Command::new(capstan_binary().expect("built"))

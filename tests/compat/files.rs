@@ -85,7 +85,7 @@ fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
         return;
     };
     let keys = fill(&pair);
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup.rdb");
     let fetched = Command::new(cli)
         .args(["-p", &pair.capstan_address().port().to_string(), "--rdb"])
@@ -94,7 +94,7 @@ fn redis_starts_with_the_file_that_redis_cli_has_fetched_from_us() {
         .expect("redis-cli runs");
     assert!(fetched.status.success(), "{}", String::from_utf8_lossy(&fetched.stderr));
     let file = file.display().to_string();
-    let (dir, name) = file.rsplit_once('/').expect("a folder");
+    let (dir, name) = file.rsplit_once('/').expect("a directory");
     let server =
         redis_server(&program, &["--enable-debug-command", "yes", "--dir", dir, "--dbfilename", name]);
     let server = server.expect("redis-server starts with the file");

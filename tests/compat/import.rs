@@ -48,11 +48,11 @@ fn redis_cli_imports_a_redis_into_a_cluster_and_backs_the_cluster_up() {
     cluster(&cli, &["import", &node, "--cluster-from", &from, "--cluster-replace"]);
     assert_eq!(number(&source.ask(&["DBSIZE"]).expect("a reply")), Some(0), "all were moved");
 
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().display().to_string();
     cluster(&cli, &["backup", &node, &path]);
     let names =
-        std::fs::read_dir(dir.path()).expect("a folder").map(|entry| entry.expect("an entry").file_name());
+        std::fs::read_dir(dir.path()).expect("a directory").map(|entry| entry.expect("an entry").file_name());
     let mut found = vec![ABSENT.to_owned(); keys.len()];
     let mut files = 0;
     for name in

@@ -1,4 +1,5 @@
-//! MIGRATE between a Capstan node and a real Redis, in both directions, and between two Capstan nodes under load.
+//! MIGRATE between a Capstan node and a real Redis, in both directions, and between two Capstan nodes under
+//! load.
 
 use crate::files::fill;
 use crate::pair::Pair;

@@ -1,4 +1,5 @@
-//! Pub/sub on one node: everything that each connection receives is compared with Redis, and limits and counters are checked.
+//! Pub/sub on one node: everything that each connection receives is compared with Redis, and limits and
+//! counters are checked.
 
 use crate::pair::{Both, Pair, Protocol};
 use capstan_proto::env::{Random, RealRandom};
@@ -11,7 +12,8 @@ use rand::{Rng, SeedableRng};
 /// A token that no other reply contains.
 const BARRIER: &str = "end-of-step";
 
-/// Sends commands, separated by `;`, as one pipeline. Compares all that each server sends up to a PING behind them.
+/// Sends commands, separated by `;`, as one pipeline. Compares all that each server sends up to a PING behind
+/// them.
 fn step(both: &mut Both, lines: &str) {
     for line in lines.split(';').filter(|line| !line.is_empty()) {
         both.write(&line.split(' ').collect::<Vec<_>>());

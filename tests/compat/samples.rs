@@ -4,7 +4,7 @@
 //! `NAME_data.json` or `NAME.json` describes the contents of `NAME.rdb`. Files whose names start with one of
 //! [`REFUSED`] must fail to load.
 
-use capstan_node::rdb::file::{self, RdbItem, RdbFileError};
+use capstan_node::rdb::file::{self, RdbFileError, RdbItem};
 use capstan_node::store::Entry;
 use capstan_node::store::hash::Hasher;
 use capstan_node::store::object::Value as Stored;
@@ -29,7 +29,7 @@ fn files_of_other_servers_are_read_as_they_were_meant() {
 
 fn check_directory(dir: &Path) {
     let (mut read, mut compared) = (0, 0);
-    for file in std::fs::read_dir(dir).expect("a folder") {
+    for file in std::fs::read_dir(dir).expect("a directory") {
         let path = file.expect("a file").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         if path.extension().is_none_or(|extension| extension == "json" || extension == "md") {
@@ -57,9 +57,10 @@ fn check_directory(dir: &Path) {
     println!("{read} files read, {compared} values compared");
 }
 
-/// A node starts with a file that is sound, if need be without what it cannot keep, and names one that is not.
+/// A node starts with a file that is sound, if need be without what it cannot keep, and names one that is
+/// not.
 fn starts_with(path: &Path, is_sound: bool) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let name = if path.extension().is_some_and(|it| it == "aof") { "appendonly.aof" } else { "dump.rdb" };
     std::fs::copy(path, dir.path().join(name)).expect("a copy");
     let Err(why) = capstan_node_in(dir.path(), &[]) else { return assert!(is_sound, "{}", path.display()) };

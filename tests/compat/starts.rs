@@ -83,7 +83,7 @@ const LATER: &str = "SPOP largeset 5; INCRBYFLOAT number 0.5; EXPIRE hash 5000; 
 #[test]
 fn node_loads_every_redis_file_format_and_redis_loads_its_dump() {
     for (preamble, base) in [("yes", "appendonly.aof.2.base.rdb"), ("no", "appendonly.aof.2.base.aof")] {
-        let theirs = tempfile::tempdir().expect("a folder");
+        let theirs = tempfile::tempdir().expect("a directory");
         let settings = [&appending(theirs.path())[..], &["--aof-use-rdb-preamble", preamble]].concat();
         let (Some(pair), Some(program)) = (Pair::start(&settings), skip::program("redis-server")) else {
             return;
@@ -97,7 +97,7 @@ fn node_loads_every_redis_file_format_and_redis_loads_its_dump() {
             .map(|name| std::fs::read(theirs.path().join("appendonlydir").join(name)).expect(name));
         std::fs::write(theirs.path().join("appendonly.aof"), parts.concat()).expect("written");
         for name in ["dump.rdb", "appendonlydir", "appendonly.aof"] {
-            let ours = tempfile::tempdir().expect("a folder");
+            let ours = tempfile::tempdir().expect("a directory");
             copy(&theirs.path().join(name), &ours.path().join(name));
             drop(capstan_node_in(ours.path(), &LOGGED).expect(name));
             assert!(ours.path().join(format!("{name}.read-1")).exists() && !ours.path().join(name).exists());
@@ -115,7 +115,7 @@ fn a_value_of_a_module_is_refused_by_its_key_unless_it_is_to_be_left_out() {
     let dump = [&b"REDIS0009\x07\x06events\x05\0\0\x05plain\x011\xff"[..], &[0; 8]].concat();
     let log = [encode(&["JSON.SET", "events", "$", "1"]), encode(&["SET", "plain", "1"])].concat();
     for (name, bytes) in [("dump.rdb", dump), ("appendonly.aof", log)] {
-        let ours = tempfile::tempdir().expect("a folder");
+        let ours = tempfile::tempdir().expect("a directory");
         std::fs::write(ours.path().join(name), bytes).expect("written");
         let why = capstan_node_in(ours.path(), &LOGGED).err().expect("refused").to_string();
         let is_named = why.contains("'events' (the value of a module)");
@@ -127,7 +127,7 @@ fn a_value_of_a_module_is_refused_by_its_key_unless_it_is_to_be_left_out() {
 
 #[test]
 fn a_node_without_a_log_comes_back_with_its_last_dump() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let start =
         |save| capstan_node_in(dir.path(), &["--save", save, "--dbfilename", "mine.rdb"]).expect("it starts");
     let incarnations = [
@@ -157,7 +157,7 @@ fn a_node_without_a_log_comes_back_with_its_last_dump() {
 
 #[test]
 fn a_node_that_cannot_save_stays_and_no_client_chooses_another_place() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     assert!(capstan_node_in(dir.path(), &["--dbfilename", "../x.rdb"]).is_err());
     let node = capstan_node_in(dir.path(), &[]).expect("it starts");
     std::fs::create_dir(dir.path().join("dump.rdb.part")).expect("in the way");
@@ -169,7 +169,7 @@ fn a_node_that_cannot_save_stays_and_no_client_chooses_another_place() {
 
 #[test]
 fn no_file_takes_the_place_of_what_the_log_has() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let live = |lines| ask(capstan_node_in(dir.path(), &LOGGED).expect("it starts").address(), lines);
     assert_eq!(live("INCR n; SAVE; INCR n"), ":1;+OK;:2");
     std::fs::write(dir.path().join("appendonly.aof"), capstan_tests::wire::encode(&["SET", "n", "9"]))
@@ -181,7 +181,7 @@ fn no_file_takes_the_place_of_what_the_log_has() {
 
 #[test]
 fn a_file_of_redis_brings_nothing_back_once_the_log_was_switched_on() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("appendonly.aof"), encode(&["SET", "n", "9"])).expect("written");
     let mut node = capstan_node_in(dir.path(), &["--save", ""]).expect("it starts");
     assert_eq!(ask(node.address(), "INCR n; CONFIG SET appendonly yes; FLUSHALL"), ":10;+OK;+OK");
@@ -193,7 +193,7 @@ fn a_file_of_redis_brings_nothing_back_once_the_log_was_switched_on() {
 
 #[test]
 fn dump_age_comes_from_its_contents_not_from_file_times() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let live =
         |flags: &[&str], lines| capstan_node_in(dir.path(), flags).map(|node| ask(node.address(), lines));
     let date = |seconds| {
@@ -213,7 +213,7 @@ fn dump_age_comes_from_its_contents_not_from_file_times() {
 #[test]
 fn a_pipe_in_the_place_of_a_file_is_refused() {
     for name in ["dump.rdb", "appendonly.aof"] {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         assert!(utility("mkfifo").arg(dir.path().join(name)).status().expect("it runs").success());
         let why = capstan_node_in(dir.path(), &[]).err().expect("refused").to_string();
         assert!(why.contains(&format!("{name}: not a regular file")), "{why}");
@@ -268,7 +268,7 @@ fn the_tutorials_migration_by_append_only_files_ends_with_fix_and_a_clean_check(
 #[test]
 fn a_node_with_a_log_migrates_to_a_redis_that_never_syncs() {
     let Some(program) = skip::program("redis-server") else { return };
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let redis = redis_server(&program, &[LOGGED, ["--appendfsync", "no"]].concat()).expect("a Redis");
     let node = capstan_node_in(dir.path(), &LOGGED).expect("it starts");
     let lines = format!("SET a 1; MIGRATE 127.0.0.1 {} a 0 60000; DBSIZE", redis.address().port());

@@ -115,7 +115,7 @@ fn random_stream_commands_answer_as_in_redis() {
 #[test]
 fn streams_with_groups_travel_in_payloads_and_files_in_both_directions() {
     for preamble in ["yes", "no"] {
-        let theirs = tempfile::tempdir().expect("a folder");
+        let theirs = tempfile::tempdir().expect("a directory");
         let more =
             ["--aof-use-rdb-preamble", preamble, "--enable-debug-command", "yes", "--appendfsync", "no"];
         let Some(pair) = Pair::start(&[&appending(theirs.path())[..], &more].concat()) else { return };
@@ -132,7 +132,7 @@ fn streams_with_groups_travel_in_payloads_and_files_in_both_directions() {
         ask(redis, &format!("{later}; SAVE"));
         let (wanted, digests) = (content(redis), "DEBUG DIGEST-VALUE s t empty");
         for name in ["dump.rdb", "appendonlydir"] {
-            let ours = tempfile::tempdir().expect("a folder");
+            let ours = tempfile::tempdir().expect("a directory");
             copy(&theirs.path().join(name), &ours.path().join(name));
             drop(capstan_node_in(ours.path(), &LOGGED).expect(name));
             let node = capstan_node_in(ours.path(), &LOGGED).expect("from its own log");

@@ -24,7 +24,8 @@ fn longest_stall(over: &mpsc::Receiver<()>) -> Duration {
     }
 }
 
-/// Writes one key after the other until `done`, and says how long the slowest answer took beyond what the machine did to everybody.
+/// Writes one key after the other until `done`, and says how long the slowest answer took beyond what the
+/// machine did to everybody.
 pub(crate) async fn slowest_write(
     node: &Node,
     client: &mut TcpStream,

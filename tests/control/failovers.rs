@@ -85,7 +85,8 @@ fn serves(node: &Node) -> bool {
     node.serves() && node.owns(0)
 }
 
-/// A primary that holds its clients when it sees an attempt, hands over, and lets them go when it sees the end.
+/// A primary that holds its clients when it sees an attempt, hands over, and lets them go when it sees the
+/// end.
 fn hands_over(core: Arc<NodeCore>) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let attempt = loop {

@@ -9,7 +9,7 @@ use capstan_node::control::{self, ControlConfig, ControlError};
 use capstan_node::core::NodeCore;
 use capstan_node::persistence::identity::DataDir;
 use capstan_proto::auth::Secret;
-use capstan_proto::env::{HangSwitch, BootInstant, Env, HangingDisk};
+use capstan_proto::env::{BootInstant, Env, HangSwitch, HangingDisk};
 use capstan_proto::ids::{NodeId, SpawnToken};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
@@ -133,7 +133,8 @@ impl Metas {
         (self.peers[at].address.clone(), self.disks[at].clone())
     }
 
-    /// Names the leader last from now on: a node's watch goes to the first. Says whether that one's disk answers.
+    /// Names the leader last from now on: a node's watch goes to the first. Says whether that one's disk
+    /// answers.
     pub(crate) async fn name_the_leader_last(&mut self) -> HangSwitch {
         let (_, at) = self.leader().await;
         self.peers.rotate_left(at + 1);

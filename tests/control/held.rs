@@ -8,7 +8,7 @@ use capstan_node::control::admin::{AdminError, MetaRequest};
 use capstan_node::persistence::identity::{DataDir, DataDirError};
 use capstan_node::server::{NodeConfig, Server};
 use capstan_node::store::Access;
-use capstan_proto::env::{HangSwitch, Env, HangingDisk};
+use capstan_proto::env::{Env, HangSwitch, HangingDisk};
 use capstan_proto::ids::Version;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
@@ -22,7 +22,8 @@ use tokio::sync::oneshot;
 
 const SETTING: &str = "cluster-require-full-coverage";
 
-/// Changes the cluster state again and again for two leases. The node must take each change over, and serve all the time.
+/// Changes the cluster state again and again for two leases. The node must take each change over, and serve
+/// all the time.
 async fn serves_through_two_leases(metas: &Metas, node: &Node) {
     let begun = node.now();
     for turn in 0.. {

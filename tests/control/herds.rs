@@ -18,7 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-/// A meta server that waits to be taken into a group, so that it knows no leader. It may open 256 files, and 1,000 if it asks.
+/// A meta server that waits to be taken into a group, so that it knows no leader. It may open 256 files, and
+/// 1,000 if it asks.
 async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
     let port = free_port();
     let child = Command::new("/bin/sh")
@@ -46,7 +47,8 @@ async fn a_thousand_silent_sockets_keep_nobody_out() {
     let mut silent = Vec::new();
     for count in 0..1000 {
         silent.push(TcpStream::connect(&address).await.expect("it listens"));
-        // The first byte tells a server from a gRPC client. The greeting shows that both sockets were accepted.
+        // The first byte tells a server from a gRPC client. The greeting shows that both sockets were
+        // accepted.
         let mut socket = TcpStream::connect(&address).await.expect("it listens");
         socket.write_u8(b'c').await.expect("it is open");
         socket.read_u8().await.expect("each is greeted");

@@ -60,7 +60,8 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
     ] {
         let reply = metas.register(&late).await;
         assert_eq!(reply.rejected_code, "STALEINCARNATION", "{reply:?}");
-        let present = reply.current.map(|incarnation| Incarnation::try_from(incarnation).expect("a life"));
+        let present =
+            reply.current.map(|incarnation| Incarnation::try_from(incarnation).expect("an incarnation"));
         assert_eq!(present, Some(before.nodes[&id].incarnation), "it is told who lives");
         assert!(!metas.dead(id, SpawnToken::from_slice(&late.token).expect("a token")).await.known);
     }

@@ -4,7 +4,7 @@ use super::harness::{LIMIT, Metas, Node, free_port, until};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::Env;
 use capstan_proto::level::Level;
-use capstan_proto::rpc::door::Authenticator;
+use capstan_proto::rpc::authenticator::Authenticator;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::v1::raft_server::{Raft, RaftServer};
 use capstan_proto::rpc::v1::watch_client::WatchClient;
@@ -119,7 +119,8 @@ async fn joining_old_meta_server_keeps_the_level_from_rising() {
         if !invited {
             continue;
         }
-        // It was looked at, and has not joined yet: who looks now whether all read the next level does not find it.
+        // It was looked at, and has not joined yet: who looks now whether all read the next level does not
+        // find it.
         let raised = async { while level(&metas).await < Level::NEWEST.0 {} };
         let _ = tokio::time::timeout(BEYOND_LEVEL_CHECK, raised).await;
         old.accept_invitation.notify_one();

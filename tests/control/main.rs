@@ -11,7 +11,7 @@ mod failovers;
 mod harness;
 mod held;
 mod herds;
+mod incarnations;
 mod leases;
 mod levels;
-mod incarnations;
 mod replies;

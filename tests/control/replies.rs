@@ -114,8 +114,8 @@ const SAMPLE: usize = 30;
 /// The slow command: it scans all keys and matches none.
 const SLOW_COMMAND: &[u8] = b"KEYS nothing*\r\n";
 
-/// How long [`LONG`] takes here at least, as one of many in a transaction: alone it lets the lanes go and has a reply of
-/// its own, which takes longer.
+/// How long [`SLOW_COMMAND`] takes here at least, as one of many in a transaction: alone it lets the lanes go
+/// and has a reply of its own, which takes longer.
 async fn long_takes(node: &Node, client: &mut TcpStream) -> Duration {
     let sets: Vec<u8> = (0..KEYS).flat_map(|n| format!("SET key:{n} value\r\n").into_bytes()).collect();
     let (mut reader, mut writer) = client.split();
@@ -141,8 +141,9 @@ const LEASE_REMAINING: Duration = Duration::from_secs(1);
 /// run, and can be several times faster on an idle machine.
 const DURATION_FACTOR: u128 = 6;
 
-/// Everything that a client hears which sends, in the last part of a real lease of real meta servers that were stopped,
-/// a transaction that takes longer than the lease. Also says whether the transaction was executed.
+/// Everything that a client hears which sends, in the last part of a real lease of real meta servers that
+/// were stopped, a transaction that takes longer than the lease. Also says whether the transaction was
+/// executed.
 async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String, usize, bool) {
     let (mut metas, dir) = (Metas::start(1), dir());
     let node = primary_under(rules, &metas, &dir).await;
@@ -153,7 +154,8 @@ async fn heard_of_a_transaction_that_outlasts_the_lease(rules: Rules) -> (String
     until("the lease is nearly over", || left() <= LEASE_REMAINING).await;
     let left = left();
     let long = (DURATION_FACTOR * left.as_nanos() / each.as_nanos().max(1)) as usize + 1;
-    let transaction = [b"MULTI\r\nSET during 1\r\n".as_slice(), &SLOW_COMMAND.repeat(long), b"EXEC\r\n"].concat();
+    let transaction =
+        [b"MULTI\r\nSET during 1\r\n".as_slice(), &SLOW_COMMAND.repeat(long), b"EXEC\r\n"].concat();
     let begun = node.now();
     client.write_all(&transaction).await.expect("connected");
     let end = format!("*{}\r\n+OK\r\n{}", long + 1, "*0\r\n".repeat(long));

@@ -1,6 +1,6 @@
 //! Tests that a large array and its cursor survive every operation that copies data.
 
-use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, pause, signal};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
@@ -63,8 +63,7 @@ fn an_array_survives_a_slot_move_a_full_sync_a_failover_a_restart_and_a_restore(
         [primary, replica].iter().all(|it| content(*it) == wanted)
     });
 
-    let (backup, primary) =
-        (cluster.0.dir().join("backup").display().to_string(), cluster.shard(2).primary);
+    let (backup, primary) = (cluster.0.dir().join("backup").display().to_string(), cluster.shard(2).primary);
     cluster.wait("a backup is made", || cluster.succeeds(&["backup", "create", &backup]));
     work(primary, 30);
     cluster.done(&["backup", "restore", &backup, "--replace", "--yes"]);

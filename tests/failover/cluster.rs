@@ -160,8 +160,8 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait_for("the meta group has a leader", leader)
     }
 
-    /// Ends leases as soon as they can be, and waits until the old ones count no longer: one old TTL, and 1 % for the rate of
-    /// clocks (rule `delay-shorter-lease`).
+    /// Ends leases as soon as they can be, and waits until the old ones count no longer: one old TTL, and 1 %
+    /// for the rate of clocks (rule `delay-shorter-lease`).
     fn short_lease(&self) {
         self.done(&["settings", "set", "cluster-node-timeout", &TTL_FLOOR_MS.to_string()]);
         let set = now();
@@ -169,8 +169,8 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait("the old TTL is over", || now() - set > old * 1_000_000);
     }
 
-    /// Makes leases so long that none ends within the test, and waits until every primary has one. A failover that happens after
-    /// this has not waited for a lease.
+    /// Makes leases so long that none ends within the test, and waits until every primary has one. A failover
+    /// that happens after this has not waited for a lease.
     fn long_lease(&self) {
         self.done(&["settings", "set", "cluster-node-timeout", &TTL_LONG_MS.to_string()]);
         let is_long = |shard: &Shard| self.lease_left_ms(shard.primary) > TTL_LONG_MS / 2;
@@ -178,7 +178,8 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait("every primary has a long lease", || shards.iter().all(is_long));
     }
 
-    /// Lets a planned failover or a slot migration pause clients for as long as a slow machine needs, instead of giving up.
+    /// Lets a planned failover or a slot migration pause clients for as long as a slow machine needs, instead
+    /// of giving up.
     fn long_hold_limit(&self) {
         self.done(&["settings", "set", "hold-limit", &LIMIT.as_millis().to_string()]);
     }
@@ -220,7 +221,8 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait_until_served(before, |now| now.primary != before.primary)
     }
 
-    /// The same where the primary's next life may be back in time, and have more on its disk than its replica has.
+    /// The same where the primary's next life may be back in time, and have more on its disk than its replica
+    /// has.
     fn wait_for_another_epoch(&self, before: &Shard) -> Shard {
         self.wait_until_served(before, |now| now.epoch != before.epoch)
     }
@@ -234,7 +236,8 @@ pub(crate) trait ClusterAdmin: Sized {
         now
     }
 
-    /// Waits until a node's copy is on its disk. It is whole before that, but acknowledges nothing: a hand-over would wait for it.
+    /// Waits until a node's copy is on its disk. It is whole before that, but acknowledges nothing: a
+    /// hand-over would wait for it.
     fn wait_for_checkpoint(&self, port: u16) {
         self.wait("the checkpoint is written", || !ask(port, "INFO").contains("aof_rewrite_in_progress:1"));
     }
@@ -268,7 +271,7 @@ impl Cluster {
         cluster
     }
 
-    /// One whose leases do not end: see [`Asked::long_lease`].
+    /// One whose leases do not end: see [`ClusterAdmin::long_lease`].
     pub(crate) fn with_long_lease(shape: Shape) -> Self {
         let cluster = Self::start(shape);
         cluster.long_lease();
@@ -296,7 +299,8 @@ impl Cluster {
     }
 }
 
-/// Asserts that no two of the serving traces in a directory overlap (I4), and returns how many spans they hold.
+/// Asserts that no two of the serving traces in a directory overlap (I4), and returns how many spans they
+/// hold.
 pub(crate) fn check_traces(dir: &Path) -> usize {
     let mut traces = capstan_jepsen::serving::Traces::default();
     for path in files_in(dir, "serving") {

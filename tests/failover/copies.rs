@@ -1,6 +1,6 @@
 //! Tests of full syncs that are interrupted, and of a cluster that is stopped as a whole.
 
-use crate::cluster::{ClusterAdmin, Cluster, Shard, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, Shard, pause, signal};
 use crate::load::{KEYS_EACH, Load, counter};
 use crate::pauses::{address, key_of};
 use crate::talk::{Talk, ask};
@@ -66,7 +66,8 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let outcome = load.finish();
     assert_eq!((outcome.lost(), outcome.unknown), (0, 0), "{outcome:?}");
     let (wanted, values) = (keys(shard.primary), counters(shard.primary));
-    // It may have every key and still lack increments: then the primary's next life would have more, and lead again.
+    // It may have every key and still lack increments: then the primary's next life would have more, and lead
+    // again.
     let mut last = Talk::to(shard.primary);
     assert_eq!(last.ask("SET key-0 last"), "+OK");
     cluster.wait("the replica has every write", || last.ask("WAIT 1 1000") == ":1");

@@ -16,8 +16,8 @@ pub(crate) fn answer(port: u16, key: &str) -> String {
     tell(address(port), &format!("INCR {key}")).unwrap_or_else(|end| end.to_string())
 }
 
-/// Cuts links of the primary that it needs for its lease, and follows the failover until the cut is mended; then the same to the
-/// next primary.
+/// Cuts links of the primary that it needs for its lease, and follows the failover until the cut is mended;
+/// then the same to the next primary.
 fn is_replaced(test: &str, links: fn(u16) -> Vec<Link>) {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();

@@ -1,7 +1,7 @@
 //! Tests that kill the worker, its supervisor, or both, and that other processes are not mistaken for their
 //! successors.
 
-use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, alive, now, signal};
+use crate::cluster::{Cluster, ClusterAdmin, DEFAULT, Event, alive, now, signal};
 use crate::load::Load;
 use capstan_tests::process::{Process, free_port, wait_until};
 use rustix::process::Signal;

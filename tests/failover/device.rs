@@ -13,7 +13,8 @@ use std::process::Command;
 /// Environment variable set for the copy of the test that runs in the mount namespace.
 const IN_NAMESPACE: &str = "CAPSTAN_TEST_IN_MOUNT_NAMESPACE";
 
-/// Runs the calling test again in a mount namespace of its own. Its mounts and their loop devices end with the namespace.
+/// Runs the calling test again in a mount namespace of its own. Its mounts and their loop devices end with
+/// the namespace.
 pub(crate) fn apart(test: impl FnOnce()) {
     if std::env::var_os(IN_NAMESPACE).is_some() {
         return test();
@@ -61,7 +62,8 @@ impl Device {
         Self(dir)
     }
 
-    /// Its server is dead. Unmounting writes everything, so a copy from before takes the image's place: one of an instant.
+    /// Its server is dead. Unmounting writes everything, so a copy from before takes the image's place: one
+    /// of an instant.
     pub(crate) fn cut_power(&self) {
         run(r#"until cmp -s "$0.img" "$0.cut"; do cp "$0.img" "$0.cut"; done"#, &self.0);
         run(r#"umount "$0"; mv "$0.cut" "$0.img"; mount -o loop "$0.img" "$0""#, &self.0);

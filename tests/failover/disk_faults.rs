@@ -1,7 +1,7 @@
 //! Tests of full, read-only, failing, slow or hung disks under load. Reads continue, and a replica with a
 //! working disk takes over. If there is none, writes get an error with the reason. Recovery is automatic.
 
-use crate::cluster::{ClusterAdmin, Cluster, now};
+use crate::cluster::{Cluster, ClusterAdmin, now};
 use crate::device::apart;
 use crate::load::{Load, REPLY_TIMEOUT};
 use crate::pauses::address;
@@ -25,8 +25,8 @@ fn ails(cluster: &Wired, port: u16, how: &str) {
     }
 }
 
-/// The default patience, which the tests' clusters do not have otherwise; and no disk is sick for hanging, so that no clock has to
-/// show which of the two has acted.
+/// The default patience, which the tests' clusters do not have otherwise; and no disk is sick for hanging, so
+/// that no clock has to show which of the two has acted.
 fn races(port: u16) {
     let patience = Config::default().number(Key::DiskPatience);
     assert_eq!(ask(port, &format!("CONFIG SET disk-patience {patience} disk-timeout 3600000")), "+OK");
@@ -212,7 +212,7 @@ fn dev_runs_on_when_a_node_has_damaged_data_and_status_reports_it() {
     std::fs::write(data.join("manifest"), "something else").expect("room");
     cluster.0.restart().expect("it gets ready");
     says(&cluster, &["status"], "cannot start: the data is damaged");
-    std::fs::rename(&data, data.with_extension("damaged")).expect("its folder");
+    std::fs::rename(&data, data.with_extension("damaged")).expect("its directory");
     cluster.wait_until_whole();
     cluster.wait("it is copied to", || ask(shard.replicas[0], "DBSIZE") == ":200");
 }

@@ -1,7 +1,7 @@
 //! Tests of eviction in a cluster: replicas apply their primary's evictions, including across a failover and
 //! during a slot move.
 
-use crate::cluster::{ClusterAdmin, Cluster};
+use crate::cluster::{Cluster, ClusterAdmin};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 

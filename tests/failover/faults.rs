@@ -29,7 +29,12 @@ pub(crate) struct Fault {
 
 impl Fault {
     /// Waits until the only replica of a shard executes a write, which must be the first of its key.
-    pub(crate) fn answered(cluster: &impl ClusterAdmin, before: &Shard, done: u64, key: &str) -> (Self, Shard) {
+    pub(crate) fn answered(
+        cluster: &impl ClusterAdmin,
+        before: &Shard,
+        done: u64,
+        key: &str,
+    ) -> (Self, Shard) {
         let [successor] = before.replicas[..] else { panic!("one replica: {before:?}") };
         let mut said = String::new();
         let serves = wait_until(crate::cluster::LIMIT, || {

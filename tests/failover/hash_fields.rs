@@ -1,6 +1,6 @@
 //! Tests that the expiry times of hash fields survive every operation that copies data.
 
-use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, pause, signal};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;

@@ -39,7 +39,8 @@ fn restart_metas(cluster: &mut Wired) {
     (1..=METAS).for_each(|id| cluster.start_meta(id));
 }
 
-/// Waits until `check` names the node that the shard waits for, and then for ten times `restart-wait`: nobody takes over.
+/// Waits until `check` names the node that the shard waits for, and then for ten times `restart-wait`: nobody
+/// takes over.
 fn waits_for(cluster: &Wired, shard: &Shard, port: u16) {
     let check = || cluster.printed(&["check"]).split_whitespace().collect::<Vec<_>>().join(" ");
     cluster.wait("check names it", || {

@@ -234,8 +234,8 @@ impl Outcome {
         self.lost.values().sum()
     }
 
-    /// For how long increments were acknowledged that are gone, in milliseconds: from the first to the last of them. A client that
-    /// is slow to read the last reply adds nothing.
+    /// For how long increments were acknowledged that are gone, in milliseconds: from the first to the last
+    /// of them. A client that is slow to read the last reply adds nothing.
     pub(crate) fn lost_ms(&self) -> u64 {
         let gone = self.gone();
         gone.first()
@@ -243,7 +243,8 @@ impl Outcome {
             .map_or(0, |(last, first)| last.sent.saturating_sub(first.at).div_ceil(1_000_000))
     }
 
-    /// Those increments, the newest first. A counter that has been counted up since then shows which: it came by the same value again.
+    /// Those increments, the newest first. A counter that has been counted up since then shows which: it came
+    /// by the same value again.
     pub(crate) fn gone(&self) -> Vec<Ack> {
         let mut least: BTreeMap<(u64, u64), u64> = BTreeMap::new();
         let gone = |ack: &&Ack| {

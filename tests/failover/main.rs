@@ -6,7 +6,6 @@
 //! `capstan-bench failovers` and `tests/repeat`.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // prints measurements, and the logs of a failed run
 
-mod disk_faults;
 mod arrays;
 mod aside;
 mod client_pause;
@@ -15,6 +14,7 @@ mod copies;
 mod cuts;
 mod deaths;
 mod device;
+mod disk_faults;
 mod disks;
 mod eviction;
 mod faults;

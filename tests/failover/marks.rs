@@ -4,7 +4,7 @@
 //! A host's death is simulated by ending the supervisor and the worker together, so that the exit is not
 //! reported.
 
-use crate::cluster::{ClusterAdmin, Cluster, LIMIT, TTL_FLOOR_MS, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, LIMIT, TTL_FLOOR_MS, pause, signal};
 use crate::talk::{ask, key_in};
 use capstan_tests::dev::Shape;
 use capstan_tests::process::{redis_server, wait_until};
@@ -45,7 +45,8 @@ fn node_seen(observer: u16, port: u16) -> String {
     format!("{} {} {} {} {slots}", word(2), word(7), field(&entry, "role"), field(&entry, "health"))
 }
 
-/// The state of the cluster, whether slots have failed, and the replies for a slot of the observer and a slot of another shard.
+/// The state of the cluster, whether slots have failed, and the replies for a slot of the observer and a slot
+/// of another shard.
 fn cluster_seen(observer: Pair, other: Pair) -> String {
     let info = ask(observer.primary, "CLUSTER INFO");
     let state = info.split(' ').find(|word| word.starts_with("cluster_state:")).unwrap_or_default();
@@ -61,7 +62,8 @@ fn expect(server: &str, right: &str, seen: impl Fn() -> String) {
     assert!(wait_until(LIMIT, || seen() == right), "{server} shows\n{}\ninstead of\n{right}", seen());
 }
 
-/// Kills a replica, then a primary that has one, then its successor. Both servers are held to the same answers.
+/// Kills a replica, then a primary that has one, then its successor. Both servers are held to the same
+/// answers.
 fn kill_in_turn(server: &str, [observer, first, second]: [Pair; 3], kill: impl Fn(u16)) {
     let at = observer.primary;
     for pair in [observer, first, second] {

@@ -11,7 +11,7 @@ use crate::load::{Load, Outcome};
 use crate::pauses::address;
 use crate::wired::{Links, Wired};
 use capstan_proto::slot::Slot;
-use capstan_tests::matrix::{MigrationFault, Cell, Hit, Phase, Side, table};
+use capstan_tests::matrix::{Cell, Hit, MigrationFault, Phase, Side, table};
 use capstan_tests::process::wait_until;
 use capstan_tests::proxy::Link;
 use capstan_tests::wire::{Wire, encode, number};
@@ -204,7 +204,8 @@ impl Matrix {
         Sides { source, target }
     }
 
-    /// Both nodes of the owner have every old key as it was written, and the other two have no key of these slots.
+    /// Both nodes of the owner have every old key as it was written, and the other two have no key of these
+    /// slots.
     fn until_keys_are_at_their_owner(&self) {
         let Sides { source, target } = self.sides();
         for port in [source.primary, source.replicas[0]] {
@@ -228,7 +229,8 @@ fn kill(cluster: &Wired, port: u16) {
     cluster.wait_for_restart(port, incarnation);
 }
 
-/// Asserts that a write is lost only with a primary that has served its key and was replaced, and none by the move.
+/// Asserts that a write is lost only with a primary that has served its key and was replaced, and none by the
+/// move.
 fn only_failovers_have_lost(outcome: &Outcome, cell: Option<Cell>, before: &Sides, after: &Sides) {
     let replaced = |old: &Shard| {
         [&after.source, &after.target].iter().any(|new| new.number == old.number && new.epoch != old.epoch)

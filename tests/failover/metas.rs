@@ -1,7 +1,7 @@
 //! Tests in which meta servers fail while a primary dies. Nothing is decided without a quorum, and the
 //! failover follows once there is one.
 
-use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, now, signal};
+use crate::cluster::{Cluster, ClusterAdmin, DEFAULT, Event, now, signal};
 use crate::cuts::answer;
 use crate::load::Load;
 use crate::pauses::key_of;

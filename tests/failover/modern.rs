@@ -1,7 +1,7 @@
 //! Tests of slot migration through the commands of Redis 8.4 and Valkey 9, and of maintenance notifications
 //! to clients.
 
-use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, pause, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;
@@ -52,7 +52,8 @@ impl TwoShards {
 
     /// Does something while a node stands still, so that no move with it can end.
     fn without(&self, port: u16, deed: impl FnOnce()) {
-        // A move begins only if its target has counted its keys since its slots last changed. `check` waits a while for that.
+        // A move begins only if its target has counted its keys since its slots last changed. `check` waits a
+        // while for that.
         (0..3).for_each(|_| drop(self.cluster.verb(&["check"])));
         let worker = self.cluster.worker(port);
         pause(worker);

@@ -1,6 +1,6 @@
 //! Tests of slot migration under load: no write is lost, and clients see at most a short pause (I9, I10).
 
-use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, Shard, signal};
+use crate::cluster::{Cluster, ClusterAdmin, DEFAULT, Event, Shard, signal};
 use crate::load::Load;
 use crate::planned::unhurried;
 use rustix::process::Signal;
@@ -48,7 +48,8 @@ fn a_move_ends_whoever_of_the_two_primaries_is_killed_meanwhile() {
         let begin = || cluster.verb(&["move-slots", "1", "2", "--count", "1500", "--no-wait"]);
         cluster.wait("the slots begin to move", || begin().status.success());
         signal(cluster.worker(before.primary), Signal::KILL);
-        // The slots may have moved by then. Its next life leads again if that has more on disk than its replica has applied.
+        // The slots may have moved by then. Its next life leads again if that has more on disk than its
+        // replica has applied.
         let leads =
             |shard: &Shard| shard.number == before.number && shard.epoch > before.epoch && shard.serving;
         cluster.wait("the next primary", || cluster.shards().iter().any(leads));

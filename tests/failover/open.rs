@@ -1,6 +1,6 @@
 //! Tests of Redis-style slot changes that are interleaved with a failover or a write.
 
-use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, pause, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;

@@ -1,6 +1,6 @@
 //! Tests of a primary that is frozen for longer than its lease, and then resumes.
 
-use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Shard, now, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, DEFAULT, Shard, now, pause, signal};
 use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use crate::talk::{Talk, ask};

@@ -1,7 +1,7 @@
 //! Tests of planned changes. No acknowledged write is lost (I10), and an operation that began before the
 //! change does not execute after it.
 
-use crate::cluster::{ClusterAdmin, Cluster, DEFAULT, Event, signal};
+use crate::cluster::{Cluster, ClusterAdmin, DEFAULT, Event, signal};
 use crate::load::Load;
 use crate::pauses::{ended_or, key_of};
 use crate::talk::{Talk, ask};
@@ -58,8 +58,8 @@ fn a_rolling_restart_by_sigterm_loses_nothing() {
     let silence = silences.max().unwrap_or_default();
     outcome.say("rolling-restart", silence);
     assert_eq!(outcome.lost(), 0, "I10: {outcome:?}");
-    // A command can be on its way while the server closes the connection: this client does not send it again, as real ones
-    // do (`tests/real-clients/rolling`). At most one for each connection that a restart closes.
+    // A command can be on its way while the server closes the connection: this client does not send it again,
+    // as real ones do (`tests/real-clients/rolling`). At most one for each connection that a restart closes.
     let closed = CLIENTS * cluster.0.nodes().len() as u64;
     assert!(outcome.unknown <= closed, "{} of {closed}: {outcome:?}", outcome.unknown);
     let lost = |event: &Event| event.what.contains("data lost");
@@ -81,7 +81,8 @@ fn a_transaction_that_was_begun_before_a_failover_is_not_executed_after_it() {
     let reply = client.0.tell("EXEC").unwrap_or_default();
     assert!(!reply.starts_with('*'), "it was executed: {reply}");
     assert_eq!(ask(after.primary, &format!("GET {key}")), "first");
-    // Nor with its reply withheld (rule `reply-under-lease`): the old primary follows the new one, and has what that has.
+    // Nor with its reply withheld (rule `reply-under-lease`): the old primary follows the new one, and has
+    // what that has.
     cluster.wait_until_whole();
     let mut old = Talk::to(before.primary);
     assert_eq!([old.ask("READONLY"), old.ask(&format!("GET {key}"))], ["+OK", "first"]);

@@ -1,12 +1,13 @@
 //! Tests of pub/sub across a cluster: ordering, routing, moving slots, and nodes that fail over, restart,
 //! hang or leave.
 
-use crate::cluster::{ClusterAdmin, Cluster, signal};
+use crate::cluster::{Cluster, ClusterAdmin, signal};
 use capstan_tests::dev::Shape;
 use capstan_tests::talk::{Talk, ask, key_in};
 use rustix::process::Signal;
 
-/// Two shards with a replica each. Returns the ports as primary and replica of the first shard, then of the second.
+/// Two shards with a replica each. Returns the ports as primary and replica of the first shard, then of the
+/// second.
 fn start() -> (Cluster, [u16; 4]) {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();

@@ -83,7 +83,8 @@ impl Redis {
         self.servers.iter().map(|(port, _)| address(*port)).collect()
     }
 
-    /// Waits until every slot is served and the shard with the keys has a replica; its primary, and that replica.
+    /// Waits until every slot is served and the shard with the keys has a replica; its primary, and that
+    /// replica.
     fn whole(&self) -> (&(u16, Server), &(u16, Server)) {
         let members = [&self.servers[0], &self.servers[SLOTS.len()]];
         let replica = eventually("the cluster of redis-server is complete", || {

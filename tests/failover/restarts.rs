@@ -118,7 +118,8 @@ impl Run {
         self.clients.clone().flat_map(|client| (0..KEYS_EACH).map(move |key| (client, key)))
     }
 
-    /// Every machine, and every other time once more while they come back. How many writes are lost, and of how many ms.
+    /// Every machine, and every other time once more while they come back. How many writes are lost, and of
+    /// how many ms.
     fn of_all(&mut self, blow: Crash) -> (u64, u64) {
         let load = self.load();
         let ports: Vec<u16> = self.cluster.clients().iter().map(|node| node.port()).collect();
@@ -148,7 +149,8 @@ impl Run {
         (outcome.lost().max(gone.len() as u64), gone.iter().map(age).max().unwrap_or_default())
     }
 
-    /// The machine of each primary loses power. How many writes are lost, and of how many ms: none that a replica had.
+    /// The machine of each primary loses power. How many writes are lost, and of how many ms: none that a
+    /// replica had.
     fn of_primaries(&mut self) -> (u64, u64) {
         let (before, load) = (self.shards.clone(), self.load());
         let ports = Vec::from_iter(before.iter().map(|shard| shard.primary));

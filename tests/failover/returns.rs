@@ -85,7 +85,8 @@ fn lagging_replica_without_election() -> bool {
     let runs_ahead_and_dies = |cluster: &mut Wired, name, keys: usize| {
         cluster.cuts.cut(Link::Peers(shard.primary));
         fill(&shard, name, MISSED_KEYS);
-        // A heartbeat counts keys before their batch is sealed. One that counts a later key has the position of those.
+        // A heartbeat counts keys before their batch is sealed. One that counts a later key has the position
+        // of those.
         assert_eq!(ask(shard.primary, "SET later one"), "+OK");
         let heard = |nodes: serde_json::Value| (0..2).any(|at| nodes[at]["keys"] == keys + 1);
         cluster.wait("the meta leader has heard of it", || cluster.json(&["nodes"]).is_some_and(heard));

@@ -1,7 +1,7 @@
 //! Tests of scripts in a cluster: which undeclared keys they may access on primaries, replicas and moving
 //! slots, and long-running scripts.
 
-use crate::cluster::{ClusterAdmin, Cluster, signal};
+use crate::cluster::{Cluster, ClusterAdmin, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
@@ -127,7 +127,8 @@ fn opposing_scripts_without_flags_complete_from_their_first_run() {
     assert_eq!(Talk::to(shard.primary).0.ask(&["EVAL", measure, "0"]).expect("a reply"), b":8\r\n");
 }
 
-/// Has twelve clients run a script that increments two keys of different slots, half of the clients in the opposite order.
+/// Has twelve clients run a script that increments two keys of different slots, half of the clients in the
+/// opposite order.
 fn assert_opposing_scripts_run_whole(key_count: &str, padding_bytes: usize, in_transaction: bool) {
     const CLIENTS: usize = 12;
     const ROUNDS: usize = 15;

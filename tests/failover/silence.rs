@@ -23,7 +23,8 @@ pub(crate) fn paced(nodes: &[SocketAddr], n: u64) -> Load {
     Load::paced(nodes, n * CLIENTS..(n + 1) * CLIENTS, Duration::from_millis(1000 * CLIENTS / RATE))
 }
 
-/// Says what was lost with a primary that was cut from everybody, and for how many milliseconds it had acknowledged that.
+/// Says what was lost with a primary that was cut from everybody, and for how many milliseconds it had
+/// acknowledged that.
 pub(crate) fn say_lost(whose: &str, round: u32, outcome: &Outcome) -> u64 {
     let lost_ms = outcome.lost_ms();
     println!(
@@ -64,7 +65,8 @@ fn a_primary_cut_from_only_one_side_loses_nothing_and_keeps_nobody_waiting() {
     let mut loads = 0..;
     for round in rounds() {
         for (name, link) in [("replicas", Link::Peers as fn(u16) -> Link), ("meta", Link::Meta)] {
-            // If the machine stalls the side that is left, nobody hears the primary and it is right to wait. A fault shows every time.
+            // If the machine stalls the side that is left, nobody hears the primary and it is right to wait.
+            // A fault shows every time.
             let held = loads.by_ref().take(3).all(|n| holds_back(&cluster, (name, link), round, n));
             assert!(!held, "cut from {name}: replies were held back");
         }
@@ -72,7 +74,8 @@ fn a_primary_cut_from_only_one_side_loses_nothing_and_keeps_nobody_waiting() {
     cluster.nobody_served_twice();
 }
 
-/// Cuts the primary from one side under the `n`th load, which loses nothing. Says whether replies were held back.
+/// Cuts the primary from one side under the `n`th load, which loses nothing. Says whether replies were held
+/// back.
 fn holds_back(cluster: &Wired, (name, link): (&str, fn(u16) -> Link), round: u32, n: u64) -> bool {
     let before = cluster.shard(1);
     let load = paced(&cluster.clients(), n);

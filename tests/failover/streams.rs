@@ -1,7 +1,7 @@
 //! Tests that streams, their groups and pending lists survive every operation that copies data, and tests of
 //! blocked consumers.
 
-use crate::cluster::{ClusterAdmin, Cluster, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, pause, signal};
 use crate::talk::{Talk, ask};
 use capstan_tests::dev::Shape;
 use rustix::process::Signal;

@@ -6,7 +6,8 @@ use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
 use capstan_tests::proxy::Link;
 
-/// A primary that is cut off from its only replica, with the write of `k` that it has executed and cannot acknowledge.
+/// A primary that is cut off from its only replica, with the write of `k` that it has executed and cannot
+/// acknowledge.
 fn with_a_waiting_write(prepare: impl Fn(&Wired)) -> (Wired, u16, Talk) {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.wait_for_level(6);

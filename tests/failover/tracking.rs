@@ -1,6 +1,7 @@
-//! Client-side caches and keyspace events in a cluster: on replicas, and through slot moves, failovers and a lost lease.
+//! Client-side caches and keyspace events in a cluster: on replicas, and through slot moves, failovers and a
+//! lost lease.
 
-use crate::cluster::{ClusterAdmin, Cluster, signal};
+use crate::cluster::{Cluster, ClusterAdmin, signal};
 use capstan_tests::dev::Shape;
 use capstan_tests::talk::{Talk, ask, key_in};
 use rustix::process::Signal;

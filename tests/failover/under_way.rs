@@ -3,7 +3,7 @@
 //!
 //! At a rate of one byte per second, only the first piece is copied.
 
-use crate::cluster::{ClusterAdmin, Cluster};
+use crate::cluster::{Cluster, ClusterAdmin};
 use crate::talk::Talk;
 use capstan_tests::deadline::WaitInTime;
 use capstan_tests::dev::Shape;

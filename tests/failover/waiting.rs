@@ -1,7 +1,7 @@
 //! Tests of WAITAOF, a replica's client count, and commands on a slot that migrates key by key, in a real
 //! cluster.
 
-use crate::cluster::{ClusterAdmin, Cluster};
+use crate::cluster::{Cluster, ClusterAdmin};
 use crate::talk::{Talk, ask, key_in};
 use capstan_tests::dev::Shape;
 

@@ -151,7 +151,8 @@ impl Wired {
         self.fleet.start(name, command);
     }
 
-    /// As long as this file is there, the disk under a server hangs, if that is a debug build: `node-PORT`, `meta-ID`.
+    /// As long as this file is there, the disk under a server hangs, if that is a debug build: `node-PORT`,
+    /// `meta-ID`.
     pub(crate) fn hangs_while(&self, server: &str) -> PathBuf {
         self.fleet.path(&format!("{server}.hangs"))
     }
@@ -278,7 +279,8 @@ impl Wired {
         struck
     }
 
-    /// The machines of these data nodes, which were killed, have lost power. On devices all have, those of the meta servers too.
+    /// The machines of these data nodes, which were killed, have lost power. On devices all have, those of
+    /// the meta servers too.
     pub(crate) fn cut_power(&self, ports: &[u16], mut seed: impl FnMut() -> u64) {
         if self.devices.is_empty() {
             return ports.iter().for_each(|port| cut_power(&self.dir(*port), seed()).expect("its files"));

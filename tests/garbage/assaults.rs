@@ -322,7 +322,9 @@ async fn never_reads(port: &Port, victim: &Victim) -> io::Result<String> {
             get
         }
         // Pings of HTTP/2, each to be answered.
-        PortProtocol::MetaRaw | PortProtocol::MetaGreeted => [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], b"garbage!"].concat(),
+        PortProtocol::MetaRaw | PortProtocol::MetaGreeted => {
+            [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], b"garbage!"].concat()
+        }
         PortProtocol::PeerRaw | PortProtocol::PeerGreeted => port.sensible_bytes(),
     };
     let base = victim.baseline(port);

@@ -43,7 +43,8 @@ impl Port {
         match self.protocol {
             PortProtocol::Client | PortProtocol::MetaRaw | PortProtocol::PeerRaw => {}
             PortProtocol::MetaGreeted | PortProtocol::PeerGreeted => {
-                let service = if self.protocol == PortProtocol::MetaGreeted { Service::Meta } else { Service::Peer };
+                let service =
+                    if self.protocol == PortProtocol::MetaGreeted { Service::Meta } else { Service::Peer };
                 handshake(&mut stream, Side::Dialer, service, &self.secret, &RealRandom)
                     .await
                     .map_err(io::Error::other)?;
@@ -85,8 +86,8 @@ impl Port {
                 b"*-9223372036854775808\r\n".to_vec(),
             ],
             PortProtocol::MetaRaw | PortProtocol::MetaGreeted => {
-                // A DATA frame and a HEADERS frame of 16 MiB less one, the largest that HTTP/2 can announce; and a
-                // gRPC message of 4 GiB in a small frame.
+                // A DATA frame and a HEADERS frame of 16 MiB less one, the largest that HTTP/2 can announce;
+                // and a gRPC message of 4 GiB in a small frame.
                 let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
                 let frame = |head: &[u8]| [&preface[..], head].concat();
                 vec![

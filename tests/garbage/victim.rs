@@ -106,8 +106,8 @@ impl Victim {
         self.process(port).1 + self.left_bytes
     }
 
-    /// Waits until the process behind a port has given back what earlier assaults left free: a node keeps that for a
-    /// while. If much of it stays, what is measured next tells.
+    /// Waits until the process behind a port has given back what earlier assaults left free: a node keeps
+    /// that for a while. If much of it stays, what is measured next tells.
     pub(crate) async fn settle(&mut self, port: &Port) -> io::Result<()> {
         if self.process(port).0 == self.node_pid {
             self.ask(&["MEMORY", "PURGE"]).await?;
@@ -121,8 +121,8 @@ impl Victim {
         Ok(())
     }
 
-    /// Every port answers, the data is as it was, and nobody was restarted. A port may need a moment to get rid of the
-    /// connections of an assault: it is asked until the limit.
+    /// Every port answers, the data is as it was, and nobody was restarted. A port may need a moment to get
+    /// rid of the connections of an assault: it is asked until the limit.
     pub(crate) async fn check(&self, limit: Duration) -> Result<(), String> {
         let answered = tokio::time::timeout(limit, async {
             loop {

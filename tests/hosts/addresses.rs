@@ -11,7 +11,8 @@ fn machine(numbers: [u8; 3]) -> String {
     format!("machine {}", numbers.map(|number| address(number).to_string()).join(","))
 }
 
-/// Waits until the group has recorded these addresses and reaches a member at each, and the data nodes are listed there.
+/// Waits until the group has recorded these addresses and reaches a member at each, and the data nodes are
+/// listed there.
 #[track_caller]
 fn await_members(numbers: [u8; 3]) {
     let expected = BTreeSet::from(numbers.map(|number| format!("{}:7050", address(number))));

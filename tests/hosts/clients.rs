@@ -1,8 +1,9 @@
-//! Real clients that run while a host dies. `tests/hosts/run` installs them, and names their directory in `CAPSTAN_HOST_CLIENTS`;
-//! without that variable there are none.
+//! Real clients that run while a host dies. `tests/hosts/run` installs them, and names their directory in
+//! `CAPSTAN_HOST_CLIENTS`; without that variable there are none.
 //!
-//! Each client makes one cluster connection, and then repeats a round: it writes 30 keys of its own, and reads `key:0` to
-//! `key:29` from replicas. It prints a line for each round: `ok`, `error ...`, or `wrong ...` if it read a wrong value.
+//! Each client makes one cluster connection, and then repeats a round: it writes 30 keys of its own, and
+//! reads `key:0` to `key:29` from replicas. It prints a line for each round: `ok`, `error ...`, or
+//! `wrong ...` if it read a wrong value.
 
 use crate::site::{HOSTS, eventually, output, redis_cli};
 use std::fs::File;
@@ -41,7 +42,8 @@ impl Clients {
         Self(ALL.into_iter().map(start).collect())
     }
 
-    /// Waits until every client is served in rounds that begin after this call. None may ever have read a wrong value.
+    /// Waits until every client is served in rounds that begin after this call. None may ever have read a
+    /// wrong value.
     #[track_caller]
     pub(crate) fn await_service(&self) {
         let under_way: Vec<usize> = self.0.iter().map(|(name, _)| rounds_of(name).len() + 1).collect();

@@ -1,4 +1,5 @@
-//! Three hosts with wildcard binds and no announce settings form a cluster. One dies; then all come back at new addresses.
+//! Three hosts with wildcard binds and no announce settings form a cluster. One dies; then all come back at
+//! new addresses.
 
 use crate::clients::Clients;
 use crate::site::{

@@ -100,11 +100,13 @@ pub(crate) fn write_keys(host: &str, keys: Range<usize>) {
     });
 }
 
-/// Waits until the cluster has no error and no warning, and every node agrees. Then every key must be there, on two nodes.
+/// Waits until the cluster has no error and no warning, and every node agrees. Then every key must be there,
+/// on two nodes.
 #[track_caller]
 pub(crate) fn assert_healthy(meta: &str, keys: usize) {
     eventually("the cluster is healthy", || capstan(meta, "check --strict"));
-    // Just after a restart a node still lists old addresses, and redis-cli would dial a dead one for two minutes.
+    // Just after a restart a node still lists old addresses, and redis-cli would dial a dead one for two
+    // minutes.
     eventually("redis-cli finds all nodes in agreement", || {
         output(Command::new("timeout").args("10 redis-cli --cluster check two:7000".split(' ')))
     });

@@ -32,7 +32,8 @@ where
     assert!(steps < TRANSITIONS_MAX, "not exhaustive");
 }
 
-/// Explores until this property breaks, and prints the shortest schedule that breaks it; fails if there is none.
+/// Explores until this property breaks, and prints the shortest schedule that breaks it; fails if there is
+/// none.
 pub(crate) fn breaks<M>(name: &str, property: &'static str, model: M)
 where
     M: Model + Send + Sync + 'static,

@@ -71,7 +71,8 @@ impl Checks {
         self.versions.insert(topology.version, topology.clone());
     }
 
-    /// A command on a slot was executed; `able` are the processes that could have executed one at this very instant.
+    /// A command on a slot was executed; `able` are the processes that could have executed one at this very
+    /// instant.
     pub(crate) fn executed(&mut self, slot: Slot, now: Served, able: &[String]) {
         self.executed += 1;
         self.at_most_one(slot, now.at, able);

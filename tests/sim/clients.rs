@@ -60,7 +60,8 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
     let mut waiting = VecDeque::new();
     loop {
         let chance = core.engine.env.random.u64();
-        let pause = COMMAND_INTERVAL_MS.start + chance % (COMMAND_INTERVAL_MS.end - COMMAND_INTERVAL_MS.start);
+        let pause =
+            COMMAND_INTERVAL_MS.start + chance % (COMMAND_INTERVAL_MS.end - COMMAND_INTERVAL_MS.start);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         answer(stage, machine, core, &mut waiting);
         if stage.is_quiet() {
@@ -77,8 +78,12 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
             Served { by: stage.name(machine), epoch: ran.tenure.epoch, at: stage.now.nanos() },
         );
         match command.about {
-            CommandKind::Write(serial) => stage.wrote(slot, ran.tenure.epoch, &command.key, (serial, ran.batch)),
-            CommandKind::Read if *kind == b'$' => stage.read(slot, ran.tenure.epoch, &command.key, number(&reply)),
+            CommandKind::Write(serial) => {
+                stage.wrote(slot, ran.tenure.epoch, &command.key, (serial, ran.batch))
+            }
+            CommandKind::Read if *kind == b'$' => {
+                stage.read(slot, ran.tenure.epoch, &command.key, number(&reply))
+            }
             CommandKind::Read | CommandKind::Other => {}
         }
         let late = (chance >> 32).is_multiple_of(LATE_ONE_IN);

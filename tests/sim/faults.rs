@@ -1,7 +1,7 @@
 //! The faults that the driver injects into processes and links.
 
 use crate::deaths::Death;
-use crate::plan::{Cut, Fault, Kill, METAS, NODES, SHARDS, NodeSelector};
+use crate::plan::{Cut, Fault, Kill, METAS, NODES, NodeSelector, SHARDS};
 use crate::world::{DriverAction, World, machine_of, meta_name};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -74,7 +74,9 @@ impl World {
                     self.kill(ms, Kill::Leader { down_ms: 3_000 });
                 }
             }
-            Kill::WithSupervisor { who, down_ms } => self.kill_node(ms, self.node(who), End::Unwitnessed, down_ms),
+            Kill::WithSupervisor { who, down_ms } => {
+                self.kill_node(ms, self.node(who), End::Unwitnessed, down_ms)
+            }
             Kill::Machine { who, down_ms } => self.kill_node(ms, self.node(who), End::PowerLoss, down_ms),
             Kill::Shard { shard, respawn_ms } => {
                 self.kill_node(ms, shard, End::Witnessed, respawn_ms);
@@ -194,7 +196,8 @@ impl World {
         // A killed process holds no lock.
         self.node_disks[node].lose_power();
         self.down.push(name.clone());
-        let again = if end == End::PowerLoss { DriverAction::SwitchOn(name) } else { DriverAction::Restart(name) };
+        let again =
+            if end == End::PowerLoss { DriverAction::SwitchOn(name) } else { DriverAction::Restart(name) };
         self.later(ms + down_ms.max(1), again);
     }
 

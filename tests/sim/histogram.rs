@@ -10,7 +10,8 @@ pub(crate) fn sum(outcomes: &[Outcome], of: impl Fn(&str) -> bool) -> u64 {
     counts.filter(|(name, _)| of(name)).map(|(_, count)| count).sum()
 }
 
-/// A row for each name: the sum, the seeds that have any, and how many a seed has at least, in the middle, at most.
+/// A row for each name: the sum, the seeds that have any, and how many a seed has at least, in the middle, at
+/// most.
 pub(crate) fn of(outcomes: &[Outcome]) -> String {
     let names: BTreeSet<&String> = outcomes.iter().flat_map(|outcome| outcome.counts.keys()).collect();
     let mut text = format!("{:<44} {:>8} {:>6}   a seed: min, median, max", "", "in all", "seeds");

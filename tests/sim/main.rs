@@ -26,8 +26,8 @@ mod node;
 mod operator;
 mod plan;
 mod process;
-mod sim_env;
 mod seeds;
+mod sim_env;
 mod stage;
 mod world;
 
@@ -112,8 +112,8 @@ fn a_seed_replays_to_the_same_trace() {
     }
 }
 
-/// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again. The seed that did so last is
-/// tried first, to save the search.
+/// A rule is switched off: some seed notices by a check that speaks of `signs`, and does so again. The seed
+/// that did so last is tried first, to save the search.
 fn is_found_and_replays(rule: Rule, likely: u64, signs: &[&str]) {
     FAILOVERS.finds(rule, std::iter::once(likely).chain(1..=BUDGET), signs);
 }

@@ -84,15 +84,31 @@ pub(crate) enum Fault {
     Cut(Cut),
     /// A data node is cut off, and its disk is attached to the spare machine. The node is started there while
     /// the first process keeps running. With `kill_leader_ms`, the meta leader dies at about the same time.
-    MoveNode { node: usize, start_ms: u64, kill_leader_ms: Option<u64>, for_ms: u64 },
+    MoveNode {
+        node: usize,
+        start_ms: u64,
+        kill_leader_ms: Option<u64>,
+        for_ms: u64,
+    },
     /// An operator changes the lease duration.
-    SetTtl { ms: u64 },
+    SetTtl {
+        ms: u64,
+    },
     /// An operator requests a failover. With `forced`, it happens whether or not the replica has caught up.
-    Failover { shard: usize, forced: bool },
+    Failover {
+        shard: usize,
+        forced: bool,
+    },
     /// A data node gets SIGTERM, hands over, exits, and is restarted.
-    HandOver { who: NodeSelector, down_ms: u64 },
+    HandOver {
+        who: NodeSelector,
+        down_ms: u64,
+    },
     /// A primary's worker is killed during a planned failover of its shard.
-    KillInFailover { shard: usize, after_ms: u64 },
+    KillInFailover {
+        shard: usize,
+        after_ms: u64,
+    },
 }
 
 /// The plan of one run.

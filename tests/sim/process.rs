@@ -1,7 +1,7 @@
 //! Observes a running node process from outside.
 
 use crate::contents;
-use crate::ledger::{Ledger, ProcessId, Opening};
+use crate::ledger::{Ledger, Opening, ProcessId};
 use crate::logs::Logs;
 use capstan_node::core::NodeCore;
 use capstan_node::view::View;

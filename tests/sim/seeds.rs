@@ -111,8 +111,9 @@ impl Scenario {
         assert!(broken.is_empty(), "{} seeds failed:\n{}", broken.len(), broken.join("\n"));
     }
 
-    /// A rule is switched off: one of these seeds notices by a check that begins with one of `signs`, and does so again. The first
-    /// one is likely to, and runs alone. A seed that breaks in another way must be sound with the rule on.
+    /// A rule is switched off: one of these seeds notices by a check that begins with one of `signs`, and
+    /// does so again. The first one is likely to, and runs alone. A seed that breaks in another way must be
+    /// sound with the rule on.
     pub(crate) fn finds(self, rule: Rule, mut seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
         let name = rule.name();
         let notices = |outcome: &Outcome| {

@@ -2,8 +2,8 @@
 //! randomness, and a disk that can move between machines.
 
 use capstan_proto::env::{
-    BootInstant, BoxFuture, Clock, Disk, Env, Files, DirLock, Listener, MemDisk, MemFiles, Net, Random, Store,
-    Stream, UnixMs,
+    BootInstant, BoxFuture, Clock, DirLock, Disk, Env, Files, Listener, MemDisk, MemFiles, Net, Random,
+    Store, Stream, UnixMs,
 };
 use capstan_proto::rules::Rules;
 use parking_lot::Mutex;
@@ -159,8 +159,8 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// What a process on this machine touches the world through; `life` counts the processes, each of which draws
-    /// other numbers.
+    /// What a process on this machine touches the world through; `life` counts the processes, each of which
+    /// draws other numbers.
     pub(crate) fn env(&self, now: &Now, disk: &MemDisk, incarnation: u64, rules: Rules) -> Env {
         self.env_with_files(now, (disk, None), incarnation, rules)
     }

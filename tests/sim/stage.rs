@@ -238,7 +238,8 @@ impl Stage {
         checks.broken.extend(missing);
     }
 
-    /// Looks at every process: its state, its copy, its log, its replicas, and whether two could serve a slot.
+    /// Looks at every process: its state, its copy, its log, its replicas, and whether two could serve a
+    /// slot.
     pub(crate) fn look(&self) {
         let now_ms = self.now.millis();
         let mut shared = self.shared.lock();
@@ -355,7 +356,8 @@ impl Shared {
 
     fn take_statistics(&mut self, core: &NodeCore) {
         let replication = &core.replication;
-        let counters = [("copy: whole", &replication.full_syncs), ("copy: continued", &replication.partial_syncs)];
+        let counters =
+            [("copy: whole", &replication.full_syncs), ("copy: continued", &replication.partial_syncs)];
         for (name, counter) in counters {
             let count = counter.load(std::sync::atomic::Ordering::Relaxed);
             *self.counts.entry(name.to_owned()).or_default() += count;

@@ -80,7 +80,8 @@ pub(crate) fn machine_of(node: usize, letter: char) -> String {
     format!("n{}{letter}", node + 1)
 }
 
-/// Every machine that a server may run on. Each step visits every link, so there is a spare one only where the plan needs it.
+/// Every machine that a server may run on. Each step visits every link, so there is a spare one only where
+/// the plan needs it.
 fn machines(plan: &Plan) -> impl Iterator<Item = String> {
     let spares = plan.faults.iter().filter_map(|(_, fault)| {
         if let Fault::MoveNode { node, .. } = fault { Some(machine_of(*node, 'b')) } else { None }
@@ -323,7 +324,8 @@ impl World {
         for name in self.down.clone() {
             self.restart(&name);
         }
-        // A process that had ended for good (its disk was elsewhere for a while) is started again where its disk is.
+        // A process that had ended for good (its disk was elsewhere for a while) is started again where its
+        // disk is.
         let homes = self.homes.lock().clone();
         for home in homes {
             if !self.stage.is_running(&home) {

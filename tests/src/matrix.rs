@@ -74,7 +74,8 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// The cell of a run. They go along diagonals, late phases first: the first seven have every blow and every phase.
+    /// The cell of a run. They go along diagonals, late phases first: the first seven have every blow and
+    /// every phase.
     #[must_use]
     pub const fn of(run: u64) -> Self {
         let at = (run % CELLS) as usize;

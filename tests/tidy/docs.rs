@@ -67,7 +67,8 @@ pub(crate) fn commands(text: &str) -> Vec<&str> {
     lines.collect()
 }
 
-/// Tests that a document names and that no source has. A test's name is a code span of four or more words in snake case.
+/// Tests that a document names and that no source has. A test's name is a code span of four or more words in
+/// snake case.
 pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<String> {
     let is_test = |code: &&str| {
         code.matches('_').count() >= 3

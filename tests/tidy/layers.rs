@@ -1,4 +1,5 @@
-//! Which top-level module may import which: the node's modules in a fixed order, those of the command line without a cycle.
+//! Which top-level module may import which: the node's modules in a fixed order, those of the command line
+//! without a cycle.
 
 use super::lex::Source;
 use super::{none, sources};

@@ -1,7 +1,8 @@
-//! As much of Rust's lexer as the house rules need: which bytes are code, where a function ends, where tests begin.
+//! As much of Rust's lexer as the house rules need: which bytes are code, where a function ends, where tests
+//! begin.
 //!
-//! Comments and the insides of texts become blanks, lines stay where they are. It does not parse: a macro that
-//! builds unbalanced braces would confuse it, and no such macro compiles.
+//! Comments and the insides of texts become blanks, lines stay where they are. It does not parse: a macro
+//! that builds unbalanced braces would confuse it, and no such macro compiles.
 
 /// One source file.
 pub(crate) struct Source {

@@ -1,8 +1,8 @@
 //! The house rules that a program can check, as ordinary tests over the files of this checkout.
 //!
-//! What is measured by a ratchet (lengths of files and functions) has its exceptions in `tests/tidy-exceptions`:
-//! a row names today's length exactly, so it can only shrink, and a row that is no longer needed fails too.
-//! Nothing here judges what clippy and the compiler judge already.
+//! What is measured by a ratchet (lengths of files and functions) has its exceptions in
+//! `tests/tidy-exceptions`: a row names today's length exactly, so it can only shrink, and a row that is no
+//! longer needed fails too. Nothing here judges what clippy and the compiler judge already.
 
 mod commands;
 mod docs;

@@ -41,7 +41,7 @@ fn is_product(source: &Source) -> bool {
     let path = &source.path;
     let is_tool = ["tests/", "testkit/", "jepsen/", "bench/"].iter().any(|dir| path.starts_with(dir));
     let is_test = path.contains("/tests/")
-        || ["tests.rs", "/scene.rs", "/desk.rs", "/test_harness.rs"].iter().any(|end| path.ends_with(end));
+        || ["tests.rs", "/scene.rs", "/test_harness.rs"].iter().any(|end| path.ends_with(end));
     path.contains("/src/") && !is_tool && !is_test
 }
 

@@ -2,7 +2,7 @@
 
 use super::memory::at_rest;
 use super::ratios::{self, Cell, Plan};
-use crate::commands::{Keys, Shape, CommandKind};
+use crate::commands::{CommandKind, Keys, Shape};
 use crate::engine::Engine;
 use crate::report::Row;
 use crate::servers::{Kind, Server};
@@ -71,7 +71,15 @@ pub(crate) fn commands(
     for server in servers {
         Shape::ALL.into_iter().try_for_each(|shape| load(server, shape, keys))?;
     }
-    let verbs = [CommandKind::Hset, CommandKind::Hget, CommandKind::Lpush, CommandKind::Lpop, CommandKind::Sadd, CommandKind::Zadd, CommandKind::Incr];
+    let verbs = [
+        CommandKind::Hset,
+        CommandKind::Hget,
+        CommandKind::Lpush,
+        CommandKind::Lpop,
+        CommandKind::Sadd,
+        CommandKind::Zadd,
+        CommandKind::Incr,
+    ];
     let depths = [(1, 200_000, 0.9), (16, 1_000_000, 0.5), (64, 2_000_000, 0.35)];
     let cell = |verb, (pipeline, ops, bound): (usize, u64, f64)| {
         let ops = ((ops as f64 * scale) as u64).max(10_000);

@@ -19,7 +19,8 @@ const DEFAULT_LEASE_MS: u64 = LEASE_TTL_DEFAULT_MS + 1000;
 /// The test that needs a debug build, because only that can inject disk hangs.
 const NEEDS_DEBUG_BUILD: &str = "no_client_waits_for_a_disk_that_hangs";
 
-/// The test executable, a part of the test's name, and the figures that it prints with their targets in milliseconds.
+/// The test executable, a part of the test's name, and the figures that it prints with their targets in
+/// milliseconds.
 type Scenario = (&'static str, &'static str, &'static [(&'static str, u64)]);
 
 const SCENARIOS: &[Scenario] = &[

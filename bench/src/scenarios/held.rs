@@ -9,9 +9,9 @@
 
 use super::{VALUE_BYTES, no_errors};
 use crate::admin::Admin;
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
-use crate::paced::{self, StopCondition, Sample, Source, Stream};
+use crate::paced::{self, Sample, Source, StopCondition, Stream};
 use crate::pairs::Pair;
 use crate::proc::Cpu;
 use crate::report::Row;
@@ -177,8 +177,11 @@ fn load(
             done.store(true, Ordering::Release);
             lasted
         });
-        let samples =
-            paced::run(&mut engine, OTHER_TAGS.iter().enumerate().map(stream).collect(), StopCondition::Until(&done));
+        let samples = paced::run(
+            &mut engine,
+            OTHER_TAGS.iter().enumerate().map(stream).collect(),
+            StopCondition::Until(&done),
+        );
         done.store(true, Ordering::Release);
         for other in others {
             joined(other)?;

@@ -99,9 +99,7 @@ impl Bench<'_> {
 
     fn command(&self, verb: &str, source: SocketAddr, target: &DevCluster) -> Command {
         let mut command = Command::new(self.capstan);
-        command
-            .args([verb, &source.to_string(), &target.nodes()[0].to_string()])
-            .current_dir(target.dir());
+        command.args([verb, &source.to_string(), &target.nodes()[0].to_string()]).current_dir(target.dir());
         command
     }
 
@@ -137,7 +135,8 @@ impl Bench<'_> {
         let output =
             import.child.stdout.take().ok_or_else(|| io::Error::other("the import has no output"))?;
         let mut lines = BufReader::new(output).lines().map_while(Result::ok);
-        let switch: Option<BootInstant> = lines.find(|line| line.starts_with("switch")).map(|_| RealClock.boot());
+        let switch: Option<BootInstant> =
+            lines.find(|line| line.starts_with("switch")).map(|_| RealClock.boot());
         let switch = switch.ok_or_else(|| io::Error::other("the import ended without a cutover"))?;
         let pause = switch.since(writers.waiting_since());
         seconds_of(&mut self.command("compare", primaries[0], &target))?;

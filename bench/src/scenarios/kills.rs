@@ -5,7 +5,7 @@
 //! when the process dies count as acknowledged.
 
 use super::{CONNECTIONS, VALUE_BYTES, present};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
 use crate::pairs::Pair;
 use crate::process::kill_9;
@@ -119,7 +119,8 @@ fn missing_and_holes(there: &[bool]) -> (u64, u64) {
     (count(there), count(&there[..last]))
 }
 
-/// Writes until the process is dead and every connection closed; gives the acknowledged keys of each connection.
+/// Writes until the process is dead and every connection closed; gives the acknowledged keys of each
+/// connection.
 fn load_and_kill(server: &Server, pipeline: usize, after: Duration) -> io::Result<Vec<Vec<u64>>> {
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
     let mut writes = Writes {

@@ -19,7 +19,7 @@ pub(crate) mod thousand;
 pub(crate) mod types;
 
 use crate::admin::Admin;
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{ClosedLoopResult, Engine};
 use crate::servers::Server;
 use bytes::Bytes;
@@ -49,7 +49,12 @@ pub(crate) fn load(server: &Server, letters: &str, count: u64, value_bytes: usiz
 }
 
 /// Every command was answered as it should be: a fast wrong answer is no result.
-pub(crate) fn check(server: &Server, verb: CommandKind, closed: &ClosedLoopResult, value_bytes: usize) -> io::Result<()> {
+pub(crate) fn check(
+    server: &Server,
+    verb: CommandKind,
+    closed: &ClosedLoopResult,
+    value_bytes: usize,
+) -> io::Result<()> {
     let tally = &closed.tally;
     let right = match verb {
         CommandKind::Set => tally.statuses == closed.ops,
@@ -57,9 +62,13 @@ pub(crate) fn check(server: &Server, verb: CommandKind, closed: &ClosedLoopResul
         CommandKind::Hget => tally.bulks == closed.ops && tally.bulk_bytes == closed.ops * value_bytes as u64,
         // A list may have become empty before.
         CommandKind::Lpop => tally.bulks + tally.nils == closed.ops && tally.bulks > closed.ops / 2,
-        CommandKind::Incr | CommandKind::Hset | CommandKind::Lpush | CommandKind::Sadd | CommandKind::Zadd | CommandKind::Evalsha | CommandKind::Publish => {
-            tally.integers == closed.ops
-        }
+        CommandKind::Incr
+        | CommandKind::Hset
+        | CommandKind::Lpush
+        | CommandKind::Sadd
+        | CommandKind::Zadd
+        | CommandKind::Evalsha
+        | CommandKind::Publish => tally.integers == closed.ops,
     };
     if right && tally.errors == 0 {
         return Ok(());

@@ -3,7 +3,7 @@
 //! by 25% from one second to the next.
 
 use super::{CONNECTIONS, check, load};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{ClosedLoopResult, Engine, histogram};
 use crate::proc::{Cpu, load_average};
 use crate::report::{Row, short};
@@ -61,7 +61,10 @@ fn both(cells: &[(usize, u64, f64)], scale: f64) -> Vec<Cell> {
         let ops = ((ops as f64 * scale) as u64).max(10_000);
         Cell { command: verb, pipeline, ops, bound: Some(bound) }
     };
-    [CommandKind::Set, CommandKind::Get].iter().flat_map(|&verb| cells.iter().map(move |c| cell(verb, c))).collect()
+    [CommandKind::Set, CommandKind::Get]
+        .iter()
+        .flat_map(|&verb| cells.iter().map(move |c| cell(verb, c)))
+        .collect()
 }
 
 /// The results of one cell's runs on one server.
@@ -143,8 +146,12 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn warm(server: &'a Server, plan: &Plan, cell: Cell, seed: u64) -> io::Result<Self> {
         let (mut engine, value_bytes) = (Engine::connect(server.address, CONNECTIONS)?, plan.value_bytes);
-        let mut commands =
-            Commands::new(&[cell.command], cell.command.letters(), Keys::random(plan.keys, seed), value_bytes);
+        let mut commands = Commands::new(
+            &[cell.command],
+            cell.command.letters(),
+            Keys::random(plan.keys, seed),
+            value_bytes,
+        );
         let warm = engine.closed(&mut commands, cell.pipeline, (cell.ops / 20).max(2_000))?;
         check(server, cell.command, &warm, value_bytes)?;
         let before = Cpu::of(server.pid)?;

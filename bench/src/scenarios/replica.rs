@@ -3,7 +3,7 @@
 
 use super::ratios::{Cell, Runs, note};
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::pairs::Pair;
 use crate::proc::{Cpu, load_average};
@@ -80,7 +80,8 @@ pub(crate) fn run(pairs: [&Pair; 2], plan: Plan, say: &mut dyn FnMut(String)) ->
 fn measure(pair: &Pair, plan: Plan, cell: Cell, seed: u64, runs: &mut PairRuns) -> io::Result<String> {
     let server = &pair.primary;
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
-    let mut commands = Commands::new(&[cell.command], "key:", Keys::random(plan.keys, seed), plan.value_bytes);
+    let mut commands =
+        Commands::new(&[cell.command], "key:", Keys::random(plan.keys, seed), plan.value_bytes);
     let warm = engine.closed(&mut commands, cell.pipeline, (cell.ops / 20).max(2_000))?;
     check(server, cell.command, &warm, plan.value_bytes)?;
     pair.level()?;

@@ -2,9 +2,9 @@
 //! the latency of the primary's clients meanwhile, and the primary's extra memory.
 
 use super::{CONNECTIONS, VALUE_BYTES, load, no_errors, present};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
-use crate::paced::{self, StopCondition, Source, Stream};
+use crate::paced::{self, Source, StopCondition, Stream};
 use crate::pairs::Pair;
 use crate::proc::family_bytes;
 use crate::report::Row;
@@ -96,8 +96,9 @@ pub(crate) fn run(
 }
 
 fn rows(plan: Plan, copies: &[Vec<SyncMeasurement>; 2]) -> Vec<Row> {
-    let figures =
-        |pick: fn(&SyncMeasurement) -> f64| copies.each_ref().map(|all| all.iter().map(pick).collect::<Vec<_>>());
+    let figures = |pick: fn(&SyncMeasurement) -> f64| {
+        copies.each_ref().map(|all| all.iter().map(pick).collect::<Vec<_>>())
+    };
     let worst = |all: &[f64]| all.iter().copied().fold(0.0, f64::max);
     let row = |what: &str, unit, [capstan, redis]: [Vec<f64>; 2], result, bound, notes| Row {
         name: what.to_owned(),

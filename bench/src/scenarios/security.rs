@@ -3,7 +3,7 @@
 
 use super::applications::cpu_row;
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::proc::Cpu;
 use crate::report::Row;

@@ -2,9 +2,9 @@
 //! half of Redis' peak rate is compared with Redis' p99.9 when undisturbed.
 
 use super::{CONNECTIONS, VALUE_BYTES, load, no_errors};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
-use crate::paced::{self, StopCondition, Sample, Source, Stream};
+use crate::paced::{self, Sample, Source, StopCondition, Stream};
 use crate::report::Row;
 use crate::servers::Server;
 use crate::stats::{Latency, median};
@@ -160,8 +160,11 @@ fn grow(engine: &mut Engine, plan: &Plan, rate: f64, seed: u64) -> io::Result<La
         burst: 16,
         limit: plan.keys,
     };
-    let samples =
-        paced::run(engine, vec![probes(rate, seed), grower], StopCondition::UntilDone { after: Duration::ZERO })?;
+    let samples = paced::run(
+        engine,
+        vec![probes(rate, seed), grower],
+        StopCondition::UntilDone { after: Duration::ZERO },
+    )?;
     Ok(Latency::within(&samples[0], during(&samples[1], Duration::ZERO)))
 }
 
@@ -171,7 +174,8 @@ fn flush(engine: &mut Engine, rate: f64, seed: u64) -> io::Result<Latency> {
     encode_command(&["FLUSHALL"], &mut bytes);
     let conns = CONNECTIONS..CONNECTIONS + 1;
     let flush = Stream { source: Source::Fixed(bytes), conns, starts: MARGIN, rate: 1.0, burst: 1, limit: 1 };
-    let samples = paced::run(engine, vec![probes(rate, seed), flush], StopCondition::UntilDone { after: MARGIN })?;
+    let samples =
+        paced::run(engine, vec![probes(rate, seed), flush], StopCondition::UntilDone { after: MARGIN })?;
     Ok(Latency::within(&samples[0], during(&samples[1], MARGIN)))
 }
 

@@ -1,4 +1,5 @@
-//! A client for a server or a cluster. It sends one pipeline to each node at once, follows redirects and retries.
+//! A client for a server or a cluster. It sends one pipeline to each node at once, follows redirects and
+//! retries.
 
 use crate::connection::Connection;
 use crate::layout::{self, Layout, Route};
@@ -151,7 +152,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects, and learns the layout. A wrong address fails at once; transient errors are retried until the timeout.
+    /// Connects, and learns the layout. A wrong address fails at once; transient errors are retried until the
+    /// timeout.
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Self> {
         let seed = &endpoint.address;
         let mut client = Self {
@@ -190,7 +192,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns where to dial `node`. A node keeps its address in the layout and in the state directory, whichever route reaches it.
+    /// Returns where to dial `node`. A node keeps its address in the layout and in the state directory,
+    /// whichever route reaches it.
     pub(crate) fn route(&self, node: &str) -> Route {
         match self.layout.host_names.get(node).cloned() {
             Some(name) if self.prefers_host_names => Route { first: name, second: Some(node.to_owned()) },
@@ -254,7 +257,8 @@ impl Client {
         let mut tasks = JoinSet::new();
         for (index, pipeline) in pipelines.into_iter().enumerate() {
             let place = (pipeline.address.clone(), pipeline.db);
-            let (mut line, endpoint) = (self.connections.remove(&place).unwrap_or_default(), self.endpoint.clone());
+            let (mut line, endpoint) =
+                (self.connections.remove(&place).unwrap_or_default(), self.endpoint.clone());
             let route = self.route(&pipeline.address);
             tasks.spawn(async move {
                 let result = line.send(&endpoint, &route, &pipeline).await;
@@ -352,7 +356,8 @@ impl Client {
         results
     }
 
-    /// Repeats each request until it has a final reply, which may be an error. The requests must be idempotent.
+    /// Repeats each request until it has a final reply, which may be an error. The requests must be
+    /// idempotent.
     pub(crate) async fn run(&mut self, mut requests: Vec<Request>) -> Result<Vec<Reply>> {
         let mut replies = vec![Reply::Nil; requests.len()];
         let (mut places, mut retries) = (Vec::from_iter(0..requests.len()), Retries::default());
@@ -370,7 +375,8 @@ impl Client {
                     Ok(reply) => {
                         let node = asked.as_deref().unwrap_or_else(|| self.node_for(request.slot)).to_owned();
                         request.ask_target = self.redirect(&reply, &node);
-                        failure = failure.or_else(|| check_reply(reply, "a command", &self.label(&node)).err());
+                        failure =
+                            failure.or_else(|| check_reply(reply, "a command", &self.label(&node)).err());
                     }
                     Err(error @ Error::Refused(_)) => return Err(error),
                     Err(error) => failure = Some(error),
@@ -407,6 +413,9 @@ impl Client {
         let requests = keys.map(|(db, key)| Request::new(db, key, resp::encode(&[&b"EXISTS"[..], key])));
         let replies = self.run(requests.collect()).await?;
         let label = format!("the {}", self.endpoint.name);
-        replies.into_iter().map(|reply| Ok(check_reply(reply, "EXISTS", &label)? != Reply::Integer(0))).collect()
+        replies
+            .into_iter()
+            .map(|reply| Ok(check_reply(reply, "EXISTS", &label)? != Reply::Integer(0)))
+            .collect()
     }
 }

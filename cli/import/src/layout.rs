@@ -21,7 +21,8 @@ pub(crate) struct Layout {
     owners: Vec<Option<u16>>,
     /// All nodes, including replicas. Any of them can report the next layout.
     pub(crate) nodes: Vec<String>,
-    /// `HOSTNAME:PORT` of the nodes that are known by an IP address and announce a host name, by that address.
+    /// `HOSTNAME:PORT` of the nodes that are known by an IP address and announce a host name, by that
+    /// address.
     pub(crate) host_names: BTreeMap<String, String>,
 }
 
@@ -95,7 +96,7 @@ impl Layout {
     }
 }
 
-/// Parses `FIRST-LAST` or `SLOT`. Returns `None` for the marker of a migrating or importing slot.
+/// Parses `FIRST-LAST` or `SLOT_INFO`. Returns `None` for the marker of a migrating or importing slot.
 fn range(text: &str) -> Option<(usize, usize)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some((first.parse().ok()?, last.parse().ok()?))

@@ -1,7 +1,7 @@
 //! Copies a running Redis or Valkey into Capstan, and compares two servers or clusters.
 //!
-//! [`import`] and [`compare`] are the two jobs. The other modules are the client that both use: it speaks RESP2 to a single
-//! server or a cluster, and knows nothing of Capstan's meta group.
+//! [`import`] and [`compare`] are the two jobs. The other modules are the client that both use: it speaks
+//! RESP2 to a single server or a cluster, and knows nothing of Capstan's meta group.
 //!
 //! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
@@ -36,7 +36,8 @@ pub enum Error {
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// A long job. As a plain `async fn` it would be compiled in the caller's crate, with that crate's optimisation level.
+/// A long job. As a plain `async fn` it would be compiled in the caller's crate, with that crate's
+/// optimisation level.
 pub type Work<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + 'a>>;
 
 fn now() -> BootInstant {

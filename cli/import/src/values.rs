@@ -1,7 +1,7 @@
 //! Reads whole values with DUMP, and their expiry times.
 //!
-//! Redis counts unsent replies towards `maxmemory`, so a long pipeline of DUMPs can make it evict keys. The fetcher therefore asks
-//! for the sizes of the keys first, and splits its pipelines by them.
+//! Redis counts unsent replies towards `maxmemory`, so a long pipeline of DUMPs can make it evict keys. The
+//! fetcher therefore asks for the sizes of the keys first, and splits its pipelines by them.
 
 use crate::client::{Client, Request, check_reply};
 use crate::resp::{self, Reply};
@@ -33,11 +33,13 @@ pub(crate) struct Fetcher {
     pub(crate) batch: usize,
     /// False once the server has refused MEMORY USAGE.
     can_measure: bool,
-    /// The assumed size of a key that was not measured: that of the largest recent value, halved with each pipeline.
+    /// The assumed size of a key that was not measured: that of the largest recent value, halved with each
+    /// pipeline.
     assumed_bytes: usize,
 }
 
-/// Returns how many of the first keys, whose `sizes` are given in bytes, fit into one pipeline. That is at least one.
+/// Returns how many of the first keys, whose `sizes` are given in bytes, fit into one pipeline. That is at
+/// least one.
 fn fitting(sizes: &[usize]) -> usize {
     let mut total = 0_usize;
     let fits = |size: &&usize| {
@@ -83,7 +85,8 @@ impl Fetcher {
             }
             self.assumed_bytes = largest.max(self.assumed_bytes / 2);
         }
-        // Keys that were measured and not read are measured again, so a batch of large values asks for few keys.
+        // Keys that were measured and not read are measured again, so a batch of large values asks for few
+        // keys.
         let base = if dumps.len() < keys.len() { dumps.len() } else { self.batch };
         self.batch = BATCH_KEYS_MAX.min(base * 2);
         Ok(dumps)

@@ -1,4 +1,5 @@
-//! SCAN over every database of every primary. It starts again if a node fails or slots change owner, since either can hide keys.
+//! SCAN over every database of every primary. It starts again if a node fails or slots change owner, since
+//! either can hide keys.
 
 use crate::client::{Client, Retries, check_reply};
 use crate::layout::Layout;

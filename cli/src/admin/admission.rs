@@ -39,10 +39,12 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     if let Some(silent) = view.unreachable_for(node) {
         return unknown(&format!("has sent no heartbeat {silent}"));
     }
-    let Some(report) = view.reports.get(&node).filter(|report| report.incarnation == Some(row.incarnation)) else {
+    let Some(report) = view.reports.get(&node).filter(|report| report.incarnation == Some(row.incarnation))
+    else {
         return unknown("has sent no heartbeat since its start");
     };
-    // A node installs its first cluster state only after loading, with or without a WAL, and reads the version before it counts.
+    // A node installs its first cluster state only after loading, with or without a WAL, and reads the
+    // version before it counts.
     if report.version == Version::default() {
         return unknown("is still loading its data");
     }
@@ -141,7 +143,12 @@ pub(super) fn must_keep_keys(view: &View, node: NodeId) -> Result<(), String> {
 
 /// Describes what happens to a node's keys if it joins as `role`. Returns `None` if it has no keys, and an
 /// error if it may not join.
-pub(super) fn check_join(view: &View, node: NodeId, role: Role, flag: WithKeys) -> Result<Option<String>, String> {
+pub(super) fn check_join(
+    view: &View,
+    node: NodeId,
+    role: Role,
+    flag: WithKeys,
+) -> Result<Option<String>, String> {
     let keys = match own_keys(view, node)? {
         0 => return Ok(None),
         keys => counted(keys, "key"),

@@ -69,7 +69,10 @@ fn refused(reply: &v1::ProposeReply) -> Ended {
 }
 
 /// Replaces the ids in a rejection with readable names. The meta group refers to shards and nodes only by id.
-pub(super) async fn with_readable_names(client: &mut Client, mut reply: v1::ProposeReply) -> v1::ProposeReply {
+pub(super) async fn with_readable_names(
+    client: &mut Client,
+    mut reply: v1::ProposeReply,
+) -> v1::ProposeReply {
     if !reply.done
         && let Ok(view) = View::fetch(client).await
     {

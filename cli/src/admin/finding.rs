@@ -1,6 +1,7 @@
 //! One problem of a cluster, with advice for the operator.
 //!
-//! A finding has a kind and a subject that stay while its words change, so that whoever watches is told of it once.
+//! A finding has a kind and a subject that stay while its words change, so that whoever watches is told of it
+//! once.
 
 use serde::Serialize;
 

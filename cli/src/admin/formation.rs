@@ -106,7 +106,8 @@ impl Formation {
             let number = migration.target.and_then(|id| topology.shards.get(&id)).map_or(0, |row| row.number);
             return Step::Await(format!("keys are being copied to shard {number}: see `capstan migrations`"));
         }
-        let shard = |part: &PlannedShard| topology.shards.get(&topology.nodes.get(part.nodes.first()?)?.shard?);
+        let shard =
+            |part: &PlannedShard| topology.shards.get(&topology.nodes.get(part.nodes.first()?)?.shard?);
         let migration = |part: &PlannedShard| {
             let (source, target) = (shard(self.parts.first()?)?.id, shard(part)?);
             let share = SlotRange { first: part.slots.first, last: part.slots.last };
@@ -148,14 +149,21 @@ fn widened(parts: &[PlannedShard]) -> Vec<PlannedShard> {
 
 /// Returns the plan that matches what an earlier run has done, or else the plan for the order given. If a
 /// node had keys in that run, it is now a member of the first shard.
-fn resumed_plan(view: &View, rows: &[&NodeRow], replicas: usize, spreads: bool) -> Result<Vec<PlannedShard>, String> {
+fn resumed_plan(
+    view: &View,
+    rows: &[&NodeRow],
+    replicas: usize,
+    spreads: bool,
+) -> Result<Vec<PlannedShard>, String> {
     let as_named = plan::plan(rows, replicas)?;
     let first_shard = view.shards().into_iter().take(1);
     let members = first_shard.flat_map(|shard| [&shard.primary].into_iter().chain(&shard.replicas));
     let mut plans: Vec<Vec<PlannedShard>> =
         members.filter_map(|node| plan::plan(&with_first(rows, Some(*node)), replicas).ok()).collect();
     plans.insert(if spreads { plans.len() } else { 0 }, as_named.clone());
-    let fits = |parts: &Vec<PlannedShard>| plan::is_compatible(&if spreads { widened(parts) } else { parts.clone() }, view);
+    let fits = |parts: &Vec<PlannedShard>| {
+        plan::is_compatible(&if spreads { widened(parts) } else { parts.clone() }, view)
+    };
     Ok(plans.into_iter().find(fits).unwrap_or(as_named))
 }
 

@@ -52,7 +52,11 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (ServedSlots, V
 /// unreachable.
 fn wal_status<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
     let is_reachable = !row.dead && view.unreachable_for(row.id).is_none();
-    view.reports.get(&row.id).filter(|report| is_reachable && report.incarnation == Some(row.incarnation))?.disk.as_ref()
+    view.reports
+        .get(&row.id)
+        .filter(|report| is_reachable && report.incarnation == Some(row.incarnation))?
+        .disk
+        .as_ref()
 }
 
 pub(super) fn disk_finding(view: &View, row: &NodeRow) -> Option<Finding> {
@@ -91,7 +95,9 @@ fn has_loaded(view: &View, row: &NodeRow) -> bool {
 /// Returns whether the shard has no copy left: every holder was declared lost, or has reported that it has no
 /// data (rule `wait-for-holders`).
 pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
-    disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| has_loaded(view, row) && !has_shard_wal(view, row))
+    disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| {
+        has_loaded(view, row) && !has_shard_wal(view, row)
+    })
 }
 
 /// Returns advice for a shard without a primary: which nodes it waits for, and how to end the wait.
@@ -165,8 +171,9 @@ fn assess_shard(
     } else if slots > 0 && quorum {
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
-        findings
-            .push(Finding::new("not-served", number, what).advise(waiting_advice(view, shard).unwrap_or_default()));
+        findings.push(
+            Finding::new("not-served", number, what).advise(waiting_advice(view, shard).unwrap_or_default()),
+        );
     }
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();

@@ -1,4 +1,5 @@
-//! How an admin subcommand logs in to the meta group: with a token, else with the cluster secret, else with its certificate.
+//! How an admin subcommand logs in to the meta group: with a token, else with the cluster secret, else with
+//! its certificate.
 
 use crate::args::options::AdminOptions;
 use crate::output::Ended;
@@ -87,7 +88,9 @@ impl Login {
 
     /// Returns the TLS connector of a token login, for connecting to the client ports of data nodes.
     pub(super) fn connector(&self) -> Option<Connector> {
-        let Self::Token(_, TokenTransport::Tls(tls) | TokenTransport::TlsOrLoopback(tls)) = self else { return None };
+        let Self::Token(_, TokenTransport::Tls(tls) | TokenTransport::TlsOrLoopback(tls)) = self else {
+            return None;
+        };
         Some(tls.clone())
     }
 }

@@ -46,8 +46,9 @@ impl MigrationProgress {
             .and_then(|report| report.imports.iter().find(|taken| taken.id.as_ref() == Some(&wire)));
         let taken = taken.cloned().unwrap_or_default();
         let source = report(Some(migration.id.source));
-        let let_go =
-            source.is_some_and(|source| source.stopped_serving.iter().any(|let_go| let_go.id.as_ref() == Some(&wire)));
+        let let_go = source.is_some_and(|source| {
+            source.stopped_serving.iter().any(|let_go| let_go.id.as_ref() == Some(&wire))
+        });
         let phase = match (migration.way, let_go) {
             (_, true) => "changes hands",
             (MigrationKind::Copied, false) if taken.waits => "waits for its turn",

@@ -36,7 +36,11 @@ pub(crate) fn unreachable_node(view: &View, text: &str) -> Result<NodeId, String
     node_preferring(view, text, |node| !node.dead && view.unreachable_for(node.id).is_some())
 }
 
-fn node_preferring(view: &View, text: &str, is_preferred: impl Fn(&NodeRow) -> bool) -> Result<NodeId, String> {
+fn node_preferring(
+    view: &View,
+    text: &str,
+    is_preferred: impl Fn(&NodeRow) -> bool,
+) -> Result<NodeId, String> {
     let is_match = |node: &&NodeRow| {
         let at = address(&node.addresses);
         let by_id = text.len() >= PREFIX_MIN && node.id.to_string().starts_with(&text.to_ascii_lowercase());

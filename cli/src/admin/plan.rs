@@ -102,7 +102,8 @@ fn swap_replicas(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
     for one in 0..parts.len() {
         for other in one + 1..parts.len() {
             for (here, there) in pairs(parts[one].len(), parts[other].len()) {
-                let before = colocation_cost(&parts[one], machines) + colocation_cost(&parts[other], machines);
+                let before =
+                    colocation_cost(&parts[one], machines) + colocation_cost(&parts[other], machines);
                 let mut swapped = (parts[one].clone(), parts[other].clone());
                 std::mem::swap(&mut swapped.0[here], &mut swapped.1[there]);
                 if colocation_cost(&swapped.0, machines) + colocation_cost(&swapped.1, machines) < before {
@@ -130,7 +131,11 @@ fn colocation_cost(part: &[usize], machines: &[&str]) -> usize {
 
 /// Returns the next step of `plan`, or an error if the cluster has a conflicting layout. `fresh` generates
 /// the id of a new shard.
-pub(crate) fn next(plan: &[PlannedShard], view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
+pub(crate) fn next(
+    plan: &[PlannedShard],
+    view: &View,
+    fresh: impl FnOnce() -> ShardId,
+) -> Result<Step, String> {
     let shards = existing_shards(plan, view)?;
     let address_of = |node: NodeId| view.address(node);
     if let Some((part, _)) = plan.iter().zip(&shards).find(|(_, shard)| shard.is_none()) {

@@ -1,6 +1,8 @@
-//! Finds nodes by a host name that they do not announce: the name is resolved here, and compared with their IP addresses.
+//! Finds nodes by a host name that they do not announce: the name is resolved here, and compared with their
+//! IP addresses.
 //!
-//! The lookup blocks. A subcommand does it only for an argument that matches nothing else, before it changes anything.
+//! The lookup blocks. A subcommand does it only for an argument that matches nothing else, before it changes
+//! anything.
 
 use super::view::View;
 use capstan_proto::topology::NodeRow;

@@ -1,7 +1,7 @@
 //! Arguments of the subcommands for failovers, restarts, settings and the meta group's members.
 
 use super::amounts::duration;
-use super::options::{AdminOptions, Request, DryRunOptions, ConfirmOptions};
+use super::options::{AdminOptions, ConfirmOptions, DryRunOptions, Request};
 use crate::time;
 use capstan_node::config::units::Unit;
 use capstan_proto::env::UnixMs;
@@ -36,8 +36,9 @@ pub(crate) struct FailoverArgs {
     /// Replica to promote: address, id or id prefix [default: the most up to date]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<String>,
-    /// Promote the replica even if it lags; the writes it lacks are lost. Still waits until the old primary has stopped or its
-    /// lease has expired. Replaces a failover in progress; --to may also name a primary that restarted empty
+    /// Promote the replica even if it lags; the writes it lacks are lost. Still waits until the old primary
+    /// has stopped or its lease has expired. Replaces a failover in progress; --to may also name a primary
+    /// that restarted empty
     #[arg(long)]
     pub(crate) force: bool,
     /// Cancel the failover in progress; the old primary keeps serving

@@ -1,7 +1,7 @@
 //! The command line: subcommands, flags, environment variables and help texts. Parsing only.
 //!
-//! There is one file for each group of `capstan --help`. A node's settings are flags too. They come from the table of
-//! settings, so a setting has the same name as a flag, in the environment, in TOML and in CONFIG.
+//! There is one file for each group of `capstan --help`. A node's settings are flags too. They come from the
+//! table of settings, so a setting has the same name as a flag, in the environment, in TOML and in CONFIG.
 
 pub(crate) mod access;
 mod amounts;

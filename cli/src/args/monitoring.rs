@@ -86,7 +86,8 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Args)]
 pub(crate) struct WhyArgs {
-    /// Shard number, node address, or an id prefix of either. Any other number is a node's port, or else a slot
+    /// Shard number, node address, or an id prefix of either. Any other number is a node's port, or else a
+    /// slot
     #[arg(value_name = "SHARD|NODE|SLOT", required_unless_present_any = ["slot", "key"], conflicts_with_all = ["slot", "key"])]
     pub(crate) name: Option<String>,
     /// Explain this slot (0-16383)

@@ -14,8 +14,9 @@ const SHARED_FLAGS: [(&str, &str); 2] = [("secret-file", "secret_file"), ("log-f
 pub(super) const HEADING: &str = "Settings";
 
 fn flags(except: &[&str]) -> impl Iterator<Item = &'static Row> {
-    ROWS.iter()
-        .filter(move |row| !except.contains(&row.name) && SHARED_FLAGS.iter().all(|(name, _)| *name != row.name))
+    ROWS.iter().filter(move |row| {
+        !except.contains(&row.name) && SHARED_FLAGS.iter().all(|(name, _)| *name != row.name)
+    })
 }
 
 /// Adds a flag for each setting that is not in `except`.

@@ -71,8 +71,9 @@ pub(crate) struct Wait {
 /// The operator's consent for a node to join although it has keys.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WithKeys {
-    /// Allow a node that has keys to join. A replica sets them aside on its disk (see `capstan aside`). A primary keeps them:
-    /// `capstan check` reports those in other shards' slots, and `capstan repair` moves them there
+    /// Allow a node that has keys to join. A replica sets them aside on its disk (see `capstan aside`). A
+    /// primary keeps them: `capstan check` reports those in other shards' slots, and `capstan repair` moves
+    /// them there
     #[arg(long)]
     pub(crate) with_keys: bool,
 }

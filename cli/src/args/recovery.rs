@@ -64,8 +64,8 @@ pub(crate) struct RestoreArgs {
     /// Delete all keys of the cluster first; without this it must be empty
     #[arg(long, conflicts_with = "topology_only")]
     pub(crate) replace: bool,
-    /// Point-in-time recovery: replay the WAL kept by `log-retention` to just before this time (RFC 3339 such as
-    /// 2026-11-22T15:02:59+01:00, or "10m ago")
+    /// Point-in-time recovery: replay the WAL kept by `log-retention` to just before this time (RFC 3339 such
+    /// as 2026-11-22T15:02:59+01:00, or "10m ago")
     #[arg(long, value_name = "TIME", value_parser = time::parse_flag, conflicts_with = "topology_only")]
     pub(crate) until: Option<UnixMs>,
     /// Where to write the backup as of that time, also in a dry run [default: DIR/until-TIME]
@@ -102,8 +102,8 @@ pub(crate) struct AdoptArgs {
 
 #[derive(Args)]
 pub(crate) struct InspectArgs {
-    /// A node's data directory, a file in it, or a Redis RDB or AOF file. Files in use can look corrupt: stop the node, or run
-    /// this twice
+    /// A node's data directory, a file in it, or a Redis RDB or AOF file. Files in use can look corrupt: stop
+    /// the node, or run this twice
     #[arg(value_name = "PATH")]
     pub(crate) dir: PathBuf,
     /// Print JSON

@@ -1,7 +1,7 @@
 //! Arguments of the subcommands that form a cluster and change its shards, nodes and slots.
 
 use super::amounts::duration;
-use super::options::{AdminOptions, Request, DryRunOptions, ConfirmOptions, Wait, WithKeys};
+use super::options::{AdminOptions, ConfirmOptions, DryRunOptions, Request, Wait, WithKeys};
 use capstan_node::config::units::Unit;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -225,7 +225,8 @@ pub(crate) struct RepairArgs {
 
 #[derive(Args)]
 pub(crate) struct ApplyArgs {
-    /// TOML file with the desired shards and settings, or Dragonfly's cluster configuration in JSON; `-` reads standard input
+    /// TOML file with the desired shards and settings, or Dragonfly's cluster configuration in JSON; `-`
+    /// reads standard input
     #[arg(long, short, required_unless_present = "export")]
     pub(crate) file: Option<PathBuf>,
     /// Print such a file for the current cluster

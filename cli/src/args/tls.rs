@@ -10,7 +10,8 @@ use std::path::PathBuf;
 /// TLS flags, named like the corresponding settings of a data node.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TlsArgs {
-    /// Mutual TLS on meta and peer ports; optional also speaks plain text [default: yes, if a certificate is given]
+    /// Mutual TLS on meta and peer ports; optional also speaks plain text [default: yes, if a certificate is
+    /// given]
     #[arg(long, global = true, env = "CAPSTAN_TLS_CLUSTER", value_name = "MODE", help_heading = "TLS", value_parser = PossibleValuesParser::new(ClusterMode::WORDS.iter().copied()))]
     pub(crate) tls_cluster: Option<String>,
     /// Certificate chain to present, in PEM format
@@ -58,7 +59,8 @@ pub(crate) struct CertsArgs {
     /// Sign with the CA that `capstan certs` has made in this directory, instead of a new one
     #[arg(long, value_name = "DIR")]
     pub(crate) ca: Option<PathBuf>,
-    /// Make only admin.crt and admin.key: a client certificate with this name, for `capstan access grant-cert`
+    /// Make only admin.crt and admin.key: a client certificate with this name, for
+    /// `capstan access grant-cert`
     #[arg(long, value_name = "NAME", requires = "ca", conflicts_with = "host", value_parser = super::access::new_admin)]
     pub(crate) admin: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! Reads a configuration file from disk, with the files that it includes. `capstan_node::config::file` has the syntax.
+//! Reads a configuration file from disk, with the files that it includes. `capstan_node::config::file` has
+//! the syntax.
 
 use capstan_node::config::file::{self, Contents, Entry, FileError, Format, Place};
 use capstan_node::config::redis_conf::INCLUDE;

@@ -3,7 +3,7 @@
 //! It is level-triggered: it never remembers what was sent, so it can be stopped and restarted at any point.
 //! Request ids come from the layout, so a request that is sent twice is applied once.
 
-use super::layout::{ShardIds, Layout};
+use super::layout::{Layout, ShardIds};
 use crate::admin::admission;
 use crate::admin::view::View;
 use capstan_proto::ids::{NodeId, RequestId, ShardId};
@@ -240,13 +240,16 @@ mod tests {
         register(&mut view, 7002);
         assert_eq!(next(&layout, &view), Ok(Step::AwaitNode(7000)));
         register(&mut view, 7000);
-        assert!(matches!(next(&layout, &view), Ok(Step::Propose { summary, .. }) if summary.contains("7000")));
+        assert!(
+            matches!(next(&layout, &view), Ok(Step::Propose { summary, .. }) if summary.contains("7000"))
+        );
     }
 
     #[test]
     fn replicas_join_their_shards_after_slots_are_assigned() {
         let layout =
-            Layout::generate(&Env::real(), LayoutRequest { shards: Some(2), ..LayoutRequest::default() }).expect("possible");
+            Layout::generate(&Env::real(), LayoutRequest { shards: Some(2), ..LayoutRequest::default() })
+                .expect("possible");
         let mut view = View::default();
         [7000, 7001].into_iter().for_each(|port| register(&mut view, port));
         while let Ok(Step::Propose { verb, .. }) = next(&layout, &view) {
@@ -265,9 +268,11 @@ mod tests {
 
     #[test]
     fn slots_that_were_moved_later_are_not_taken_back() {
-        let layout =
-            Layout::generate(&Env::real(), LayoutRequest { shards: Some(1), replicas: Some(0), ..LayoutRequest::default() })
-                .expect("possible");
+        let layout = Layout::generate(
+            &Env::real(),
+            LayoutRequest { shards: Some(1), replicas: Some(0), ..LayoutRequest::default() },
+        )
+        .expect("possible");
         let mut view = View::default();
         register(&mut view, 7000);
         while let Ok(Step::Propose { verb, .. }) = next(&layout, &view) {

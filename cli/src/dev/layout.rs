@@ -223,14 +223,16 @@ mod tests {
 
     #[test]
     fn a_layout_reads_back_and_refuses_another_shape() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let env = Env::real();
         assert!(Layout::load(dir.path()).expect("nothing there").is_none());
         let layout = layout(3);
         layout.save(&env, dir.path()).expect("saved");
         assert_eq!(Layout::load(dir.path()).expect("there"), Some(layout.clone()));
         assert_eq!(layout.matches(LayoutRequest::default()), Ok(()));
-        let error = layout.matches(LayoutRequest { shards: Some(5), ..LayoutRequest::default() }).expect_err("another shape");
+        let error = layout
+            .matches(LayoutRequest { shards: Some(5), ..LayoutRequest::default() })
+            .expect_err("another shape");
         assert!(error.contains("--shards 3"), "{error}");
     }
 
@@ -240,13 +242,16 @@ mod tests {
         let many = LayoutRequest { shards: Some(30), replicas: Some(1), ..LayoutRequest::default() };
         assert!(found(many).expect_err("60 data nodes").contains("1 to 50 data nodes"));
         assert!(found(LayoutRequest { port: Some(60_000), ..LayoutRequest::default() }).is_err());
-        assert!(found(LayoutRequest { port: Some(22_000), meta: Some(1), ..LayoutRequest::default() }).is_ok());
+        assert!(
+            found(LayoutRequest { port: Some(22_000), meta: Some(1), ..LayoutRequest::default() }).is_ok()
+        );
     }
 
     #[test]
     fn ports_of_a_shard_are_spaced_by_the_shard_count() {
         let layout =
-            Layout::generate(&Env::real(), LayoutRequest { replicas: Some(2), ..LayoutRequest::default() }).expect("possible");
+            Layout::generate(&Env::real(), LayoutRequest { replicas: Some(2), ..LayoutRequest::default() })
+                .expect("possible");
         assert_eq!(layout.node_ports().collect::<Vec<_>>(), (7000..7009).collect::<Vec<_>>());
         assert_eq!(layout.ports_of(1).collect::<Vec<_>>(), [7001, 7004, 7007]);
         assert_eq!(layout.ids().expect("ids")[1].replicas.len(), 2);
@@ -254,7 +259,7 @@ mod tests {
 
     #[test]
     fn format_without_replicas_is_still_read() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let text = format!(
             r#"{{"format":1,"port":7000,"meta":3,"replicas":0,"shards":[{{"id":"{}","join":"{}","slots":"{}"}}]}}"#,
             "ab".repeat(20),
@@ -270,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_damaged_layout_is_an_error_that_names_the_file() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         for text in ["", "{}", "{\"format\":1,\"port\":7000,\"meta\":3,\"replicas\":0,\"shards\":[]}"] {
             std::fs::write(dir.path().join("dev.json"), text).expect("written");
             let error = Layout::load(dir.path()).expect_err(text).to_string();

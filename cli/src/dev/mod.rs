@@ -40,7 +40,8 @@ pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
         let client = cluster.client()?;
-        // This future first runs, and reads the clock, once the cluster is ready, so the initial promotions are not reported.
+        // This future first runs, and reads the clock, once the cluster is ready, so the initial promotions
+        // are not reported.
         let report = async { failovers::report(client, cluster.keeper.env.clock.wall().0).await };
         Ok(cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report))
     };
@@ -60,7 +61,8 @@ impl Cluster {
     /// Locks the directory, and loads or creates the layout.
     fn prepare(args: &DevArgs) -> Result<Self, Ended> {
         let env = Env::real();
-        let requested = LayoutRequest { port: args.port, shards: args.shards, replicas: args.replicas, meta: args.meta };
+        let requested =
+            LayoutRequest { port: args.port, shards: args.shards, replicas: args.replicas, meta: args.meta };
         let failed = |why: io::Error| Ended::refused(format!("{}: {why}", args.dir.display()));
         if !args.dir.exists() {
             // Validate the flags before creating the directory.
@@ -68,7 +70,8 @@ impl Cluster {
         }
         let mut keeper = Keeper::open(env.clone(), &args.dir, Extent::Cluster)?;
         let known = Layout::load(&keeper.dir).map_err(failed)?;
-        let layout = known.clone().map_or_else(|| Layout::generate(&env, requested), Ok).map_err(Ended::usage)?;
+        let layout =
+            known.clone().map_or_else(|| Layout::generate(&env, requested), Ok).map_err(Ended::usage)?;
         layout.matches(requested).map_err(Ended::refused)?;
         let metrics = metrics::choose(&layout, args.metrics_port)?;
         let mut tls = TlsArgs::default();

@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn the_list_of_processes_is_one_line_each() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let pids = PidFile::new(&Env::real(), dir.path().join("pids"));
         pids.set(7001, Pid::from_raw(11));
         pids.set(7000, Pid::from_raw(12));
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn the_tail_of_a_log_is_its_last_lines() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         let text: String = (0..100).map(|n| format!("line {n}\n")).collect();
         std::fs::write(&path, text).expect("written");

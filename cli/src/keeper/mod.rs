@@ -15,7 +15,7 @@ pub(crate) use metrics::MetricsPorts;
 use crate::notify;
 use crate::output::{self, Ended};
 use crate::supervisor::{Signals, StopRequest};
-use capstan_proto::env::{Env, DirLock};
+use capstan_proto::env::{DirLock, Env};
 use children::{ChildProcesses, Phase};
 use std::convert::Infallible;
 use std::io;

@@ -63,7 +63,9 @@ impl LineQueue {
         if state.waiting.is_empty() {
             self.written.notify_all();
         }
-        let is_idle = |state: &mut State| state.waiting.is_empty() && !(is_writable && state.lost > state.lost_reported);
+        let is_idle = |state: &mut State| {
+            state.waiting.is_empty() && !(is_writable && state.lost > state.lost_reported)
+        };
         self.more.wait_while_for(&mut state, is_idle, TICK);
         (state.writing, state.bytes) = (true, 0);
         let news = is_writable && state.lost > state.lost_reported;

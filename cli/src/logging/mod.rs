@@ -85,7 +85,8 @@ fn output(format: LogFormat) -> Output {
     }
 }
 
-/// Applies a data node's `log-format` and `loglevel`. Without a `loglevel`, a plain level in `--log` becomes its value.
+/// Applies a data node's `log-format` and `loglevel`. Without a `loglevel`, a plain level in `--log` becomes
+/// its value.
 pub(crate) fn configure(config: &Config) {
     let Some(controls) = CONTROLS.get() else { return };
     if config.shown(Key::LogFormat) == "json" {

@@ -100,7 +100,8 @@ impl Layout {
     pub(super) fn members(&self, view: &View, since: Duration) -> Result<Vec<u16>, String> {
         let is_reporting = |row: &&NodeRow| {
             view.reports.get(&row.id).is_some_and(|report| {
-                report.incarnation == Some(row.incarnation) && Duration::from_millis(report.heartbeat_age_ms) < since
+                report.incarnation == Some(row.incarnation)
+                    && Duration::from_millis(report.heartbeat_age_ms) < since
             })
         };
         let mut members = Vec::new();

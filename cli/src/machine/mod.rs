@@ -101,8 +101,7 @@ impl Machine {
         }
         add_addresses(&mut settings, &layout.own, listen)?;
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
-        let with_dir =
-            settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
+        let with_dir = settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
         let with_dir = with_dir.chain([("port".to_owned(), "0".to_owned())]);
         let config = load::load(None, |name| std::env::var(name).ok(), with_dir).map_err(Ended::usage)?;
         let first = u16::try_from(config.number(Key::MetricsPort)).unwrap_or(0);

@@ -180,7 +180,11 @@ impl ReporterTask {
                 if self.pending.len() >= PENDING_REPORTS_MAX {
                     self.pending.pop_front();
                 }
-                self.pending.push_back(PendingReport { death, seen: self.env.clock.boot(), _settled: settled });
+                self.pending.push_back(PendingReport {
+                    death,
+                    seen: self.env.clock.boot(),
+                    _settled: settled,
+                });
             }
         }
     }
@@ -199,7 +203,12 @@ impl ReporterTask {
                 Ok(Answer::Outcome(word)) => return word,
                 // The leader may be missing from our list, which can be out of date.
                 Ok(Answer::Leader(leader)) if !self.servers.contains(&leader) && elsewhere.is_none() => {
-                    asked.spawn(report_to_server(self.env.clone(), self.secret.clone(), leader.clone(), *death));
+                    asked.spawn(report_to_server(
+                        self.env.clone(),
+                        self.secret.clone(),
+                        leader.clone(),
+                        *death,
+                    ));
                     elsewhere = Some(leader);
                 }
                 Ok(Answer::Leader(leader)) => silent = format!("the meta leader {leader} does not answer"),

@@ -65,7 +65,10 @@ impl WorkerReports {
             WorkerMessage::ShuttingDown => self.ending = true,
             WorkerMessage::Reexec => self.reexec = true,
             WorkerMessage::NotPrimary => self.not_primary = true,
-            WorkerMessage::Adopted | WorkerMessage::Loading | WorkerMessage::Registering | WorkerMessage::Ready => {}
+            WorkerMessage::Adopted
+            | WorkerMessage::Loading
+            | WorkerMessage::Registering
+            | WorkerMessage::Ready => {}
         }
     }
 }
@@ -160,11 +163,20 @@ mod tests {
 
     const TOKEN: SpawnToken = SpawnToken([3; 16]);
     const NODE: NodeId = NodeId([4; 20]);
-    const REGISTERED: WorkerReports =
-        WorkerReports { node: Some(NODE), registered: true, ending: false, reexec: false, not_primary: false };
+    const REGISTERED: WorkerReports = WorkerReports {
+        node: Some(NODE),
+        registered: true,
+        ending: false,
+        reexec: false,
+        not_primary: false,
+    };
     const SIGKILL: Option<Exit> = Some(Exit { code: 0, signal: 9 });
-    const KILLED: WorkerExit =
-        WorkerExit { kind: ExitKind::Signal(9), reports: REGISTERED, stop_request: None, uptime: Duration::from_secs(60) };
+    const KILLED: WorkerExit = WorkerExit {
+        kind: ExitKind::Signal(9),
+        reports: REGISTERED,
+        stop_request: None,
+        uptime: Duration::from_secs(60),
+    };
 
     fn next(end: WorkerExit) -> Next {
         RestartBackoff::default().next(&end, Respawn::Yes)
@@ -213,21 +225,35 @@ mod tests {
     fn primary_exit_is_reported_after_sigterm_but_not_after_sigint() {
         let stopped = |told| WorkerExit { kind: ExitKind::Code(0), stop_request: Some(told), ..KILLED };
         assert_eq!(stopped(StopRequest::Stop).death(TOKEN), None);
-        let replica = WorkerExit { reports: WorkerReports { not_primary: true, ..REGISTERED }, ..stopped(StopRequest::Stop) };
+        let replica = WorkerExit {
+            reports: WorkerReports { not_primary: true, ..REGISTERED },
+            ..stopped(StopRequest::Stop)
+        };
         assert_eq!(replica.death(TOKEN).and_then(|death| death.exit), Some(Exit::default()));
         assert!(stopped(StopRequest::HandOver).death(TOKEN).is_some());
         for told in [StopRequest::Stop, StopRequest::HandOver] {
             assert_eq!(next(stopped(told)), Next::Finish(Ended::Success));
         }
-        let shut_down = WorkerExit { kind: ExitKind::Code(0), reports: WorkerReports { ending: true, ..REGISTERED }, ..KILLED };
+        let shut_down = WorkerExit {
+            kind: ExitKind::Code(0),
+            reports: WorkerReports { ending: true, ..REGISTERED },
+            ..KILLED
+        };
         assert_eq!((next(shut_down), shut_down.death(TOKEN).is_some()), (Next::Finish(Ended::Success), true));
     }
 
     #[test]
     fn supervisor_reexecutes_on_request_unless_it_is_stopping() {
-        let anew = WorkerExit { kind: ExitKind::Code(0), reports: WorkerReports { reexec: true, ..REGISTERED }, ..KILLED };
+        let anew = WorkerExit {
+            kind: ExitKind::Code(0),
+            reports: WorkerReports { reexec: true, ..REGISTERED },
+            ..KILLED
+        };
         assert_eq!((next(anew), anew.death(TOKEN).is_some()), (Next::Finish(Ended::Reexec), true));
-        assert_eq!(next(WorkerExit { stop_request: Some(StopRequest::Stop), ..anew }), Next::Finish(Ended::Success));
+        assert_eq!(
+            next(WorkerExit { stop_request: Some(StopRequest::Stop), ..anew }),
+            Next::Finish(Ended::Success)
+        );
         assert_eq!(RestartBackoff::default().next(&anew, Respawn::Never), Next::Finish(Ended::Success));
     }
 

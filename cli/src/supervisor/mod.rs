@@ -25,7 +25,7 @@ use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::SpawnToken;
 use deaths::Deaths;
-use judge::{WorkerExit, WorkerReports, ExitKind, Next, RestartBackoff};
+use judge::{ExitKind, Next, RestartBackoff, WorkerExit, WorkerReports};
 use rustix::process::Signal;
 use std::ffi::OsString;
 use std::io;
@@ -172,7 +172,12 @@ impl Supervisor {
                 },
             }
         };
-        let end = WorkerExit { kind: how, reports: heard, stop_request: told, uptime: self.env.clock.boot().since(begun) };
+        let end = WorkerExit {
+            kind: how,
+            reports: heard,
+            stop_request: told,
+            uptime: self.env.clock.boot().since(begun),
+        };
         let uptime_ms = u64::try_from(end.uptime.as_millis()).unwrap_or(u64::MAX);
         match how {
             ExitKind::Code(0) => tracing::info!(pid, uptime_ms, "worker stopped"),
@@ -182,14 +187,19 @@ impl Supervisor {
         Ok(end)
     }
 
-    /// Reports the worker's state to the service manager, or to the `dev` or `machine` that started this process.
+    /// Reports the worker's state to the service manager, or to the `dev` or `machine` that started this
+    /// process.
     fn forward_state(&self, word: WorkerMessage) {
         notify::node(match word {
             WorkerMessage::Loading => ServiceState::Loading,
             WorkerMessage::Registering => ServiceState::Registering,
             WorkerMessage::Ready => ServiceState::Ready,
             WorkerMessage::ShuttingDown => ServiceState::Stopping,
-            WorkerMessage::Node(_) | WorkerMessage::Registered | WorkerMessage::Reexec | WorkerMessage::Adopted | WorkerMessage::NotPrimary => return,
+            WorkerMessage::Node(_)
+            | WorkerMessage::Registered
+            | WorkerMessage::Reexec
+            | WorkerMessage::Adopted
+            | WorkerMessage::NotPrimary => return,
         });
         if word == WorkerMessage::Loading && self.announce == Announce::Workers {
             output::line(notify::LOADING);

@@ -28,7 +28,11 @@ fn a_cluster_changes_its_shape_as_each_dry_run_said_and_keeps_its_keys() {
 
     let id_d = text(&node(&servers.json(&["nodes"]), d)["id"]).to_owned();
     is_repaired(&servers, [a, b]);
-    assert_eq!(kinds(&run_as_planned(&servers, &["remove-node", c, e])), ["leave"], "the repair has used one");
+    assert_eq!(
+        kinds(&run_as_planned(&servers, &["remove-node", c, e])),
+        ["leave"],
+        "the repair has used one"
+    );
     grows(&servers, c);
     let (_, exported, _) = servers.verb(&["apply", "--export"]);
     let before = owners(&servers);
@@ -163,7 +167,10 @@ fn is_repaired(servers: &Servers, [a, b]: [&str; 2]) {
     assert_eq!(kinds(&plan), ["move", "gather", "own", "gather", "close", "follow"]);
     let (code, _, why) = servers.verb(&["repair", "--yes"]);
     assert!(code == 1 && why.contains("step 4/6") && why.contains("\"{c}both\" is on both"), "{why}");
-    assert_eq!(kinds(&run_as_planned(servers, &["repair", "--drop-duplicates"])), ["gather", "close", "follow"]);
+    assert_eq!(
+        kinds(&run_as_planned(servers, &["repair", "--drop-duplicates"])),
+        ["gather", "close", "follow"]
+    );
     let owners = owners(servers);
     assert_eq!([half, astray, given_up].map(|slot| owners[slot.index()]), [2, 1, 1].map(Some));
     keys.iter().for_each(|key| assert_eq!(servers.get(key), "seen", "{key}"));

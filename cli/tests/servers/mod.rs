@@ -160,7 +160,9 @@ impl Servers {
     pub(crate) fn on_a_terminal(&self, line: &str) -> Option<RunningSubcommand> {
         let (Admin { binary, meta, .. }, mut script) = (self.fleet.meta_admin(), Command::new("script"));
         script.args(["-qefc", &format!("exec '{}' {line}", binary.display()), "/dev/null"]);
-        RunningSubcommand::start(script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()))
+        RunningSubcommand::start(
+            script.env("SHELL", "/bin/sh").env("CAPSTAN_META", meta).stdin(Stdio::piped()),
+        )
     }
 
     /// Returns whether all processes that the test has not stopped are still running.

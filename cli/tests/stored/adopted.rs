@@ -31,7 +31,7 @@ fn adoption_under_load_loses_no_acknowledged_write() {
     fill(&mut client(&servers));
     let (load, adopt) = (Load::start(&nodes[0]), format!("adopt {} --patience 60 --yes", nodes[0]));
     is_refused(&servers, &adopt, "not fresh");
-    let temp_dir = tempfile::tempdir().expect("a folder");
+    let temp_dir = tempfile::tempdir().expect("a directory");
     let dir = temp_dir.path().display().to_string();
     let cut = backed_up(&servers, &load, &dir);
     let moving = servers.spawn_subcommand(&["move-slots", "1", "2", "0-5000"]);
@@ -68,7 +68,7 @@ fn adoption_under_load_loses_no_acknowledged_write() {
 
 #[test]
 fn adopted_node_ignores_the_old_group_and_an_absent_one_follows_later() {
-    let (mut old, fresh, temp_dir) = (started(2), started(0), tempfile::tempdir().expect("a folder"));
+    let (mut old, fresh, temp_dir) = (started(2), started(0), tempfile::tempdir().expect("a directory"));
     let (nodes, dir) = (addresses(&old), temp_dir.path().display());
     run(&old, &format!("create --yes --replicas 1 {}", nodes.join(" ")));
     run(&old, &format!("backup create {dir} --topology-only"));

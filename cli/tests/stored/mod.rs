@@ -95,7 +95,7 @@ fn backed_up(servers: &Servers, load: &Load, dir: &str) -> [Counts; 2] {
 
 #[test]
 fn backup_under_load_restores_consistently_into_three_or_five_shards() {
-    let temp_dir = tempfile::tempdir().expect("a folder");
+    let temp_dir = tempfile::tempdir().expect("a directory");
     let (dir, old) = (temp_dir.path().display(), formed(6, 1));
     run(&old, "settings set hold-limit 5000");
     fill(&mut client(&old));
@@ -139,7 +139,7 @@ fn backup_under_load_restores_consistently_into_three_or_five_shards() {
 
 #[test]
 fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() {
-    let (temp_dir, servers) = (tempfile::tempdir().expect("a folder"), started(1));
+    let (temp_dir, servers) = (tempfile::tempdir().expect("a directory"), started(1));
     run(&servers, "backup restore tests/stored/version-1 --yes");
     assert_eq!([servers.get("text"), client(&servers).ask("HGET hash field")], ["kept", "value"]);
     let dir = temp_dir.path().display();
@@ -168,7 +168,7 @@ fn a_backup_of_the_first_version_is_restored_and_no_damaged_one_changes_a_key() 
 
 #[test]
 fn restore_waits_for_replica_disks_and_verify_finds_a_difference() {
-    let (dir, servers) = (tempfile::tempdir().expect("a folder"), started(2));
+    let (dir, servers) = (tempfile::tempdir().expect("a directory"), started(2));
     run(&servers, "backup restore tests/stored/version-1 --yes");
     let holds = |file: &Path, text: &[u8]| {
         std::fs::read(file).ok()?.windows(text.len()).position(|there| there == text)
@@ -176,8 +176,7 @@ fn restore_waits_for_replica_disks_and_verify_finds_a_difference() {
     for node in addresses(&servers) {
         assert!(servers.files(&node, "").iter().any(|file| holds(file, b"textkept").is_some()), "{node}");
     }
-    let [nodes] =
-        members(&run(&servers, &format!("backup create {} --topology-only", dir.path().display())));
+    let [nodes] = members(&run(&servers, &format!("backup create {} --topology-only", dir.path().display())));
     servers.set("foo", "sound");
     run(&servers, "verify");
 

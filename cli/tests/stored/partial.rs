@@ -29,7 +29,7 @@ fn leave_a_mixture(servers: &Servers, backup: &str, keys: &[String]) {
 
 #[test]
 fn a_killed_restore_is_reported_until_one_completes_or_the_mixture_is_accepted() {
-    let (temp_dir, servers) = (tempfile::tempdir().expect("a folder"), formed(1, 0));
+    let (temp_dir, servers) = (tempfile::tempdir().expect("a directory"), formed(1, 0));
     let (dir, mut client) = (temp_dir.path().display(), client(&servers));
     let keys = Vec::from_iter((0..KEYS).map(|number| format!("key{number}")));
     keys.iter().for_each(|key| drop(client.ask(&format!("SETRANGE {key} 1048575 x"))));

@@ -228,17 +228,22 @@ fn imported_keys_outlast_moves_and_closed_slots_and_repair_brings_them_home() {
     // closed.
     shards.hand_to(2, 0..1);
     (1..SLOTS).for_each(|slot| assert_eq!(shards.tell(3, &format!("CLUSTER SETSLOT {slot} STABLE")), "+OK"));
-    shards.servers.wait("check reports them", |_| shards.problem_kinds() == ["open-slots", "unexplained-keys"]);
+    shards
+        .servers
+        .wait("check reports them", |_| shards.problem_kinds() == ["open-slots", "unexplained-keys"]);
     is_refused(&shards.servers, "move-slots 1 3 1-15", "run `capstan repair` first");
     run(&shards.servers, "move-slots 1 2 1-2");
     assert_eq!(shards.held(3), keys().len());
     run(&shards.servers, "repair --yes");
-    assert_eq!((shards.problem_kinds(), shards.held(3), shards.each("EXISTS KEY")), (Vec::new(), 0, keys().len()));
+    assert_eq!(
+        (shards.problem_kinds(), shards.held(3), shards.each("EXISTS KEY")),
+        (Vec::new(), 0, keys().len())
+    );
 }
 
 #[test]
 fn a_backup_warns_of_unexplained_keys_and_a_restore_leaves_none_behind() {
-    let (mut shards, temp_dir) = (Shards::of(&[0, 1]), tempfile::tempdir().expect("a folder"));
+    let (mut shards, temp_dir) = (Shards::of(&[0, 1]), tempfile::tempdir().expect("a directory"));
     let (dir, backup) = (shards.dir(2), temp_dir.path().display().to_string());
     shards.stop(2);
     let sets = keys().iter().flat_map(|key| encode(&["SET", key, "1"])).collect::<Vec<u8>>();

@@ -30,7 +30,7 @@ fn latest(servers: &Servers, dir: &str) -> Option<String> {
 /// Returns a restorable time that is later than all writes so far. Waits until every shard has logged a later
 /// timestamp.
 fn now(servers: &Servers, dir: &str) -> String {
-    let clock = tempfile::tempdir().expect("a folder");
+    let clock = tempfile::tempdir().expect("a directory");
     let taken = run(servers, &format!("backup create {} --topology-only", clock.path().display()));
     let (written, mut time) = (taken["backup"]["taken"].as_str(), String::new());
     servers.wait("all have stamped their logs", |_| {
@@ -68,7 +68,7 @@ fn checkpoints(servers: &Servers, nodes: &[String]) {
 
 #[test]
 fn point_in_time_restore_spans_failovers_restarts_and_slot_moves() {
-    let (temp_dir, mut servers) = (tempfile::tempdir().expect("a folder"), formed(4, 1));
+    let (temp_dir, mut servers) = (tempfile::tempdir().expect("a directory"), formed(4, 1));
     let (dir, nodes) = (&temp_dir.path().display().to_string(), addresses(&servers));
     let restore = |time: &str| format!("backup restore {dir} --replace --yes --until {time}");
     run(&servers, "settings set cluster-allow-replica-migration no");

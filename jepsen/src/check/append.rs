@@ -1,7 +1,9 @@
-//! Transactions that append to lists and read them. Reads reveal the order of the appends, and that order gives the
-//! dependencies between transactions; a cycle of them contradicts strict serializability. The method is Elle's.
+//! Transactions that append to lists and read them. Reads reveal the order of the appends, and that order
+//! gives the dependencies between transactions; a cycle of them contradicts strict serializability. The
+//! method is Elle's.
 //!
-//! Lost transactions are reported first and then left out of the graph, so that a loss hides no other anomaly.
+//! Lost transactions are reported first and then left out of the graph, so that a loss hides no other
+//! anomaly.
 
 use super::cycles::{Dependency, Graph};
 use super::set::{Snapshot, missing};

@@ -48,7 +48,12 @@ pub(super) fn check<'h>(ops: &[&'h Op], found: &mut Vec<Anomaly<'h>>) -> Result<
 }
 
 /// Reports each operation that saw less than one that had ended before it started.
-fn falls<'h>(seen: &[Observation<'h>], by_end: &[Observation<'h>], increments: &[&Op], found: &mut Vec<Anomaly<'h>>) {
+fn falls<'h>(
+    seen: &[Observation<'h>],
+    by_end: &[Observation<'h>],
+    increments: &[&Op],
+    found: &mut Vec<Anomaly<'h>>,
+) {
     let mut ended = by_end.iter().peekable();
     let (mut highest, mut since): (Option<Observation<'h>>, u64) = (None, 0);
     for (at, now) in seen.iter().enumerate() {

@@ -35,7 +35,8 @@ pub(super) fn check<'h>(
     Snapshot::new(rest, values, &writers, found);
     let is_gone = |(value, push): &&(i64, &Op)| push.deadline() < rest.start && !taken.contains_key(value);
     let mut gone: Vec<_> = traffic.pushes.iter().filter(is_gone).collect();
-    // Each unknown pop may have taken one. They are credited first to the elements whose loss would break a promise.
+    // Each unknown pop may have taken one. They are credited first to the elements whose loss would break a
+    // promise.
     gone.sort_by_key(|(_, push)| window_of(push, windows).is_some());
     let unknown = traffic.pops.iter().filter(|(_, pop)| pop.outcome == Outcome::Unknown).count();
     for (value, push) in gone.iter().skip(unknown) {
@@ -49,7 +50,8 @@ pub(super) fn check<'h>(
 }
 
 impl<'h> Traffic<'h> {
-    /// Finds phantoms, repeated deliveries and wrong order. Returns the first operation that got each element.
+    /// Finds phantoms, repeated deliveries and wrong order. Returns the first operation that got each
+    /// element.
     pub(super) fn check_deliveries(
         &self,
         writers: &Writers<'h>,

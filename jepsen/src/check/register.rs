@@ -27,7 +27,8 @@ pub(super) fn check<'h>(
         let time = first_violation(&calls, problem);
         let proof = shrink(&until(&calls, time), problem);
         found.push(explain(&proof, &all, ops, &values, windows));
-        // Nothing is assumed about the state after a violation, so that it is reported once and hides no later one.
+        // Nothing is assumed about the state after a violation, so that it is reported once and hides no
+        // later one.
         problem.initial = None;
         calls.retain(|call| call.end > time && (call.start > time || call.sets.is_some()));
         for call in calls.iter_mut().filter(|call| call.start <= time) {
@@ -92,8 +93,8 @@ fn first_violation(calls: &[Call], problem: Problem) -> u64 {
 
 /// A violation from which no single call can be left out.
 ///
-/// A call keeps its expectation only while all writers of that value are kept. Otherwise leaving out a write would turn its
-/// readers into violations that the real history does not have.
+/// A call keeps its expectation only while all writers of that value are kept. Otherwise leaving out a write
+/// would turn its readers into violations that the real history does not have.
 fn shrink(calls: &[Call], problem: Problem) -> Vec<Call> {
     let writers = |calls: &[Call]| {
         let mut counts = vec![0_u32; problem.values];
@@ -141,7 +142,8 @@ fn explain<'h>(
     let saw = name(read.expects);
     let others =
         proof.iter().filter(|call| call.op != read.op && call.sets.is_some() && call.sets != read.expects);
-    // The proof does not say which of its writes was missed. One that may be lost gets the benefit of the doubt.
+    // The proof does not say which of its writes was missed. One that may be lost gets the benefit of the
+    // doubt.
     let may_be_lost = |call: &Call| window_of(ops[call.op], windows).is_some();
     let Some(missed) = others.max_by_key(|call| (may_be_lost(call), call.start)) else {
         let text = format!("{saw} was read, and no write that can have taken effect explains it.");

@@ -34,7 +34,8 @@ fn witness<'h>(value: i64, write: &'h Op, reads: &[Snapshot<'h>]) -> Option<&'h 
     saw.chain(write.is_ok().then_some(write)).min_by_key(|op| op.end)
 }
 
-/// The anomaly, if a read that ended before `until` lacks an element that was known to be there. Reads are in the order of their starts.
+/// The anomaly, if a read that ended before `until` lacks an element that was known to be there. Reads are in
+/// the order of their starts.
 pub(super) fn missing<'h>(
     value: i64,
     write: &'h Op,

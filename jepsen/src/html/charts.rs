@@ -107,7 +107,8 @@ fn chart(title: &str, series: &[Series], history: &History, span: u64) -> String
     svg + "</svg>\n"
 }
 
-/// A bar for each operation. Starts and ends are evenly spaced in their order, which is all that matters for the proof.
+/// A bar for each operation. Starts and ends are evenly spaced in their order, which is all that matters for
+/// the proof.
 pub(super) fn operations(anomaly: &Anomaly<'_>) -> String {
     let mut times: Vec<u64> = anomaly.ops.iter().flat_map(|op| [op.start, op.end]).collect();
     times.sort_unstable();

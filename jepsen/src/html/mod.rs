@@ -1,4 +1,5 @@
-//! The report of a run: one HTML file without scripts or outside resources. Every text from a history goes through [`escape`].
+//! The report of a run: one HTML file without scripts or outside resources. Every text from a history goes
+//! through [`escape`].
 
 mod charts;
 

@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_process_of_a_port_is_found_and_a_missing_one_is_named() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let pids = dir.path().join("pids");
         std::fs::write(&pids, "7000 11\n17000 12\n").expect("room");
         assert_eq!(pid_at(&pids, "127.0.0.1:7000"), Ok(11));

@@ -124,7 +124,8 @@ impl Load {
         let begun = RealClock.boot();
         let timelines = shards.iter().map(|_| Mutex::new(Timeline::new(begun))).collect();
         let (counts, strange, end) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
-        let shared = Arc::new(Shared { shards, ledger, timelines, counts, first_unexpected: strange, end, begun });
+        let shared =
+            Arc::new(Shared { shards, ledger, timelines, counts, first_unexpected: strange, end, begun });
         let count = flags.clients * shared.shards.len();
         let one = |number: usize| {
             let worker = Worker {
@@ -169,8 +170,8 @@ impl Pace {
         Self { interval_ns: every, most: flags.pipeline.max(1), next: begun.after(spread(every)) }
     }
 
-    /// How many commands are due; nothing, and how long until one is. What a stop has kept from being sent is not made
-    /// up for.
+    /// How many commands are due; nothing, and how long until one is. What a stop has kept from being sent is
+    /// not made up for.
     fn due(&mut self, now: BootInstant) -> Result<usize, Duration> {
         if self.interval_ns == 0 {
             return Ok(self.most);

@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn what_was_added_is_read_back() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("marks");
         add(&file, "cut from meta").expect("room");
         add(&file, "healed").expect("room");

@@ -1,7 +1,8 @@
-//! The two workloads from start to end: who serves what, the load, the faults, the last reads, the files of the report.
+//! The two workloads from start to end: who serves what, the load, the faults, the last reads, the files of
+//! the report.
 //!
-//! These workloads measure the length of an outage to the millisecond. They pipeline tens of thousands of increments a
-//! second and keep only counts, whereas [`crate::trial`] records every operation in a history.
+//! These workloads measure the length of an outage to the millisecond. They pipeline tens of thousands of
+//! increments a second and keep only counts, whereas [`crate::trial`] records every operation in a history.
 
 mod kill;
 mod ledger;

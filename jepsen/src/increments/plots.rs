@@ -66,7 +66,8 @@ pub(crate) fn bars(title: &str, bars: &[(usize, f64)], median: Option<f64>) -> i
     })
 }
 
-/// Operations per second of each shard over time, and a dashed line at each fault: its shard, and its time in seconds.
+/// Operations per second of each shard over time, and a dashed line at each fault: its shard, and its time in
+/// seconds.
 pub(crate) fn rates(
     title: &str,
     shards: &[Vec<f64>],

@@ -42,7 +42,8 @@ fn ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
-/// What the clients of its shard noticed of each kill, until the next one of the same shard, at most for `window`.
+/// What the clients of its shard noticed of each kill, until the next one of the same shard, at most for
+/// `window`.
 pub(crate) fn outages(shared: &Shared, kills: &[Kill], end: BootInstant, window: Duration) -> Vec<Outage> {
     let outage = |(number, kill): (usize, &Kill)| {
         let next = kills[number + 1..].iter().find(|next| next.shard == kill.shard);

@@ -50,7 +50,8 @@ impl Timeline {
         self.last
     }
 
-    /// The longest time without an acknowledgement between two instants: the clock starts at the first of them.
+    /// The longest time without an acknowledgement between two instants: the clock starts at the first of
+    /// them.
     pub(crate) fn longest_silence(&self, from: BootInstant, to: BootInstant) -> Duration {
         let within = |(begin, end): &(BootInstant, BootInstant)| {
             let (begin, end) = ((*begin).max(from), (*end).min(to));

@@ -37,7 +37,8 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// An error reply has had no effect only if its code says so, and it does not come from the middle of a script.
+    /// An error reply has had no effect only if its code says so, and it does not come from the middle of a
+    /// script.
     fn of_reply(error: String) -> Self {
         let codes = [
             "MOVED",
@@ -125,7 +126,8 @@ impl Client {
             Kind::Cluster { connection, opened, .. } => {
                 let routed = route(connection.as_mut().ok_or_else(closed)?, key, request);
                 let reply = timeout(wait, routed).await.unwrap_or_else(|_| late());
-                // The crate does not look for a new primary after a timeout or CLUSTERDOWN; a new connection does.
+                // The crate does not look for a new primary after a timeout or CLUSTERDOWN; a new connection
+                // does.
                 connection.take_if(|_| match &reply {
                     Ok(_) => false,
                     Err(Failure::Unknown(_)) => true,

@@ -27,7 +27,8 @@ impl Admin {
         let mut command = tokio::process::Command::new(&self.program);
         command.args(arguments).args(&self.options).stdin(Stdio::null()).kill_on_drop(true);
         let failed = |why: &str| format!("`capstan {}` failed: {}", arguments.join(" "), why.trim());
-        let output = timeout(CLUSTER_TIMEOUT, command.output()).await.map_err(|_| failed("it took too long"))?;
+        let output =
+            timeout(CLUSTER_TIMEOUT, command.output()).await.map_err(|_| failed("it took too long"))?;
         let output = output.map_err(|why| failed(&why.to_string()))?;
         let [out, error] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -108,7 +109,7 @@ pub(super) struct Cluster {
     pub(super) tags: Vec<(String, u16)>,
 }
 
-/// Tries until it works. After [`PATIENCE`] it returns the last error.
+/// Tries until it works. After [`CLUSTER_TIMEOUT`] it returns the last error.
 pub(super) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
     let mut last = "no answer".to_owned();
     let tries = async {

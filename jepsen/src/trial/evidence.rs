@@ -68,7 +68,8 @@ pub(super) async fn newest_event(admin: &Admin) -> Result<u64, String> {
     Ok(events.last().map_or(0, |event| event.index))
 }
 
-/// Reads every version of the cluster state from event `first` on. `stop_nodes` is called once the data nodes are needed no more.
+/// Reads every version of the cluster state from event `first` on. `stop_nodes` is called once the data nodes
+/// are needed no more.
 pub(super) async fn of_capstan(
     flags: &Flags,
     admin: &Admin,
@@ -120,8 +121,8 @@ async fn shards_at(admin: &Admin, indexes: &[u64]) -> Result<Vec<Vec<Shard>>, St
     Ok(states)
 }
 
-/// What an unplanned promotion at `time` may have lost. `start` is the checker's own estimate, which counts for acknowledged
-/// writes only with a release that reports nothing.
+/// What an unplanned promotion at `time` may have lost. `start` is the checker's own estimate, which counts
+/// for acknowledged writes only with a release that reports nothing.
 fn windows(
     shard: &Shard,
     loss: Option<&Loss>,
@@ -161,8 +162,9 @@ fn windows(
 
 /// From when on a promotion may have lost writes, by docs/guarantees.md; nothing if it may have lost none.
 fn loss_begins(promotion: &Event, time: u64, lease: u64, faults: &[Fault]) -> Option<u64> {
-    let cause =
-        faults.iter().rfind(|fault| !fault.planned && fault.start <= time && time <= fault.end + ATTRIBUTION_WINDOW);
+    let cause = faults
+        .iter()
+        .rfind(|fault| !fault.planned && fault.start <= time && time <= fault.end + ATTRIBUTION_WINDOW);
     let is_harmless = |fault: &Fault| Kind::from_str(&fault.name, false).is_ok_and(Kind::loses_nothing);
     if promotion.why.starts_with("planned failover") || cause.is_some_and(is_harmless) {
         return None;
@@ -171,7 +173,8 @@ fn loss_begins(promotion: &Event, time: u64, lease: u64, faults: &[Fault]) -> Op
     Some(cause.map_or(time.saturating_sub(lease), |fault| fault.start).saturating_sub(REPLICATION_LAG))
 }
 
-/// Condenses the serving traces of all nodes. Of a span that outlasted its lease only the beginning counts, since its replies were withheld.
+/// Condenses the serving traces of all nodes. Of a span that outlasted its lease only the beginning counts,
+/// since its replies were withheld.
 pub(super) fn tenures(nodes: &[Host], stopwatch: Stopwatch) -> Result<Vec<Tenure>, String> {
     let mut tenures: BTreeMap<(String, u64, String), (u64, u64)> = BTreeMap::new();
     for path in nodes.iter().map(|host| host.dir.join(TRACE_FILE)) {

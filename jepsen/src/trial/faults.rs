@@ -32,9 +32,11 @@ pub(crate) enum Kind {
     Flap,
     /// A primary is cut off from the meta servers as their leader is killed
     OrphanLease,
-    /// A replica is cut off from its primary; then the primary's host dies, and the other replicas are cut off
+    /// A replica is cut off from its primary; then the primary's host dies, and the other replicas are cut
+    /// off
     StaleReplica,
-    /// A primary is cut off until it is replaced; then it is reconnected, and the rest of its shard is cut off
+    /// A primary is cut off until it is replaced; then it is reconnected, and the rest of its shard is cut
+    /// off
     Failback,
     /// A slot is to move while its primary is cut off from the other shards
     CutMove,
@@ -81,7 +83,8 @@ impl Kind {
         matches!(self, Self::KillHost | Self::Pause | Self::Isolate | Self::CutMeta)
     }
 
-    /// Whether Capstan promises that a promotion after it loses nothing. What a power loss itself loses is another matter.
+    /// Whether Capstan promises that a promotion after it loses nothing. What a power loss itself loses is
+    /// another matter.
     pub(crate) fn loses_nothing(self) -> bool {
         matches!(self, Self::KillAll | Self::DiskFull | Self::DiskSlow | Self::PowerLoss)
     }
@@ -141,7 +144,8 @@ impl Choice {
     }
 }
 
-/// The chosen kinds that are available, and a line for each that is not. One that was asked for by name is an error.
+/// The chosen kinds that are available, and a line for each that is not. One that was asked for by name is an
+/// error.
 pub(crate) fn select(choices: &[Choice], means: Capabilities) -> Result<(Vec<Kind>, Vec<String>), String> {
     let (mut kinds, mut unavailable) = (Vec::new(), Vec::new());
     for kind in Kind::value_variants() {
@@ -177,8 +181,8 @@ const ROTATED_ROUNDS: usize = 4;
 
 /// All kinds in a random order, again and again.
 ///
-/// A short run sees only the first rounds. So the very first one causes a failover, and the next ones go round with the seed:
-/// consecutive seeds cover all kinds in a quarter as many runs as there are kinds.
+/// A short run sees only the first rounds. So the very first one causes a failover, and the next ones go
+/// round with the seed: consecutive seeds cover all kinds in a quarter as many runs as there are kinds.
 pub(crate) fn schedule(kinds: &[Kind], is_capstan: bool, seed: u64) -> impl Iterator<Item = Round> {
     let mut rng = SmallRng::seed_from_u64(seed);
     // Redis cannot resume a slot move that a fault has interrupted.

@@ -42,7 +42,8 @@ pub(crate) struct Flags {
     /// The kind of cluster to start
     #[arg(long, value_enum, default_value_t = Product::Capstan)]
     pub(crate) target: Product,
-    /// The server program [default: capstan beside this program, else capstan, redis-server or valkey-server on the PATH]
+    /// The server program [default: capstan beside this program, else capstan, redis-server or valkey-server
+    /// on the PATH]
     #[arg(long, value_name = "FILE")]
     pub(crate) program: Option<PathBuf>,
     /// Test a running cluster instead, without faults; its password comes from CAPSTAN_JEPSEN_PASSWORD

@@ -174,7 +174,8 @@ fn learned(op: &Op) -> Option<i64> {
     value.filter(|_| op.is_ok())
 }
 
-/// Sends a request, and fills in the operation's times, outcome and result. Also returns the id of a delivered entry.
+/// Sends a request, and fills in the operation's times, outcome and result. Also returns the id of a
+/// delivered entry.
 async fn perform(client: &mut Client, mut op: Op, request: &Request, stopwatch: Stopwatch) -> (Op, String) {
     op.node = client.node().map(str::to_owned);
     op.start = stopwatch.now();

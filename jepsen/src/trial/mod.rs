@@ -136,8 +136,14 @@ async fn with_own_cluster(
 
     let stopwatch = Stopwatch::start();
     let load = Load::start(flags, &cluster, seed, stopwatch);
-    let mut nemesis =
-        Nemesis { flags, capabilities: means, site: &mut site, cluster: &cluster, stopwatch, log: &mut history.faults };
+    let mut nemesis = Nemesis {
+        flags,
+        capabilities: means,
+        site: &mut site,
+        cluster: &cluster,
+        stopwatch,
+        log: &mut history.faults,
+    };
     let played = interrupt.or(nemesis.run(faults::schedule(&kinds, means.is_capstan, seed))).await;
     history
         .faults

@@ -2,7 +2,7 @@
 
 use super::Stopwatch;
 use super::cluster::{Cluster, Node, Owner, eventually};
-use super::faults::{Kind, Capabilities, Round};
+use super::faults::{Capabilities, Kind, Round};
 use super::flags::Flags;
 use super::site::{self, Site};
 use super::target::{CLOCK_FILE, DISK_FAULT_FILE, DISK_SIZE};
@@ -268,7 +268,8 @@ impl Nemesis<'_> {
 
     /// Steps a node's clock, and asks the node whether it has.
     async fn step_clock(&self, victim: usize, rng: &mut SmallRng) -> io::Result<String> {
-        // After a step back, a Redis node sends no pings for as long as the step, so larger steps would stall the run.
+        // After a step back, a Redis node sends no pings for as long as the step, so larger steps would stall
+        // the run.
         let step: i64 = rng.gen_range(8..25) * if rng.r#gen() { 1 } else { -1 };
         let (host, time) = (&self.site.hosts[victim], self.flags.fault_time());
         let set = |offset: i64| {
@@ -302,7 +303,8 @@ impl Nemesis<'_> {
         if self.capabilities.has_disk_faults {
             fs::write(&file, state)?;
         } else {
-            // The data directory is a tmpfs. It shrinks to little more than its files, and ballast takes the rest.
+            // The data directory is a tmpfs. It shrinks to little more than its files, and ballast takes the
+            // rest.
             let usage = rustix::fs::statvfs(&dir)?;
             resize(&((usage.f_blocks - usage.f_bfree) * usage.f_frsize + (4 << 20)).to_string())?;
             let mut ballast = fs::File::create(&file)?;

@@ -33,8 +33,8 @@ pub(crate) struct Flags {
     /// cluster-node-timeout in milliseconds
     #[arg(long, default_value_t = 5000)]
     node_timeout: u64,
-    /// Milliseconds before a process that has exited is restarted. A primary that is back before its replica is
-    /// elected stays primary, without any data
+    /// Milliseconds before a process that has exited is restarted. A primary that is back before its replica
+    /// is elected stays primary, without any data
     #[arg(long, default_value_t = 15_000)]
     respawn_after: u64,
     /// The redis-server program
@@ -42,7 +42,8 @@ pub(crate) struct Flags {
     redis: PathBuf,
 }
 
-/// Runs the cluster until Ctrl-C or SIGTERM. In a runtime of one thread: a process dies with the thread that started it.
+/// Runs the cluster until Ctrl-C or SIGTERM. In a runtime of one thread: a process dies with the thread that
+/// started it.
 pub(crate) async fn run(flags: Flags) -> io::Result<()> {
     println!("starting {} servers below {} ...", 2 * flags.shards, flags.dir.display());
     let ports = (0..2 * flags.shards).map(|at| flags.port + at);
@@ -100,7 +101,8 @@ fn arguments(flags: &Flags, host: &Host) -> Vec<String> {
     .concat()
 }
 
-/// Forms the cluster, unless an earlier start in the same directory has done so, and waits until it is healthy.
+/// Forms the cluster, unless an earlier start in the same directory has done so, and waits until it is
+/// healthy.
 async fn form(cluster: &Cluster) -> Result<(), String> {
     let mut is_formed = false;
     for node in &cluster.nodes {

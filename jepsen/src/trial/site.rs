@@ -160,7 +160,8 @@ impl Site {
         Ok(Self { hosts: all, program, network, cuts: Vec::new(), shaped: None })
     }
 
-    /// Creates hosts that listen on these loopback ports without a proxy, none of them running. Each is named after its port.
+    /// Creates hosts that listen on these loopback ports without a proxy, none of them running. Each is named
+    /// after its port.
     pub(super) fn direct(ports: impl Iterator<Item = u16>, program: PathBuf, dir: &Path) -> io::Result<Self> {
         let hosts = Vec::from_iter(
             ports.map(|port| Host::new(port.to_string(), Ipv4Addr::LOCALHOST, port, port, dir)),
@@ -216,7 +217,8 @@ impl Site {
         (0..self.hosts.len()).filter(|at| self.reap(*at).is_some()).collect()
     }
 
-    /// Returns the exit status of a host's server if it has exited by itself. The host then counts as stopped.
+    /// Returns the exit status of a host's server if it has exited by itself. The host then counts as
+    /// stopped.
     pub(super) fn reap(&mut self, at: usize) -> Option<ExitStatus> {
         let status = self.hosts[at].child.as_mut()?.try_wait().ok()??;
         self.hosts[at].child = None;
@@ -246,7 +248,8 @@ impl Site {
         send(self.processes(at).pop().as_slice(), signal);
     }
 
-    /// Kills all processes of these hosts, and returns when they have ended. All are stopped first, so that none sees another die.
+    /// Kills all processes of these hosts, and returns when they have ended. All are stopped first, so that
+    /// none sees another die.
     pub(super) fn kill(&mut self, hosts: &[usize]) {
         let pids: Vec<u32> = hosts.iter().flat_map(|at| self.processes(*at)).collect();
         send(&pids, Signal::STOP);
@@ -254,7 +257,8 @@ impl Site {
         for mut child in hosts.iter().filter_map(|at| self.hosts[*at].child.take()) {
             let _ = child.wait();
         }
-        // A worker is no child of ours. It has let go of its files when only a zombie without threads is left.
+        // A worker is no child of ours. It has let go of its files when only a zombie without threads is
+        // left.
         let is_alive = |pid: &u32| {
             let status = fs::read_to_string(format!("/proc/{pid}/status"));
             status.is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
@@ -286,7 +290,8 @@ impl Site {
         run(bed.command(&self.hosts[at].name, "sh")?.args(["-ec", script]))
     }
 
-    /// Drops all that goes from the first host of each pair to the second, and ends all other cuts. Clients reach every host.
+    /// Drops all that goes from the first host of each pair to the second, and ends all other cuts. Clients
+    /// reach every host.
     pub(super) fn cut(&mut self, pairs: Vec<(usize, usize)>) -> io::Result<()> {
         match &self.network {
             Network::Loopback(proxy) => {

@@ -1,7 +1,7 @@
 //! Starts and forms the cluster of a run, or finds a running one.
 
 use super::cluster::{Admin, Cluster, eventually, parse_nodes};
-use super::faults::{Choice, Kind, Capabilities};
+use super::faults::{Capabilities, Choice, Kind};
 use super::flags::{Flags, Product};
 use super::site::{self, BUS_OFFSET, Host, Site};
 use super::workload::{tags, words};
@@ -131,7 +131,8 @@ fn token() -> String {
     (0..4).fold(String::new(), |text, _| text + &format!("{:016x}", RealRandom.u64()))
 }
 
-/// Strict mode survives a power loss of every host only with `appendfsync always`, so such a run has it, unless it names another value.
+/// Strict mode survives a power loss of every host only with `appendfsync always`, so such a run has it,
+/// unless it names another value.
 pub(super) fn with_needed_settings(flags: &Flags, kinds: &[Kind]) -> Flags {
     let mut flags = flags.clone();
     let is_given = flags.setting.iter().chain(&flags.node_setting).any(|(name, _)| name == "appendfsync");
@@ -142,7 +143,12 @@ pub(super) fn with_needed_settings(flags: &Flags, kinds: &[Kind]) -> Flags {
 }
 
 /// Starts all servers. The data nodes are the first hosts.
-pub(super) fn start(flags: &Flags, means: Capabilities, kinds: &[Kind], dir: &Path) -> io::Result<(Site, Cluster)> {
+pub(super) fn start(
+    flags: &Flags,
+    means: Capabilities,
+    kinds: &[Kind],
+    dir: &Path,
+) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
     let (replicas, more) = flags.replicas();
     let count = usize::from(flags.shards) * (replicas + 1) + more;
@@ -184,7 +190,8 @@ pub(super) fn start(flags: &Flags, means: Capabilities, kinds: &[Kind], dir: &Pa
     Ok((site, cluster))
 }
 
-/// Writes the cluster secret and gives the meta servers their arguments. Returns the options that lead others to them.
+/// Writes the cluster secret and gives the meta servers their arguments. Returns the options that lead others
+/// to them.
 fn prepare_meta_group(metas: &mut [Host], dir: &Path) -> io::Result<Vec<String>> {
     let secret = dir.join("secret");
     fs::File::options()

@@ -57,7 +57,11 @@ impl Controller {
         self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, (node, incarnation), now))?
     }
 
-    fn try_fence_under(&self, mine: LeaderId, (node, incarnation): (NodeId, Incarnation)) -> Option<FenceResult> {
+    fn try_fence_under(
+        &self,
+        mine: LeaderId,
+        (node, incarnation): (NodeId, Incarnation),
+    ) -> Option<FenceResult> {
         self.with_leader(mine, |leader_state, now| {
             if !leader_state.ready {
                 return wait(RETRY_DELAY, "the meta leader was only just elected".to_owned());
@@ -115,14 +119,20 @@ impl Controller {
                 // The outcome has been applied, so the current state includes it (rule
                 // `stop-granting-first`).
                 let version = controller.raft.state().version();
-                controller.with_leader(leader, |leader_state, _| leader_state.table.resume_incarnation(node, incarnation, version));
+                controller.with_leader(leader, |leader_state, _| {
+                    leader_state.table.resume_incarnation(node, incarnation, version)
+                });
             }
         });
         told.await.unwrap_or(Err(ProposeError::Stopping))
     }
 }
 
-fn heartbeat_age(leader: &LeaderState, (node, incarnation): (NodeId, Incarnation), now: BootInstant) -> Option<Duration> {
+fn heartbeat_age(
+    leader: &LeaderState,
+    (node, incarnation): (NodeId, Incarnation),
+    now: BootInstant,
+) -> Option<Duration> {
     let said = leader.heartbeats.get(&node).filter(|said| said.incarnation == incarnation)?;
     Some(now.since(said.received))
 }

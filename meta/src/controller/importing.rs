@@ -7,7 +7,7 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::state::{Body, Rejection, MigrationRequest, State};
+use crate::state::{Body, MigrationRequest, Rejection, State};
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
@@ -52,7 +52,8 @@ impl Controller {
 fn verdict(state: &State, leader: &LeaderState, request: &MigrationRequest) -> Verdict {
     let topology = state.topology();
     // Below level 6, nodes report no count. `apply` rejects a target that does not exist.
-    let target = request.target.filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::SIXTH);
+    let target =
+        request.target.filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::SIXTH);
     let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return Verdict::Empty };
     // The keys of an open slot are not counted, and the slot may be closed before this move is committed.
     let is_moved = |slot| request.slots.iter().any(|run| run.has(slot));

@@ -88,7 +88,8 @@ impl Controller {
             }
             let judged = layout::check_nodes(state.topology(), wanted).and_then(|()| {
                 let nodes = layout::must_be_empty(state.topology(), wanted);
-                let judged = self.with_leader(mine, |leader, _| all_empty(&state, leader, &nodes, &mut unsure));
+                let judged =
+                    self.with_leader(mine, |leader, _| all_empty(&state, leader, &nodes, &mut unsure));
                 judged.unwrap_or_else(|| {
                     Err(layout::refusal("the meta leader has just changed: send it again"))
                 })
@@ -128,7 +129,13 @@ impl Controller {
         self.raft.state().topology().layout.clone().filter(|plan| plan.is_active())
     }
 
-    fn next_steps(&self, leader: &LeaderState, plan: &LayoutPlan, tries: &Tries, now: BootInstant) -> Option<NextSteps> {
+    fn next_steps(
+        &self,
+        leader: &LeaderState,
+        plan: &LayoutPlan,
+        tries: &Tries,
+        now: BootInstant,
+    ) -> Option<NextSteps> {
         // Wait during a rolling restart: the nodes that it has stopped will return.
         if !leader.ready || leader.restarts.is_under_way(now) {
             return None;
@@ -136,10 +143,14 @@ impl Controller {
         let state = self.raft.state();
         let moment = leader.snapshot(&state, self.ttl_max(&state), now);
         let is_empty = |row: &NodeRow| own_keys(&state, leader, row) == Ok(0);
-        let may_try =
-            |step: &Step| tries.may_try(step, now) && !leader.must_delay_failover(state.topology(), &step.body, now);
-        let mut next =
-            planner::next(&leader.view(&moment), plan, &LayoutFacts { is_empty: &is_empty, may_try: &may_try });
+        let may_try = |step: &Step| {
+            tries.may_try(step, now) && !leader.must_delay_failover(state.topology(), &step.body, now)
+        };
+        let mut next = planner::next(
+            &leader.view(&moment),
+            plan,
+            &LayoutFacts { is_empty: &is_empty, may_try: &may_try },
+        );
         next.trouble = next.trouble.or_else(|| stalled_migration(state.topology(), leader, plan));
         Some(next)
     }

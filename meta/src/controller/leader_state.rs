@@ -9,7 +9,7 @@ use super::pauses::{Pauses, Situation};
 use super::restarts::Restarts;
 use crate::lease::{Holder, LeaseTable};
 use crate::planner::reach::Detector;
-use crate::planner::{PositionQuery, LastHeartbeat, View, migrations};
+use crate::planner::{LastHeartbeat, PositionQuery, View, migrations};
 use crate::state::{Body, Command, Rejection, State};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId, Version};
@@ -36,7 +36,7 @@ pub(super) struct Pending {
 }
 
 /// A node's last heartbeat to this leader, and why it was refused a grant, for status output. The planner
-/// uses [`Said`] instead.
+/// uses [`LastHeartbeat`] instead.
 #[derive(Debug, Clone)]
 pub(super) struct Report {
     pub(super) last: v1::HeartbeatRequest,
@@ -144,7 +144,12 @@ impl LeaderState {
         }
     }
 
-    pub(super) fn snapshot<'a>(&self, state: &'a State, ttl_max: Duration, now: BootInstant) -> PlanningSnapshot<'a> {
+    pub(super) fn snapshot<'a>(
+        &self,
+        state: &'a State,
+        ttl_max: Duration,
+        now: BootInstant,
+    ) -> PlanningSnapshot<'a> {
         let (over, next_end) = self.expired_shards(state.topology(), ttl_max, now);
         let (young, next_grown) = self.young_shards(state.topology(), now);
         let next = [next_end, next_grown].into_iter().flatten().min();
@@ -172,7 +177,12 @@ impl LeaderState {
 
     /// Returns the shards whose primary's lease has expired, and the next instant at which another lease
     /// expires.
-    fn expired_shards(&self, topology: &Topology, ttl_max: Duration, now: BootInstant) -> (BTreeSet<ShardId>, Option<BootInstant>) {
+    fn expired_shards(
+        &self,
+        topology: &Topology,
+        ttl_max: Duration,
+        now: BootInstant,
+    ) -> (BTreeSet<ShardId>, Option<BootInstant>) {
         let grace = self.table.grace_left(ttl_max, now);
         if !grace.is_zero() {
             return (BTreeSet::new(), Some(now.after(grace)));
@@ -185,7 +195,11 @@ impl LeaderState {
 
     /// Returns the shards whose epoch began less than one lease ago, and the next instant at which one of
     /// them leaves that set.
-    fn young_shards(&self, topology: &Topology, now: BootInstant) -> (BTreeSet<ShardId>, Option<BootInstant>) {
+    fn young_shards(
+        &self,
+        topology: &Topology,
+        now: BootInstant,
+    ) -> (BTreeSet<ShardId>, Option<BootInstant>) {
         let ttl = Duration::from_millis(topology.lease_ttl_ms());
         let young = self.epoch_seen.iter().map(|(shard, (_, since))| (*shard, since.after(ttl)));
         let young: Vec<(ShardId, BootInstant)> = young.filter(|(_, until)| *until > now).collect();
@@ -234,13 +248,16 @@ impl LeaderState {
         // A new leader cannot know how old an epoch is, so it treats every epoch as new.
         let is_rash = self.epoch_seen.is_empty() && self.table.rules.is_broken(Break::NoGracePeriod);
         for shard in topology.shards.values() {
-            let known =
-                self.epoch_seen.entry(shard.id).or_insert((shard.epoch, if is_rash { BootInstant(0) } else { now }));
+            let known = self
+                .epoch_seen
+                .entry(shard.id)
+                .or_insert((shard.epoch, if is_rash { BootInstant(0) } else { now }));
             if known.0 != shard.epoch {
                 *known = (shard.epoch, now);
             }
         }
-        self.promotion_times.retain(|id, c| topology.shards.get(id).is_some_and(|shard| shard.epoch == c.epoch));
+        self.promotion_times
+            .retain(|id, c| topology.shards.get(id).is_some_and(|shard| shard.epoch == c.epoch));
         self.follow_attempts(topology, now, state.version(), holds);
         self.follow_migrations(topology, now);
         for shard in topology.shards.values() {
@@ -271,7 +288,11 @@ impl LeaderState {
     fn follow_migrations(&mut self, topology: &Topology, now: BootInstant) {
         self.migrations.retain(|id, _| topology.migrations.contains_key(id));
         for id in topology.migrations.keys() {
-            let fresh = migrations::MigrationTimes { begun: now, source_stopped: None, not_before: BootInstant::default() };
+            let fresh = migrations::MigrationTimes {
+                begun: now,
+                source_stopped: None,
+                not_before: BootInstant::default(),
+            };
             let course = self.migrations.entry(*id).or_insert(fresh);
             let primary = topology.shards.get(&id.source).map(|source| source.primary);
             let said = primary.and_then(|primary| self.heartbeats.get(&primary));

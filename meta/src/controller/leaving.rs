@@ -6,7 +6,7 @@
 
 use super::Controller;
 use crate::planner::{View, candidates, failover};
-use crate::state::{ClusterRequest, Body, Rejection, holders};
+use crate::state::{Body, ClusterRequest, Rejection, holders};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
 
@@ -30,7 +30,9 @@ impl Controller {
 /// Returns the node that `body` removes from its shard, and the shard that the node would join instead, if
 /// any.
 fn leaver(body: &Body) -> Option<(&NodeId, Option<ShardId>)> {
-    if let Body::Asked { node, ask: ClusterRequest::Reset } | Body::Asked { ask: ClusterRequest::Forget { node }, .. } = body {
+    if let Body::Asked { node, ask: ClusterRequest::Reset }
+    | Body::Asked { ask: ClusterRequest::Forget { node }, .. } = body
+    {
         return Some((node, None));
     }
     let Body::Replicate { node, shard } = body else { return None };

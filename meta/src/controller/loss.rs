@@ -65,7 +65,12 @@ fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
 
 impl Controller {
     /// If `body` is a promotion, prepends an estimate of the lost writes to its evidence.
-    pub(super) fn with_loss(&self, leader: &LeaderState, moment: &PlanningSnapshot<'_>, mut body: Body) -> Body {
+    pub(super) fn with_loss(
+        &self,
+        leader: &LeaderState,
+        moment: &PlanningSnapshot<'_>,
+        mut body: Body,
+    ) -> Body {
         let (view, now) = (leader.view(moment), self.env.clock.wall());
         if let Body::Promote(promote) = &mut body
             && let Some(shard) = view.topology.shards.get(&promote.shard)

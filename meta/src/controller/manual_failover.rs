@@ -80,7 +80,9 @@ fn begin(view: &View<'_>, request: &ManualFailover) -> Result<FailoverCommands, 
     let unknown = Rejection::UnknownShard { shard: request.shard };
     let shard = view.topology.shards.get(&request.shard).ok_or(unknown)?;
     match request.kind {
-        FailoverKind::Planned => planned(view, shard, request).map(|body| FailoverCommands { first: None, body }),
+        FailoverKind::Planned => {
+            planned(view, shard, request).map(|body| FailoverCommands { first: None, body })
+        }
         FailoverKind::Forced => {
             let body = forced(view, shard, request)?;
             let first = shard.phase.planned().map(|(attempt, _)| Body::EndAttempt {
@@ -99,8 +101,10 @@ fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Resul
     }
     let candidate = match request.candidate {
         None => {
-            let none =
-                || Rejection::NoCandidate { shard: shard.id, why: candidates::describe_ineligible(view, shard) };
+            let none = || Rejection::NoCandidate {
+                shard: shard.id,
+                why: candidates::describe_ineligible(view, shard),
+            };
             candidates::best(view, shard).ok_or_else(none)?
         }
         Some(named) => {
@@ -128,7 +132,8 @@ fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Resul
 }
 
 fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result<Body, Rejection> {
-    let none = || Rejection::NoCandidate { shard: shard.id, why: candidates::describe_ineligible(view, shard) };
+    let none =
+        || Rejection::NoCandidate { shard: shard.id, why: candidates::describe_ineligible(view, shard) };
     let named = request.candidate.or_else(|| candidates::best_by_force(view, shard)).ok_or_else(none)?;
     let row = view.topology.nodes.get(&named).ok_or(Rejection::UnknownNode { node: named })?;
     if row.shard != Some(shard.id) {
@@ -156,7 +161,9 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
         candidate,
         incarnation,
         expected_epoch: shard.epoch,
-        position: candidates::reported_position(view, candidate).map(|standing| standing.position).unwrap_or_default(),
+        position: candidates::reported_position(view, candidate)
+            .map(|standing| standing.position)
+            .unwrap_or_default(),
         fence: Fence::ProvenDead,
         attempt: None,
         consent: Consent::Operator { who: request.who.clone() },
@@ -194,7 +201,10 @@ mod tests {
     #[test]
     fn without_a_name_the_replica_with_the_highest_position_is_taken() {
         match begin(&scene_with_heartbeats().view(), &request(None, FailoverKind::Planned)) {
-            Ok(FailoverCommands { first: None, body: Body::BeginPlanned { candidate, last_attempt, .. } }) => {
+            Ok(FailoverCommands {
+                first: None,
+                body: Body::BeginPlanned { candidate, last_attempt, .. },
+            }) => {
                 assert_eq!((candidate, last_attempt), (OTHER, AttemptId(7)));
             }
             other => panic!("{other:?}"),
@@ -204,8 +214,9 @@ mod tests {
     #[test]
     fn impossible_failover_is_rejected_with_a_reason() {
         let mut scene = scene_with_heartbeats();
-        let refused =
-            |scene: &Scene, wish: &ManualFailover| begin(&scene.view(), wish).expect_err("refused").to_string();
+        let refused = |scene: &Scene, wish: &ManualFailover| {
+            begin(&scene.view(), wish).expect_err("refused").to_string()
+        };
         let planned = |candidate| request(candidate, FailoverKind::Planned);
         assert!(refused(&scene, &planned(Some(PRIMARY))).contains("not a member"));
         scene.node(REPLICA).whole = false;

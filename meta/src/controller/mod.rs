@@ -138,7 +138,11 @@ impl Controller {
 
     /// Calls `work` with the leader state and the current time. Returns `None` if the state does not belong
     /// to leader id `mine`.
-    fn with_leader<T>(&self, mine: LeaderId, work: impl FnOnce(&mut LeaderState, BootInstant) -> T) -> Option<T> {
+    fn with_leader<T>(
+        &self,
+        mine: LeaderId,
+        work: impl FnOnce(&mut LeaderState, BootInstant) -> T,
+    ) -> Option<T> {
         let mut guard = self.leader_state.lock();
         let state = guard.as_mut().filter(|state| state.table.leader() == mine)?;
         Some(work(state, self.env.clock.boot()))
@@ -162,7 +166,11 @@ impl Controller {
 }
 
 /// Waits until this server is no longer the leader under `mine`.
-async fn leadership_lost(raft: &MetaRaft, leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>, mine: LeaderId) {
+async fn leadership_lost(
+    raft: &MetaRaft,
+    leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>,
+    mine: LeaderId,
+) {
     while raft.leads() == Some(mine) {
         if leader.changed().await.is_err() {
             return;
@@ -192,7 +200,10 @@ impl Controller {
 
     /// Calls `work` with the state of rolling restarts. Fails with a redirect if this server is not the
     /// leader.
-    pub(crate) fn restarts<T>(&self, work: impl FnOnce(&mut Restarts, BootInstant) -> T) -> Result<T, Status> {
+    pub(crate) fn restarts<T>(
+        &self,
+        work: impl FnOnce(&mut Restarts, BootInstant) -> T,
+    ) -> Result<T, Status> {
         let worked = self
             .raft
             .leads()
@@ -213,9 +224,13 @@ impl Controller {
     /// Plans a requested failover. Returns the commands that begin it and the leader id that made the
     /// decision (rule `decision-names-leader`), or a rejection. Returns `None` if this server is not the
     /// leader.
-    pub(crate) fn failover(&self, request: &ManualFailover) -> Option<Result<(LeaderId, FailoverCommands), Rejection>> {
+    pub(crate) fn failover(
+        &self,
+        request: &ManualFailover,
+    ) -> Option<Result<(LeaderId, FailoverCommands), Rejection>> {
         let mine = self.raft.leads()?;
-        self.with_leader(mine, |leader, now| self.plan_manual_failover(leader, request, now)).map(|begun| Ok((mine, begun?)))
+        self.with_leader(mine, |leader, now| self.plan_manual_failover(leader, request, now))
+            .map(|begun| Ok((mine, begun?)))
     }
 }
 

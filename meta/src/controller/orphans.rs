@@ -5,7 +5,7 @@
 //! the next pass.
 
 use super::Controller;
-use crate::planner::orphans::{POLL_INTERVAL, Orphans, PollInput};
+use crate::planner::orphans::{Orphans, POLL_INTERVAL, PollInput};
 use crate::state::Body;
 use capstan_proto::ids::LeaderId;
 
@@ -16,8 +16,11 @@ impl Controller {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let due = self.with_leader(mine, |leader, now| {
-                let due =
-                    orphans.poll(PollInput { topology: self.raft.state().topology(), heartbeats: &leader.heartbeats, now });
+                let due = orphans.poll(PollInput {
+                    topology: self.raft.state().topology(),
+                    heartbeats: &leader.heartbeats,
+                    now,
+                });
                 // Do nothing during a rolling restart, whose nodes will return, or while a declared layout is
                 // placing replicas itself.
                 due.filter(|_| !leader.restarts.is_under_way(now) && self.active_plan().is_none())

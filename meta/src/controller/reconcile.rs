@@ -9,10 +9,10 @@
 //! deadlines, so it acts on a proof of death within milliseconds.
 
 use super::Controller;
-use super::leader_state::{LeaderState, PlanningSnapshot, Pending, PromotionTimes};
+use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
 use super::pauses::Situation;
-use crate::planner::{self, PositionQuery, Decision, Promotion};
-use crate::state::{Body, Command, Done, MigrationOutcome, Fence, Outcome, Promote};
+use crate::planner::{self, Decision, PositionQuery, Promotion};
+use crate::state::{Body, Command, Done, Fence, MigrationOutcome, Outcome, Promote};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
@@ -136,7 +136,9 @@ impl Controller {
         match decision {
             Decision::Ask { old, fence, candidates } => {
                 if stop(leader, old, fence) {
-                    leader.asked.insert(old.shard, PositionQuery { old, at: now, after: leader.heartbeat_count });
+                    leader
+                        .asked
+                        .insert(old.shard, PositionQuery { old, at: now, after: leader.heartbeat_count });
                     due.ask.extend(candidates);
                 }
             }
@@ -156,7 +158,9 @@ impl Controller {
                 if stop(leader, promotion.old, promotion.fence) {
                     let old = promotion.old;
                     let command = self.command(mine, self.with_loss(leader, snapshot, promote(*promotion)));
-                    leader.pending.insert(old.shard, Pending { command, old, situation: situation(old.shard) });
+                    leader
+                        .pending
+                        .insert(old.shard, Pending { command, old, situation: situation(old.shard) });
                     leader.proposed.insert(old.shard, now);
                 }
             }
@@ -170,7 +174,11 @@ impl Controller {
                 due.proposals.push(Proposal { about: About::Migration(id), body });
             }
             Decision::Record { node, body } => {
-                if leader.refused.get(&node).is_some_and(|refused| refused.iter().any(|b| is_same_report(b, &body))) {
+                if leader
+                    .refused
+                    .get(&node)
+                    .is_some_and(|refused| refused.iter().any(|b| is_same_report(b, &body)))
+                {
                     return;
                 }
                 // An earlier leader has already recorded this note.
@@ -311,7 +319,11 @@ fn is_same_report(known: &Body, body: &Body) -> bool {
 
 /// Adds the statistics that the target has reported to the end of a migration.
 fn counted(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> MigrationOutcome {
-    planner::migrations::with_statistics(end, id, leader.reports.values().flat_map(|report| &report.last.taken_in))
+    planner::migrations::with_statistics(
+        end,
+        id,
+        leader.reports.values().flat_map(|report| &report.last.taken_in),
+    )
 }
 
 /// If `body` notes a new primary's first command, replaces its evidence with the timeline of the failover as
@@ -319,9 +331,12 @@ fn counted(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> Migr
 fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
-        (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(said)) if course.epoch == epoch => {
+        (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(said))
+            if course.epoch == epoch =>
+        {
             let ago = said.first_served.map(|(_, ago)| ago).unwrap_or_default();
-            let since = |later: BootInstant| format!("{:.1} ms", later.since(course.proposed).as_secs_f64() * 1e3);
+            let since =
+                |later: BootInstant| format!("{:.1} ms", later.since(course.proposed).as_secs_f64() * 1e3);
             let served = BootInstant(said.received.0.saturating_sub(ago.as_nanos() as u64));
             format!(
                 "after the promotion was proposed: committed {}, granted {}, first command {}",

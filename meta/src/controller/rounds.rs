@@ -21,7 +21,9 @@ impl Controller {
         loop {
             self.heartbeat_arrived.notified().await;
             let pause = tokio::time::sleep(Duration::from_millis(GRANT_ROUND_MIN_MS));
-            let Some(started) = self.with_leader(mine, |leader, _| leader.table.start_round()) else { return };
+            let Some(started) = self.with_leader(mine, |leader, _| leader.table.start_round()) else {
+                return;
+            };
             let Some(round) = started else { continue };
             // This read must start after every heartbeat of the round has arrived (docs/internals/leases.md).
             let confirmed = self.raft.read_index().await.is_ok();
@@ -82,8 +84,10 @@ impl Controller {
 /// Records when the primary of a new epoch got its first grant, for the history.
 fn note_first_grant(leader: &mut LeaderState, verdict: &Verdict, now: BootInstant) {
     let Verdict::Granted(grant) = verdict else { return };
-    let course =
-        leader.promotion_times.get_mut(&grant.holder.shard).filter(|course| course.epoch == grant.holder.epoch);
+    let course = leader
+        .promotion_times
+        .get_mut(&grant.holder.shard)
+        .filter(|course| course.epoch == grant.holder.epoch);
     if let Some(course) = course {
         course.granted.get_or_insert(now);
     }

@@ -1,4 +1,5 @@
-//! Waits until a committed version has reached every live member, so that a client may use a change on any node.
+//! Waits until a committed version has reached every live member, so that a client may use a change on any
+//! node.
 
 use super::Controller;
 use super::leader_state::LeaderState;

@@ -193,10 +193,16 @@ impl Controller {
         }
     }
 
-    fn receive_heartbeat(&self, mine: LeaderId, stream: StreamId, request: v1::HeartbeatRequest) -> Result<(), Status> {
+    fn receive_heartbeat(
+        &self,
+        mine: LeaderId,
+        stream: StreamId,
+        request: v1::HeartbeatRequest,
+    ) -> Result<(), Status> {
         group_fencing::check_group(&self.raft.state(), request.obeys.as_ref(), self.env.rules)
             .map_err(Status::unavailable)?;
-        let beat = parse_heartbeat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        let beat =
+            parse_heartbeat(stream, request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let sender = (beat.heartbeat.node, beat.heartbeat.incarnation);
         if !self.streams.lock().bind(stream, sender) {
             return Err(Status::invalid_argument("another incarnation is using this heartbeat stream"));
@@ -229,7 +235,13 @@ impl Controller {
                 let reached = said.reached.or_else(|| leader.heartbeats.get(&sender.0)?.reached);
                 let seen = last.version.and_then(|version| version.try_into().ok()).unwrap_or_default();
                 let whole_of = said.synced_with.filter(|_| self.raft.state().believes_copy(sender.0, seen));
-                let said = LastHeartbeat { received: now, number: leader.heartbeat_count, reached, synced_with: whole_of, ..said };
+                let said = LastHeartbeat {
+                    received: now,
+                    number: leader.heartbeat_count,
+                    reached,
+                    synced_with: whole_of,
+                    ..said
+                };
                 wakes_planner = reach.unreachable || is_awaited(leader, (sender.0, shard), &said);
                 leader.marks.record(&said, &last);
                 leader.heartbeats.insert(sender.0, said);
@@ -342,14 +354,22 @@ fn planner_input(
         first_served: last.first_served.map(served),
         client_pause: last.held.as_ref().map(held).transpose()?,
         stopped_serving: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,
-        broken_links: last.let_go.iter().filter(|said| said.broken).flat_map(let_go).map(|(id, _)| id).collect(),
+        broken_links: last
+            .let_go
+            .iter()
+            .filter(|said| said.broken)
+            .flat_map(let_go)
+            .map(|(id, _)| id)
+            .collect(),
         imports: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
         disk: last.disk.as_ref().map(disk),
         outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
         disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
         in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
-        reached: led
-            .map(|(last, disk)| PrimaryProgress { last, near: Position { batch: BatchNumber(disk.near), ..last } }),
+        reached: led.map(|(last, disk)| PrimaryProgress {
+            last,
+            near: Position { batch: BatchNumber(disk.near), ..last },
+        }),
     })
 }
 
@@ -357,7 +377,9 @@ fn nodes<'a>(ids: impl Iterator<Item = &'a bytes::Bytes>) -> Result<Vec<NodeId>,
     Ok(ids.map(|id| NodeId::from_slice(id)).collect::<Result<_, _>>()?)
 }
 
-fn in_sync(report: &v1::InSyncProposal) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
+fn in_sync(
+    report: &v1::InSyncProposal,
+) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
     let set = report.set.as_ref().filter(|set| set.members.len() <= crate::state::REPLICAS_MAX);
     Ok((ShardEpoch(report.epoch), set.ok_or(BadMessage::Missing("in-sync set"))?.clone().try_into()?))
 }
@@ -365,7 +387,16 @@ fn in_sync(report: &v1::InSyncProposal) -> Result<(ShardEpoch, capstan_proto::in
 fn disk(report: &v1::DiskLog) -> Disk {
     let (of, sick) = (ShardId::from_slice(&report.shard).ok(), !report.trouble.is_empty());
     let v1::DiskLog { loading, intact, stale, basing, astray, was_outrun, .. } = *report;
-    Disk { loading, of, intact, stale, needs_checkpoint: basing, long_disconnected: astray, failed: sick, was_outrun }
+    Disk {
+        loading,
+        of,
+        intact,
+        stale,
+        needs_checkpoint: basing,
+        long_disconnected: astray,
+        failed: sick,
+        was_outrun,
+    }
 }
 
 fn let_go(report: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {
@@ -416,12 +447,17 @@ mod tests {
 
     #[test]
     fn only_heartbeats_of_the_asked_shard_wake_the_planner() {
-        let mut leader =
-            LeaderState::new(LeaseTable::new(LeaderId { term: 1, node: MetaId(1) }, BootInstant(0), Rules::ALL));
+        let mut leader = LeaderState::new(LeaseTable::new(
+            LeaderId { term: 1, node: MetaId(1) },
+            BootInstant(0),
+            Rules::ALL,
+        ));
         let mut scene = Scene::new(&[REPLICA]);
         let said = scene.heartbeat(REPLICA).clone();
         leader.heartbeats.insert(REPLICA, said.clone());
-        leader.asked.insert(SHARD, PositionQuery { old: holder(scene.shard()), at: BootInstant(0), after: 0 });
+        leader
+            .asked
+            .insert(SHARD, PositionQuery { old: holder(scene.shard()), at: BootInstant(0), after: 0 });
         assert!(is_awaited(&leader, (REPLICA, Some(SHARD)), &said));
         assert!(!is_awaited(&leader, (REPLICA, Some(ShardId([77; 20]))), &said));
     }

@@ -50,7 +50,9 @@ impl UserLeases {
 
     /// Returns the registered nodes that have not reported `version` or a later one.
     fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
-        let has = |incarnation| self.last_heartbeat.get(&incarnation).is_some_and(|(_, reported)| *reported >= version);
+        let has = |incarnation| {
+            self.last_heartbeat.get(&incarnation).is_some_and(|(_, reported)| *reported >= version)
+        };
         topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
     }
 
@@ -145,7 +147,8 @@ mod tests {
     #[test]
     fn node_is_awaited_until_it_confirms_or_its_user_lease_expires() {
         let incarnation = |n| (NodeId([n; 20]), Incarnation { counter: 1, token: SpawnToken([n; 16]) });
-        let (at, version) = (|s: u64| BootInstant(s * 1_000_000_000), |index| Version { generation: 0, index });
+        let (at, version) =
+            (|s: u64| BootInstant(s * 1_000_000_000), |index| Version { generation: 0, index });
         let (mut leases, ttl) = (UserLeases::default(), Duration::from_secs(5));
         leases.record(incarnation(1), version(1), ttl, at(8));
         leases.record(incarnation(2), version(1), ttl, at(11));

@@ -66,7 +66,9 @@ impl Census<'_> {
 
     fn nodes_behind(&self, level: Level) -> Vec<String> {
         let behind = |(row, stands): (&NodeRow, LevelSupport)| match stands {
-            LevelSupport::Behind(why) => Some(format!("node {}:{} ({why})", row.addresses.ip, row.addresses.port)),
+            LevelSupport::Behind(why) => {
+                Some(format!("node {}:{} ({why})", row.addresses.ip, row.addresses.port))
+            }
             LevelSupport::Supported | LevelSupport::Gone => None,
         };
         self.standings(level).into_iter().filter_map(behind).collect()
@@ -312,7 +314,11 @@ mod tests {
         };
         // Node 1 is new, 2 is old, 3 was new in an earlier incarnation, and 4 has exited and may restart with
         // any release.
-        let reports = [report(1, incarnation(2), 2, now), report(2, incarnation(2), 0, now), report(3, incarnation(1), 2, now)];
+        let reports = [
+            report(1, incarnation(2), 2, now),
+            report(2, incarnation(2), 0, now),
+            report(3, incarnation(1), 2, now),
+        ];
         let waits = behind(&reports, now, &[]);
         assert_eq!(
             waits,
@@ -323,10 +329,15 @@ mod tests {
             ]
         );
         // Nodes that have been unreachable for long, whether or not they ever sent a heartbeat.
-        let reports = [report(1, incarnation(2), 2, now), report(2, incarnation(2), 0, ABANDONED_AFTER), report(3, incarnation(2), 2, now)];
+        let reports = [
+            report(1, incarnation(2), 2, now),
+            report(2, incarnation(2), 0, ABANDONED_AFTER),
+            report(3, incarnation(2), 2, now),
+        ];
         assert_eq!(behind(&reports, ABANDONED_AFTER, &[]), [""; 0]);
         let server = |id, level, reachable| v1::Member { id, level, reachable, ..v1::Member::default() };
-        let waits = behind(&reports, ABANDONED_AFTER, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
+        let waits =
+            behind(&reports, ABANDONED_AFTER, &[server(1, 2, true), server(2, 0, true), server(3, 0, false)]);
         assert_eq!(waits, ["meta server 2 at  (supports level 1)", "meta server 3 at  (unreachable)"]);
     }
 
@@ -341,7 +352,8 @@ mod tests {
         };
         topology.set(member(1, true, false));
         topology.set(member(2, false, false));
-        let reports = [report(1, incarnation(2), 1, ABANDONED_AFTER), report(2, incarnation(2), 1, ABANDONED_AFTER)];
+        let reports =
+            [report(1, incarnation(2), 1, ABANDONED_AFTER), report(2, incarnation(2), 1, ABANDONED_AFTER)];
         let census = Census { topology: &topology, reports: &reports, listening: ABANDONED_AFTER };
         let waits = census.behind(Level::NEWEST, &[]);
         assert!(
@@ -394,7 +406,8 @@ mod tests {
     #[test]
     fn nearly_full_table_evicts_only_dead_or_abandoned_spare_nodes() {
         let mut topology = Topology::default();
-        let alive: Vec<_> = (0..NODES_MAX - 1).map(|n| report(n, incarnation(2), 2, Duration::ZERO)).collect();
+        let alive: Vec<_> =
+            (0..NODES_MAX - 1).map(|n| report(n, incarnation(2), 2, Duration::ZERO)).collect();
         (0..NODES_MAX - 1)
             .for_each(|n| topology.set(row(n, Some(ShardId([1; 20])).filter(|_| n < 9), n < 12)));
         let census = Census { topology: &topology, reports: &alive, listening: ABANDONED_AFTER };
@@ -405,6 +418,9 @@ mod tests {
         assert_eq!(evicted(silent).len(), SPARE_NODE_ROWS - 1);
         topology.set(Row::NodeGone(id(0)));
         (100..200).for_each(|n| topology.set(Row::NodeGone(id(n))));
-        assert!(evicted(Census { topology: &topology, reports: &alive[..50], listening: ABANDONED_AFTER }).is_empty());
+        assert!(
+            evicted(Census { topology: &topology, reports: &alive[..50], listening: ABANDONED_AFTER })
+                .is_empty()
+        );
     }
 }

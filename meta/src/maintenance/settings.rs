@@ -1,7 +1,7 @@
 //! Cluster-wide settings that nodes have in their own configuration.
 //!
-//! Nodes report them in their heartbeats. The leader proposes each one that has never been set; the state machine takes the
-//! first value and ignores later ones, so nodes that disagree cannot make a setting flap.
+//! Nodes report them in their heartbeats. The leader proposes each one that has never been set; the state
+//! machine takes the first value and ignores later ones, so nodes that disagree cannot make a setting flap.
 
 use crate::raft::MetaRaft;
 use crate::state::{Body, Rejection, State};

@@ -180,7 +180,8 @@ async fn catch_up(raft: &MetaRaft, id: u64) -> Result<(), Status> {
             let Some(replication) = &metrics.replication else {
                 return Err(Status::unavailable("this server lost its leadership: try again"));
             };
-            if replication.get(&id).copied().flatten().is_some_and(|log| log.index + CATCH_UP_LAG_MAX >= last) {
+            if replication.get(&id).copied().flatten().is_some_and(|log| log.index + CATCH_UP_LAG_MAX >= last)
+            {
                 return Ok(());
             }
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;

@@ -83,7 +83,8 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     /// Returns the node's last heartbeat, or `None` if the node is down.
     fn heartbeat(&self, node: &NodeRow) -> Option<&v1::HeartbeatRequest> {
-        let report = self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < HEARTBEAT_AGE_MAX_MS);
+        let report =
+            self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < HEARTBEAT_AGE_MAX_MS);
         report?.last.as_ref()
     }
 
@@ -160,7 +161,11 @@ impl Cluster<'_> {
         let aside: u64 = beats().filter_map(|beat| beat.set_aside.as_ref()).map(|aside| aside.bytes).sum();
         page.gauge("capstan_meta_set_aside_bytes", "Data that the nodes have set aside; leader only", aside);
         let keys: u64 = beats().filter_map(|beat| beat.unexplained.as_ref()).map(|found| found.keys).sum();
-        page.gauge("capstan_meta_unexplained_keys", "Keys that nodes hold in slots owned by another shard; leader only", keys);
+        page.gauge(
+            "capstan_meta_unexplained_keys",
+            "Keys that nodes hold in slots owned by another shard; leader only",
+            keys,
+        );
     }
 
     fn migrations(&self, page: &mut Page) {

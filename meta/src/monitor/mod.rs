@@ -3,7 +3,7 @@
 
 mod cluster;
 
-use crate::host::{Host, SOFTWARE, GroupMember};
+use crate::host::{GroupMember, Host, SOFTWARE};
 use crate::raft::MetaRaft;
 use capstan_io::metrics::{Page, Reason, Source};
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,7 +12,8 @@ use std::time::Duration;
 /// The server is not ready while a disk write has been pending for this long.
 const DISK_STALL: Duration = Duration::from_secs(1);
 
-/// The source of a meta server's metrics. It exists before the server, so that the port answers while the store loads.
+/// The source of a meta server's metrics. It exists before the server, so that the port answers while the
+/// store loads.
 #[derive(Debug, Clone, Default)]
 pub struct Monitor(Arc<OnceLock<Weak<Host>>>);
 
@@ -37,7 +38,11 @@ impl Source for Monitor {
             "1 if this server knows a leader with a quorum",
             leader.is_some(),
         );
-        page.gauge("capstan_raft_is_leader", "1 if this server is the leader and has a quorum", leads.is_some());
+        page.gauge(
+            "capstan_raft_is_leader",
+            "1 if this server is the leader and has a quorum",
+            leads.is_some(),
+        );
         let (Some(host), Some(GroupMember { raft, controller })) = (&host, seated) else { return };
         raft_log(page, raft);
         page.gauge("capstan_raft_log_bytes", "Size of the retained Raft log", host.log.bytes());
@@ -89,7 +94,11 @@ fn raft_log(page: &mut Page, raft: &MetaRaft) {
     let snapshot = metrics.snapshot.map_or(0, |id| id.index);
     page.gauge("capstan_raft_snapshot_index", "Index of the last entry in the snapshot", snapshot);
     let stall = Duration::from_millis(raft.disk_stall_ms());
-    page.gauge("capstan_raft_disk_stall_seconds", "How long a pending write has been waiting for the disk", stall);
+    page.gauge(
+        "capstan_raft_disk_stall_seconds",
+        "How long a pending write has been waiting for the disk",
+        stall,
+    );
 }
 
 fn followers(page: &mut Page, raft: &MetaRaft) {

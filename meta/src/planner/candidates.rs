@@ -58,9 +58,11 @@ pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
 /// Returns the best eligible replica whose disk is ahead of the primary's stalled disk, and has not recently
 /// stalled itself.
 pub(super) fn best_with_faster_disk(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
-    let said = view.current_heartbeat(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
-    let is_steady =
-        |row: &NodeRow| view.current_heartbeat(row.id).and_then(|it| it.disk).is_some_and(|it| !it.was_outrun);
+    let said =
+        view.current_heartbeat(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
+    let is_steady = |row: &NodeRow| {
+        view.current_heartbeat(row.id).and_then(|it| it.disk).is_some_and(|it| !it.was_outrun)
+    };
     let ahead = said
         .outrun_by
         .iter()
@@ -73,8 +75,9 @@ pub(super) fn best_with_faster_disk(view: &View<'_>, shard: &ShardRow) -> Option
 /// Returns whether the `named` replica (any replica, if `None`) would be eligible once it has written its
 /// first checkpoint.
 pub(crate) fn is_nearly_eligible(view: &View<'_>, shard: &ShardRow, named: Option<NodeId>) -> bool {
-    replicas(view, shard)
-        .any(|row| named.is_none_or(|id| id == row.id) && why_ineligible(view, shard, row) == Some(WRITING_CHECKPOINT))
+    replicas(view, shard).any(|row| {
+        named.is_none_or(|id| id == row.id) && why_ineligible(view, shard, row) == Some(WRITING_CHECKPOINT)
+    })
 }
 
 /// Returns why a replica cannot be chosen for a planned failover, or `None` if it can.
@@ -118,14 +121,16 @@ pub fn why_unavailable(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
 #[must_use]
 pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let there = |row: &&NodeRow| why_unavailable(view, row).is_none();
-    let replica = highest(replicas(view, shard).filter(there).filter_map(|row| reported_position(view, row.id)));
+    let replica =
+        highest(replicas(view, shard).filter(there).filter_map(|row| reported_position(view, row.id)));
     let restarted =
         view.topology.nodes.get(&shard.primary).filter(|row| row.incarnation != shard.incarnation);
     let restarted = restarted.filter(there).and_then(|row| reported_position(view, row.id));
     let most = restarted.into_iter().chain(replica).max_by_key(|candidate| candidate.position);
     // Replicas do not catch up during a forced attempt, and a running checkpoint is no reason to choose a
     // replica with less data.
-    let fit = replicas(view, shard).filter(|row| matches!(why_ineligible(view, shard, row), None | Some(WRITING_CHECKPOINT)));
+    let fit = replicas(view, shard)
+        .filter(|row| matches!(why_ineligible(view, shard, row), None | Some(WRITING_CHECKPOINT)));
     let best = highest(fit.filter_map(|row| reported_position(view, row.id)))
         .filter(|best| Some(best.position) >= shard.floor);
     best.or(most).map(|candidate| candidate.node)
@@ -138,7 +143,8 @@ fn is_unreachable(view: &View<'_>, node: NodeId) -> bool {
 /// Returns the position that the current incarnation of `node` last reported.
 #[must_use]
 pub fn reported_position(view: &View<'_>, node: NodeId) -> Option<CandidatePosition> {
-    view.current_heartbeat(node).map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
+    view.current_heartbeat(node)
+        .map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
 }
 
 /// Returns the candidate with the highest position. The lowest node id wins a tie, so that the choice is

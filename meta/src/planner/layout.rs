@@ -6,7 +6,7 @@
 //! removed only after its slots have moved. A shard takes part in one step at a time.
 
 use super::{View, candidates, failover};
-use crate::state::{ClusterRequest, Body, JoinRole, MigrationRequest, replicas};
+use crate::state::{Body, ClusterRequest, JoinRole, MigrationRequest, replicas};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, LayoutShard, PlannedShard};
 use capstan_proto::migration::MigrationKind;
@@ -137,7 +137,8 @@ impl LayoutPass<'_> {
         }
         self.require_idle(shard)?;
         // The only in-sync replica stays until another one has finished syncing.
-        let others = replicas::replicas_of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
+        let others =
+            replicas::replicas_of(topology, shard).filter(|row| row.id != node.id && !row.is_failed());
         match others.map(|row| row.whole).max() {
             Some(false) if node.whole && !node.is_failed() => Err(Wait::Turn),
             Some(_) | None => Ok(()),
@@ -190,8 +191,9 @@ impl LayoutPass<'_> {
             return Ok(None);
         }
         self.require_idle(shard)?;
-        let is_fit =
-            |row: &&NodeRow| heirs.contains(&row.id) && candidates::why_ineligible(self.view, shard, row).is_none();
+        let is_fit = |row: &&NodeRow| {
+            heirs.contains(&row.id) && candidates::why_ineligible(self.view, shard, row).is_none()
+        };
         let Some(heir) =
             replicas::replicas_of(topology, shard).filter(is_fit).min_by_key(|row| row.id != wanted.primary)
         else {
@@ -230,7 +232,8 @@ impl LayoutPass<'_> {
             return Err(Wait::Turn);
         }
         let what = format!("moving slots from shard {} to shard {}", source.number, target.number);
-        let request = MigrationRequest { source: source.id, target: Some(to), slots, way: MigrationKind::Copied };
+        let request =
+            MigrationRequest { source: source.id, target: Some(to), slots, way: MigrationKind::Copied };
         Ok(Some((
             Step { what, body: Body::BeginMigration { request, why: self.why() } },
             vec![source.id, to],

@@ -32,7 +32,7 @@ pub(crate) mod scene;
 pub mod validity;
 
 use crate::lease::Holder;
-use crate::state::{Body, Consent, MigrationOutcome, Fence, Rejection};
+use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;

@@ -36,7 +36,8 @@ impl Detector {
         });
         let change = |row: &NodeRow| {
             let (_, listening) = *self.since.entry(row.id).or_insert((row.incarnation, now));
-            let is_heard = view.current_heartbeat(row.id).is_some_and(|said| now.since(said.received) < timeout);
+            let is_heard =
+                view.current_heartbeat(row.id).is_some_and(|said| now.since(said.received) < timeout);
             let is_due = match row.reach.unreachable {
                 true => is_heard,
                 false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,
@@ -76,7 +77,10 @@ mod tests {
 
     fn replica_is(reachable: bool) -> [Decision; 1] {
         let what = NodeUpdate::Reachable(reachable);
-        [Decision::Record { node: REPLICA, body: Body::Update { node: REPLICA, incarnation: nth_incarnation(1), what } }]
+        [Decision::Record {
+            node: REPLICA,
+            body: Body::Update { node: REPLICA, incarnation: nth_incarnation(1), what },
+        }]
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! `validate-promotion`).
 
 use super::{Decision, LastHeartbeat, View};
-use crate::state::{Body, NodeUpdate, NodeEvent, replicas};
+use crate::state::{Body, NodeEvent, NodeUpdate, replicas};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;

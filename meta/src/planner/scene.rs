@@ -1,7 +1,7 @@
 //! The fixture for the planner's tests: one shard and its nodes.
 
 use super::migrations::MigrationTimes;
-use super::{PositionQuery, Decision, Promotion, LastHeartbeat, View, plan};
+use super::{Decision, LastHeartbeat, PositionQuery, Promotion, View, plan};
 use crate::state::Body;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{

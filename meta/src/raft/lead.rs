@@ -131,7 +131,12 @@ impl LeaderTracker {
 /// Updates the observation, but only from new metrics. The metrics contain the *age* of the last quorum
 /// acknowledgement, so rereading old metrics would keep the acknowledgement looking recent for as long as
 /// openraft is blocked on a stalled disk.
-fn update_observation(me: MetaId, seen: Observation, word: Option<&RaftMetrics<u64, MetaNode>>, now: BootInstant) -> Observation {
+fn update_observation(
+    me: MetaId,
+    seen: Observation,
+    word: Option<&RaftMetrics<u64, MetaNode>>,
+    now: BootInstant,
+) -> Observation {
     word.map_or(seen, |word| observe(me, word, now))
 }
 
@@ -146,7 +151,10 @@ fn observe(me: MetaId, metrics: &RaftMetrics<u64, MetaNode>, now: BootInstant) -
     // Ignore this server as leader unless it is in state `Leader`. The metrics may name it because of an
     // earlier process, or because of its own unconfirmed vote.
     let leader = leader.filter(|leader| leads || leader.node != me);
-    Observation { leader, acked: age.map(|age| BootInstant(now.0.saturating_sub(age.saturating_mul(1_000_000)))) }
+    Observation {
+        leader,
+        acked: age.map(|age| BootInstant(now.0.saturating_sub(age.saturating_mul(1_000_000)))),
+    }
 }
 
 fn effective_leader(me: MetaId, seen: Observation, now: BootInstant) -> Option<LeaderId> {
@@ -174,7 +182,11 @@ mod tests {
         let seen = Observation { leader: Some(mine), acked: Some(at(1000)) };
         assert_eq!(effective_leader(ME, seen, at(1000 + ELECTION_MAX_MS)), Some(mine));
         assert_eq!(effective_leader(ME, seen, at(1001 + ELECTION_MAX_MS)), None);
-        assert_eq!(effective_leader(ME, Observation { acked: None, ..seen }, at(1000)), None, "never acknowledged");
+        assert_eq!(
+            effective_leader(ME, Observation { acked: None, ..seen }, at(1000)),
+            None,
+            "never acknowledged"
+        );
     }
 
     #[test]

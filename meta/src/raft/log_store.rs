@@ -42,7 +42,8 @@ pub(crate) struct Identity {
     /// A random token, generated when the data directory was initialized.
     pub(crate) store: StoreToken,
     /// The server's id in the meta group, or `None` until it has founded the group or been invited.
-    #[serde(rename = "seat")] pub(crate) member_id: Option<u64>,
+    #[serde(rename = "seat")]
+    pub(crate) member_id: Option<u64>,
 }
 
 #[derive(Default)]

@@ -12,12 +12,12 @@
 //! leader, and `propose` submits commands to the log.
 
 mod feed;
-mod stall;
 mod journal;
 mod lead;
 mod log_store;
 mod network;
 mod propose;
+mod stall;
 mod state_machine;
 #[cfg(test)]
 mod store_tests;
@@ -32,7 +32,7 @@ pub use state_machine::{Machine, StateMachine};
 pub use types::{MetaNode, Raft, Reply, StoreToken, TypeConfig};
 
 pub(crate) use lead::LeaderTracker;
-pub(crate) use log_store::{LoadedRecords, Identity};
+pub(crate) use log_store::{Identity, LoadedRecords};
 pub(crate) use network::{Links, REMOVED};
 
 use crate::state::{Command, Outcome, State};
@@ -40,17 +40,17 @@ use capstan_proto::env::Env;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::timing::{ELECTION_MAX_MS, RAFT_HEARTBEAT_MS, election_window_ms};
-use stall::StallDetector;
 use network::Factory;
 use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
 use openraft::{Config, RaftMetrics, SnapshotPolicy};
 use propose::Proposals;
+use stall::StallDetector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use wire::{MemberIdentity, Addressing};
+use wire::{Addressing, MemberIdentity};
 
 /// The log filter directive that silences openraft, which logs every unreachable peer at every heartbeat.
 /// This crate logs the important events itself.
@@ -200,8 +200,8 @@ impl MetaRaft {
         MetaId(self.shared.me.id)
     }
 
-    /// Proposes a command and waits at most [`PROPOSE_LIMIT`] for its outcome. A rejected command is an `Ok`
-    /// outcome.
+    /// Proposes a command and waits at most [`PROPOSE_TIMEOUT`] for its outcome. A rejected command is an
+    /// `Ok` outcome.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         self.submit(command).await.map(|proposed| proposed.outcome)
     }

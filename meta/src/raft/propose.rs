@@ -152,7 +152,10 @@ async fn write(env: Env, raft: Raft, lead: LeaderTracker, mut items: mpsc::Recei
 
 /// Collects the queued commands that can share an entry with `first`. Also returns the next command, if one
 /// was dequeued but cannot join the entry.
-fn gather(first: QueuedCommand, mut next: impl FnMut() -> Option<QueuedCommand>) -> (Vec<QueuedCommand>, Option<QueuedCommand>) {
+fn gather(
+    first: QueuedCommand,
+    mut next: impl FnMut() -> Option<QueuedCommand>,
+) -> (Vec<QueuedCommand>, Option<QueuedCommand>) {
     let mut bytes = first.bytes;
     let mut together = vec![first];
     while can_share_entry(&together[0]) && together.len() < ENTRY_COMMANDS_MAX {
@@ -182,7 +185,13 @@ fn can_share_entry(item: &QueuedCommand) -> bool {
     !matches!(item.command.body, Body::Batch(_) | Body::Found { .. })
 }
 
-async fn submit(env: &Env, raft: &Raft, lead: &LeaderTracker, mut items: Vec<QueuedCommand>, place: OwnedSemaphorePermit) {
+async fn submit(
+    env: &Env,
+    raft: &Raft,
+    lead: &LeaderTracker,
+    mut items: Vec<QueuedCommand>,
+    place: OwnedSemaphorePermit,
+) {
     if items.is_empty() {
         return;
     }

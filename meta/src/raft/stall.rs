@@ -34,8 +34,10 @@ mod tests {
     #[test]
     fn disk_is_stalled_while_writes_are_pending_and_none_completes() {
         let mut hang = StallDetector::default();
-        let mut look =
-            |open, ended, ms: u64| hang.poll(WriteProgress { pending: open, completed: ended }, BootInstant(ms * 1_000_000)).as_millis();
+        let mut look = |open, ended, ms: u64| {
+            hang.poll(WriteProgress { pending: open, completed: ended }, BootInstant(ms * 1_000_000))
+                .as_millis()
+        };
         assert_eq!((look(0, 0, 0), look(0, 0, 900)), (0, 0), "nothing to do");
         assert_eq!((look(2, 0, 1000), look(3, 0, 1700)), (0, 700));
         assert_eq!((look(2, 1, 1800), look(2, 5, 1900)), (0, 0), "it is busy, and moves");

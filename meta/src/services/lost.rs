@@ -6,7 +6,7 @@
 //! The node is also drained, so that it does not become a primary if it returns after all.
 
 use super::admin::{own_outcome, reply};
-use super::{read_status, propose_status};
+use super::{propose_status, read_status};
 use crate::controller::FenceResult;
 use crate::host::GroupMember;
 use crate::state::{Body, Command, Draining, Outcome, Rejection};
@@ -46,7 +46,8 @@ pub(super) async fn declare(
         if let Outcome::Rejected(_) = lost.outcome {
             return Ok(reply(&lost.outcome, false, raft.state().version()));
         }
-        let drained = raft.submit(command(request, None, drain)).await.map_err(|error| propose_status(&error))?;
+        let drained =
+            raft.submit(command(request, None, drain)).await.map_err(|error| propose_status(&error))?;
         return Ok(reply(&drained.outcome, drained.repeated, raft.state().version()));
     }
     if let Some(ago) = controller.heartbeat_age(node, incarnation).filter(|ago| *ago < ALIVE_WINDOW) {
@@ -68,7 +69,9 @@ pub(super) async fn declare(
         command(request, Some(leader), Body::Dead { node, token: incarnation.token }),
     ];
     let both = command(other, Some(leader), Body::Batch(both));
-    let outcome =
-        controller.propose_end((node, incarnation), leader, both).await.map_err(|error| propose_status(&error))?;
+    let outcome = controller
+        .propose_end((node, incarnation), leader, both)
+        .await
+        .map_err(|error| propose_status(&error))?;
     Ok(reply(&own_outcome(raft, outcome)?, false, raft.state().version()))
 }

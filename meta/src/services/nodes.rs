@@ -5,11 +5,11 @@
 //! dead, or if it holds the lock on the predecessor's data directory. Any other registration waits until the
 //! lease table shows that the old incarnation's lease has expired.
 
-use super::{read_status, propose_status};
+use super::{propose_status, read_status};
 use crate::controller::FenceResult;
 use crate::controller::streams::HeartbeatReplies;
 use crate::group_fencing;
-use crate::host::{Host, GroupMember};
+use crate::host::{GroupMember, Host};
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
@@ -81,7 +81,11 @@ fn wait(raft: &MetaRaft, at_least: Duration, why: String) -> v1::RegisterReply {
 }
 
 impl NodesService {
-    async fn register_here(&self, seated: &GroupMember, asked: ParsedRegistration) -> Result<v1::RegisterReply, Status> {
+    async fn register_here(
+        &self,
+        seated: &GroupMember,
+        asked: ParsedRegistration,
+    ) -> Result<v1::RegisterReply, Status> {
         let ParsedRegistration { mut register, reads, group, adopted } = asked;
         let raft = &seated.raft;
         raft.read_index().await.map_err(read_status)?;
@@ -90,7 +94,8 @@ impl NodesService {
         // then not be adopted.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
             let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
-            group_fencing::check_group(&state, obeys.as_ref(), self.0.env.rules).map_err(Status::unavailable)?;
+            group_fencing::check_group(&state, obeys.as_ref(), self.0.env.rules)
+                .map_err(Status::unavailable)?;
         }
         if let (Some(theirs), Some(ours)) = (group, state.group().filter(|ours| group != Some(*ours))) {
             return Err(Status::failed_precondition(format!(
@@ -125,7 +130,9 @@ impl NodesService {
             body: Body::Register(register),
         };
         let answer = match waited_for {
-            Some((incarnation, leader)) => seated.controller.propose_end((node, incarnation), leader, command).await,
+            Some((incarnation, leader)) => {
+                seated.controller.propose_end((node, incarnation), leader, command).await
+            }
             None => raft.propose(command).await,
         };
         reply(raft, node, answer.map_err(|error| propose_status(&error))?)
@@ -242,8 +249,15 @@ mod tests {
             reach: Default::default(),
         };
         let (token, place) = (SpawnToken([9; 16]), ProcessPlace::default());
-        let mut register =
-            Register { node, token, last: Some(incarnation(2)), place, addresses, software, lease_over: None };
+        let mut register = Register {
+            node,
+            token,
+            last: Some(incarnation(2)),
+            place,
+            addresses,
+            software,
+            lease_over: None,
+        };
         assert_eq!(to_wait_for(&register, Some(&present), Version::default()), Some(&present));
         for last in [None, Some(incarnation(1)), Some(incarnation(3))] {
             register.last = last;

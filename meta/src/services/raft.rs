@@ -54,7 +54,10 @@ impl RaftService {
         if self.0.identity().await.store.0[..] != seat.store[..] {
             return Err(bad("it is for another directory"));
         }
-        self.0.accept_member_id(seat.id).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.0
+            .accept_member_id(seat.id)
+            .await
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(self.status().await)
     }
 

@@ -2,7 +2,7 @@
 //! binary that is now at its path.
 
 use crate::controller::Run;
-use crate::host::{Host, GroupMember};
+use crate::host::{GroupMember, Host};
 use crate::members;
 use capstan_proto::ids::SpawnToken;
 use capstan_proto::rpc::v1::{self, renew_request::Process};
@@ -49,8 +49,8 @@ pub(super) async fn renew(
     }
     match process {
         Process::Life(incarnation) => {
-            let incarnation =
-                SpawnToken::from_slice(&incarnation).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+            let incarnation = SpawnToken::from_slice(&incarnation)
+                .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             tracing::info!(author = run.author, "restarting a data node");
             if !controller.renew(incarnation) {
                 // Fail now. A deferred request could reach the node long after the caller's checks.

@@ -15,7 +15,11 @@ const MIGRATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns the final outcome of `ask`. If it began a migration, waits for that migration and returns its
 /// outcome.
-pub(super) async fn settled(seated: &GroupMember, ask: &ClusterRequest, outcome: Outcome) -> Result<Outcome, Status> {
+pub(super) async fn settled(
+    seated: &GroupMember,
+    ask: &ClusterRequest,
+    outcome: Outcome,
+) -> Result<Outcome, Status> {
     let Outcome::Done { done: Done::MigrationBegun { migration }, .. } = outcome else { return Ok(outcome) };
     let late = |_| Status::unknown(format!("migration {migration} is still under way: ask for its outcome"));
     tokio::time::timeout(MIGRATION_TIMEOUT, wait_for_end(seated, migration)).await.map_err(late)?;
@@ -23,7 +27,9 @@ pub(super) async fn settled(seated: &GroupMember, ask: &ClusterRequest, outcome:
     let state = seated.raft.state();
     Ok(match seated.controller.why_undone(migration) {
         Some(why) => Outcome::Rejected(why),
-        None if ask.is_fulfilled(&state) => Outcome::Done { version: state.version(), done: Done::MigrationEnded },
+        None if ask.is_fulfilled(&state) => {
+            Outcome::Done { version: state.version(), done: Done::MigrationEnded }
+        }
         None => Outcome::Rejected(Rejection::Undone { migration, why: "see `capstan history`".to_owned() }),
     })
 }

@@ -134,10 +134,7 @@ pub enum Body {
     },
     /// Begins or ends the drain of a node. A drained node hands over its shard, and is promoted only if it
     /// has data that no other copy has.
-    Drain {
-        node: NodeId,
-        what: Draining,
-    },
+    Drain { node: NodeId, what: Draining },
     /// Records in the history an event that a node has reported. Changes no rows.
     Note {
         shard: ShardId,
@@ -206,10 +203,7 @@ pub enum Body {
     },
     /// Completes or aborts a migration (rule `commit-ends-attempt`).
     #[serde(skip)]
-    EndMigration {
-        migration: MigrationId,
-        end: MigrationOutcome,
-    },
+    EndMigration { migration: MigrationId, end: MigrationOutcome },
     /// Declares a layout, or records the leader's progress towards it.
     #[serde(skip)]
     Layout(LayoutChange),
@@ -238,9 +232,7 @@ pub enum Draining {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeEvent {
     /// The node executed its first command in an epoch.
-    FirstServed {
-        epoch: ShardEpoch,
-    },
+    FirstServed { epoch: ShardEpoch },
     /// The node paused its clients for an attempt, and has resumed them.
     Held {
         attempt: AttemptId,
@@ -292,10 +284,7 @@ pub enum NodeUpdate {
     },
     /// Records whether the node keeps a WAL of its shard (rule `wait-for-holders`).
     #[serde(skip)]
-    KeptLog {
-        shard: ShardId,
-        kept: bool,
-    },
+    KeptLog { shard: ShardId, kept: bool },
     /// Records whether the node's primary reports it as disconnected and missing writes (rule
     /// `wait-for-holders`).
     #[serde(skip)]
@@ -329,9 +318,7 @@ pub enum JoinRole {
         new_shard: ShardId,
     },
     /// The node becomes a replica of an existing shard.
-    Replica {
-        shard: ShardId,
-    },
+    Replica { shard: ShardId },
 }
 
 /// Makes a member of a shard its primary (rule `validate-promotion`). The command must name its leader,

@@ -77,7 +77,11 @@ pub(super) fn promote(
         Row::Cluster { group, config_epoch },
     ];
     rows.extend(old_primary(state, shard, candidate, promote).map(Row::Node));
-    Ok(Change::with_event(Done::Promoted { epoch, config_epoch }, rows, promotion_event(shard, candidate, promote, epoch)))
+    Ok(Change::with_event(
+        Done::Promoted { epoch, config_epoch },
+        rows,
+        promotion_event(shard, candidate, promote, epoch),
+    ))
 }
 
 /// Returns the old primary's updated row, if it changes. The row records that the node was replaced without a

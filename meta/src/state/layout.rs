@@ -17,7 +17,7 @@ use capstan_proto::ids::{NodeId, RequestId, ShardEpoch, ShardId};
 use capstan_proto::layout::{
     Layout, LayoutPlan, LayoutShard, PlannedMove, PlannedShard, Progress, json, merged,
 };
-use capstan_proto::migration::{Migration, Staged, MigrationKind};
+use capstan_proto::migration::{Migration, MigrationKind, Staged};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, layout_change::Change as Wire};
 use capstan_proto::rules::Rules;

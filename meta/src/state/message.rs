@@ -68,7 +68,11 @@ impl Message {
             Deed::MissedWrites(v1::MissedWrites { node, incarnation, shard, epoch, missed }) => {
                 let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
                 let what = NodeUpdate::MissedWrites { shard, epoch, missed };
-                Body::Update { node: NodeId::from_slice(&node)?, incarnation: read_incarnation(incarnation)?, what }
+                Body::Update {
+                    node: NodeId::from_slice(&node)?,
+                    incarnation: read_incarnation(incarnation)?,
+                    what,
+                }
             }
             Deed::InSync(change) => in_sync(change)?,
             Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => Body::Update {
@@ -117,7 +121,11 @@ impl Message {
 fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
     let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
-    Ok(Body::Update { node: NodeId::from_slice(&change.node)?, incarnation: read_incarnation(change.incarnation)?, what })
+    Ok(Body::Update {
+        node: NodeId::from_slice(&change.node)?,
+        incarnation: read_incarnation(change.incarnation)?,
+        what,
+    })
 }
 
 fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
@@ -235,7 +243,10 @@ impl TryFrom<v1::Registration> for Register {
 
     fn try_from(read: v1::Registration) -> Result<Self, BadMessage> {
         let lease_over = |over: v1::LeaseEnd| {
-            Ok::<_, BadMessage>(LeaseOver { incarnation: read_incarnation(over.incarnation)?, evidence: over.evidence })
+            Ok::<_, BadMessage>(LeaseOver {
+                incarnation: read_incarnation(over.incarnation)?,
+                evidence: over.evidence,
+            })
         };
         Ok(Self {
             node: NodeId::from_slice(&read.node)?,

@@ -168,11 +168,17 @@ pub(super) fn end(
 fn versions(versions: &SlotVersions, migration: &Migration, end: &MigrationOutcome) -> Vec<Row> {
     let (slots, number) = (&migration.slots, versions.next(&migration.slots));
     match (end, migration.way, migration.target) {
-        (MigrationOutcome::Completed { .. }, MigrationKind::Copied | MigrationKind::Emptied, Some(target)) => {
+        (
+            MigrationOutcome::Completed { .. },
+            MigrationKind::Copied | MigrationKind::Emptied,
+            Some(target),
+        ) => {
             let released = SlotVersions::release(migration.id.source, slots, number);
             [released, versions.acquire(target, slots, number)].concat()
         }
-        (MigrationOutcome::Aborted { .. }, MigrationKind::Copied, Some(target)) => SlotVersions::release(target, slots, number),
+        (MigrationOutcome::Aborted { .. }, MigrationKind::Copied, Some(target)) => {
+            SlotVersions::release(target, slots, number)
+        }
         // No release: keys that were left behind, or moved one by one, exist nowhere else.
         (MigrationOutcome::Completed { .. }, MigrationKind::Left, _)
         | (MigrationOutcome::Aborted { .. }, MigrationKind::Emptied | MigrationKind::Left, _)
@@ -251,12 +257,14 @@ pub(super) fn write_end(id: MigrationId, end: &MigrationOutcome) -> v1::Migratio
     use v1::migration_end::End as Wire;
     let end = match end {
         MigrationOutcome::Aborted { why } => Wire::Undone(why.clone()),
-        MigrationOutcome::Completed { source, target, floor, evidence } => Wire::Arrived(v1::MigrationArrival {
-            source_epoch: source.0,
-            target_epoch: target.map(|epoch| epoch.0),
-            floor: floor.as_ref().map(Into::into),
-            evidence: evidence.clone(),
-        }),
+        MigrationOutcome::Completed { source, target, floor, evidence } => {
+            Wire::Arrived(v1::MigrationArrival {
+                source_epoch: source.0,
+                target_epoch: target.map(|epoch| epoch.0),
+                floor: floor.as_ref().map(Into::into),
+                evidence: evidence.clone(),
+            })
+        }
     };
     v1::MigrationEnd { id: Some((&id).into()), end: Some(end) }
 }
@@ -265,12 +273,14 @@ pub(super) fn read_end(read: v1::MigrationEnd) -> Result<(MigrationId, Migration
     use v1::migration_end::End as Wire;
     let end = match read.end.ok_or(BadMessage::Missing("an end that this version knows"))? {
         Wire::Undone(why) => MigrationOutcome::Aborted { why },
-        Wire::Arrived(v1::MigrationArrival { source_epoch, target_epoch, floor, evidence }) => MigrationOutcome::Completed {
-            source: ShardEpoch(source_epoch),
-            target: target_epoch.map(ShardEpoch),
-            floor: floor.map(Position::try_from).transpose()?,
-            evidence,
-        },
+        Wire::Arrived(v1::MigrationArrival { source_epoch, target_epoch, floor, evidence }) => {
+            MigrationOutcome::Completed {
+                source: ShardEpoch(source_epoch),
+                target: target_epoch.map(ShardEpoch),
+                floor: floor.map(Position::try_from).transpose()?,
+                evidence,
+            }
+        }
     };
     Ok((read.id.ok_or(BadMessage::Missing("migration"))?.try_into()?, end))
 }

@@ -52,12 +52,12 @@ pub(crate) use asked::read as read_asked;
 pub use asked::{ClusterRequest, OpenDirection};
 pub use change::LoweredTtl;
 pub use command::{
-    Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeUpdate, NodeEvent, Promote, Register,
+    Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Promote, Register,
 };
 pub use history::{Event, History, Subject};
 pub use layout::LayoutChange;
 pub use message::Message;
-pub use migrations::{MigrationOutcome, MIGRATIONS_MAX, MigrationRequest};
+pub use migrations::{MIGRATIONS_MAX, MigrationOutcome, MigrationRequest};
 pub use outcome::{Applied, Done, Outcome};
 pub use past::NotKept;
 pub use planted::{Bug, Planted, Switches};

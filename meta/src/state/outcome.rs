@@ -37,17 +37,11 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
     /// The group has its identity.
-    Founded {
-        group: GroupId,
-    },
+    Founded { group: GroupId },
     /// The incarnation is registered.
-    Registered {
-        incarnation: Incarnation,
-    },
+    Registered { incarnation: Incarnation },
     /// The incarnation is recorded as dead.
-    Dead {
-        incarnation: Incarnation,
-    },
+    Dead { incarnation: Incarnation },
     /// The requested change is in the state. Used by all commands that have no more specific result.
     Updated,
     /// The node has joined a shard.
@@ -71,9 +65,7 @@ pub enum Done {
         config_epoch: ConfigEpoch,
     },
     /// A planned or forced failover has begun.
-    AttemptBegun {
-        attempt: AttemptId,
-    },
+    AttemptBegun { attempt: AttemptId },
     /// The attempt was aborted.
     AttemptEnded,
     /// The setting was stored.
@@ -91,9 +83,7 @@ pub enum Done {
     Noted,
     /// A migration has begun. Its slots have not changed owner yet.
     #[serde(skip)]
-    MigrationBegun {
-        migration: MigrationId,
-    },
+    MigrationBegun { migration: MigrationId },
     /// The migration has ended. The slots' owners show whether it completed.
     #[serde(skip)]
     MigrationEnded,

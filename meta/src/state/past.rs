@@ -95,7 +95,11 @@ impl Past {
     pub(super) fn read(steps: Vec<v1::StepBack>) -> Result<Self, BadMessage> {
         let mut past = Self::default();
         for v1::StepBack { from, to, rows } in steps {
-            past.push(UndoStep { from: super::stored::version(from)?, to: super::stored::version(to)?, rows });
+            past.push(UndoStep {
+                from: super::stored::version(from)?,
+                to: super::stored::version(to)?,
+                rows,
+            });
         }
         Ok(past)
     }

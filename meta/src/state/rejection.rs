@@ -19,10 +19,7 @@ pub enum Rejection {
     #[error(
         "decided by leader {decided} but committed under {committed}: decide again from the present state"
     )]
-    ForeignLeader {
-        decided: LeaderId,
-        committed: LeaderId,
-    },
+    ForeignLeader { decided: LeaderId, committed: LeaderId },
     /// The command depends on leases or reports but names no leader (rule `decision-names-leader`).
     #[error(
         "a {what} depends on leases or reports and must name the leader that decided it: set its leader id"
@@ -45,9 +42,7 @@ pub enum Rejection {
     NotFounded,
     /// The meta group has already been founded.
     #[error("this meta group is {group} already: leave it, or found another with an empty directory")]
-    AlreadyFounded {
-        group: GroupId,
-    },
+    AlreadyFounded { group: GroupId },
     /// A text field exceeds its length limit.
     #[error("{field} is {length} bytes long, at most {most} are kept: shorten it")]
     TooLong {
@@ -75,14 +70,10 @@ pub enum Rejection {
     },
     /// The node is not registered.
     #[error("no node {node} is registered: check the id with `capstan nodes`")]
-    UnknownNode {
-        node: NodeId,
-    },
+    UnknownNode { node: NodeId },
     /// The shard does not exist.
     #[error("there is no shard {shard}: check the id with `capstan shards`")]
-    UnknownShard {
-        shard: ShardId,
-    },
+    UnknownShard { shard: ShardId },
     /// The command does not name the node's current incarnation.
     #[error(
         "{given} is not the current incarnation of node {node}, which is {current}: read the state and decide again"
@@ -97,10 +88,7 @@ pub enum Rejection {
     #[error(
         "node {node} may still be running as incarnation {current}: its exit is not confirmed, so wait until its lease has expired and register again"
     )]
-    MustWait {
-        node: NodeId,
-        current: Incarnation,
-    },
+    MustWait { node: NodeId, current: Incarnation },
     /// The node names an earlier incarnation, but is unknown to this meta group.
     #[error(
         "node {node} names an earlier incarnation {given} that this meta group does not know: does the directory belong to another cluster?"
@@ -112,27 +100,16 @@ pub enum Rejection {
     },
     /// The incarnation is known to have exited (rule `death-needs-proof`).
     #[error("incarnation {incarnation} of node {node} has exited: wait for the node to register again")]
-    NodeDead {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
+    NodeDead { node: NodeId, incarnation: Incarnation },
     /// The node already belongs to a shard.
     #[error("node {node} is a member of shard {shard} already: nothing to join")]
-    AlreadyMember {
-        node: NodeId,
-        shard: ShardId,
-    },
+    AlreadyMember { node: NodeId, shard: ShardId },
     /// The node does not belong to this shard.
     #[error("node {node} is not a member of shard {shard}: check `capstan nodes` and decide again")]
-    NotMember {
-        node: NodeId,
-        shard: ShardId,
-    },
+    NotMember { node: NodeId, shard: ShardId },
     /// The id for a new shard is already in use.
     #[error("there is a shard {shard} already: use another id for a new one")]
-    ShardExists {
-        shard: ShardId,
-    },
+    ShardExists { shard: ShardId },
     /// The command does not name the shard's current epoch.
     #[error("shard {shard} is at epoch {current}, not {expected}: read the state and decide again")]
     StaleEpoch {
@@ -145,21 +122,13 @@ pub enum Rejection {
     #[error(
         "Slot {slot} is already busy: shard {owner} owns it, so choose slots without an owner (`capstan slots`)"
     )]
-    SlotBusy {
-        slot: Slot,
-        owner: ShardId,
-    },
+    SlotBusy { slot: Slot, owner: ShardId },
     /// A slot is named twice in one command.
     #[error("Slot {slot} specified multiple times: name each slot once")]
-    SlotTwice {
-        slot: Slot,
-    },
+    SlotTwice { slot: Slot },
     /// A range of slots is invalid.
     #[error("Invalid or out of range slot: {first}-{last} is not a range within 0-16383")]
-    BadSlots {
-        first: u16,
-        last: u16,
-    },
+    BadSlots { first: u16, last: u16 },
     /// The command names no slots.
     #[error("no slots are named: name at least one")]
     NoSlots,
@@ -167,27 +136,17 @@ pub enum Rejection {
     #[error(
         "node {node} is the primary of shard {shard} and cannot replicate another: hand its shard over first (`capstan failover`)"
     )]
-    IsPrimary {
-        node: NodeId,
-        shard: ShardId,
-    },
+    IsPrimary { node: NodeId, shard: ShardId },
     /// The candidate is already the shard's primary.
     #[error(
         "node {node} in incarnation {incarnation} is the primary of shard {shard} already: nothing to promote"
     )]
-    AlreadyPrimary {
-        node: NodeId,
-        incarnation: Incarnation,
-        shard: ShardId,
-    },
+    AlreadyPrimary { node: NodeId, incarnation: Incarnation, shard: ShardId },
     /// The candidate has not had a complete copy in its current incarnation (rule `validate-promotion`).
     #[error(
         "node {node} is not in sync with shard {shard}: promote a replica that is, wait for it, or consent to the loss"
     )]
-    NotWhole {
-        node: NodeId,
-        shard: ShardId,
-    },
+    NotWhole { node: NodeId, shard: ShardId },
     /// The candidate's log ends before the shard's floor, the position at which migrated slots arrived (rule
     /// `validate-promotion`).
     #[error(
@@ -205,24 +164,15 @@ pub enum Rejection {
     #[error(
         "node {holder} holds a complete copy of shard {shard} and is not confirmed dead: promote it, or let an operator consent to the loss"
     )]
-    CopyLeft {
-        holder: NodeId,
-        shard: ShardId,
-    },
+    CopyLeft { holder: NodeId, shard: ShardId },
     /// The command's proof that the old primary has stopped serving is not valid (I4).
     #[error(
         "the primary {primary} of shard {shard} may still be serving: wait until its lease expires, its exit is confirmed or it hands over"
     )]
-    NotFenced {
-        primary: NodeId,
-        shard: ShardId,
-    },
+    NotFenced { primary: NodeId, shard: ShardId },
     /// The shard is already in a planned failover.
     #[error("shard {shard} is in a planned failover, attempt {attempt}: wait for its end, or end it")]
-    AttemptUnderWay {
-        shard: ShardId,
-        attempt: AttemptId,
-    },
+    AttemptUnderWay { shard: ShardId, attempt: AttemptId },
     /// The command names an attempt that is not in progress (rule `commit-ends-attempt`).
     #[error(
         "attempt {attempt} of shard {shard} is over (the last one was {last}): read the state and decide again"
@@ -238,9 +188,7 @@ pub enum Rejection {
     #[error(
         "'{name}' is not a cluster-wide setting{}: see `capstan settings`; use CONFIG SET for the settings of one node", capstan_proto::settings::suggestion(.name)
     )]
-    UnknownSetting {
-        name: String,
-    },
+    UnknownSetting { name: String },
     /// The value is not valid for the setting.
     #[error("'{value}' is not a valid value for {name}: {want}")]
     BadSetting {
@@ -251,9 +199,7 @@ pub enum Rejection {
     },
     /// A drained node cannot become a primary.
     #[error("node {node} is drained: choose another candidate, or end that first (`capstan drain --end`)")]
-    NodeDrained {
-        node: NodeId,
-    },
+    NodeDrained { node: NodeId },
     /// No replica can take over the shard.
     #[error("shard {shard} has no replica that could take over: {why}")]
     NoCandidate {
@@ -265,10 +211,7 @@ pub enum Rejection {
     #[error(
         "the primary {primary} of shard {shard} is unavailable and cannot hand over: wait for the failover, or force it (`capstan failover --force`)"
     )]
-    PrimaryAway {
-        shard: ShardId,
-        primary: NodeId,
-    },
+    PrimaryAway { shard: ShardId, primary: NodeId },
     /// An earlier rejection, in the text form in which it is stored.
     #[error("{text}")]
     #[serde(skip)]
@@ -308,63 +251,41 @@ pub enum Rejection {
     /// The node is not the primary of any shard.
     #[error("node {node} is not a primary: send this to one (`capstan nodes`)")]
     #[serde(skip)]
-    NotPrimary {
-        node: NodeId,
-    },
+    NotPrimary { node: NodeId },
     /// A node that has not joined yet has already claimed the slot.
     #[error("Slot {slot} is already busy: node {node} has claimed it and will own it when it joins")]
     #[serde(skip)]
-    SlotStaged {
-        slot: Slot,
-        node: NodeId,
-    },
+    SlotStaged { slot: Slot, node: NodeId },
     /// The slot has no owner.
     #[error("Slot {slot} is already unassigned")]
     #[serde(skip)]
-    SlotUnowned {
-        slot: Slot,
-    },
+    SlotUnowned { slot: Slot },
     /// The node already has a config epoch, or belongs to a cluster whose meta group assigns them.
     #[error("node {node} has its config epoch already: the meta group hands out the next ones")]
     #[serde(skip)]
-    EpochSet {
-        node: NodeId,
-    },
+    EpochSet { node: NodeId },
     /// The slot belongs to another shard, or to none.
     #[error("shard {shard} does not own slot {slot}: see `capstan slots`")]
     #[serde(skip)]
-    NotOwner {
-        slot: Slot,
-        shard: ShardId,
-    },
+    NotOwner { slot: Slot, shard: ShardId },
     /// The shard already owns the slot.
     #[error("shard {shard} owns slot {slot} already")]
     #[serde(skip)]
-    OwnsAlready {
-        slot: Slot,
-        shard: ShardId,
-    },
+    OwnsAlready { slot: Slot, shard: ShardId },
     /// The slot is already being migrated.
     #[error("slot {slot} is in migration {migration}: wait for its end, or cancel it")]
     #[serde(skip)]
-    SlotMoving {
-        slot: Slot,
-        migration: MigrationId,
-    },
+    SlotMoving { slot: Slot, migration: MigrationId },
     /// The slot is open: its keys are being moved one by one.
     #[error(
         "slot {slot} is open: its keys are being moved one by one; finish that, or close it (`redis-cli --cluster fix`)"
     )]
     #[serde(skip)]
-    SlotOpen {
-        slot: Slot,
-    },
+    SlotOpen { slot: Slot },
     /// The migration has already ended (rule `commit-ends-attempt`).
     #[error("migration {migration} is over: see `capstan history`")]
     #[serde(skip)]
-    MigrationOver {
-        migration: MigrationId,
-    },
+    MigrationOver { migration: MigrationId },
     /// The slot's owner still has keys in it.
     #[error("slot {slot} still holds {keys} keys at its owner: move them first")]
     #[serde(skip)]
@@ -376,10 +297,7 @@ pub enum Rejection {
     /// The migration was aborted.
     #[error("migration {migration} was undone: {why}")]
     #[serde(skip)]
-    Undone {
-        migration: MigrationId,
-        why: String,
-    },
+    Undone { migration: MigrationId, why: String },
     /// Neither of the two nodes that are to meet belongs to the cluster.
     #[error(
         "neither node {asked} nor node {peer} belongs to the cluster of this meta group: let each meet a member of it"

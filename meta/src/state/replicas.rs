@@ -83,13 +83,19 @@ pub(super) fn judge(
 }
 
 /// Returns the replicas of `shard`.
-pub(crate) fn replicas_of<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+pub(crate) fn replicas_of<'a>(
+    topology: &'a Topology,
+    shard: &'a ShardRow,
+) -> impl Iterator<Item = &'a NodeRow> {
     shard.replicas.iter().filter_map(|id| topology.nodes.get(id))
 }
 
 /// Returns the replicas of `shard` that could be promoted, according to the cluster state. Drained replicas
 /// are excluded because they are about to go away.
-pub(crate) fn promotable<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
+pub(crate) fn promotable<'a>(
+    topology: &'a Topology,
+    shard: &'a ShardRow,
+) -> impl Iterator<Item = &'a NodeRow> {
     replicas_of(topology, shard).filter(|row| row.whole && !row.dead && !topology.drained.contains(&row.id))
 }
 
@@ -107,7 +113,12 @@ pub(crate) fn is_stable(topology: &Topology, shard: &ShardRow) -> bool {
 ///
 /// Enough replicas must remain, and `node` must not be the only one on a different machine than the primary.
 /// A shard whose primary is drained spares none, because it is about to need them.
-pub(crate) fn can_spare(topology: &Topology, shard: &ShardRow, candidates: &[&NodeRow], node: NodeId) -> bool {
+pub(crate) fn can_spare(
+    topology: &Topology,
+    shard: &ShardRow,
+    candidates: &[&NodeRow],
+    node: NodeId,
+) -> bool {
     let home = topology.nodes.get(&shard.primary).map(NodeRow::machine);
     let elsewhere = candidates.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
     candidates.iter().any(|row| row.id == node)
@@ -126,7 +137,8 @@ fn replicas_to_keep(topology: &Topology, shard: &ShardRow) -> u64 {
 
 impl From<&ReplicaMove> for v1::ReplicaMove {
     fn from(what: &ReplicaMove) -> Self {
-        let incarnations = |all: &[SpawnToken]| all.iter().map(|incarnation| incarnation.0.to_vec().into()).collect();
+        let incarnations =
+            |all: &[SpawnToken]| all.iter().map(|incarnation| incarnation.0.to_vec().into()).collect();
         Self {
             node: what.node.0.to_vec().into(),
             from: what.from.0.to_vec().into(),

@@ -33,7 +33,8 @@ pub(super) struct FinishedRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Kept", into = "Kept")]
 pub(super) struct Requests {
-    #[serde(rename = "kept")] capacity: u32,
+    #[serde(rename = "kept")]
+    capacity: u32,
     first: u64,
     ring: VecDeque<Arc<FinishedRequest>>,
     index: BTreeMap<RequestId, u64>,

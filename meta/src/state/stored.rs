@@ -215,5 +215,9 @@ fn read_finished(finished: v1::FinishedRequest) -> Result<FinishedRequest, BadMe
         Ok(done) => Outcome::Done { version: version(finished.version)?, done },
         Err(refused) => Outcome::Rejected(refused),
     };
-    Ok(FinishedRequest { request: RequestId::from_slice(&finished.request)?, digest: Digest(digest), outcome })
+    Ok(FinishedRequest {
+        request: RequestId::from_slice(&finished.request)?,
+        digest: Digest(digest),
+        outcome,
+    })
 }

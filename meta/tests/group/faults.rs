@@ -1,10 +1,10 @@
 //! Faults under a stream of commands: each acknowledged command is applied exactly once, rejected ones are
 //! not applied, and unknown outcomes are resolved by request id.
 
-use crate::asker::{Answer, TestClient, Consistency, NO_ANSWER};
+use crate::asker::{Answer, Consistency, NO_ANSWER, TestClient};
 use crate::cut::{isolate, relay_between};
 use crate::servers::{Server, group, unstarted_group};
-use capstan_proto::env::{Disk, Env, Fault, FaultyStore, DirLock, MemDisk, Store};
+use capstan_proto::env::{DirLock, Disk, Env, Fault, FaultyStore, MemDisk, Store};
 use capstan_proto::ids::RequestId;
 use std::io;
 use std::path::Path;
@@ -36,7 +36,8 @@ impl Stream {
     fn start(servers: &[Server], clients: usize) -> Self {
         let (end, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let client = |_| {
-            let (mut asker, end, count) = (TestClient::of(servers), Arc::clone(&end), Arc::clone(&acknowledged));
+            let (mut asker, end, count) =
+                (TestClient::of(servers), Arc::clone(&end), Arc::clone(&acknowledged));
             tokio::spawn(async move {
                 let mut told = Outcomes::default();
                 let mut n = 0u32;
@@ -166,8 +167,14 @@ async fn a_stale_server_does_not_answer_a_linearizable_history_read() {
     assert_eq!(asker.set(before, "1000", SOON).await, Answer::Done { repeated: false });
     let late = asker.leader().await % 3 + 1;
     let mut alone = TestClient::of(std::slice::from_ref(by_id(&mut servers, late)));
-    assert_eq!(alone.events_by_author().await.get(&before.to_string()), Some(&1), "the leader was asked instead");
-    let all_it_has = async |alone: &mut TestClient| alone.try_events_by_author(Consistency::Local, SOON).await.expect("some");
+    assert_eq!(
+        alone.events_by_author().await.get(&before.to_string()),
+        Some(&1),
+        "the leader was asked instead"
+    );
+    let all_it_has = async |alone: &mut TestClient| {
+        alone.try_events_by_author(Consistency::Local, SOON).await.expect("some")
+    };
     while !all_it_has(&mut alone).await.contains_key(&before.to_string()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

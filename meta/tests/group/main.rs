@@ -65,7 +65,7 @@ async fn the_same_request_is_done_once_and_answered_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_group_on_sled_restarts_complete_after_a_stop() {
     let peers = founders(3);
-    let dirs: Vec<_> = peers.iter().map(|_| tempfile::tempdir().expect("a folder")).collect();
+    let dirs: Vec<_> = peers.iter().map(|_| tempfile::tempdir().expect("a directory")).collect();
     let env = capstan_proto::env::Env::real();
     let make = |(peer, dir): (&capstan_meta::bootstrap::Peer, &tempfile::TempDir)| {
         Server::on(env.clone(), peer.id, &peer.address, &peers, dir.path().to_owned())

@@ -27,7 +27,7 @@ async fn without_a_secret_only_loopback_is_listened_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_server_on_the_same_dir_is_refused() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = || Server::on(Env::real(), 1, &free_address(), &[], dir.path().to_owned());
     let mut first = server();
     first.start();

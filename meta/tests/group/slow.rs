@@ -1,6 +1,6 @@
 //! A server behind a slow link or on a slow disk catches up, and then forms a quorum with the leader.
 
-use crate::asker::{Answer, TestClient, Call};
+use crate::asker::{Answer, Call, TestClient};
 use crate::servers::{Server, unstarted_group};
 use capstan_proto::env::{BoxFuture, Listener, MemDisk, Net, RealNet, Stream};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient};

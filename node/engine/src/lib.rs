@@ -1,6 +1,7 @@
 //! The middle layers of the data node: settings, the log, the view of the cluster, and what consumes the log.
 //!
-//! It knows neither commands nor the meta group. `docs/internals/architecture.md` has the order of the modules.
+//! It knows neither commands nor the meta group. `docs/internals/architecture.md` has the order of the
+//! modules.
 //!
 //! This crate is internal to Capstan and has no stable API. To start a node, use `capstan-node`.
 #![forbid(unsafe_code)]

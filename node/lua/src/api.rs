@@ -122,7 +122,8 @@ fn collect_arguments(call: &Call<'_>) -> std::result::Result<(), &'static str> {
     Ok(())
 }
 
-/// Formats a number as Redis 8 does for the argument of a command. Negative zero is the integer 0, so INCRBY accepts it.
+/// Formats a number as Redis 8 does for the argument of a command. Negative zero is the integer 0, so INCRBY
+/// accepts it.
 fn argument_text(value: f64) -> Vec<u8> {
     if value == 0.0 {
         b"0".to_vec()
@@ -199,7 +200,8 @@ fn log(call: &Call<'_>) -> Result<()> {
     if call.count() < 2 {
         return Err(api_error("redis.log() requires two arguments or more."));
     }
-    let level = call.to_number(1)?.ok_or_else(|| api_error("First argument must be a number (log level)."))?;
+    let level =
+        call.to_number(1)?.ok_or_else(|| api_error("First argument must be a number (log level)."))?;
     let level = usize::try_from(level as i64).ok().and_then(|level| LOG_LEVELS.get(level));
     let &(_, level) = level.ok_or_else(|| api_error("Invalid debug level."))?;
     let mut message = Vec::new();

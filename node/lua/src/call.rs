@@ -1,4 +1,5 @@
-//! One call of a native function from Lua: its arguments, with the checks and messages of Lua's own libraries.
+//! One call of a native function from Lua: its arguments, with the checks and messages of Lua's own
+//! libraries.
 
 use crate::errors::{self, Raised};
 use crate::run::Run;
@@ -7,7 +8,8 @@ use std::rc::Rc;
 
 /// Maximum number of arguments and results of a native function that returns many values, as in Redis.
 pub(crate) const STACK_VALUES_MAX: usize = 8000;
-/// Maximum number of arguments of a native function. It leaves mlua room below the stack limit that `build.rs` sets.
+/// Maximum number of arguments of a native function. It leaves mlua room below the stack limit that
+/// `build.rs` sets.
 const ARGUMENTS_MAX: usize = 9000;
 
 /// The context and arguments of a call to a native function. Arguments are counted from 1, as in Lua's
@@ -43,7 +45,8 @@ impl<'a> Module<'a> {
         let run = Rc::clone(self.run);
         let function = self.lua.create_function(move |lua, values| {
             let call = Call { lua, run: &run, values };
-            // From 10,000 arguments on, mlua reads Lua's pseudo-indices, such as the registry, in place of the first ones.
+            // From 10,000 arguments on, mlua reads Lua's pseudo-indices, such as the registry, in place of
+            // the first ones.
             if call.count() > ARGUMENTS_MAX {
                 return Err(call.error(format!("too many arguments (the limit is {ARGUMENTS_MAX})")));
             }

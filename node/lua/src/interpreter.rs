@@ -1,4 +1,5 @@
-//! One Lua state: it compiles scripts, loads libraries, runs them and turns their results and errors into replies.
+//! One Lua state: it compiles scripts, loads libraries, runs them and turns their results and errors into
+//! replies.
 
 use crate::cache::Cache;
 use crate::call::create_list;

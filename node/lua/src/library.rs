@@ -14,7 +14,8 @@ use std::collections::HashSet;
 const FUNCTIONS_MAX: usize = 10_000;
 const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-/// A library whose code has been checked. Each thread loads the code again when it first calls one of the functions.
+/// A library whose code has been checked. Each thread loads the code again when it first calls one of the
+/// functions.
 #[derive(Debug, Clone)]
 pub struct Library {
     name: String,
@@ -174,7 +175,9 @@ pub(crate) fn register_function(call: &Call<'_>) -> mlua::Result<()> {
     let registered = registered.get_or_insert_default();
     registered.size += name.len() + given.description.as_ref().map_or(0, Vec::len);
     if registered.infos.len() == FUNCTIONS_MAX || registered.size > crate::SOURCE_MAX {
-        return Err(api_error("The library has too many functions, or its descriptions are too long. Split it"));
+        return Err(api_error(
+            "The library has too many functions, or its descriptions are too long. Split it",
+        ));
     }
     if !registered.lower_case_names.insert(name.to_ascii_lowercase()) {
         return Err(api_error("Function already exists in the library"));
@@ -210,7 +213,9 @@ fn named_arguments(call: &Call<'_>, table: &Table) -> mlua::Result<Registration>
             (b"description", value) => given.description = Some(text(value, "description argument")?),
             (b"callback", Value::Function(callback)) => given.callback = Some(callback),
             (b"callback", _) => {
-                return Err(api_error("callback argument given to redis.register_function must be a function"));
+                return Err(api_error(
+                    "callback argument given to redis.register_function must be a function",
+                ));
             }
             (b"flags", Value::Table(names)) => given.flags = flags(&names)?,
             (b"flags", _) => {

@@ -43,7 +43,9 @@ fn with_interpreter<R>(work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, Er
     let flushes = FLUSHES.load(Ordering::Relaxed);
     let mut resident = match RESIDENT.take().filter(|resident| resident.flushes == flushes) {
         Some(resident) => resident,
-        None => Box::new(LocalInterpreter { interpreter: Interpreter::new(MEMORY_MAX)?, flushes, reported: 0 }),
+        None => {
+            Box::new(LocalInterpreter { interpreter: Interpreter::new(MEMORY_MAX)?, flushes, reported: 0 })
+        }
     };
     let result = work(&mut resident.interpreter);
     if let Some(used) = resident.interpreter.collect_after_run() {
@@ -62,13 +64,15 @@ pub fn compile(script: &Script) -> Result<(), Error> {
 
 /// Runs a script and writes one reply.
 ///
-/// `args` is the whole command: its first three arguments are skipped, the next `keys` are `KEYS`, and the rest is `ARGV`.
+/// `args` is the whole command: its first three arguments are skipped, the next `keys` are `KEYS`, and the
+/// rest is `ARGV`.
 pub fn eval(script: &Script, args: Args<'_>, keys: usize, host: &mut dyn Host, reply: &mut Reply) -> Outcome {
     let result = with_interpreter(|interpreter| interpreter.eval(script, (args, keys), host, reply));
     reply_on_error(result.flatten(), reply)
 }
 
-/// Runs the function with this index in [`Library::functions`] and writes one reply. The arguments are those of [`eval`].
+/// Runs the function with this index in [`Library::functions`] and writes one reply. The arguments are those
+/// of [`eval`].
 pub fn fcall(
     library: &Library,
     function: usize,

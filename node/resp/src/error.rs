@@ -77,11 +77,7 @@ pub enum Error {
     },
     /// The keys are on the node that is importing the slot. The client must send ASKING and this one command
     /// there.
-    Ask {
-        slot: Slot,
-        host: Box<str>,
-        port: u16,
-    },
+    Ask { slot: Slot, host: Box<str>, port: u16 },
     /// Only some of the keys are on this node. The client should retry shortly.
     TryAgain,
     /// The slot has been paused for too long. The text is that of [`Self::TryAgain`], but this error implies

@@ -5,7 +5,7 @@
 
 use super::selector::RuleFormat;
 use super::table::UserMap;
-use super::user::{RuleParser, RuleError, User, UserError, check_name};
+use super::user::{RuleError, RuleParser, User, UserError, check_name};
 use crate::resp::inline;
 use std::sync::Arc;
 

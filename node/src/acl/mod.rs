@@ -1,8 +1,10 @@
-//! ACL users: who may log in, and what each may do. `commands/framework/permit.rs` checks commands against them.
+//! ACL users: who may log in, and what each may do. `commands/framework/permit.rs` checks commands against
+//! them.
 //!
-//! A standalone node changes its users itself. In a cluster they follow the cluster state (`control/users.rs`), and are
-//! trusted only under a lease (`lease.rs`, docs/internals/decisions/0053-users-are-leased.md). A connection keeps its user,
-//! and asks once for each chunk of commands whether anything has changed.
+//! A standalone node changes its users itself. In a cluster they follow the cluster state
+//! (`control/users.rs`), and are trusted only under a lease (`lease.rs`,
+//! docs/internals/decisions/0053-users-are-leased.md). A connection keeps its user, and asks once for each
+//! chunk of commands whether anything has changed.
 
 pub mod catalog;
 mod disk;

@@ -172,7 +172,8 @@ impl Selector {
             return Err(RuleError::Syntax);
         }
         if catalog.family(id).len() > 1 {
-            // In Redis, DEBUG takes any first argument. A rule for one that Capstan lacks is kept, and allows nothing.
+            // In Redis, DEBUG takes any first argument. A rule for one that Capstan lacks is kept, and allows
+            // nothing.
             return if command == b"debug" { Ok(()) } else { Err(RuleError::UnknownName) };
         }
         if !self.first_args.iter().any(|(of, known)| *of == id && known == arg) {

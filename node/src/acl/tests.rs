@@ -85,7 +85,8 @@ fn a_stored_rule_for_a_command_of_a_newer_release_is_kept() {
 #[test]
 fn requirepass_stays_on_its_node_and_configured_users_yield_to_the_cluster() {
     let table = Table::new(Mode::Cluster, Arc::new("local".to_owned()), &CATALOG);
-    let table = table.with_users(table.add_default_user([("a".to_owned(), Arc::new(user("on")))].into(), &CATALOG));
+    let table =
+        table.with_users(table.add_default_user([("a".to_owned(), Arc::new(user("on")))].into(), &CATALOG));
     let offered = table.change_to(&table.users, &CATALOG).expect("small");
     assert_eq!(
         (offered.is_first, Vec::from_iter(offered.edits.iter().map(|it| &*it.name))),

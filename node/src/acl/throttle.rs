@@ -43,7 +43,9 @@ impl Throttle {
     /// Returns whether the next failure from `from` would be delayed.
     #[must_use]
     pub fn is_slowed(&self, from: IpAddr) -> bool {
-        self.by_address.get(&from).map_or(self.by_address.len() >= ADDRESSES_MAX, |(count, _)| *count >= UNDELAYED_FAILURES)
+        self.by_address
+            .get(&from)
+            .map_or(self.by_address.len() >= ADDRESSES_MAX, |(count, _)| *count >= UNDELAYED_FAILURES)
     }
 
     /// If a log line is due, returns and resets the number of failures since the previous line.

@@ -1,7 +1,7 @@
 //! An ACL user and the rules that change it, parsed and displayed as in Redis 7.2.
 
 use super::catalog::Catalog;
-use super::selector::{Selector, RuleFormat, has_space};
+use super::selector::{RuleFormat, Selector, has_space};
 use crate::pubsub::Kind;
 use capstan_proto::users::{BYTES_MAX, DEFAULT_USER, NAME_MAX, RuleText, StoredUser};
 use sha2::{Digest, Sha256};

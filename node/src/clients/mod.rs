@@ -129,7 +129,12 @@ impl Client {
     }
 
     /// Records the current session state, for a client that inspects itself in the middle of a batch.
-    pub fn note_session(&self, (db, resp, readonly): (u8, Resp, bool), now: BootInstant, command: Option<usize>) {
+    pub fn note_session(
+        &self,
+        (db, resp, readonly): (u8, Resp, bool),
+        now: BootInstant,
+        command: Option<usize>,
+    ) {
         self.used.store(now.0, Relaxed);
         self.db.store(db, Relaxed);
         self.resp.store(if resp == Resp::Three { 3 } else { 2 }, Relaxed);
@@ -139,7 +144,8 @@ impl Client {
         }
     }
 
-    /// Records the size in bytes of the current CLIENT INFO or CLIENT LIST request, which is reported as the query buffer.
+    /// Records the size in bytes of the current CLIENT INFO or CLIENT LIST request, which is reported as the
+    /// query buffer.
     pub fn note_request(&self, bytes: usize) {
         self.query.store(bytes, Relaxed);
     }
@@ -387,7 +393,11 @@ impl Clients {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn enter(clients: &Arc<Clients>, most: u64, now: BootInstant) -> Result<ClientGuard, TooManyClients> {
+    pub(crate) fn enter(
+        clients: &Arc<Clients>,
+        most: u64,
+        now: BootInstant,
+    ) -> Result<ClientGuard, TooManyClients> {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         clients.add(None, (address(5000), address(6379)), 8, most, now)
     }

@@ -1,7 +1,8 @@
 //! The state of CLIENT PAUSE: which commands wait, and until when.
 //!
-//! The deadline and the mode share one word, so a command checks for a pause with one relaxed load. Commands check while
-//! they hold their lanes, and CLIENT PAUSE takes every lane once before it replies: no paused command runs after that reply.
+//! The deadline and the mode share one word, so a command checks for a pause with one relaxed load. Commands
+//! check while they hold their lanes, and CLIENT PAUSE takes every lane once before it replies: no paused
+//! command runs after that reply.
 
 use capstan_proto::env::{BootInstant, Clock};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -53,7 +53,8 @@ impl Client {
         self.outbox().is_some_and(|outbox| outbox.push_either(core, resp3, resp2_subscriber))
     }
 
-    /// Wraps the attempt of a blocked command so that its reply precedes the invalidations that it causes, as in Redis.
+    /// Wraps the attempt of a blocked command so that its reply precedes the invalidations that it causes, as
+    /// in Redis.
     pub(crate) fn reply_before_pushes(&self, engine: &Arc<Engine>, attempt: Attempt) -> Attempt {
         let Some(outbox) = self.outbox().cloned() else { return attempt };
         let engine = Arc::downgrade(engine);

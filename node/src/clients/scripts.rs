@@ -46,7 +46,13 @@ impl LongScript {
     const WROTE: u8 = 1;
     const KILLED: u8 = 2;
 
-    pub(crate) fn new(kind: Kind, name: String, began: BootInstant, call: Option<OwnedArgs>, wrote: bool) -> Self {
+    pub(crate) fn new(
+        kind: Kind,
+        name: String,
+        began: BootInstant,
+        call: Option<OwnedArgs>,
+        wrote: bool,
+    ) -> Self {
         let state = AtomicU8::new(if wrote { Self::WROTE } else { Self::CLEAN });
         Self { kind, name, began, call, holds: Mutex::default(), state }
     }

@@ -25,7 +25,12 @@ pub(crate) enum Reason {
 /// Returns why `client` must be disconnected now, or `None` if it may stay. An `idle_max` of zero means no
 /// limit.
 #[must_use]
-pub(crate) fn judge(client: &Client, limits: &OutputLimits, idle_max: Duration, now: BootInstant) -> Option<Reason> {
+pub(crate) fn judge(
+    client: &Client,
+    limits: &OutputLimits,
+    idle_max: Duration,
+    now: BootInstant,
+) -> Option<Reason> {
     let waiting = client.waiting() as u64;
     let since = Some(BootInstant(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
     // Invalidations and MONITOR output count against the pub/sub limit.

@@ -1,6 +1,7 @@
 //! The clients that have CLIENT TRACKING on, and how invalidations reach them.
 //!
-//! The lanes know which keys were read, by [`TrackerId`]. This registry knows where the messages for each id go.
+//! The lanes know which keys were read, by [`TrackerId`]. This registry knows where the messages for each id
+//! go.
 
 use super::Client;
 use crate::engine::{Engine, output};

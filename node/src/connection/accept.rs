@@ -4,13 +4,13 @@
 //! No accept error stops the listener. An error concerns either one connection that is already gone, or a
 //! system limit, in which case the listener backs off.
 
-use crate::clients::{TooManyClients, ClientGuard};
+use crate::clients::{ClientGuard, TooManyClients};
 use crate::config::Key;
 use crate::connection;
 use crate::core::NodeCore;
 use capstan_io::tls::{Session, Tls};
 use capstan_proto::auth::AuthError;
-use capstan_proto::rpc::door::Handshakes;
+use capstan_proto::rpc::authenticator::Handshakes;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;

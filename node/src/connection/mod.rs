@@ -10,7 +10,7 @@
 pub mod accept;
 mod paused;
 
-use crate::clients::answer::{OnDisconnect, DeferredReply};
+use crate::clients::answer::{DeferredReply, OnDisconnect};
 use crate::clients::{Activity, Client, ClientGuard};
 use crate::commands::framework::session::Session;
 use crate::commands::framework::session::sync::RdbTransfer;
@@ -18,7 +18,7 @@ use crate::config::{Key, Verdict};
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
 use crate::dispatch::{self, LongCall, RunSummary, Scratch, Step, prefetch};
-use crate::engine::outbox::{Outbox, Stamp, OutboxError, PENDING_BYTES_MAX};
+use crate::engine::outbox::{Outbox, OutboxError, PENDING_BYTES_MAX, Stamp};
 use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
 use capstan_io::tls;
@@ -136,8 +136,11 @@ impl Connection {
         let mut turns = 0;
         loop {
             self.drain_output_to(PENDING_BYTES_MAX).await?;
-            let read =
-                if self.session.active_notices().is_some() { self.read_or_notify().await } else { self.read().await };
+            let read = if self.session.active_notices().is_some() {
+                self.read_or_notify().await
+            } else {
+                self.read().await
+            };
             let Some(read) = read? else { continue };
             if read.len == 0 {
                 return Ok(());
@@ -242,7 +245,8 @@ impl Connection {
         }
         let last_command = || crate::commands::table().all().get(ran.last_command?).copied();
         if let Some(listening) = self.session.active_notices()
-            && let Some(pushes) = listening.pushes_before_replies(last_command(), matches!(step, Step::Paused))
+            && let Some(pushes) =
+                listening.pushes_before_replies(last_command(), matches!(step, Step::Paused))
         {
             self.send(pushes, Stamp::default()).await?;
         }
@@ -327,7 +331,9 @@ impl Connection {
         if let Some(pouring) = self.session.rdb_transfer.take() {
             return self.send_rdb(pouring).await;
         }
-        let Some(DeferredReply { mut answer, on_disconnect: if_left }) = self.session.later.take() else { return Ok(()) };
+        let Some(DeferredReply { mut answer, on_disconnect: if_left }) = self.session.later.take() else {
+            return Ok(());
+        };
         self.place.client().note_blocked(true);
         let was_strict = self.core.engine.log.in_sync().is_strict();
         let most = self.core.config().size(Key::ClientQueryBufferLimit);

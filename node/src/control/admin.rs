@@ -27,10 +27,7 @@ pub enum MetaRequest {
     /// Sets or deletes ACL users.
     Users(capstan_proto::users::UserChange),
     /// Makes a node a replica of a shard.
-    Replicate {
-        node: NodeId,
-        shard: ShardId,
-    },
+    Replicate { node: NodeId, shard: ShardId },
     /// A change that Redis applies on one node and spreads by gossip, such as CLUSTER ADDSLOTS or CLUSTER
     /// RESET.
     Ask {
@@ -76,10 +73,7 @@ pub enum MetaRequest {
     },
     /// Starts a failover of a shard to this node. The request completes once the start is committed, not when
     /// the failover ends.
-    Failover {
-        shard: ShardId,
-        kind: FailoverKind,
-    },
+    Failover { shard: ShardId, kind: FailoverKind },
 }
 
 /// The kind of failover that a client requests, to the node that it is connected to.

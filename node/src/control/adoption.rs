@@ -43,7 +43,11 @@ impl AdoptionHandler<'_> {
         let (group, meta) = (adoption.group, self.core.engine.config.text(Key::Meta));
         let servers = adoption.servers(&meta);
         self.groups.iter().try_for_each(|way| way.set_servers(servers))?;
-        self.core.engine.group_binding.adopter.send_if_modified(|adopter| adopter.replace(group) != Some(group));
+        self.core
+            .engine
+            .group_binding
+            .adopter
+            .send_if_modified(|adopter| adopter.replace(group) != Some(group));
         self.supervisor.iter().for_each(|supervisor| supervisor.send(WorkerMessage::Adopted));
         tracing::info!(%group, servers, "a new meta group has adopted this node");
         Ok(())
@@ -83,7 +87,10 @@ pub(super) async fn run_watch_and_heartbeats(
         let group = adopter.borrow_and_update().unwrap_or(registrar);
         // Use separate tasks, so that a busy watch does not delay heartbeats.
         let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(until_adopted(adopter.clone(), follow(Arc::clone(&incarnation), group, known, states.clone())));
+        tasks.spawn(until_adopted(
+            adopter.clone(),
+            follow(Arc::clone(&incarnation), group, known, states.clone()),
+        ));
         tasks.spawn(until_adopted(
             adopter.clone(),
             heartbeat::run(Arc::clone(&incarnation), group, states.subscribe()),

@@ -41,8 +41,11 @@ impl Disconnected {
             before.clear();
         }
         for (node, ack) in replicas {
-            let mut replica =
-                before.remove(&node).unwrap_or(Replica { last_ack_at: now, acked_batch: 0, missed_writes: false });
+            let mut replica = before.remove(&node).unwrap_or(Replica {
+                last_ack_at: now,
+                acked_batch: 0,
+                missed_writes: false,
+            });
             if let Some((heard, has)) = ack {
                 (replica.last_ack_at, replica.acked_batch) = (replica.last_ack_at.max(heard), has);
             }

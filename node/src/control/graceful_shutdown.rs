@@ -69,7 +69,9 @@ pub(crate) async fn hand_over_on_shutdown(incarnation: &IncarnationContext) {
             logged = obstacle;
             obstacle.into_iter().for_each(|why| tracing::info!(why, "the handover is delayed"));
         }
-        if obstacle.is_none() && now.since(incarnation.last_leader_reply().max(begun)) > META_UNREACHABLE_AFTER {
+        if obstacle.is_none()
+            && now.since(incarnation.last_leader_reply().max(begun)) > META_UNREACHABLE_AFTER
+        {
             break "the meta group is unreachable";
         }
         if !asked {
@@ -125,7 +127,12 @@ fn hold_limit(topology: &Topology) -> Duration {
 }
 
 /// Returns the reason why the meta group cannot start a failover yet, if there is one.
-fn obstacle(incarnation: &IncarnationContext, successor: Successor, hold_limit: Duration, now: BootInstant) -> Option<&'static str> {
+fn obstacle(
+    incarnation: &IncarnationContext,
+    successor: Successor,
+    hold_limit: Duration,
+    now: BootInstant,
+) -> Option<&'static str> {
     let busy = incarnation.core.busy.longest(now).is_some_and(|(_, lasting)| lasting > busy_max(hold_limit));
     match successor {
         Successor::InFullSync => Some("the only replica is in a full sync"),
@@ -221,8 +228,10 @@ mod tests {
         let mut shard = topology.shards[&SHARD].clone();
         shard.replicas.push(NodeId([3; 20]));
         topology.set(Row::Shard(shard));
-        let served =
-            BTreeMap::from([(NodeId([2; 20]), SessionPhase::Copying), (NodeId([3; 20]), SessionPhase::Following)]);
+        let served = BTreeMap::from([
+            (NodeId([2; 20]), SessionPhase::Copying),
+            (NodeId([3; 20]), SessionPhase::Following),
+        ]);
         assert_eq!(find_successor(&topology, NodeId([1; 20]), &served), Successor::Available);
         assert_eq!(find_successor(&topology, NodeId([2; 20]), &served), Successor::Missing);
     }

@@ -6,11 +6,11 @@
 //! or disk can delay it.
 
 use super::backoff::{Backoff, jittered};
-use super::lag::Lag;
 use super::incarnation::IncarnationContext;
+use super::lag::Lag;
 use super::on_disk;
 use crate::engine::addresses;
-use crate::view::lease::{Grant, Lead, StreamNumber, GrantOutcome};
+use crate::view::lease::{Grant, GrantOutcome, Lead, StreamNumber};
 use crate::view::report::ImportProgress;
 use bytes::Bytes;
 use capstan_proto::ids::{GroupId, NodeId, Position, ShardEpoch, ShardId, Version};
@@ -39,7 +39,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const UNANSWERED_MAX: u32 = 3;
 
 /// Sends heartbeats until the incarnation ends. `seen` is the newest cluster state from the watch.
-pub(crate) async fn run(incarnation: Arc<IncarnationContext>, group: GroupId, seen: watch::Receiver<Arc<Topology>>) {
+pub(crate) async fn run(
+    incarnation: Arc<IncarnationContext>,
+    group: GroupId,
+    seen: watch::Receiver<Arc<Topology>>,
+) {
     let mut number = 0;
     let mut backoff = Backoff::starting_at(RETRY_DELAY);
     loop {
@@ -267,7 +271,15 @@ impl<'a> Stream<'a> {
             (lease.answered(number, reply.sequence, grant, now), lease.last_contact(), now)
         });
         heard.into_iter().for_each(|sent| self.incarnation.core.engine.log.record_grant(sent));
-        if matches!(worth, Some(GrantOutcome::Unsolicited | GrantOutcome::NotOurs | GrantOutcome::Expired | GrantOutcome::GivenUp)) {
+        if matches!(
+            worth,
+            Some(
+                GrantOutcome::Unsolicited
+                    | GrantOutcome::NotOurs
+                    | GrantOutcome::Expired
+                    | GrantOutcome::GivenUp
+            )
+        ) {
             tracing::debug!(
                 sequence = reply.sequence,
                 "ignored a lease grant that is stale or not for this role"

@@ -11,7 +11,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Reviews the in-sync set until the incarnation ends.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
-    let (log, mut in_force, mut proposed) = (&incarnation.core.engine.log, incarnation.in_force.subscribe(), None);
+    let (log, mut in_force, mut proposed) =
+        (&incarnation.core.engine.log, incarnation.in_force.subscribe(), None);
     loop {
         if !log.in_sync().is_strict() {
             if in_force.changed().await.is_err() {

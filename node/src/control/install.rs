@@ -18,9 +18,9 @@ use crate::log::in_sync::StrictParams;
 use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
-use crate::view::slot_pause::PauseUntil;
 use crate::view::local_view::LocalView;
 use crate::view::role::{self, DataOnLeave, ShardRole, Step};
+use crate::view::slot_pause::PauseUntil;
 use crate::view::{View, ViewSource};
 use capstan_proto::ids::{Position, Version};
 use capstan_proto::settings::{HOLD_LIMIT, MIN_REPLICAS_MAX_LAG, MIN_REPLICAS_TO_WRITE};
@@ -49,7 +49,8 @@ fn follow_settings(core: &Control, topology: &Topology) {
 
 /// Installs the states from the watch one at a time, skipping to the newest. Returns when the watch ends.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
-    let mut installer = Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
+    let mut installer =
+        Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
     let mut loaded_of = incarnation.core.services.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&incarnation, &mut states).await;
@@ -93,7 +94,10 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.duty.send_replace(duty);
         slot_handoff::end(&incarnation.core.engine, &topology);
         incarnation.core.engine.moves().follow(&incarnation.core.engine.view());
-        incarnation.unrecorded.lock().follow(&topology, topology.nodes.get(&incarnation.node).and_then(|node| node.shard));
+        incarnation
+            .unrecorded
+            .lock()
+            .follow(&topology, topology.nodes.get(&incarnation.node).and_then(|node| node.shard));
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != incarnation.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {

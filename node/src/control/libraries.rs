@@ -1,7 +1,7 @@
 //! Adds the libraries that this node has imported to the cluster state, once the node is a member.
 //!
-//! Every node of a Redis cluster brings the same libraries, and an identical one is accepted again. A library that conflicts
-//! with one of the cluster is kept in a file: an import never replaces what the cluster has.
+//! Every node of a Redis cluster brings the same libraries, and an identical one is accepted again. A library
+//! that conflicts with one of the cluster is kept in a file: an import never replaces what the cluster has.
 
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;

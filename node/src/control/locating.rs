@@ -42,7 +42,8 @@ pub(super) async fn find(
                 return Some(node);
             }
             for node in with_admin_port(group, port).await.unwrap_or_default() {
-                let client_port = incarnation.core.engine.topology().nodes.get(&node).map(|row| row.addresses.port);
+                let client_port =
+                    incarnation.core.engine.topology().nodes.get(&node).map(|row| row.addresses.port);
                 if let Some(client_port) = client_port
                     && running_at(incarnation, group, &ips, client_port).await == Some(node)
                 {

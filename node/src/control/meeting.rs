@@ -47,7 +47,11 @@ pub(super) async fn find_node(
 /// Rejects CLUSTER MEET if this node or `peer` would join with keys but no slots, because none of those keys
 /// would be served. A node for which the meta leader has no heartbeat is admitted: it becomes a primary,
 /// which erases nothing.
-pub(super) async fn reject_if_not_empty(incarnation: &IncarnationContext, group: &MetaGroup, peer: NodeId) -> Result<(), AdminError> {
+pub(super) async fn reject_if_not_empty(
+    incarnation: &IncarnationContext,
+    group: &MetaGroup,
+    peer: NodeId,
+) -> Result<(), AdminError> {
     let topology = incarnation.core.engine.topology_snapshot();
     let joins_without_slots = |row: &&NodeRow| {
         row.shard.is_none() && topology.staged.get(&row.id).is_none_or(|staged| staged.slots.is_empty())
@@ -105,7 +109,12 @@ pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
 ///
 /// Several nodes can match: after a power loss the old node is not reported dead, and a new one may announce
 /// the same address. The node with the most recent heartbeat is then chosen.
-pub(super) async fn running_at(incarnation: &IncarnationContext, group: &MetaGroup, ips: &[IpAddr], port: u16) -> Option<NodeId> {
+pub(super) async fn running_at(
+    incarnation: &IncarnationContext,
+    group: &MetaGroup,
+    ips: &[IpAddr],
+    port: u16,
+) -> Option<NodeId> {
     let topology = incarnation.core.engine.topology_snapshot();
     let mut there: Vec<&NodeRow> =
         ips.iter().flat_map(|ip| announcing(&topology, incarnation.node, *ip, port)).collect();

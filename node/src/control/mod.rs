@@ -25,10 +25,10 @@ pub(crate) mod graceful_shutdown;
 pub mod handover;
 pub(crate) mod heartbeat;
 mod in_sync;
+pub(crate) mod incarnation;
 pub(crate) mod install;
 pub(crate) mod lag;
 mod libraries;
-pub(crate) mod incarnation;
 mod locating;
 mod meeting;
 mod on_disk;
@@ -61,7 +61,7 @@ use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
 use client::{BadList, MetaGroup};
 use incarnation::IncarnationContext;
 use propose::Proposer;
-use register::{Registration, RegisterError};
+use register::{RegisterError, Registration};
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -226,7 +226,10 @@ async fn run_incarnation(
     let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
     tasks.start("users", users::run(Arc::clone(&context), states.subscribe()));
-    tasks.start("watch or heartbeats", adoption::run_watch_and_heartbeats(Arc::clone(&context), obeyed, known, states));
+    tasks.start(
+        "watch or heartbeats",
+        adoption::run_watch_and_heartbeats(Arc::clone(&context), obeyed, known, states),
+    );
     core.services.disk.until_open().await;
     // Report this only once the disk is open, because a start that fails on the disk's contents would fail
     // again after a restart.
@@ -240,7 +243,10 @@ async fn run_incarnation(
     tasks.start("imported libraries", libraries::run(Arc::clone(&context)));
     tasks.start("unexplained keys", unexplained::run(Arc::clone(&context)));
     let in_force = || context.in_force.subscribe();
-    tasks.start("stamps", crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()));
+    tasks.start(
+        "stamps",
+        crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()),
+    );
     let retention =
         crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
     tasks.start("kept log", retention);
@@ -286,7 +292,10 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let now = of_disk.engine.wall_time();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
         of_disk.engine.libraries.follow(&known, identity.node);
-        install::publish_view(&of_disk, View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now));
+        install::publish_view(
+            &of_disk,
+            View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now),
+        );
         // A state written by another release is shown to clients, but is fetched again in full.
         let known = if complete { known } else { Topology::default() };
         Ok::<_, DataDirError>(((data_dir, identity, known, place), adopted))

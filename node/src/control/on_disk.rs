@@ -82,7 +82,10 @@ pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::Di
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
         trouble: truncate_error(journal.disk_failure().as_ref()),
-        near: incarnation.log_growth.lock().oldest_batch_within(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
+        near: incarnation
+            .log_growth
+            .lock()
+            .oldest_batch_within(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
         was_outrun: outrun_at.is_some_and(|at| core.engine.now().since(at) < SUSPECT_FOR),
         disconnected: disconnected(incarnation, grown.0),
@@ -95,8 +98,13 @@ fn disconnected(incarnation: &IncarnationContext, last: Position) -> Vec<Bytes> 
         let of_node = followers.iter().filter(|follower| follower.node == *node);
         (*node, of_node.filter_map(|it| Some((it.last_ack?, it.acked.max(it.applied)))).max())
     };
-    let replicas = topology.led_by(incarnation.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);
-    let found = incarnation.disconnected.lock().update(replicas, last, (incarnation.core.engine.now(), incarnation.ttl()));
+    let replicas =
+        topology.led_by(incarnation.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);
+    let found = incarnation.disconnected.lock().update(
+        replicas,
+        last,
+        (incarnation.core.engine.now(), incarnation.ttl()),
+    );
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }
 
@@ -124,7 +132,11 @@ mod tests {
             assert!(near.abs_diff(batch.saturating_sub(1024)) <= 1, "{near} at {batch}");
             assert!(marks.0.len() as u64 <= GROWTH_SAMPLES + 2);
         }
-        assert_eq!(marks.oldest_batch_within(at(2, 9097), 102_400), 0, "whoever has caught up with a new primary is near");
+        assert_eq!(
+            marks.oldest_batch_within(at(2, 9097), 102_400),
+            0,
+            "whoever has caught up with a new primary is near"
+        );
         assert_eq!(marks.oldest_batch_within(at(2, 9099), 0), 9099);
     }
 }

@@ -67,7 +67,9 @@ impl Outages {
         });
         let (core, view) = (&incarnation.core, incarnation.core.engine.view());
         let cause = match lead {
-            None => (now.since(incarnation.last_leader_reply().max(incarnation.registered)) > incarnation.ttl()).then_some(Cause::NoMetaGroup),
+            None => (now.since(incarnation.last_leader_reply().max(incarnation.registered))
+                > incarnation.ttl())
+            .then_some(Cause::NoMetaGroup),
             Some(_) if !holds => Some(Cause::NoLease),
             Some(_) if !view.is_up() && view.coverage().assigned > 0 => Some(Cause::ClusterDown),
             Some(_) => core.engine.log.lacks_replicas().then_some(Cause::TooFewReplicas),

@@ -78,7 +78,11 @@ impl Proposer {
             }
         };
         // The meta leader waits one TTL for a node that has not confirmed a change to the ACL users.
-        let limit = if matches!(verb, MetaRequest::Users(_)) { CHANGE_TIMEOUT + 2 * incarnation.ttl() } else { CHANGE_TIMEOUT };
+        let limit = if matches!(verb, MetaRequest::Users(_)) {
+            CHANGE_TIMEOUT + 2 * incarnation.ttl()
+        } else {
+            CHANGE_TIMEOUT
+        };
         let asked = tokio::time::timeout(limit, asking).await;
         match asked {
             Ok(done) => done,
@@ -139,7 +143,11 @@ impl Proposer {
     }
 
     /// Converts `verb` to its wire form, with this node as the requester.
-    async fn encode_verb(&self, incarnation: &IncarnationContext, verb: MetaRequest) -> Result<v1::verb::Verb, AdminError> {
+    async fn encode_verb(
+        &self,
+        incarnation: &IncarnationContext,
+        verb: MetaRequest,
+    ) -> Result<v1::verb::Verb, AdminError> {
         use v1::verb::Verb as Wire;
         let (me, bytes) = (Bytes::copy_from_slice(&self.node.0), |id: &[u8; 20]| Bytes::copy_from_slice(id));
         let migration = |slots, source, target, way| {
@@ -172,7 +180,9 @@ impl Proposer {
             }
             MetaRequest::Take { slots, from, to } => migration(slots, from, Some(to), MigrationKind::Left),
             MetaRequest::Move { slots, from, to } => migration(slots, from, Some(to), MigrationKind::Copied),
-            MetaRequest::Vacate { slots, from, refusal: _ } => migration(slots, from, None, MigrationKind::Emptied),
+            MetaRequest::Vacate { slots, from, refusal: _ } => {
+                migration(slots, from, None, MigrationKind::Emptied)
+            }
             MetaRequest::Direct(verb) => verb,
             MetaRequest::Cancel(id) => Wire::CancelMigration((&id).into()),
         })
@@ -202,7 +212,11 @@ pub(crate) fn fresh_shard(core: &Control) -> ShardId {
 
 /// Converts `reply` to a result. For a committed change, first waits until it is in force on this node, so
 /// that the client's next command sees it.
-async fn await_in_force(incarnation: &IncarnationContext, reply: v1::ProposeReply, verb: &MetaRequest) -> Result<Done, AdminError> {
+async fn await_in_force(
+    incarnation: &IncarnationContext,
+    reply: v1::ProposeReply,
+    verb: &MetaRequest,
+) -> Result<Done, AdminError> {
     let deleted = delslots_ranges(verb).filter(|_| reply.rejected_code == NOT_OWNER);
     if !reply.done && deleted.is_none() {
         return Err(rejected(reply));
@@ -239,7 +253,11 @@ fn delslots_ranges(verb: &MetaRequest) -> Option<Vec<SlotRange>> {
 
 /// Returns the result of `verb`, which has started migration `id`. Except for `Verb::Move`, waits until the
 /// migration has ended.
-async fn migration_result(incarnation: &IncarnationContext, id: MigrationId, verb: &MetaRequest) -> Result<Done, AdminError> {
+async fn migration_result(
+    incarnation: &IncarnationContext,
+    id: MigrationId,
+    verb: &MetaRequest,
+) -> Result<Done, AdminError> {
     let (slots, owner, refusal) = match verb {
         MetaRequest::Move { .. } => return Ok(Done::Begun(id)),
         MetaRequest::Take { slots, to, from: _ } => (&slots[..], Some(*to), None),

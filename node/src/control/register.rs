@@ -204,8 +204,8 @@ impl Registration<'_> {
             return Ok(match identity.learn(current) {
                 true if current.token != self.token => Ok(Next::Again(Duration::ZERO)),
                 _ if identity.last == Some(current) => Err(refused(reply)),
-                // A copy of the directory was put back. Its log is older than the shard's epoch, so it is promoted only
-                // if no other holder has more (rule `wait-for-holders`).
+                // A copy of the directory was put back. Its log is older than the shard's epoch, so it is
+                // promoted only if no other holder has more (rule `wait-for-holders`).
                 _ if reply.current_ended
                     && identity.last.is_none_or(|last| last.counter <= current.counter) =>
                 {
@@ -230,7 +230,8 @@ impl Registration<'_> {
     /// Returns a retry after a jittered delay. Logs `why` if the registration is taking long.
     fn retry_later(&self, waiting: &mut Waiting, why: &str) -> Next {
         let now = self.core.engine.now();
-        if now.since(waiting.since) >= LOG_AFTER && waiting.logged.is_none_or(|at| now.since(at) >= LOG_EVERY) {
+        if now.since(waiting.since) >= LOG_AFTER && waiting.logged.is_none_or(|at| now.since(at) >= LOG_EVERY)
+        {
             tracing::info!(why, "cannot register with the meta group yet: retrying");
             waiting.logged = Some(now);
         } else {

@@ -33,9 +33,14 @@ pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting
 ///
 /// The first primary of a new shard waits for its settings to be adopted, so that it does not acknowledge its
 /// first writes under weaker rules than it was configured with, such as `min-replicas-to-write`.
-pub(super) async fn next_state(incarnation: &IncarnationContext, states: &mut watch::Receiver<Arc<Topology>>) -> Arc<Topology> {
+pub(super) async fn next_state(
+    incarnation: &IncarnationContext,
+    states: &mut watch::Receiver<Arc<Topology>>,
+) -> Arc<Topology> {
     let is_decided = |state: &Arc<Topology>| {
-        differing(&incarnation.core.engine.config, state).iter().all(|own| state.settings.contains_key(&own.name))
+        differing(&incarnation.core.engine.config, state)
+            .iter()
+            .all(|own| state.settings.contains_key(&own.name))
     };
     let state = Arc::clone(&states.borrow_and_update());
     let founds =
@@ -44,7 +49,8 @@ pub(super) async fn next_state(incarnation: &IncarnationContext, states: &mut wa
         return state;
     }
     // During an upgrade no setting is adopted yet. The node then serves without them after the timeout.
-    let _ = tokio::time::timeout(SETTINGS_ADOPTION_WAIT, async { states.wait_for(is_decided).await.is_ok() }).await;
+    let _ = tokio::time::timeout(SETTINGS_ADOPTION_WAIT, async { states.wait_for(is_decided).await.is_ok() })
+        .await;
     Arc::clone(&states.borrow_and_update())
 }
 
@@ -58,8 +64,8 @@ impl Conflicts {
     /// Compares the configuration with the current cluster state, and logs new conflicts.
     pub(super) fn check(&mut self, incarnation: &IncarnationContext, now: BootInstant) {
         let topology = incarnation.core.engine.topology();
-        let is_upgrading =
-            topology.level < Level::SIXTH && now.since(incarnation.core.engine.started()) >= FEATURE_LEVEL_WAIT;
+        let is_upgrading = topology.level < Level::SIXTH
+            && now.since(incarnation.core.engine.started()) >= FEATURE_LEVEL_WAIT;
         let warning = |v1::Setting { name, value }| match topology.settings.get(&name) {
             Some(set) => Some(format!(
                 "{name} is {value} in this node's configuration, but the cluster's value {set} applies: \

@@ -22,7 +22,8 @@ const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 // The first fast heartbeat must have one full interval for its round trip before replies are withheld.
 const _: () = assert!(
-    ISOLATION_TIMEOUT.as_millis() >= UNRESPONSIVE_AFTER.as_millis() + POLL_INTERVAL.as_millis() + FAST_HEARTBEAT_INTERVAL.as_millis()
+    ISOLATION_TIMEOUT.as_millis()
+        >= UNRESPONSIVE_AFTER.as_millis() + POLL_INTERVAL.as_millis() + FAST_HEARTBEAT_INTERVAL.as_millis()
 );
 
 /// Runs the periodic checks. Never returns.
@@ -32,7 +33,9 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (now, contact) = (core.engine.now(), core.engine.log.contact());
-        if contact.replicas_silent_for(now) >= UNRESPONSIVE_AFTER && now.since(last_heartbeat) >= FAST_HEARTBEAT_INTERVAL {
+        if contact.replicas_silent_for(now) >= UNRESPONSIVE_AFTER
+            && now.since(last_heartbeat) >= FAST_HEARTBEAT_INTERVAL
+        {
             last_heartbeat = now;
             incarnation.heartbeat_now.notify_one();
         }

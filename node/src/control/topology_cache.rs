@@ -43,7 +43,8 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_SLOTS_PER_NODE;
         let further = size(&states.borrow()).saturating_sub(SMALL_CLUSTER_NODES) as u32;
         if further > 0 {
-            tokio::time::sleep(jittered(WAIT_PER_NODE * further, incarnation.core.engine.env.random.u64())).await;
+            tokio::time::sleep(jittered(WAIT_PER_NODE * further, incarnation.core.engine.env.random.u64()))
+                .await;
         }
         let topology = Arc::clone(&states.borrow_and_update());
         let dir = incarnation.dir.clone();

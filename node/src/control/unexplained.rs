@@ -36,7 +36,8 @@ type Counts = BTreeMap<Slot, u64>;
 /// Updates the count after every change of the cluster state while this node is a primary. Never returns.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
-    let mut counter = Counter { incarnation: &incarnation, last: None, found: Counts::new(), to_open: BTreeSet::new() };
+    let mut counter =
+        Counter { incarnation: &incarnation, last: None, found: Counts::new(), to_open: BTreeSet::new() };
     loop {
         let version = *in_force.borrow_and_update();
         let again = counter.check(version).await;

@@ -84,7 +84,8 @@ async fn persist(incarnation: &IncarnationContext, mut followed: watch::Receiver
         let state = Arc::clone(&followed.borrow_and_update());
         if state.users != kept {
             let (acl, next) = (Arc::clone(&incarnation.core.acl), Arc::clone(&state));
-            let Some(written) = incarnation.offload.run(move || acl.save(&next.users, next.version)).await else {
+            let Some(written) = incarnation.offload.run(move || acl.save(&next.users, next.version)).await
+            else {
                 continue;
             };
             if let Err(error) = written {

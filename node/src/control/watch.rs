@@ -79,7 +79,12 @@ pub fn apply_event(
 
 /// Publishes each new cluster state to `states`, resuming from `known`. Returns only if this binary can no
 /// longer read the state.
-pub async fn run(incarnation: Arc<IncarnationContext>, group: GroupId, known: Topology, states: watch::Sender<Arc<Topology>>) {
+pub async fn run(
+    incarnation: Arc<IncarnationContext>,
+    group: GroupId,
+    known: Topology,
+    states: watch::Sender<Arc<Topology>>,
+) {
     let mut copy = known;
     let mut resume = copy.version > Version::default();
     if resume {
@@ -235,9 +240,11 @@ mod tests {
     fn changes_add_up_and_a_whole_state_replaces_everything() {
         let first = apply_event(&Topology::default(), event(1, true, &[setting("a")]), OURS).expect("good");
         let first = first.expect("newer");
-        let second = apply_event(&first, event(2, false, &[setting("b")]), OURS).expect("good").expect("newer");
+        let second =
+            apply_event(&first, event(2, false, &[setting("b")]), OURS).expect("good").expect("newer");
         assert_eq!(names(&second), ["a", "b"]);
-        let third = apply_event(&second, event(5, true, &[setting("c")]), OURS).expect("good").expect("newer");
+        let third =
+            apply_event(&second, event(5, true, &[setting("c")]), OURS).expect("good").expect("newer");
         assert_eq!(names(&third), ["c"]);
         assert_eq!(third.version.index, 5);
     }

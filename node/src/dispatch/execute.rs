@@ -263,7 +263,11 @@ fn lock_multi_key<'c>(
     now.renew(core, patience);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
     if spec.flags.contains(Flags::WRITE) {
-        core.disk.saves.frozen.keep(core.lanes(), &locked, call.args.keys(), patience).ok_or(WaitReason::Long)?;
+        core.disk
+            .saves
+            .frozen
+            .keep(core.lanes(), &locked, call.args.keys(), patience)
+            .ok_or(WaitReason::Long)?;
     }
     Ok((locked, access))
 }

@@ -1,9 +1,10 @@
 //! From bytes that were read to replies that can be sent: the hot path, without any waiting.
 //!
-//! [`run`] takes the complete commands of a read in chunks: `batch` parses them, finds their rows, keys, slots and
-//! hashes, and prefetches what they will touch; `execute` takes them one by one through all checks and their lanes' locks; `commands/framework/invoke/call.rs` is
-//! how each is run, whoever asks for it. What cannot go on without waiting (a lane held by a long command, a full reply buffer, a
-//! command that belongs off the I/O workers) is handed back to the connection as a [`Step`].
+//! [`run`] takes the complete commands of a read in chunks: `batch` parses them, finds their rows, keys,
+//! slots and hashes, and prefetches what they will touch; `execute` takes them one by one through all checks
+//! and their lanes' locks; `commands/framework/invoke/call.rs` is how each is run, whoever asks for it. What
+//! cannot go on without waiting (a lane held by a long command, a full reply buffer, a command that belongs
+//! off the I/O workers) is handed back to the connection as a [`Step`].
 
 mod batch;
 mod execute;
@@ -243,7 +244,9 @@ fn run_chunk(
             }
             Err(stop) => {
                 step = match stop {
-                    WaitReason::Busy(_) if done == 0 && session.lock_attempts >= LANE_TRIES_MAX => Some(long(&call)),
+                    WaitReason::Busy(_) if done == 0 && session.lock_attempts >= LANE_TRIES_MAX => {
+                        Some(long(&call))
+                    }
                     WaitReason::Busy(busy) => Some(Step::Busy(busy)),
                     WaitReason::Paused => Some(Step::Paused),
                     WaitReason::Moving(way) => Some(Step::Moving(way)),
@@ -270,8 +273,9 @@ fn run_chunk(
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
-    ran.reply_delay =
-        ran.reply_delay.max(core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot));
+    ran.reply_delay = ran
+        .reply_delay
+        .max(core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot));
     if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
         set_log_wait(core, session, batch.calls().take(taken), ran);
     }

@@ -1,7 +1,7 @@
 //! MULTI's queue: what may enter it, and the lanes that EXEC needs for all of it at once.
 //!
-//! The commands of the transaction family (`commands::server::transaction`) open, run and discard the queue; this file makes
-//! sure that EXEC runs with every lane that its commands, and its watched keys, live in.
+//! The commands of the transaction family (`commands::server::transaction`) open, run and discard the queue;
+//! this file makes sure that EXEC runs with every lane that its commands, and its watched keys, live in.
 
 use crate::commands::Flags;
 use crate::commands::framework::invoke::call::Call;

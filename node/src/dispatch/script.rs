@@ -32,7 +32,8 @@ pub(super) fn runs_script(session: &Session, spec: &Spec) -> bool {
         || session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::SCRIPT))
 }
 
-/// Prepares a script or an EXEC before its lanes are taken. Returns the gate if it is needed, and the row to route by.
+/// Prepares a script or an EXEC before its lanes are taken. Returns the gate if it is needed, and the row to
+/// route by.
 pub(super) fn before<'c>(
     core: &'c NodeCore,
     session: &mut Session,
@@ -64,7 +65,8 @@ pub(super) fn before<'c>(
     Ok((gate_in_cluster(core, reach, lanes, patience)?, if may_read { &ON_REPLICA } else { spec }))
 }
 
-/// Takes the gate for a script that may use several slots. `next_lanes` returns the lanes that the caller takes next.
+/// Takes the gate for a script that may use several slots. `next_lanes` returns the lanes that the caller
+/// takes next.
 fn gate_in_cluster(
     core: &NodeCore,
     reach: Reach,
@@ -85,8 +87,8 @@ fn gate_in_cluster(
         }
     };
     if patience == WaitPolicy::Blocks {
-        // This thread will wait for its lanes while it holds the gate. A script that holds one of the lanes and wants the
-        // gate must be able to see that.
+        // This thread will wait for its lanes while it holds the gate. A script that holds one of the lanes
+        // and wants the gate must be able to see that.
         let lanes = next_lanes();
         gate.mark_long_hold();
         gate.set_awaited((0..core.lanes().count()).filter(|lane| lanes.has(*lane)));

@@ -143,9 +143,12 @@ impl Gauges {
         self.errors.lock().clear();
         self.memory_peak.store(memory, Relaxed);
         self.denied.iter().for_each(|counter| counter.store(0, Relaxed));
-        for counter in
-            [&self.logins_refused, &self.query_limit_disconnects, &self.output_limit_disconnects, &self.idle_disconnects]
-        {
+        for counter in [
+            &self.logins_refused,
+            &self.query_limit_disconnects,
+            &self.output_limit_disconnects,
+            &self.idle_disconnects,
+        ] {
             counter.store(0, Relaxed);
         }
     }

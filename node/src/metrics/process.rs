@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-/// The kernel counts CPU time for user space in units of 10 ms on every architecture (USER_HZ is part of its ABI).
+/// The kernel counts CPU time for user space in units of 10 ms on every architecture (USER_HZ is part of its
+/// ABI).
 const TICK: Duration = Duration::from_millis(10);
 const KIB: u64 = 1024;
 

@@ -55,7 +55,8 @@ impl SampledTimes {
         match self.sample_period.load(Relaxed) {
             0 => 0,
             _ if is_timed => 1,
-            // A hash of the time, not a counter: a client that alternates two commands would have only one sampled.
+            // A hash of the time, not a counter: a client that alternates two commands would have only one
+            // sampled.
             every if (now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) & (every - 1) == 0 => every,
             _ => 0,
         }

@@ -107,7 +107,8 @@ impl Thresholds {
     #[inline]
     #[must_use]
     pub(crate) fn must_time_each(self) -> bool {
-        let is_short = |threshold: Option<Duration>| threshold.is_some_and(|threshold| threshold < COARSE_TICK_MAX);
+        let is_short =
+            |threshold: Option<Duration>| threshold.is_some_and(|threshold| threshold < COARSE_TICK_MAX);
         self.histograms || is_short(self.log) || is_short(self.latency)
     }
 

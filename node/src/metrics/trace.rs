@@ -64,7 +64,11 @@ pub(crate) struct TracedChunk<'c> {
 impl<'c> TracedChunk<'c> {
     /// Starts tracing a chunk. Returns `None` if there is no trace or this node is not a primary.
     #[inline]
-    pub(crate) fn begin(core: &'c Engine, trace: Option<&'c ServingTrace>, from: BootInstant) -> Option<Self> {
+    pub(crate) fn begin(
+        core: &'c Engine,
+        trace: Option<&'c ServingTrace>,
+        from: BootInstant,
+    ) -> Option<Self> {
         trace.and_then(|trace| Self::on(core, trace, from))
     }
 

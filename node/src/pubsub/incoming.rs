@@ -144,7 +144,9 @@ async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Res
             }
             Some(Record::Hello { .. }) => return Err(io::Error::other("the peer meant another node")),
             Some(_) => return Err(wire::malformed()),
-            None => tokio::time::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??,
+            None => {
+                tokio::time::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??
+            }
         }
     };
     let (admitted, interests) = RegisteredLink::new(pubsub, from, scope);
@@ -178,8 +180,12 @@ impl<'p> RegisteredLink<'p> {
                 Record::Add(acknowledged, kind.interest(name)).put(&mut interests);
             }
         }
-        let peer =
-            Peer { link: Arc::clone(&link), unwritten: Vec::new(), acknowledged, lease_end: BootInstant::default() };
+        let peer = Peer {
+            link: Arc::clone(&link),
+            unwritten: Vec::new(),
+            acknowledged,
+            lease_end: BootInstant::default(),
+        };
         let earlier = incoming.state.lock().peers.insert(from, peer);
         drop(registry);
         if let Some(earlier) = earlier {

@@ -176,7 +176,8 @@ impl PubSub {
         self.publish_local(channel, message)
     }
 
-    /// Sends a message to the subscribers of a shard channel in this node's shard. Returns how many there are on this node.
+    /// Sends a message to the subscribers of a shard channel in this node's shard. Returns how many there are
+    /// on this node.
     pub fn publish_to_shard(&self, channel: &[u8], message: &[u8]) -> usize {
         self.send_to_peers(Scope::Shard, channel, message);
         self.publish_to_shard_local(channel, message)
@@ -197,7 +198,8 @@ impl PubSub {
         tokio::join!(cluster, shard);
     }
 
-    /// Sends a message to this node's subscribers of the channel and of matching patterns. Returns how many there are.
+    /// Sends a message to this node's subscribers of the channel and of matching patterns. Returns how many
+    /// there are.
     pub fn publish_local(&self, channel: &[u8], message: &[u8]) -> usize {
         let registry = self.registry.read();
         let direct = registry.audience(Kind::Channel, channel);

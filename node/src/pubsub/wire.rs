@@ -1,6 +1,7 @@
 //! The records of a pub/sub link, as bytes. Pure.
 //!
-//! A record is a tag (u8), the length of its body (u32) and the body. Numbers are little-endian. The publishing node dials.
+//! A record is a tag (u8), the length of its body (u32) and the body. Numbers are little-endian. The
+//! publishing node dials.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::ids::NodeId;
@@ -158,7 +159,10 @@ impl Records {
     /// Returns the buffer to read into. The reserved space follows the traffic, so that a thousand quiet
     /// links use little memory.
     pub(super) fn read_buffer(&mut self) -> &mut BytesMut {
-        let (wanted, taken) = ((2 * self.bytes.len()).clamp(READ_BYTES_RANGE.0, READ_BYTES_RANGE.1), std::mem::take(&mut self.taken));
+        let (wanted, taken) = (
+            (2 * self.bytes.len()).clamp(READ_BYTES_RANGE.0, READ_BYTES_RANGE.1),
+            std::mem::take(&mut self.taken),
+        );
         self.bytes.advance(taken);
         if taken > 2 * READ_BYTES_RANGE.1 {
             // The buffer has grown for a long message.

@@ -1,7 +1,7 @@
 //! Opens the listening sockets for clients: every address in `bind`, all on the same port. Errors tell the
 //! operator what to do.
 
-use crate::config::{Config, Key, BindPolicy};
+use crate::config::{BindPolicy, Config, Key};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -36,10 +36,7 @@ pub enum ListenError {
     Admin(Box<ListenError>),
     /// Any other error.
     #[error("{address}: {error}")]
-    Other {
-        address: SocketAddr,
-        error: io::Error,
-    },
+    Other { address: SocketAddr, error: io::Error },
 }
 
 /// Listens on the admin port, if one is configured.
@@ -53,7 +50,8 @@ pub(super) async fn admin(config: &Config) -> Result<Vec<TcpListener>, ListenErr
     Ok(listeners)
 }
 
-/// Listens on all addresses, first for plain text and then for TLS. With port 0 the first address picks the port and the others follow.
+/// Listens on all addresses, first for plain text and then for TLS. With port 0 the first address picks the
+/// port and the others follow.
 pub(super) async fn all(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
     let plain = config.has_plain_port().then(|| u16::try_from(config.number(Key::Port)).unwrap_or(0));
     let mut listeners = Vec::new();

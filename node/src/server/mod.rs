@@ -4,7 +4,7 @@
 //! [`Server::bind`] fails with a message that tells the operator what to do. [`Server::serve`] runs until its
 //! caller (on a signal) or SHUTDOWN stops it. It then accepts no more connections. Each connection finishes
 //! the commands that it has started, sends their replies and closes. Connections that have not finished
-//! within [`GRACE`] are killed.
+//! within [`SHUTDOWN_GRACE`] are killed.
 
 mod build;
 mod housekeeping;
@@ -114,7 +114,8 @@ impl Server {
     pub async fn bind(env: Env, config: NodeConfig) -> Result<Self, NodeError> {
         let settings = config.settings;
         let env = with_tls(env, &settings)?;
-        let standalone = if settings.in_cluster() { None } else { Some(open_standalone(&env, &settings).await?) };
+        let standalone =
+            if settings.in_cluster() { None } else { Some(open_standalone(&env, &settings).await?) };
         settings.fit_maxclients(RealNet::descriptors());
         let core = NodeCore::new(env, settings);
         let acl = core.acl.clone();
@@ -180,8 +181,8 @@ impl Server {
         self.serve_boxed(Box::pin(stop)).await
     }
 
-    /// Async code is compiled in the crate that awaits it. Behind this box the whole server is compiled once, here, with this
-    /// crate's optimisation, and not again in every binary and test that runs one.
+    /// Async code is compiled in the crate that awaits it. Behind this box the whole server is compiled once,
+    /// here, with this crate's optimisation, and not again in every binary and test that runs one.
     #[inline(never)]
     fn serve_boxed(self, stop: Boxed<'_, ()>) -> Boxed<'_, Result<(), NodeError>> {
         Box::pin(self.serve_until(stop))

@@ -1,7 +1,7 @@
 //! Gives free memory back to the system early when the resident size is far above `maxmemory`.
 //!
-//! The allocator normally keeps free pages for a minute. An operator who sets `maxmemory` has sized the machine by it, and
-//! when values change their sizes the free pages can be several times the limit.
+//! The allocator normally keeps free pages for a minute. An operator who sets `maxmemory` has sized the
+//! machine by it, and when values change their sizes the free pages can be several times the limit.
 
 use crate::config::Key;
 use crate::core::NodeCore;

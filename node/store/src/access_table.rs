@@ -77,7 +77,8 @@ impl AccessTable {
 }
 
 impl Lane {
-    /// Frees a slot's keys if `current` releases them, and records that the slot is at that version. Both are logged together.
+    /// Frees a slot's keys if `current` releases them, and records that the slot is at that version. Both are
+    /// logged together.
     fn reach_version(&mut self, slot: Slot, current: SlotVersion) {
         let stored = self.slot(slot).version;
         if stored.is_released_by(current) {

@@ -1,10 +1,12 @@
 //! The two accounts of a node's memory: the keys that count against `maxmemory`, and those that do not.
 //!
-//! A slot's [`Access`] alone decides its account, so a slot changes accounts under the lane lock that changes its owner.
+//! A slot's [`Access`] alone decides its account, so a slot changes accounts under the lane lock that changes
+//! its owner.
 //!
 //! # Invariants
 //!
-//! * An account is the sum of [`SlotTable::occupied`] over its slots, in the node's lanes and in all its shadows.
+//! * An account is the sum of [`SlotTable::occupied`] over its slots, in the node's lanes and in all its
+//!   shadows.
 
 use super::lane::{Access, Lane, SlotTable};
 use capstan_base::slot::Slot;

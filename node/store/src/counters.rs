@@ -13,14 +13,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The key counts of one database in one lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-// Packed because the 16-byte alignment of `u128` would put a lane's lock and its flags in different cache lines.
+// Packed because the 16-byte alignment of `u128` would put a lane's lock and its flags in different cache
+// lines.
 #[repr(C, packed(8))]
 pub struct DatabaseCount {
     /// The number of keys.
     pub keys: u64,
     /// The number of keys with an expiry.
     pub expiring: u64,
-    /// The sum of the expiry times, in Unix milliseconds. Exact under the lane's lock, and within a millisecond per key in [`Counters`].
+    /// The sum of the expiry times, in Unix milliseconds. Exact under the lane's lock, and within a
+    /// millisecond per key in [`Counters`].
     pub expiry_sum: u128,
 }
 

@@ -1,4 +1,5 @@
-//! Removes hash fields whose deadlines have passed. Removals are logged as ordinary deletions (rule `primary-expires-keys`).
+//! Removes hash fields whose deadlines have passed. Removals are logged as ordinary deletions (rule
+//! `primary-expires-keys`).
 
 use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::events::Class;
@@ -21,7 +22,8 @@ pub fn earliest(entry: &Entry) -> Option<UnixMs> {
 }
 
 impl Lane {
-    /// Removes up to `fields_max` expired fields from the hash in a bucket, and returns how many it has removed.
+    /// Removes up to `fields_max` expired fields from the hash in a bucket, and returns how many it has
+    /// removed.
     pub(crate) fn expire_fields(
         &mut self,
         db: u8,
@@ -37,7 +39,8 @@ impl Lane {
         fields.len()
     }
 
-    /// Removes the expired fields among `named` from the hash in a bucket. Returns whether the key is still there.
+    /// Removes the expired fields among `named` from the hash in a bucket. Returns whether the key is still
+    /// there.
     #[cold]
     pub(crate) fn expire_named<'f>(
         &mut self,

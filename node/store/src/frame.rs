@@ -65,10 +65,7 @@ impl Kind {
 pub enum FrameError {
     /// The input is shorter or longer than the frame.
     #[error("the frame has {got} bytes instead of {want}")]
-    Length {
-        want: usize,
-        got: usize,
-    },
+    Length { want: usize, got: usize },
     /// The magic byte or the version is not supported.
     #[error("not a frame of version {VERSION}")]
     Magic,

@@ -92,7 +92,10 @@ mod tests {
         let (way, other) = (KeyTransfer::new(BootInstant(10)), KeyTransfer::new(BootInstant(10)));
         let mut moving = Moving::default();
         moving.add(1, &way);
-        assert!(moving.transfer_of(1, BootInstant(9)).is_some() && moving.transfer_of(2, BootInstant(9)).is_none());
+        assert!(
+            moving.transfer_of(1, BootInstant(9)).is_some()
+                && moving.transfer_of(2, BootInstant(9)).is_none()
+        );
         assert!(moving.transfer_of(1, BootInstant(10)).is_none(), "it has lasted for too long");
         moving.add(1, &other);
         moving.remove(1, &way);

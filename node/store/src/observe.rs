@@ -75,7 +75,8 @@ pub struct Observers {
     pub(crate) totals: Totals,
 }
 
-/// The size of all tracking tables. It has its own cache line: it changes often, and every write reads `wanted`.
+/// The size of all tracking tables. It has its own cache line: it changes often, and every write reads
+/// `wanted`.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Totals {
@@ -187,7 +188,8 @@ impl Lane {
         if self.watchers.is_idle() {
             return;
         }
-        let leaves = |slot: Slot, now| next.get(slot.index()).is_some_and(|next| may_miss_changes(now, *next));
+        let leaves =
+            |slot: Slot, now| next.get(slot.index()).is_some_and(|next| may_miss_changes(now, *next));
         let leaving = self.slots().filter(|(slot, table)| leaves(*slot, table.access()));
         let leaving: Vec<usize> = leaving.map(|(slot, _)| slot.index()).collect();
         if !leaving.is_empty() {

@@ -8,7 +8,7 @@
 
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
-use super::object::{End, Kind, Places, Room, Value, EncodedCollection, array, hash, list, set, whole, zset};
+use super::object::{EncodedCollection, End, Kind, Places, Room, Value, array, hash, list, set, whole, zset};
 use super::raw::Entry;
 use capstan_base::level::Level;
 

@@ -110,7 +110,8 @@ impl<'a> LaneShare<'a> {
         for _ in 0..2 {
             for (effect, number, hash, step) in group.iter_mut() {
                 if let (Some(now), Some(lane)) = (step.take(), &self.lanes[*number])
-                    && let Some((lines, next)) = lane.slot(effect.slot).table().step(now, PrefetchDepth::Entry, *hash)
+                    && let Some((lines, next)) =
+                        lane.slot(effect.slot).table().step(now, PrefetchDepth::Entry, *hash)
                 {
                     lines.fetch();
                     *step = next;

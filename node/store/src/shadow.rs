@@ -98,7 +98,8 @@ impl Shadow {
         &mut self.lanes[lane]
     }
 
-    /// Removes and returns the entry in `bucket` of `slot`. The table does not shrink, so all other entries keep their buckets.
+    /// Removes and returns the entry in `bucket` of `slot`. The table does not shrink, so all other entries
+    /// keep their buckets.
     pub fn remove(&mut self, slot: Slot, bucket: usize) -> Option<Entry> {
         let lane = self.lane(slot);
         let hash = lane.hasher().hash(lane.slot(slot).table().get_bucket(bucket)?.key());

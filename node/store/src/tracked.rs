@@ -1,7 +1,8 @@
 //! CLIENT TRACKING's table of one lane: which clients may have cached which keys.
 //!
-//! A read adds its keys and an effect removes its key, both under the lane lock, so no change can slip between a read and its
-//! registration. As in Redis the table ignores the database: a client's cache does too.
+//! A read adds its keys and an effect removes its key, both under the lane lock, so no change can slip
+//! between a read and its registration. As in Redis the table ignores the database: a client's cache does
+//! too.
 
 use crate::hash::Hasher;
 use crate::key::Key;

@@ -236,7 +236,8 @@ impl Lane {
         Some(entry)
     }
 
-    /// Records the change of a key under [`Measure::Modification`]. Under other measures its lookup has recorded an access.
+    /// Records the change of a key under [`Measure::Modification`]. Under other measures its lookup has
+    /// recorded an access.
     #[inline(always)]
     pub(crate) fn stamp_change(&mut self, spot: KeyLocation<'_>) {
         if self.stamper.only_changes() {

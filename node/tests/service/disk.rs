@@ -1,7 +1,7 @@
 //! Tests of what clients see when a node stores its data on a real disk, healthy or failed.
 
 use super::wire::{Client, Node, Parts, Value, settings, wait_until};
-use capstan_proto::env::{FaultInjectingDisk, Env};
+use capstan_proto::env::{Env, FaultInjectingDisk};
 use capstan_testkit::process::utility;
 use std::io::Read;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ struct TestDir(TempDir);
 
 impl TestDir {
     fn new() -> Self {
-        Self(tempfile::tempdir().expect("a folder"))
+        Self(tempfile::tempdir().expect("a directory"))
     }
 
     /// Starts a node, waits until it has loaded its data, and returns it with a client.

@@ -133,7 +133,7 @@ fn scripts_and_transactions_make_room_before_they_run() {
 
 #[test]
 fn evictions_are_in_the_wal_and_the_unread_log_stays_small() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let start = |more: &[(&str, &str)]| {
         let disk =
             [("dir", home.path().to_str().expect("text")), ("appendonly", "yes"), ("disk-timeout", "60000")];

@@ -86,7 +86,7 @@ fn keyspace_and_commandstats_follow_what_happens() {
 
 #[test]
 fn config_is_set_read_and_written_to_its_file() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("capstan.toml");
     std::fs::write(&path, "# mine\nmaxmemory = '1mb' # small\n").expect("written");
     let config = settings(&[("maxmemory", "1mb")]);
@@ -364,7 +364,7 @@ fn a_stop_closes_every_client_and_frees_the_port() {
 fn a_node_that_cannot_start_says_why() {
     use capstan_node::server::{NodeConfig, Server};
     use capstan_proto::env::Env;
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let directory = dir.path().to_str().expect("utf-8");
     let node = Node::start(&[("dir", directory)]);
     let port = node.address.port().to_string();

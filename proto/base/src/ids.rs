@@ -139,7 +139,8 @@ counter!(
     MetaId
 );
 
-/// The version of the cluster state: (generation, Raft log index) of its last change. A restore raises the generation.
+/// The version of the cluster state: (generation, Raft log index) of its last change. A restore raises the
+/// generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Version {
     /// Incremented when the state is restored into a new meta group (rule `one-meta-group`).

@@ -1,6 +1,7 @@
 //! The basic value types of Capstan: ids, slots, time, feature levels and the names of the safety rules.
 //!
-//! This crate does no I/O and has few dependencies, so the store and the RESP parser can build without waiting for gRPC or TLS.
+//! This crate does no I/O and has few dependencies, so the store and the RESP parser can build without
+//! waiting for gRPC or TLS.
 //!
 //! It is internal to Capstan and has no stable API. Other programs use its types through `capstan-proto`.
 #![forbid(unsafe_code)]

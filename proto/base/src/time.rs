@@ -1,4 +1,5 @@
-//! Instants on the boot clock and the wall clock, and the trait that provides them. The real clock is in `capstan-io`.
+//! Instants on the boot clock and the wall clock, and the trait that provides them. The real clock is in
+//! `capstan-io`.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

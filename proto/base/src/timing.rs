@@ -36,7 +36,8 @@ pub const HEARTBEAT_MAX_MS: u64 = 500;
 pub const HEARTBEATS_PER_TTL: u64 = 10;
 /// The minimum interval between two quorum-confirmed rounds of grants on the meta leader.
 pub const GRANT_ROUND_MIN_MS: u64 = 5;
-/// How much faster the meta leader's clock may run than a node's: the leader counts a lease this many percent longer (rule `leader-counts-longer`).
+/// How much faster the meta leader's clock may run than a node's: the leader counts a lease this many percent
+/// longer (rule `leader-counts-longer`).
 pub const CLOCK_RATE_PERCENT: u64 = 1;
 
 /// Returns the election window `(min, max)` of a meta server.

@@ -1,7 +1,8 @@
 //! A layout in the JSON of Dragonfly's cluster configuration.
 //!
-//! Nodes are identified by `id` alone. `ip`, `port` and `health` are checked and then dropped: a node announces its own
-//! addresses, and the meta group knows its health. Unknown fields are ignored, as Dragonfly does.
+//! Nodes are identified by `id` alone. `ip`, `port` and `health` are checked and then dropped: a node
+//! announces its own addresses, and the meta group knows its health. Unknown fields are ignored, as Dragonfly
+//! does.
 
 use super::{BadLayout, Layout, LayoutShard};
 use crate::ids::NodeId;

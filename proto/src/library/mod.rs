@@ -51,7 +51,10 @@ impl Library {
             let flags: usize = function.flags.iter().map(|flag| OVERHEAD_BYTES + flag.len()).sum();
             OVERHEAD_BYTES + function.name.len() + function.description.as_ref().map_or(0, Vec::len) + flags
         };
-        OVERHEAD_BYTES + self.name.len() + self.code.len() + self.functions.iter().map(function).sum::<usize>()
+        OVERHEAD_BYTES
+            + self.name.len()
+            + self.code.len()
+            + self.functions.iter().map(function).sum::<usize>()
     }
 }
 
@@ -77,9 +80,7 @@ pub enum LibraryChange {
         policy: Policy,
     },
     /// FUNCTION DELETE.
-    Delete {
-        name: String,
-    },
+    Delete { name: String },
 }
 
 /// Whether a change applies to a standalone node or to a cluster.

@@ -8,7 +8,7 @@ use crate::ids::{
 };
 use crate::layout::LayoutPlan;
 use crate::level::Level;
-use crate::migration::{Mark, Migration, MigrationId, Staged, MigrationKind};
+use crate::migration::{Mark, Migration, MigrationId, MigrationKind, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use crate::topology::{
@@ -72,9 +72,9 @@ both_ways!(Position, v1::Position, |d| Self { epoch: d.epoch.0, batch: d.batch.0
     epoch: ShardEpoch(w.epoch),
     batch: BatchNumber(w.batch)
 }));
-both_ways!(Incarnation, v1::Incarnation, |d| Self { counter: d.counter, token: to_bytes(&d.token.0) }, |w| Ok(
-    Self { counter: w.counter, token: SpawnToken::from_slice(&w.token)? }
-));
+both_ways!(Incarnation, v1::Incarnation, |d| Self { counter: d.counter, token: to_bytes(&d.token.0) }, |w| {
+    Ok(Self { counter: w.counter, token: SpawnToken::from_slice(&w.token)? })
+});
 both_ways!(
     Addresses,
     v1::Addresses,

@@ -5,7 +5,7 @@
 //! need. Guests that have logged in and guests that have not are kept in separate queues, each of which
 //! evicts its oldest connection when full. Unauthenticated clients therefore cannot evict an administrator.
 
-use super::door::EvictionQueue;
+use super::authenticator::EvictionQueue;
 use crate::env::{BoxFuture, RealNet};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -98,3 +98,7 @@ async fn plain(env: &Env, address: &str) -> io::Result<Stream> {
         _ => env.net.connect_plain(address).await,
     }
 }
+
+/// The former name of [`TokenTransport`].
+#[deprecated(since = "0.3.0", note = "renamed to `TokenTransport`")]
+pub use self::TokenTransport as TokenWay;

@@ -3,8 +3,8 @@
 //! Incoming messages are validated once, here. A missing field or a wrong length yields a
 //! [`convert::BadMessage`], never a panic (I12).
 
+pub mod authenticator;
 pub mod convert;
-pub mod door;
 mod encoded;
 pub mod guests;
 pub mod login;
@@ -18,4 +18,12 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 #[allow(unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::unwrap_used)]
 pub mod v1 {
     tonic::include_proto!("capstan.v1");
+}
+
+/// The former name of [`authenticator`].
+#[deprecated(since = "0.3.0", note = "renamed to `authenticator`")]
+pub mod door {
+    pub use super::authenticator::*;
+
+    pub type Door = Authenticator;
 }

@@ -4,7 +4,7 @@
 //! [`super::guests`]. Every wait is bounded: dialling, the handshake and a peer's first byte have timeouts,
 //! and HTTP/2 pings detect dead peers.
 
-use super::door::{Authenticator, AdmittedStream};
+use super::authenticator::{AdmittedStream, Authenticator};
 use super::guests::{Guest, Guests};
 use crate::auth::{Secret, Service, Side, handshake};
 use crate::env::{BoxFuture, Env, Listener, Stream};
@@ -261,5 +261,13 @@ async fn admit_connection(
     let origin = Origin { from, guest };
     let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_TIMEOUT)));
     // Sending fails only if the server has stopped, in which case the connection is not needed.
-    let _ = taken.send(Ok(Accepted { stream, origin, eviction: stay, first_byte_deadline: silent_until, _permit: place })).await;
+    let _ = taken
+        .send(Ok(Accepted {
+            stream,
+            origin,
+            eviction: stay,
+            first_byte_deadline: silent_until,
+            _permit: place,
+        }))
+        .await;
 }

@@ -193,10 +193,7 @@ pub enum Row {
     },
     /// Whether a node is drained. A drained node hands over its shard, and is promoted only if no other copy
     /// is left.
-    Drain {
-        node: NodeId,
-        on: bool,
-    },
+    Drain { node: NodeId, on: bool },
     /// The feature level, which every process in the cluster supports.
     #[serde(skip)]
     Level(Level),

@@ -38,7 +38,8 @@ impl Fleet {
         }
     }
 
-    /// Starts a meta server and adds it to [`Fleet::meta_admin`]. `id` only names it: pass `--id` in `flags` if it needs one.
+    /// Starts a meta server and adds it to [`Fleet::meta_admin`]. `id` only names it: pass `--id` in `flags`
+    /// if it needs one.
     pub fn start_meta(&mut self, id: u64, port: u16, flags: &[&str]) {
         self.forget_meta(id);
         self.metas.push(MetaServer {
@@ -113,7 +114,8 @@ impl Fleet {
         self.start_node(port, &[&["--meta", &meta], flags].concat());
     }
 
-    /// Starts `count` data nodes on free ports and waits until they have registered. They are in no shard yet.
+    /// Starts `count` data nodes on free ports and waits until they have registered. They are in no shard
+    /// yet.
     pub fn add_cluster_nodes(&mut self, count: usize, flags: &[&str]) -> Vec<SocketAddr> {
         let nodes = Vec::from_iter((0..count).map(|_| local(free_port().expect("a free port"))));
         nodes.iter().for_each(|node| self.start_cluster_node(node.port(), flags));

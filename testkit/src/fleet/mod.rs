@@ -1,4 +1,5 @@
-//! Servers that a test starts one by one in a temporary directory. Unlike `capstan dev`, nothing restarts them.
+//! Servers that a test starts one by one in a temporary directory. Unlike `capstan dev`, nothing restarts
+//! them.
 
 mod cluster;
 

@@ -1,8 +1,9 @@
 //! Links that a test can cut: a relay in front of a port, which holds back every byte while its link is cut.
 //!
-//! As in a network that drops packets, nothing is closed by a cut: bytes that were sent wait, new connections open and stay
-//! silent, and after the cut all of it arrives. A relay knows whose connection it carries by asking the kernel which process has
-//! the other end; a connection of a process that nobody has named is never held back.
+//! As in a network that drops packets, nothing is closed by a cut: bytes that were sent wait, new connections
+//! open and stay silent, and after the cut all of it arrives. A relay knows whose connection it carries by
+//! asking the kernel which process has the other end; a connection of a process that nobody has named is
+//! never held back.
 //!
 //! The caller gives each server a number, such as its client port, and uses that number in every rule.
 
@@ -50,7 +51,8 @@ struct Rules {
     delay: Option<(u16, Duration)>,
     /// The server that each named process, with its descendants, belongs to.
     processes: BTreeMap<u32, u16>,
-    /// The number of calls of [`Cuts::name`]. An unknown dialler is looked up again only when this has changed.
+    /// The number of calls of [`Cuts::name`]. An unknown dialler is looked up again only when this has
+    /// changed.
     namings: u64,
     /// Traffic between data nodes is withheld from the first occurrence of these bytes.
     stop: Option<Vec<u8>>,
@@ -78,7 +80,8 @@ impl Cuts {
         self.changed.notify_all();
     }
 
-    /// Where one data node sends these bytes to another, that direction of their connection stops before them.
+    /// Where one data node sends these bytes to another, that direction of their connection stops before
+    /// them.
     pub fn stop_before(&self, bytes: &[u8]) {
         self.rules.lock().stop = Some(bytes.to_vec());
     }
@@ -176,7 +179,8 @@ enum Dialler {
 }
 
 impl RelayedConnection {
-    /// Returns the server that dialled, or `None` for a client. The lookup reads `/proc`, so it does not hold the rules' lock.
+    /// Returns the server that dialled, or `None` for a client. The lookup reads `/proc`, so it does not hold
+    /// the rules' lock.
     fn dialler(&self, cuts: &Cuts) -> Option<u16> {
         let mut dialler = self.dialler.lock();
         let (socket, looked_up_at) = match *dialler {
@@ -259,8 +263,8 @@ pub fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAd
     Ok(())
 }
 
-/// Starts a relay to `target` that only the server `dialler` uses, and returns its address. It is for servers that share a
-/// process, which the kernel cannot tell apart.
+/// Starts a relay to `target` that only the server `dialler` uses, and returns its address. It is for servers
+/// that share a process, which the kernel cannot tell apart.
 pub fn relay_for(cuts: &Arc<Cuts>, dialler: u16, front: Front, target: SocketAddr) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(crate::ports::local(0))?;
     let address = listener.local_addr()?;
@@ -284,7 +288,12 @@ fn serve(
             };
             let cuts = Arc::clone(&cuts);
             std::thread::spawn(move || {
-                carry(&cuts, &RelayedConnection { front, dialler: Mutex::new(identify(from)) }, &near, target);
+                carry(
+                    &cuts,
+                    &RelayedConnection { front, dialler: Mutex::new(identify(from)) },
+                    &near,
+                    target,
+                );
             });
         }
     });
@@ -301,7 +310,13 @@ fn carry(cuts: &Cuts, carried: &RelayedConnection, near: &TcpStream, target: Soc
 }
 
 /// Carries one direction until its end, which passes the cut as bytes do.
-fn pump(cuts: &Cuts, carried: &RelayedConnection, direction: Direction, mut from: &TcpStream, to: &TcpStream) {
+fn pump(
+    cuts: &Cuts,
+    carried: &RelayedConnection,
+    direction: Direction,
+    mut from: &TcpStream,
+    to: &TcpStream,
+) {
     let mut bytes = [0; 64 << 10];
     loop {
         let count = from.read(&mut bytes).unwrap_or_default();

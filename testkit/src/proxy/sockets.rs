@@ -6,12 +6,13 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use std::collections::BTreeMap;
 use std::{fs, io};
 
-/// The inode of the loopback socket with these ports, from the kernel's socket diagnostics. /proc/net/tcp has it too, but
-/// reading that takes long enough to be a fault of its own.
+/// The inode of the loopback socket with these ports, from the kernel's socket diagnostics. /proc/net/tcp has
+/// it too, but reading that takes long enough to be a fault of its own.
 pub(super) fn inode((local, remote): (u16, u16)) -> io::Result<u32> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     let loopback = [127, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    // A `nlmsghdr` with NLM_F_REQUEST, and an `inet_diag_req_v2` for IPv4 and TCP in any state, without a cookie.
+    // A `nlmsghdr` with NLM_F_REQUEST, and an `inet_diag_req_v2` for IPv4 and TCP in any state, without a
+    // cookie.
     let header =
         [&72_u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY.to_ne_bytes(), &1_u16.to_ne_bytes(), &[0; 8]]
             .concat();
@@ -32,7 +33,8 @@ pub(super) fn inode((local, remote): (u16, u16)) -> io::Result<u32> {
     }
 }
 
-/// Returns the server whose processes have the socket with this inode. `processes` maps the root of a process tree to its server.
+/// Returns the server whose processes have the socket with this inode. `processes` maps the root of a process
+/// tree to its server.
 pub(super) fn owner(inode: u32, processes: &BTreeMap<u32, u16>) -> Option<u16> {
     let has_socket = |root: u32| process_tree(root).into_iter().any(|pid| is_open_in(pid, inode));
     processes.iter().find(|(root, _)| has_socket(**root)).map(|(_, server)| *server)

@@ -73,8 +73,10 @@ fn the_owner_of_a_connection_is_found_by_its_ports() {
 fn a_dialler_is_found_if_its_process_is_named_after_a_failed_lookup() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let socket = sockets::inode((listener.local_addr().unwrap().port(), 0)).ok();
-    let carried =
-        RelayedConnection { front: Front::Meta, dialler: Mutex::new(Dialler::Unknown { socket, namings: 0 }) };
+    let carried = RelayedConnection {
+        front: Front::Meta,
+        dialler: Mutex::new(Dialler::Unknown { socket, namings: 0 }),
+    };
     let cuts = Cuts::default();
     cuts.name(u32::MAX, 6);
     assert_eq!(carried.dialler(&cuts), None);

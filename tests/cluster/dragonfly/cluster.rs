@@ -34,7 +34,8 @@ pub(super) fn ranges(all: &[(u16, u16)]) -> Value {
 }
 
 impl Cluster {
-    /// Nodes that belong to no shard. Each has registered, and is at the feature level that a configuration needs.
+    /// Nodes that belong to no shard. Each has registered, and is at the feature level that a configuration
+    /// needs.
     pub(super) fn start(count: usize) -> Self {
         let port = || free_port().expect("a free port");
         let nodes = (0..count).map(|_| Node { port: port(), admin: port(), id: String::new() }).collect();
@@ -73,7 +74,8 @@ impl Cluster {
         ask(self.nodes[n].admin, line)
     }
 
-    /// Sends a command to an admin port until it succeeds: on a busy machine a heartbeat or a handover may be late.
+    /// Sends a command to an admin port until it succeeds: on a busy machine a heartbeat or a handover may be
+    /// late.
     #[track_caller]
     pub(super) fn does(&self, n: usize, line: &str) {
         until(line, || self.admin(n, line) == "+OK");

@@ -29,7 +29,8 @@ struct Cluster {
     fleet: Fleet,
 }
 
-/// Runs a test on a cluster of so many nodes. Afterwards it is well, and the checker has noticed only what the test excused.
+/// Runs a test on a cluster of so many nodes. Afterwards it is well, and the checker has noticed only what
+/// the test excused.
 fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
     if let Some(cli) = RedisCli::found() {
         with(cli, nodes, test);
@@ -58,7 +59,8 @@ fn with(cli: RedisCli, nodes: usize, test: impl FnOnce(&mut Cluster)) {
 }
 
 impl Cluster {
-    /// Runs a verb with these arguments behind the address of a node: whether it ended well, and what it printed.
+    /// Runs a verb with these arguments behind the address of a node: whether it ended well, and what it
+    /// printed.
     fn tries(&self, verb: &str, args: &str) -> (bool, String) {
         self.cli.cluster(&words(&format!("{verb} {} {args}", self.owners[2])))
     }

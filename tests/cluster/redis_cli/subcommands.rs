@@ -156,7 +156,7 @@ fn import_brings_the_keys_of_a_real_redis() {
 fn backup_writes_files_in_which_a_real_redis_finds_every_count_of_that_time() {
     let Some(program) = redis() else { return };
     on(8, |cluster| {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (path, keys) = (dir.path().display().to_string(), &cluster.counting.keys);
         let counts = |at| keys.iter().map(|key| value(at, key).parse().ok()).collect::<Vec<Option<u64>>>();
         let before = counts(cluster.owners[0]);

@@ -1,4 +1,5 @@
-//! TLS on every port, with real processes, `redis-cli --tls`, and certificates from `capstan certs`, rcgen and OpenSSL.
+//! TLS on every port, with real processes, `redis-cli --tls`, and certificates from `capstan certs`, rcgen
+//! and OpenSSL.
 
 mod certificates;
 mod clients;

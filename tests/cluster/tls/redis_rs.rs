@@ -1,5 +1,5 @@
-//! The `redis` crate's cluster client over TLS, with a client certificate and an ACL user, through a failover and slot moves.
-//! `tests/real-clients/tls/run` does the same with the libraries of other languages.
+//! The `redis` crate's cluster client over TLS, with a client certificate and an ACL user, through a failover
+//! and slot moves. `tests/real-clients/tls/run` does the same with the libraries of other languages.
 
 use super::{Certs, require_redis_cli};
 use capstan_tests::admin::run;

@@ -1,4 +1,5 @@
-//! Admin roles on a running cluster: every route under every role, the subcommands, revocation, and real grpcurl.
+//! Admin roles on a running cluster: every route under every role, the subcommands, revocation, and real
+//! grpcurl.
 
 use super::{Certs, assert_says};
 use capstan_io::tls::{ClientOptions, Connector};
@@ -20,7 +21,8 @@ use tower::ServiceExt;
 
 const ROLES: [&str; 3] = ["viewer", "operator", "owner"];
 
-/// A cluster with TLS, a token for each role under the role's name, and the certificate of the operator `ada`.
+/// A cluster with TLS, a token for each role under the role's name, and the certificate of the operator
+/// `ada`.
 struct Site {
     cluster: DevCluster,
     certs: Certs,

@@ -35,15 +35,17 @@ pub(super) fn explain(both: &mut Both, command: &Command, replies: &Replies) -> 
     }
 }
 
-/// Whether all corners are so far north that the centroid can be beyond 85 degrees, where Valkey finds nothing.
+/// Whether all corners are so far north that the centroid can be beyond 85 degrees, where Valkey finds
+/// nothing.
 fn is_polar_polygon(command: &Command) -> bool {
     let corners = command.iter().skip_while(|word| *word != b"BYPOLYGON").skip(2);
     let numbers: Vec<f64> = corners.map_while(|word| String::from_utf8_lossy(word).parse().ok()).collect();
     !numbers.is_empty() && numbers.iter().skip(1).step_by(2).all(|latitude| *latitude > 70.0)
 }
 
-/// Whether a sorted set is the same on both servers, although a score is printed differently. Redis prints about one
-/// double in a thousand with other digits than the shortest and closest ones, and its digest is of that text.
+/// Whether a sorted set is the same on both servers, although a score is printed differently. Redis prints
+/// about one double in a thousand with other digits than the shortest and closest ones, and its digest is of
+/// that text.
 fn has_equal_scores(both: &mut Both, key: &[u8]) -> bool {
     let replies = both.ask(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]);
     let numbers = |reply: &[u8]| -> Vec<String> {
@@ -57,8 +59,8 @@ fn has_equal_scores(both: &mut Both, key: &[u8]) -> bool {
     replies.redis != replies.capstan && numbers(&replies.redis) == numbers(&replies.capstan)
 }
 
-/// The lines of a reply without its lengths, each long decimal to 14 places. Redis 8 prints a coordinate in its shortest form; 7.2 and
-/// Capstan print the same number to 17 places.
+/// The lines of a reply without its lengths, each long decimal to 14 places. Redis 8 prints a coordinate in
+/// its shortest form; 7.2 and Capstan print the same number to 17 places.
 pub(super) fn rounded(reply: &[u8]) -> Vec<String> {
     let line = |line: &str| {
         let (kind, text) = line.strip_prefix(',').map_or(("", line), |text| (",", text));

@@ -1,6 +1,7 @@
 //! Imports from a Redis Cluster that is written to, while its topology and that of the target change.
 //!
-//! `CAPSTAN_IMPORT_KEYS` and `CAPSTAN_IMPORT_RATE` set the size of the first test, and `CAPSTAN_SEED` its writes.
+//! `CAPSTAN_IMPORT_KEYS` and `CAPSTAN_IMPORT_RATE` set the size of the first test, and `CAPSTAN_SEED` its
+//! writes.
 
 use super::{CUTOVER, Job, ask};
 use capstan_proto::env::{Random, RealRandom};

@@ -11,7 +11,8 @@ use std::path::Path;
 const LIBRARY: &str =
     r##"FUNCTION LOAD REPLACE "#!lua name=lib\nredis.register_function('f', function() return 7 end)""##;
 
-/// Sets the keys `100` to `199`. Release 0.2.0 gives most of them the hash of another one in the next database.
+/// Sets the keys `100` to `199`. Release 0.2.0 gives most of them the hash of another one in the next
+/// database.
 fn set_all(server: &Server, db: u8, value: &str) {
     let pairs: String = (100..200).map(|name| format!(" {name} {value}")).collect();
     run(server, &format!("SELECT {db}; MSET{pairs}"));
@@ -43,8 +44,9 @@ fn similar_names_in_other_databases_are_other_keys() {
     }
 }
 
-/// Recreates the import that release 0.2.0 was interrupted in when it wrote `state-0.2.0`: the source has the keys of
-/// [`set_all`] in database 0, a library and a user, all of which are copied, and the target has its own keys in database 1.
+/// Recreates the import that release 0.2.0 was interrupted in when it wrote `state-0.2.0`: the source has the
+/// keys of [`set_all`] in database 0, a library and a user, all of which are copied, and the target has its
+/// own keys in database 1.
 fn interrupted_import(source: &Server, target: &Server) -> Job {
     for server in [source, target] {
         set_all(server, 0, "imported");

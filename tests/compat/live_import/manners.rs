@@ -82,7 +82,8 @@ fn an_import_waits_for_a_source_that_is_busy_with_a_script() {
     let job = Job::new(source.address(), target.address());
     job.refused(&["--once", "--timeout", "1"], "BUSY");
     let mut import = job.start(&["--once"]);
-    // A command that is started later and gives up after a second shows that the first one has met the script.
+    // A command that is started later and gives up after a second shows that the first one has met the
+    // script.
     job.spawn(&mut job.command("compare", &["--timeout", "1"])).exits_with(3);
     run(&source, "SCRIPT KILL");
     import.exits_with(0);

@@ -61,7 +61,7 @@ struct Running(Process, Duration);
 impl Job {
     fn new(source: SocketAddr, target: SocketAddr) -> Self {
         let (sides, dir) =
-            ([source, target].map(|it| it.to_string()), tempfile::tempdir().expect("a folder"));
+            ([source, target].map(|it| it.to_string()), tempfile::tempdir().expect("a directory"));
         Self { sides, dir, runs: Cell::new(0), limit: LIMIT }
     }
 

@@ -226,7 +226,7 @@ fn a_user_without_psync_gets_one_pass_of_scan_and_no_password_is_printed() {
 
 #[test]
 fn a_source_with_tls_is_verified() {
-    let (dir, port) = (tempfile::tempdir().expect("a folder"), free_port().expect("a port").to_string());
+    let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port().expect("a port").to_string());
     let file = |name: &str| dir.path().join("certs").join(name).display().to_string();
     let (code, _, errors) = admin::run(&mut capstan(&["certs", &file("")]));
     assert_eq!(code, 0, "{errors}");

@@ -108,7 +108,8 @@ impl Node {
 }
 
 impl World {
-    /// The first node leads, the others follow it; nothing was written but the batch that opened the first epoch.
+    /// The first node leads, the others follow it; nothing was written but the batch that opened the first
+    /// epoch.
     pub(super) fn start() -> Self {
         let epoch = ShardEpoch(1);
         let opened = Batch { position: Position { epoch, batch: BatchNumber(1) }, maker: 0 };

@@ -98,8 +98,8 @@ impl Committed {
         Arc::clone(&self.table.lock().states[id])
     }
 
-    /// The state after a command that `decided` under its id and that is committed under `leader`; nothing if it is
-    /// rejected, or changes no row.
+    /// The state after a command that `decided` under its id and that is committed under `leader`; nothing if
+    /// it is rejected, or changes no row.
     pub(super) fn apply(&self, id: Id, (decided, leader): (LeaderId, LeaderId), body: &Body) -> Option<Id> {
         let key = (id, codec::encode(0, &(decided, leader, body)).expect("plain data"));
         if let Some(known) = self.table.lock().applied.get(&key) {

@@ -12,10 +12,10 @@
 //! The model adds time, crashes, elections, and proposals that commit late or are lost.
 
 mod committed;
-mod transitions;
 mod restarts;
 mod runs;
 mod step;
+mod transitions;
 mod world;
 
 pub(crate) use transitions::nothing_new;

@@ -9,7 +9,7 @@ use super::transitions::nothing_new;
 use super::world::{A, B, LEADER, SHARD};
 use crate::explore;
 use capstan_meta::planner::disks::Disk;
-use capstan_meta::planner::{self, PositionQuery, Decision, Promotion, LastHeartbeat, View};
+use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, Promotion, View};
 use capstan_meta::state::{Body, Promote, Switches};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
@@ -137,7 +137,10 @@ impl Restarts {
             topology: state.topology(),
             heartbeats: &world.said,
             busy: &BTreeSet::new(),
-            lease_expired: &(world.members[primary].phase == Phase::Down).then_some(SHARD).into_iter().collect(),
+            lease_expired: &(world.members[primary].phase == Phase::Down)
+                .then_some(SHARD)
+                .into_iter()
+                .collect(),
             newly_promoted: &BTreeSet::new(),
             asked: &world.asked.map(|asked| (SHARD, asked)).into_iter().collect(),
             attempts: &BTreeMap::new(),

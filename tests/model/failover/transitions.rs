@@ -4,7 +4,7 @@ use super::committed::{Committed, nth_incarnation, registration};
 use super::step::{Failover, Step};
 use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Scenario, TTL, World};
 use capstan_meta::lease::{Heartbeat, Holder, NodeStatus, Read, StreamId, Verdict};
-use capstan_meta::planner::{self, PositionQuery, Decision, Promotion, LastHeartbeat, View};
+use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, Promotion, View};
 use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
 use capstan_node::control::handover::outcome::{self, AttemptOutcome};
 use capstan_node::view::lease::{Grant, Lead, StreamNumber};
@@ -99,7 +99,12 @@ impl World {
         };
         let handed = process.hold.filter(|hold| hold.handed_over);
         let handed_over = handed.map(|hold| (hold.attempt.id, Position::default()));
-        let said = LastHeartbeat { claim, handed_over, synced_with: whole_of, ..nothing_new(process.incarnation, now) };
+        let said = LastHeartbeat {
+            claim,
+            handed_over,
+            synced_with: whole_of,
+            ..nothing_new(process.incarnation, now)
+        };
         let node = process.node;
         let leader = self.leader();
         leader.heard += 1;
@@ -219,7 +224,8 @@ impl Failover {
         let one = |holds: bool| holds.then_some(SHARD).into_iter().collect::<BTreeSet<_>>();
         // Nobody is spared for being young: that would only hide schedules.
         let (busy, over, young) = (one(leader.pending.is_some()), one(leader.is_over(now)), one(false));
-        // That a next life has no disk is known without one of its few heartbeats: `restarts.rs` is about that.
+        // That a next life has no disk is known without one of its few heartbeats: `restarts.rs` is about
+        // that.
         let (mut said, primary) = (leader.reports.clone(), &topology.nodes[&topology.shards[&SHARD].primary]);
         if !primary.whole {
             said.insert(primary.id, nothing_new(primary.incarnation, now));
@@ -276,8 +282,8 @@ impl Failover {
     }
 
     fn commit(&self, world: &mut World, proposed: Proposed) {
-        // A leader id that lost its office stands in the log before the next one's first entry, or nowhere (Raft); a
-        // proposal that was forwarded would stand in the next one's (rule `decision-names-leader`).
+        // A leader id that lost its office stands in the log before the next one's first entry, or nowhere
+        // (Raft); a proposal that was forwarded would stand in the next one's (rule `decision-names-leader`).
         let under = world.leader().id;
         let body = promote(&proposed);
         let Some(next) = self.committed.apply(world.state, (proposed.by, under), &body) else { return };
@@ -292,7 +298,8 @@ impl Failover {
         world.processes.push(next);
     }
 
-    /// As `services/nodes.rs` asks for it: what proves nothing waits for the leader's word. Without rule `death-needs-proof` nobody waits.
+    /// As `services/nodes.rs` asks for it: what proves nothing waits for the leader's word. Without rule
+    /// `death-needs-proof` nobody waits.
     fn register(&self, world: &mut World, process: usize) -> Option<()> {
         let Process { node, incarnation, copied, .. } = world.processes[process];
         let state = self.committed.state(world.state);

@@ -5,7 +5,7 @@
 
 use super::committed::{Committed, Id, nth_incarnation};
 use capstan_meta::lease::{Holder, LeaseTable};
-use capstan_meta::planner::{PositionQuery, LastHeartbeat};
+use capstan_meta::planner::{LastHeartbeat, PositionQuery};
 use capstan_meta::state::Fence;
 use capstan_node::view::lease::{Lead, NodeLease};
 use capstan_node::view::role::{Attempt, ShardRole};
@@ -171,7 +171,8 @@ impl Process {
         }
     }
 
-    /// Whether it may execute a command now: it leads by its own copy of the state, holds a lease, holds no clients.
+    /// Whether it may execute a command now: it leads by its own copy of the state, holds a lease, holds no
+    /// clients.
     pub(super) fn serves(&self, now: BootInstant) -> bool {
         self.runs && self.lease.holds(now) && self.lease.lead().is_some() && self.hold.is_none()
     }
@@ -235,7 +236,8 @@ impl World {
         self.loss_reported || self.serving().all(|process| process.has_copy)
     }
 
-    /// rule `commit-ends-attempt`: a lease is given up for an attempt that stands, by what the process knows, and for no other.
+    /// rule `commit-ends-attempt`: a lease is given up for an attempt that stands, by what the process knows,
+    /// and for no other.
     pub(super) fn nobody_gives_up_for_an_attempt_that_has_ended(&self, committed: &Committed) -> bool {
         self.processes.iter().all(|process| match process.lease.handed_over() {
             None => true,

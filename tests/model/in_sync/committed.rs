@@ -2,7 +2,8 @@
 //! version count as equal.
 
 use capstan_meta::state::{
-    ClusterRequest, Body, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State, Switches,
+    Body, ClusterRequest, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State,
+    Switches,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -69,7 +70,9 @@ impl Proposal {
         let update = |by: Member, what| Body::Update { node: by.node, incarnation: by.incarnation, what };
         match self.clone() {
             Self::Register(incarnation) => Body::Register(registration(incarnation)),
-            Self::Dead(incarnation) => Body::Dead { node: incarnation.node, token: incarnation.incarnation.token },
+            Self::Dead(incarnation) => {
+                Body::Dead { node: incarnation.node, token: incarnation.incarnation.token }
+            }
             Self::Whole(by, epoch) => update(by, NodeUpdate::Whole { shard: SHARD, epoch }),
             Self::InSync(by, epoch, set) => update(by, NodeUpdate::InSync { shard: SHARD, epoch, set }),
             Self::Promote(candidate, epoch, position, ground) => promote(candidate, epoch, position, ground),
@@ -89,7 +92,12 @@ impl Proposal {
     }
 }
 
-fn promote(candidate: Member, expected_epoch: ShardEpoch, position: Position, ground: PromotionBasis) -> Body {
+fn promote(
+    candidate: Member,
+    expected_epoch: ShardEpoch,
+    position: Position,
+    ground: PromotionBasis,
+) -> Body {
     let (fence, attempt, consent) = match ground {
         PromotionBasis::Whole => (Fence::LeaseOver, None, Consent::None),
         PromotionBasis::Recovered => (Fence::LeaseOver, None, Consent::Recovered),

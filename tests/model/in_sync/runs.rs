@@ -1,6 +1,6 @@
 //! The properties and the explorations: with all rules on, and with each rule of strict mode off.
 
-use super::committed::{SHARD, Proposal};
+use super::committed::{Proposal, SHARD};
 use super::step::InSync;
 use super::world::{Bounds, Fault, Role, World};
 use crate::explore;

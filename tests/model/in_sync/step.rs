@@ -1,10 +1,10 @@
 //! The model's steps and their effects.
 
-use super::committed::{Committed, PromotionBasis, SHARD, STALL_MS, Proposal, index, member, node};
+use super::committed::{Committed, PromotionBasis, Proposal, SHARD, STALL_MS, index, member, node};
 use super::world::{Ack, Batch, Bounds, Fault, Node, Role, World, written};
 use crate::failover::nothing_new;
 use capstan_meta::planner::disks::Disk;
-use capstan_meta::planner::{self, PositionQuery, Decision, LastHeartbeat, View};
+use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, View};
 use capstan_meta::state::Consent;
 use capstan_node::log::FollowerStatus;
 use capstan_node::log::in_sync::StrictParams;
@@ -166,7 +166,8 @@ impl InSync {
     }
 
     fn see(world: &mut World, topology: &Topology, at: usize) {
-        let (incarnation, shard, seer) = (world.incarnation(at), &topology.shards[&SHARD], &mut world.nodes[at]);
+        let (incarnation, shard, seer) =
+            (world.incarnation(at), &topology.shards[&SHARD], &mut world.nodes[at]);
         let leads = (shard.primary, shard.incarnation) == (incarnation.node, incarnation.incarnation);
         let role = match (leads, shard.replicas.contains(&incarnation.node)) {
             (true, _) => Role::Leads(shard.epoch),
@@ -252,11 +253,15 @@ impl InSync {
         let mut log = std::mem::take(&mut dying.log);
         match left {
             SurvivingData::All => {}
-            SurvivingData::Synced => log.truncate(log.iter().rposition(|it| !it.is_write).map_or(0, |at| at + 1)),
+            SurvivingData::Synced => {
+                log.truncate(log.iter().rposition(|it| !it.is_write).map_or(0, |at| at + 1))
+            }
             SurvivingData::Nothing => log.clear(),
         }
-        let (incarnation, ack, is_in_doubt) = (dying.incarnation, dying.ack, dying.is_in_doubt || left != SurvivingData::All);
-        *dying = Node { incarnation, role: Role::Down, log, is_in_doubt, ack, ..Node::new(self.bounds.rules) };
+        let (incarnation, ack, is_in_doubt) =
+            (dying.incarnation, dying.ack, dying.is_in_doubt || left != SurvivingData::All);
+        *dying =
+            Node { incarnation, role: Role::Down, log, is_in_doubt, ack, ..Node::new(self.bounds.rules) };
         world.write_off(topology);
         if left == SurvivingData::All {
             self.commit(world, Proposal::Dead(member(at, incarnation)));
@@ -291,8 +296,10 @@ impl InSync {
             Step::Die(at, left) => self.die(world, topology, at, left),
             Step::Restart(at) => {
                 let back = &mut world.nodes[at];
-                (back.incarnation, back.role, back.was_intact) = (back.incarnation + 1, Role::Idle, !back.is_in_doubt);
-                self.commit(world, Proposal::Register(world.incarnation(at))).expect("it holds the directory's lock");
+                (back.incarnation, back.role, back.was_intact) =
+                    (back.incarnation + 1, Role::Idle, !back.is_in_doubt);
+                self.commit(world, Proposal::Register(world.incarnation(at)))
+                    .expect("it holds the directory's lock");
             }
             Step::Leave(at) => {
                 self.commit(world, Proposal::Leave(node(at)))?;
@@ -395,7 +402,10 @@ impl Model for InSync {
             }
             if it.role != Role::Down {
                 steps.push(Step::See(at));
-                steps.extend([SurvivingData::All, SurvivingData::Synced, SurvivingData::Nothing].map(|left| Step::Die(at, left)));
+                steps.extend(
+                    [SurvivingData::All, SurvivingData::Synced, SurvivingData::Nothing]
+                        .map(|left| Step::Die(at, left)),
+                );
                 steps.extend(may_promote.then_some(Step::FailOver(Some(at), When::Now)));
             }
             steps.extend(is_replica.then_some(Step::Leave(at)));

@@ -1,6 +1,6 @@
 //! The model's state, and the properties that must hold in every state.
 
-use super::committed::{Id, SHARD, Proposal, index, member, node};
+use super::committed::{Id, Proposal, SHARD, index, member, node};
 use capstan_node::log::in_sync::Tracker;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, BatchNumber, Position, ShardEpoch};
@@ -134,14 +134,15 @@ impl World {
         member(at, self.nodes[at].incarnation)
     }
 
-    /// Whether the primary and every member of the in-sync set hold these batches. One whose life has ended, or whose disk has
-    /// lost something, is asked again if it is promoted.
+    /// Whether the primary and every member of the in-sync set hold these batches. One whose life has ended,
+    /// or whose disk has lost something, is asked again if it is promoted.
     pub(super) fn is_kept(&self, topology: &Topology, batches: &[Batch]) -> bool {
         let shard = &topology.shards[&SHARD];
         let primary = Member { node: shard.primary, incarnation: shard.incarnation };
         shard.safety.in_sync.members.iter().chain([&primary]).all(|incarnation| {
             let (at, holder) = (index(incarnation.node), &self.nodes[index(incarnation.node)]);
-            let has_ended = self.incarnation(at) != *incarnation || holder.role == Role::Down && holder.is_in_doubt;
+            let has_ended =
+                self.incarnation(at) != *incarnation || holder.role == Role::Down && holder.is_in_doubt;
             has_ended || holder.log.starts_with(batches)
         })
     }

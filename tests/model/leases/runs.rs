@@ -126,8 +126,7 @@ fn lane_not_rechecked_after_the_lease_serves_a_lost_slot() {
 }
 
 #[test]
-fn without_check_under_lane_lock_at_confirming_a_lane_serves_a_lost_slot()
-{
+fn without_check_under_lane_lock_at_confirming_a_lane_serves_a_lost_slot() {
     breaks(
         "check-under-lane-lock off at confirming",
         Bounds { node: Rules::ALL.without(Rule::CheckUnderLaneLock), ..at_once(take()) },

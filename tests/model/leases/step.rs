@@ -5,7 +5,8 @@
 //! loses it with the leader.
 
 use super::world::{
-    A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Scenario, TTL, World, incarnation, stream, version,
+    A, B, Beat, Bounds, Command, Owner, Reply, Rows, SHARD, Scenario, TTL, World, incarnation, stream,
+    version,
 };
 use capstan_meta::lease::{Heartbeat, Read, Verdict};
 use capstan_node::view::lease::{Grant, Lead};
@@ -103,7 +104,8 @@ impl Leases {
         }
     }
 
-    /// What a leader checks before it proposes: `stop` of the product's table, unless the end is known otherwise.
+    /// What a leader checks before it proposes: `stop` of the product's table, unless the end is known
+    /// otherwise.
     fn permitted(&self, world: &mut World, leader: usize, command: Command) -> bool {
         let now = world.now_of_leaders();
         let rows = world.rows().clone();
@@ -117,11 +119,13 @@ impl Leases {
                 table.confirmed(rows.primary, rows.promoted) >= revoked
                     || table.stop(rows.holder(), TTL, now).is_ok()
             }
-            // Proved by the folder's lock (rule `death-needs-proof`), or the old life's lease is over wherever it leads.
+            // Proved by the folder's lock (rule `death-needs-proof`), or the old life's lease is over
+            // wherever it leads.
             Command::Register(_) if first_incarnation_ended => true,
             Command::Register(_) if rows.primary != A => true,
             Command::Register(_) => table.stop(rows.holder(), TTL, now).is_ok(),
-            // A life that is not the registered one is over: that is what its registration waited for (rule `death-needs-proof`).
+            // A life that is not the registered one is over: that is what its registration waited for (rule
+            // `death-needs-proof`).
             Command::Promote { .. } if rows.registered(rows.primary) != rows.promoted => {
                 table.stop_ended(rows.holder());
                 true
@@ -208,8 +212,8 @@ impl Leases {
 
     fn steps_of_processes(&self, world: &World, steps: &mut Vec<Step>) {
         for (number, process) in world.processes.iter().enumerate().filter(|(_, p)| p.runs) {
-            // Two that change nothing are left out: a heartbeat to a leader that cannot confirm itself any more, and
-            // one that claims no shard (in *take*: one of B).
+            // Two that change nothing are left out: a heartbeat to a leader that cannot confirm itself any
+            // more, and one that claims no shard (in *take*: one of B).
             let useful = process.lease.claim().is_some_and(|lead| lead.shard == SHARD);
             if useful && process.sent < self.bounds.heartbeats {
                 steps.push(Step::Send { process: number, to: world.leaders.len() - 1 });

@@ -210,8 +210,13 @@ impl Process {
 
 impl World {
     pub(super) fn start(bounds: &Bounds) -> Self {
-        let rows =
-            Rows { incarnation_of_a: 1, primary: A, promoted: incarnation(1), epoch: ShardEpoch(1), owner: Owner::Shard };
+        let rows = Rows {
+            incarnation_of_a: 1,
+            primary: A,
+            promoted: incarnation(1),
+            epoch: ShardEpoch(1),
+            owner: Owner::Shard,
+        };
         let mut processes = vec![Process::new(A, 1, bounds.node), Process::new(B, 1, bounds.node)];
         for process in &mut processes {
             let lead = rows.lead(bounds.scenario, process.node, process.incarnation);
@@ -288,7 +293,8 @@ impl World {
         (lead.shard == shard).then_some(shard)
     }
 
-    /// A command that outlasts its lease is not answered (rule `reply-under-lease`), so it does not count as running any more.
+    /// A command that outlasts its lease is not answered (rule `reply-under-lease`), so it does not count as
+    /// running any more.
     pub(super) fn forget_what_outlasts_its_lease(&mut self) {
         let now = self.now();
         for process in &mut self.processes {

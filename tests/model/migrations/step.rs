@@ -4,7 +4,7 @@ use super::committed::{Committed, Id, SHARDS, incarnation, slot};
 use super::world::{Bounds, Import, World, led, under_way};
 use capstan_meta::planner::migrations::MigrationTimes;
 use capstan_meta::planner::{self, Decision, View};
-use capstan_meta::state::{Body, Consent, MigrationOutcome, Fence, Promote, MigrationRequest, Switches};
+use capstan_meta::state::{Body, Consent, Fence, MigrationOutcome, MigrationRequest, Promote, Switches};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::migration::MigrationKind;
@@ -84,7 +84,12 @@ impl Migrations {
             Step::Begin => {
                 world.migrations += 1;
                 let slots = vec![SlotRange { first: slot(), last: slot() }];
-                let request = MigrationRequest { source: SHARDS[0], target: Some(SHARDS[1]), slots, way: MigrationKind::Copied };
+                let request = MigrationRequest {
+                    source: SHARDS[0],
+                    target: Some(SHARDS[1]),
+                    slots,
+                    way: MigrationKind::Copied,
+                };
                 self.commit(world, Body::BeginMigration { request, why: String::new() })?;
             }
             Step::Cancel => {
@@ -102,7 +107,8 @@ impl Migrations {
             Step::RunPlanner => self.look(world)?,
             Step::Commit => {
                 let (migration, source, target) = world.proposed.take()?;
-                let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
+                let end =
+                    MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
                 // Refused or not, it is settled.
                 let _ = self.commit(world, Body::EndMigration { migration, end });
             }
@@ -147,11 +153,13 @@ impl Migrations {
         Some(())
     }
 
-    /// What `controller/reconcile.rs` does with the planner's decisions on migrations; the others are not made here.
+    /// What `controller/reconcile.rs` does with the planner's decisions on migrations; the others are not
+    /// made here.
     fn look(&self, world: &mut World) -> Option<()> {
         let state = self.committed.state(world.state);
         let none = BTreeSet::new();
-        let course = MigrationTimes { begun: BootInstant(0), source_stopped: None, not_before: BootInstant(0) };
+        let course =
+            MigrationTimes { begun: BootInstant(0), source_stopped: None, not_before: BootInstant(0) };
         let migrations = state.topology().migrations.keys().map(|id| (*id, course)).collect();
         let said = world.processes.iter().filter(|process| process.runs);
         let said = said.map(|process| (process.node, process.says(&self.committed))).collect();
@@ -216,7 +224,8 @@ impl Migrations {
         }
         let known = self.committed.state(process.knows);
         let leads = led(known.topology(), process.node).map(|shard| shard.id);
-        if under_way(known.topology()).is_some() && leads == Some(SHARDS[0]) && process.stopped_for.is_none() {
+        if under_way(known.topology()).is_some() && leads == Some(SHARDS[0]) && process.stopped_for.is_none()
+        {
             steps.push(Step::StopServing { process: number });
         }
         if leads == Some(SHARDS[1]) {

@@ -125,8 +125,8 @@ impl Process {
         }
     }
 
-    /// It goes by this state from now on: what it had stopped for is over only if the state says so (rule `commit-ends-attempt`), and what a
-    /// predecessor had copied is copied anew.
+    /// It goes by this state from now on: what it had stopped for is over only if the state says so (rule
+    /// `commit-ends-attempt`), and what a predecessor had copied is copied anew.
     pub(super) fn learn(&mut self, committed: &Committed, state: Id) {
         let (before, now) = (committed.state(self.knows), committed.state(state));
         let (before, topology) = (before.topology(), now.topology());

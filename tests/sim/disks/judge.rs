@@ -52,7 +52,8 @@ impl Member {
         self.states.last().map_or(0, |(_, state)| *state)
     }
 
-    /// Whether the cluster has to protect its copy. A node without a log that nobody hears looks like one that has ended.
+    /// Whether the cluster has to protect its copy. A node without a log that nobody hears looks like one
+    /// that has ended.
     fn counts(&self, now_ms: u64) -> bool {
         let is_silent = self.cut_until_ms.is_some_and(|until| now_ms < until + RECONNECTED_MS);
         self.recorded && !self.in_question && !(self.log == Log::Off && is_silent)
@@ -159,12 +160,13 @@ impl Judge {
                 }
             }
         }
-        (self.history.head, self.epoch, self.primary, self.repair_candidate) = (state, epoch, Some(node), None);
+        (self.history.head, self.epoch, self.primary, self.repair_candidate) =
+            (state, epoch, Some(node), None);
         Ok(excuse)
     }
 
-    /// Whether a node's disk has acknowledged writes while no other member can be believed to have a copy. FORGET is consent to
-    /// the loss of any copy but this one.
+    /// Whether a node's disk has acknowledged writes while no other member can be believed to have a copy.
+    /// FORGET is consent to the loss of any copy but this one.
     pub(super) fn has_the_last_copy(&self, node: NodeId) -> bool {
         let has_writes = |member: &Member| !self.history.missing(member.state(), 0).is_empty();
         self.members.get(&node).is_some_and(|it| it.recorded && it.log != Log::Off && has_writes(it))
@@ -185,7 +187,8 @@ mod tests {
     const PRIMARY: NodeId = NodeId([1; 20]);
     const REPLICA: NodeId = NodeId([2; 20]);
 
-    /// The primary acknowledges a write at 1000 ms that its connected replica does not get, and stops at `stop_ms`.
+    /// The primary acknowledges a write at 1000 ms that its connected replica does not get, and stops at
+    /// `stop_ms`.
     fn one_write(log: Log, how: Stop, stop_ms: u64) -> Judge {
         let mut judge = Judge::default();
         for node in [PRIMARY, REPLICA] {

@@ -65,7 +65,8 @@ fn wire(id: [u8; 20]) -> Bytes {
 
 /// What the present incarnation of a node has said, unless it is silent.
 fn last_heartbeat<'a>(reports: &'a [v1::NodeReport], row: &NodeRow) -> Option<&'a v1::HeartbeatRequest> {
-    let report = reports.iter().find(|it| it.node == row.id.0[..] && it.heartbeat_age_ms < UNREACHABLE_AFTER_MS)?;
+    let report =
+        reports.iter().find(|it| it.node == row.id.0[..] && it.heartbeat_age_ms < UNREACHABLE_AFTER_MS)?;
     report.last.as_ref().filter(|said| said.incarnation == Some((&row.incarnation).into()))
 }
 
@@ -168,7 +169,8 @@ impl Operator {
         }
     }
 
-    /// Gives a shard without any copy to an empty node; gives a served shard a replica, and removes its lost members.
+    /// Gives a shard without any copy to an empty node; gives a served shard a replica, and removes its lost
+    /// members.
     async fn repair(&self) {
         for _ in 0..REPAIR_POLLS_MAX {
             let (state, reports) = self.state().await;

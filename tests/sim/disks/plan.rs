@@ -134,7 +134,8 @@ impl Plan {
         Self { setup, rng: rng.clone() }
     }
 
-    /// The next step, while so many nodes run and so many are down. An operator is more likely to act while the shard is not served.
+    /// The next step, while so many nodes run and so many are down. An operator is more likely to act while
+    /// the shard is not served.
     pub(super) fn next(&mut self, running: usize, down: usize, is_served: bool) -> Step {
         // A generator of its own: what one step draws does not shift the next.
         let (setup, rng) = (&self.setup, &mut SmallRng::seed_from_u64(self.rng.r#gen()));

@@ -281,7 +281,9 @@ impl Run {
             self.world.shared.lock().judge.stopped(id, how, self.world.ms);
         }
         let is_heard = self.world.hosts[node].cut_from_meta_until <= self.world.ms;
-        if let Some((node, incarnation)) = incarnation.filter(|_| is_heard && matches!(how, Stop::Worker | Stop::Sigterm)) {
+        if let Some((node, incarnation)) =
+            incarnation.filter(|_| is_heard && matches!(how, Stop::Worker | Stop::Sigterm))
+        {
             self.world.stage.tell(Death { node, token: incarnation.token, registered: true, exit: None });
         }
         if how == Stop::DiskLost {
@@ -392,7 +394,10 @@ impl Run {
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
         let (state, last) = (core.engine.topology(), core.engine.log.last());
         let (epoch, member) = (judge.epoch, judge.member(id));
-        if member.followed < epoch && last.epoch == epoch && core.engine.report.snapshot().synced_with.is_some() {
+        if member.followed < epoch
+            && last.epoch == epoch
+            && core.engine.report.snapshot().synced_with.is_some()
+        {
             member.believed = true;
             if core.replication.link().up {
                 member.followed = epoch;

@@ -157,7 +157,8 @@ impl World {
         host.disk.borrow().0.lose_power();
     }
 
-    /// The same, but peers do not see its connections close, and `chance` decides which unsynced sectors and names survive.
+    /// The same, but peers do not see its connections close, and `chance` decides which unsynced sectors and
+    /// names survive.
     pub(super) fn cut_power(&mut self, node: usize, chance: u64) {
         self.hosts[node].has_power = false;
         self.update_links();

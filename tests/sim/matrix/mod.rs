@@ -10,7 +10,7 @@ mod users;
 
 use crate::seeds::{self, Scenario};
 use capstan_proto::rules::Rule;
-use capstan_tests::matrix::{MigrationFault, CELLS, Cell, Hit, Phase, Side, table};
+use capstan_tests::matrix::{CELLS, Cell, Hit, MigrationFault, Phase, Side, table};
 
 /// Default number of seeds. They cover every fault, every phase, and a source that dies before it has freed
 /// any keys. `CAPSTAN_SIM_MOVES` overrides it.
@@ -37,7 +37,9 @@ fn every_seed_completes_or_undoes_the_migration_for_any_fault_and_phase() {
 fn target_not_waiting_for_its_replica_is_found_and_replays() {
     let tells = |seed: &u64| {
         let Cell { blow, phase } = Cell::of(*seed);
-        blow == MigrationFault::Kill(Side::Target) && phase >= Phase::Committed && run::may_outrun_an_heir(*seed)
+        blow == MigrationFault::Kill(Side::Target)
+            && phase >= Phase::Committed
+            && run::may_outrun_an_heir(*seed)
     };
     // The floor keeps that replica from leading, so nobody does; or it is read from before it has the keys.
     MOVES.finds(Rule::TargetIsWhole, (0..400 * CELLS).filter(tells), &["stuck", "missing"]);

@@ -8,7 +8,7 @@
 use super::book::AtRisk;
 use super::users::Users;
 use crate::clients::is_able;
-use crate::plan::{Cut, Fault, Kill, NODES, Plan, RUN_MS, SHARDS, NodeSelector, plan};
+use crate::plan::{Cut, Fault, Kill, NODES, NodeSelector, Plan, RUN_MS, SHARDS, plan};
 use crate::stage::Outcome;
 use crate::world::World;
 use crate::{contents, healed};
@@ -21,7 +21,7 @@ use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rules::Rules;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::Topology;
-use capstan_tests::matrix::{MigrationFault, CELLS, Cell, Hit, Phase, Side};
+use capstan_tests::matrix::{CELLS, Cell, Hit, MigrationFault, Phase, Side};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -159,8 +159,12 @@ impl Run {
         let cut = match Slow::of(self.seed) {
             Slow::Nothing => return Ok(()),
             Slow::ToReplica(side) => Cut::SlowPeers { shard: self.place(side), latency_ms, for_ms },
-            Slow::PrimaryToMeta(side) => Cut::Slow { who: NodeSelector::Node(self.primary(side)), latency_ms, for_ms },
-            Slow::ReplicaToMeta(side) => Cut::Slow { who: NodeSelector::Node(self.replica(side)), latency_ms, for_ms },
+            Slow::PrimaryToMeta(side) => {
+                Cut::Slow { who: NodeSelector::Node(self.primary(side)), latency_ms, for_ms }
+            }
+            Slow::ReplicaToMeta(side) => {
+                Cut::Slow { who: NodeSelector::Node(self.replica(side)), latency_ms, for_ms }
+            }
         };
         self.world.fault(self.world.ms, Fault::Cut(cut));
         Ok(())
@@ -259,7 +263,8 @@ impl Run {
         now + for_ms
     }
 
-    /// Waits for the end of a move and for everybody to be well, and judges what they hold. Says whether the slots have moved.
+    /// Waits for the end of a move and for everybody to be well, and judges what they hold. Says whether the
+    /// slots have moved.
     fn settle(&mut self) -> Result<bool, String> {
         self.until("the move ends", Self::is_over)?;
         let before = self.users.book.lock().acknowledged;

@@ -100,7 +100,8 @@ impl Users {
         let chance = core.engine.env.random.u64();
         let tag = &self.tags[chance as usize % self.tags.len()];
         if is_able(core, Slot::of_key(tag.as_bytes())) {
-            let deed = if (chance >> 32).is_multiple_of(DELETES_ONE_IN) { ListOp::Delete } else { ListOp::Push };
+            let deed =
+                if (chance >> 32).is_multiple_of(DELETES_ONE_IN) { ListOp::Delete } else { ListOp::Push };
             waiting.push(self.write(stage, name, core, tag, deed)?);
             // The batcher has its turn.
             tokio::task::yield_now().await;

@@ -1,7 +1,7 @@
 //! A cache at its memory limit: CPU per SET while it evicts, resident memory, and hit rates on a Zipf load.
 
 use super::Plan;
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::proc::resident_bytes;
 use crate::report::{Row, short};
@@ -45,7 +45,8 @@ pub(super) fn evicting(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<R
             return Err(io::Error::other(format!("{} has evicted nothing", server.name)));
         }
     }
-    let cell = Cell { command: CommandKind::Set, pipeline: 16, ops: plan.scaled(1_000_000), bound: Some(0.6) };
+    let cell =
+        Cell { command: CommandKind::Set, pipeline: 16, ops: plan.scaled(1_000_000), bound: Some(0.6) };
     let cpu = plan.cpu(servers, "SET evicting", cell, KEY_RANGE)?;
     let resident = servers.iter().map(|server| Ok(resident_bytes(server.pid)? as f64 / MIB as f64));
     let resident = resident.collect::<io::Result<Vec<f64>>>()?;

@@ -5,7 +5,7 @@ mod publish;
 
 use super::VALUE_BYTES;
 use super::ratios::{self, Cell, Runs};
-use crate::commands::{LIMITER, CommandKind};
+use crate::commands::{CommandKind, LIMITER};
 use crate::report::{Row, short};
 use crate::servers::{Configuration, Kind, Running, Server};
 use crate::stats::{median, paired_ratio};
@@ -68,8 +68,12 @@ fn scripts(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
     for server in servers {
         server.admin()?.text(&["SCRIPT", "LOAD", LIMITER])?;
     }
-    let cell =
-        |pipeline, ops| Cell { command: CommandKind::Evalsha, pipeline, ops: plan.scaled(ops), bound: Some(0.8) };
+    let cell = |pipeline, ops| Cell {
+        command: CommandKind::Evalsha,
+        pipeline,
+        ops: plan.scaled(ops),
+        bound: Some(0.8),
+    };
     [cell(1, 200_000), cell(16, 600_000)]
         .map(|cell| plan.cpu(servers, "EVALSHA", cell, 10_000))
         .into_iter()

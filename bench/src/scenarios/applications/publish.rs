@@ -1,7 +1,7 @@
 //! Server CPU per PUBLISH to one channel. Every subscriber must get every message.
 
 use super::{Plan, cpu_row};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::proc::Cpu;
 use crate::report::{Row, short};
@@ -46,8 +46,12 @@ pub(super) fn run(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> 
 fn measure(server: &Server, subscribers: usize, bursts: u64) -> io::Result<f64> {
     let mut subscribers = (0..subscribers).map(|_| subscribe(server)).collect::<io::Result<Vec<_>>>()?;
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
-    let mut commands =
-        Commands::new(&[CommandKind::Publish], CommandKind::Publish.letters(), Keys::random(1, 0), VALUE_BYTES);
+    let mut commands = Commands::new(
+        &[CommandKind::Publish],
+        CommandKind::Publish.letters(),
+        Keys::random(1, 0),
+        VALUE_BYTES,
+    );
     let head = format!("*3\r\n$7\r\nmessage\r\n${}\r\n{CHANNEL}\r\n${VALUE_BYTES}\r\n", CHANNEL.len());
     let length = head.len() + VALUE_BYTES + 2;
     let mut burst = || -> io::Result<u64> {

@@ -2,9 +2,9 @@
 //! much CPU as the checkpoint did.
 
 use super::{Run, rewrite, row};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
-use crate::paced::{self, StopCondition, Source, Stream};
+use crate::paced::{self, Source, StopCondition, Stream};
 use crate::proc::{Cpu, family_bytes};
 use crate::report::Row;
 use crate::scenarios::held::burn_elsewhere;
@@ -76,7 +76,11 @@ pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
 }
 
 /// Clients write for as long as something lasts.
-fn during(run: &Run<'_>, server: &Server, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<Measurement> {
+fn during(
+    run: &Run<'_>,
+    server: &Server,
+    work: impl FnOnce() -> io::Result<()> + Send,
+) -> io::Result<Measurement> {
     let mut engine = Engine::connect(server.address, CONNECTIONS)?;
     let source = Source::Commands(Commands::new(
         &[CommandKind::Set],

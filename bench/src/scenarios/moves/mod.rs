@@ -10,9 +10,9 @@ mod writers;
 
 use super::held::joined;
 use super::{VALUE_BYTES, no_errors};
-use crate::commands::{Commands, Keys, CommandKind};
+use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
-use crate::paced::{self, StopCondition, Sample, Source, Stream};
+use crate::paced::{self, Sample, Source, StopCondition, Stream};
 use crate::report::Row;
 use crate::servers::{Configuration, Kind, Server};
 use crate::stats::{Latency, median};
@@ -190,8 +190,11 @@ fn others(server: &Server, side: usize, done: &AtomicBool) -> io::Result<Vec<Sam
         limit: u64::MAX,
     };
     let (mut engine, began) = (Engine::connect(server.address, TAGS)?, now());
-    let samples =
-        paced::run(&mut engine, tags.take(TAGS).enumerate().map(stream).collect(), StopCondition::Until(done))?;
+    let samples = paced::run(
+        &mut engine,
+        tags.take(TAGS).enumerate().map(stream).collect(),
+        StopCondition::Until(done),
+    )?;
     no_errors(server, &mut engine)?;
     Ok(samples.into_iter().flatten().map(|sample| Sample { due: began + sample.due, ..sample }).collect())
 }

@@ -3,7 +3,7 @@
 use super::{MOVING_SLOTS, Plan};
 use crate::admin::Admin;
 use crate::process::Process;
-use crate::servers::{Kind, READY_TIMEOUT, POLL_TIMEOUT, Server};
+use crate::servers::{Kind, POLL_TIMEOUT, READY_TIMEOUT, Server};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::wait::try_until;
 use std::io;

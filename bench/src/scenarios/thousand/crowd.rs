@@ -139,7 +139,8 @@ pub(crate) fn live(members: Members) -> io::Result<()> {
     let cores = cores.collect::<io::Result<Vec<_>>>()?;
     until(&cores, Wanted::Registered)?;
     let views = cores.iter().map(|core| core.engine.view());
-    let incarnations: Vec<_> = views.filter_map(|view| Some((view.me(), view.incarnation()?.token))).collect();
+    let incarnations: Vec<_> =
+        views.filter_map(|view| Some((view.me(), view.incarnation()?.token))).collect();
     println!("{}", serde_json::to_string(&incarnations)?);
     for question in io::stdin().lines() {
         until(&cores, serde_json::from_str(&question?)?)?;

@@ -100,7 +100,8 @@ impl Metas {
         })
     }
 
-    /// As so many supervisors do: each tells every server at once, on connections of its own. Waits for none of them.
+    /// As so many supervisors do: each tells every server at once, on connections of its own. Waits for none
+    /// of them.
     pub(super) fn tell_deaths(&self, incarnations: &[(NodeId, SpawnToken)]) -> io::Result<()> {
         let _within = self.runtime.enter();
         for (node, token) in incarnations {

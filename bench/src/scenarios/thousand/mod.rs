@@ -113,7 +113,10 @@ impl Cluster {
     /// The primary and the replica that each shard begins with. A shard has the id of that primary.
     fn pairs(&self) -> Vec<(Bytes, Bytes)> {
         let bytes = |node: &NodeId| Bytes::copy_from_slice(&node.0);
-        let pairs = self.halves.iter().flat_map(|half| half.primaries.incarnations.iter().zip(&half.replicas.incarnations));
+        let pairs = self
+            .halves
+            .iter()
+            .flat_map(|half| half.primaries.incarnations.iter().zip(&half.replicas.incarnations));
         pairs.map(|((primary, _), (replica, _))| (bytes(primary), bytes(replica))).collect()
     }
 

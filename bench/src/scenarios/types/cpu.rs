@@ -1,4 +1,5 @@
-//! Server CPU of 20 commands, with three sizes of values and at two pipeline depths; and of SET and GET on a million keys.
+//! Server CPU of 20 commands, with three sizes of values and at two pipeline depths; and of SET and GET on a
+//! million keys.
 
 use super::{Plan, answered, send};
 use crate::commands::{Commands, Keys};

@@ -19,7 +19,8 @@ const ELEMENTS: [u64; 4] = [120_000, 143_000, 170_000, 202_000];
 /// second to second.
 const SLICES: u64 = 8;
 
-/// A name, the command that adds an element, and the command that is measured. `<it>` is the value's key, and `<key>` names an element.
+/// A name, the command that adds an element, and the command that is measured. `<it>` is the value's key, and
+/// `<key>` names an element.
 const SHAPES: [(&str, &str, &str); 5] = [
     ("hash", "HSET <it> <key> <value>", "HGET <it> <key>"),
     ("list", "RPUSH <it> <key>", "LMOVE <it> <it> LEFT RIGHT"),
@@ -58,7 +59,8 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Makes both values. Returns the mean bytes per element at the sizes of [`ELEMENTS`], and at ten times those.
+/// Makes both values. Returns the mean bytes per element at the sizes of [`ELEMENTS`], and at ten times
+/// those.
 fn fill(server: &Server, adding: &str) -> io::Result<[f64; 2]> {
     let add = |key, from, to: u64| {
         send(server, &adding.replace("<it>", key), Keys::Sequence(from), VALUE_BYTES, to - from)

@@ -42,7 +42,8 @@ impl Plan<'_> {
         Ok((configurations, rows))
     }
 
-    /// Fresh servers. They write no checkpoint, since the CPU time of Redis' child process would not be counted.
+    /// Fresh servers. They write no checkpoint, since the CPU time of Redis' child process would not be
+    /// counted.
     fn start_all(&self) -> io::Result<Vec<Running>> {
         let settings = [
             ("appendonly", if self.everysec { "yes" } else { "no" }),

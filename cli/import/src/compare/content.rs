@@ -105,7 +105,9 @@ pub(super) fn difference(
         (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
         (Value::Zset(a), Value::Zset(b)) => a.iter().eq(b.iter()),
         (Value::Hash(a), Value::Hash(b)) => {
-            return field_difference(a, b, now, tolerance).or_else(|| field_difference(b, a, now, tolerance)).or(of_ttl);
+            return field_difference(a, b, now, tolerance)
+                .or_else(|| field_difference(b, a, now, tolerance))
+                .or(of_ttl);
         }
         (Value::Stream(a), Value::Stream(b)) => return stream_difference(a, b).or(of_ttl),
         // The encoder's output depends only on the content of the remaining types.

@@ -35,7 +35,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     let replayable = |at: usize| args.get(at).map_or(Change::Nothing, |key| Change::Replayable(key));
     let has = |word: &str| (1..args.len()).any(|at| is(at, word));
     match &name.to_ascii_uppercase()[..] {
-        // Redis 8 replicates `MINID ~ ID` as `MINID = OTHER`, and with these options OTHER does not trim the same entries.
+        // Redis 8 replicates `MINID ~ ID` as `MINID = OTHER`, and with these options OTHER does not trim the
+        // same entries.
         b"XADD" | b"XTRIM" if has("MINID") && has("=") && (has("ACKED") || has("DELREF")) => keys(0, 1, 1),
         b"APPEND" | b"SETRANGE" | b"SETBIT" | b"BITFIELD" | b"HSET" | b"HMSET" | b"HSETNX" | b"HDEL"
         | b"HINCRBY" | b"LPUSH" | b"RPUSH" | b"LPUSHX" | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET"

@@ -112,7 +112,8 @@ impl Copier {
             snapshot::split(&file, &shared.options.selection, |batch| sender.blocking_send(batch).is_ok())
         });
         while let Some(mut batch) = batches.recv().await {
-            // A deposed primary has outdated values, and no stream would correct them. Its keys are read from their owner.
+            // A deposed primary has outdated values, and no stream would correct them. Its keys are read from
+            // their owner.
             let layout = &self.source.layout;
             let foreign =
                 batch.items.extract_if(.., |(key, _)| layout.owner(Slot::of_key(&key.name)) != Some(primary));

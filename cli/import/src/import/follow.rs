@@ -1,7 +1,8 @@
 //! The rounds of a live import, and the cutover.
 //!
-//! A round asks every primary of the source for its replication offset, waits until the links have received that much, and applies
-//! the backlog. After it the target has every write that the source had when the round began.
+//! A round asks every primary of the source for its replication offset, waits until the links have received
+//! that much, and applies the backlog. After it the target has every write that the source had when the round
+//! began.
 
 use super::backlog::{self, Work};
 use super::copier::Copier;
@@ -39,7 +40,8 @@ pub(super) struct Follower {
     unconfirmed: HashSet<Key>,
     is_all_unconfirmed: bool,
     has_caught_up: bool,
-    /// Small streams with pending entries, which a cutover copies again in its pause. `None` until they have been searched for.
+    /// Small streams with pending entries, which a cutover copies again in its pause. `None` until they have
+    /// been searched for.
     pending_streams: Option<Vec<Key>>,
 }
 
@@ -352,7 +354,8 @@ impl Follower {
     }
 
     async fn pause(&mut self, time: Duration) -> Result<()> {
-        // Redis counts whole milliseconds from a cached clock, so its pause must be a little longer than ours.
+        // Redis counts whole milliseconds from a cached clock, so its pause must be a little longer than
+        // ours.
         let ms = (time.as_millis() + 2).to_string();
         self.copier.source.ask_primaries(&["CLIENT", "PAUSE", &ms, "WRITE"]).await.map(drop)
     }

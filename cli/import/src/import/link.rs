@@ -1,5 +1,6 @@
-//! A replication link to one primary of the source. It reads as fast as the primary sends, whatever the target does: the snapshot
-//! goes to a file and the stream into the backlog. So the primary's output buffer does not grow while the snapshot is loaded.
+//! A replication link to one primary of the source. It reads as fast as the primary sends, whatever the
+//! target does: the snapshot goes to a file and the stream into the backlog. So the primary's output buffer
+//! does not grow while the snapshot is loaded.
 
 use super::backlog::Position;
 use super::{Shared, state};
@@ -27,10 +28,12 @@ const ACK_EVERY: Duration = Duration::from_millis(100);
 const READ_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(10);
-/// Valkey sends a snapshot in its newer format only to a replica that states a new enough version. Redis does not know this option.
+/// Valkey sends a snapshot in its newer format only to a replica that states a new enough version. Redis does
+/// not know this option.
 const ANNOUNCE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
-/// Valkey's CLUSTER SETSLOT waits for every replica above version 7.2 to acknowledge it, which this link never does. So the link
-/// lowers its version once PSYNC is answered. A primary drops a replica whose command has a reply, and GETACK suppresses the reply.
+/// Valkey's CLUSTER SETSLOT waits for every replica above version 7.2 to acknowledge it, which this link
+/// never does. So the link lowers its version once PSYNC is answered. A primary drops a replica whose command
+/// has a reply, and GETACK suppresses the reply.
 const LOWER_VERSION: [&str; 5] = ["REPLCONF", "version", "7.2.0", "GETACK", "*"];
 
 /// Why a link ended.
@@ -77,7 +80,8 @@ async fn position_for(shared: &Shared, info: &str) -> Option<(String, u64)> {
     free.find_map(|id| Some((id.to_owned(), shared.backlog.lock().positions.get(id)?.offset)))
 }
 
-/// Continues a stream that this primary knows, or takes a snapshot. Returns the stream's id, and the offset of its next byte.
+/// Continues a stream that this primary knows, or takes a snapshot. Returns the stream's id, and the offset
+/// of its next byte.
 async fn synchronize(
     shared: &Shared,
     address: &str,
@@ -188,7 +192,8 @@ async fn receive(
     }
 }
 
-/// Keeps the link alive. The offset is always 0, so WAIT never counts this replica, and FAILOVER never chooses it.
+/// Keeps the link alive. The offset is always 0, so WAIT never counts this replica, and FAILOVER never
+/// chooses it.
 async fn acknowledge(writer: &mut Writer) -> Result<Infallible> {
     let ack = resp::encode(&["REPLCONF", "ACK", "0"]);
     loop {

@@ -149,7 +149,8 @@ pub struct Progress {
     pub kept: u64,
     /// Keys that the target cannot store.
     pub skipped: u64,
-    /// Keys of the target that release 0.2.0 may have imported, and that the import therefore reports instead of deleting.
+    /// Keys of the target that release 0.2.0 may have imported, and that the import therefore reports instead
+    /// of deleting.
     pub unconfirmed: u64,
     /// Function libraries of the source.
     pub libraries: u64,
@@ -251,7 +252,8 @@ impl Import {
     pub async fn prepare(options: Options) -> Result<Self> {
         let (mut source, mut target) =
             (Client::connect(&options.source).await?, Client::connect(&options.target).await?);
-        let databases = source.retry(async |source| walk::key_counts(source, &options.selection).await).await?;
+        let databases =
+            source.retry(async |source| walk::key_counts(source, &options.selection).await).await?;
         let backward = options.selection.reversed();
         let present = target.retry(async |target| walk::key_counts(target, &backward).await).await?;
         let survey = Survey {
@@ -446,7 +448,8 @@ async fn replicate(
             cutover.max_pause.as_millis()
         ));
     }
-    let message =
-        format!("none of {CUTOVER_ATTEMPTS} cutovers finished in time, and writers have resumed; raise --max-pause");
+    let message = format!(
+        "none of {CUTOVER_ATTEMPTS} cutovers finished in time, and writers have resumed; raise --max-pause"
+    );
     Err(Error::Refused(message).into())
 }

@@ -1,6 +1,7 @@
 //! Finds the streams that have pending entries, so that a cutover copies them again.
 //!
-//! XREADGROUP with an old ID raises the delivery counts of pending entries, and neither Redis nor Valkey replicates that.
+//! XREADGROUP with an old ID raises the delivery counts of pending entries, and neither Redis nor Valkey
+//! replicates that.
 
 use super::copier::Copier;
 use crate::Result;

@@ -7,7 +7,7 @@ use crate::values::Dump;
 use crate::{Error, Result, unix_ms};
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::rdb::crc64;
-use capstan_node_store::rdb::file::{RdbItem, RdbReader, RdbFileError};
+use capstan_node_store::rdb::file::{RdbFileError, RdbItem, RdbReader};
 use std::io::Read;
 use std::path::Path;
 

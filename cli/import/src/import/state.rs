@@ -1,8 +1,8 @@
 //! The state directory, from which an interrupted import resumes.
 //!
-//! `state.json` says how far each replication stream has been applied. `owned` lists the keys that the import has written to the
-//! target, so that it never overwrites or deletes another key by accident. `finished` marks a cutover.
-//! docs/reference/formats.md describes the files.
+//! `state.json` says how far each replication stream has been applied. `owned` lists the keys that the import
+//! has written to the target, so that it never overwrites or deletes another key by accident. `finished`
+//! marks a cutover. docs/reference/formats.md describes the files.
 
 use super::backlog::Positions;
 use super::unconfirmed::{self, Unconfirmed};
@@ -76,7 +76,8 @@ pub(super) type Runs = BTreeMap<String, Run>;
 pub(super) struct State {
     dir: PathBuf,
     owned: HashSet<Id>,
-    /// The content of an `owned` of format 1, until `upgrade.rs` has converted it. Nothing may be claimed before that.
+    /// The content of an `owned` of format 1, until `upgrade.rs` has converted it. Nothing may be claimed
+    /// before that.
     old_hashes: Option<Arc<HashSet<u64>>>,
     journal: tokio::fs::File,
     records: usize,

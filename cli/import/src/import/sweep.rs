@@ -1,4 +1,5 @@
-//! Deletes the imported keys that the source no longer has, unless the source has lost them or is another server.
+//! Deletes the imported keys that the source no longer has, unless the source has lost them or is another
+//! server.
 
 use super::Phase;
 use super::copier::Copier;

@@ -1,7 +1,9 @@
-//! Keys of the target that match a hash of a format 1 state directory, and that the import cannot prove to be its own.
+//! Keys of the target that match a hash of a format 1 state directory, and that the import cannot prove to be
+//! its own.
 //!
-//! The import never deletes them. They stay in the file `unconfirmed`, and each run reports them, until they are gone from the target
-//! or the import has written them. A cutover is refused while the list has keys that the source has probably deleted.
+//! The import never deletes them. They stay in the file `unconfirmed`, and each run reports them, until they
+//! are gone from the target or the import has written them. A cutover is refused while the list has keys that
+//! the source has probably deleted.
 
 use super::Shared;
 use super::target::Target;
@@ -32,7 +34,8 @@ pub(super) enum Doubt {
 /// The unconfirmed keys, each with its database at the source.
 pub(super) type Unconfirmed = BTreeMap<Key, Doubt>;
 
-/// Quotes a name as redis-cli reads it. Bytes other than printable ASCII become `\xNN`, as do quotes and backslashes.
+/// Quotes a name as redis-cli reads it. Bytes other than printable ASCII become `\xNN`, as do quotes and
+/// backslashes.
 fn quoted(name: &[u8]) -> String {
     let mut text = String::from('"');
     for byte in name {
@@ -107,7 +110,8 @@ pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
     Ok(())
 }
 
-/// Fails while the target has keys that were probably deleted at the source. A cutover would bring them back for the clients.
+/// Fails while the target has keys that were probably deleted at the source. A cutover would bring them back
+/// for the clients.
 pub(super) async fn check_cutover(shared: &Shared, target: &mut Target) -> Result<()> {
     review(shared, target).await?;
     match target.unconfirmed.values().filter(|doubt| **doubt != Doubt::Ambiguous).count() {

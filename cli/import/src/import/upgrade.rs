@@ -1,8 +1,9 @@
 //! Converts a state directory of format 1, which release 0.2.0 wrote.
 //!
-//! Format 1 records a key as XXH3-64 of its name, seeded with its database. Similar names in different databases have the same hash,
-//! so a match does not prove that the import wrote a key. The conversion compares each matching key of the target with the source,
-//! and claims it only on further evidence. It only reads from both sides, and stores nothing until it is complete.
+//! Format 1 records a key as XXH3-64 of its name, seeded with its database. Similar names in different
+//! databases have the same hash, so a match does not prove that the import wrote a key. The conversion
+//! compares each matching key of the target with the source, and claims it only on further evidence. It only
+//! reads from both sides, and stores nothing until it is complete.
 
 use super::copier::Copier;
 use super::unconfirmed::{Doubt, Unconfirmed};
@@ -51,7 +52,8 @@ impl Evidence {
         self.matched.iter().filter(move |(db, hashes)| **db != own && hashes.contains(&hash)).map(|it| *it.0)
     }
 
-    /// Returns whether a matching key is a copy of the source's. An equal value may be chance if the key has a rival.
+    /// Returns whether a matching key is a copy of the source's. An equal value may be chance if the key has
+    /// a rival.
     fn is_copy(&self, key: &Key, at_source: AtSource) -> bool {
         at_source == AtSource::SameValue
             && (!self.shared.contains(&key.db) || self.rivals(key).next().is_none())
@@ -112,7 +114,8 @@ impl Copier {
             }
         }
         let (mut owned, mut undecided) = (HashSet::new(), BTreeMap::new());
-        // By hash, so that foreign keys do not count as lost: a hash is present if the source has any key that matches it.
+        // By hash, so that foreign keys do not count as lost: a hash is present if the source has any key
+        // that matches it.
         let mut presence = HashMap::new();
         let (mut fetcher, mut walk) =
             (Fetcher::new(&mut self.target.client).await?, Walk::new(selection.reversed()));
@@ -142,7 +145,8 @@ impl Copier {
             }
         }
         owned.extend(self.own_libraries_and_users(&hashes, &evidence).await?);
-        // Store the unconfirmed keys first: after a crash between these two writes, the next run repeats the conversion.
+        // Store the unconfirmed keys first: after a crash between these two writes, the next run repeats the
+        // conversion.
         self.target.state.store_unconfirmed(&unconfirmed, &selection).await?;
         self.target.state.replace_old_hashes(owned).await
     }
@@ -171,7 +175,8 @@ impl Copier {
         Ok(found)
     }
 
-    /// Returns the libraries and users that both sides have, and whose recorded hash nothing else at the target matches.
+    /// Returns the libraries and users that both sides have, and whose recorded hash nothing else at the
+    /// target matches.
     async fn own_libraries_and_users(
         &mut self,
         hashes: &HashSet<u64>,

@@ -96,7 +96,8 @@ fn without_hashes(text: &str) -> String {
 /// Returns the users of one node.
 pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     let label = client.label(node);
-    let reply = check_reply(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
+    let reply =
+        check_reply(client.call(node, 0, &resp::encode(&["ACL", "LIST"])).await?, "ACL LIST", &label)?;
     let users: Option<Users> = reply.items().iter().map(|line| parse(line.bytes())).collect();
     users.ok_or_else(|| Error::Refused(format!("{label} lists its users in an unknown form")))
 }
@@ -251,7 +252,8 @@ impl Writer<'_> {
             rules.iter().flat_map(Rule::words).filter(|word| matches!(word.first(), Some(b'+' | b'-')))
         {
             if !self.lacks.contains_key(word) {
-                // An empty hash is invalid, so this changes nothing. The error is about the first rule that is wrong.
+                // An empty hash is invalid, so this changes nothing. The error is about the first rule that
+                // is wrong.
                 let reply = self.set(name, vec![word.clone(), b"#".to_vec()]).await?;
                 self.lacks.insert(word.clone(), matches!(reply, Reply::Error(why) if why.contains(UNKNOWN)));
             }

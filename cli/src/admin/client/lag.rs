@@ -13,8 +13,9 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Client {
-    /// Sets `lag` to 0 for each server that keeps up with the leader, so that any other value means that the server is behind.
-    /// Waits up to [`CATCH_UP_LIMIT`] if one lags. Changes nothing in a group without a leader.
+    /// Sets `lag` to 0 for each server that keeps up with the leader, so that any other value means that the
+    /// server is behind. Waits up to [`CATCH_UP_LIMIT`] if one lags. Changes nothing in a group without a
+    /// leader.
     pub(crate) async fn confirm_lag(&mut self, group: &mut v1::MembersReply) {
         let Some(leader) = leader_of(group) else { return };
         let target = leader.applied;

@@ -379,7 +379,8 @@ pub(super) fn connect(ask: &AdminOptions) -> Result<Client, Ended> {
 /// cluster secret.
 pub(super) async fn connect_with_secret(ask: &AdminOptions) -> Result<Client, Ended> {
     let mut client = connect_as(ask, Login::for_peer_ports(ask)?)?;
-    // Only the servers know whether they have a secret. Any other error is left to the subcommand's own first request.
+    // Only the servers know whether they have a secret. Any other error is left to the subcommand's own first
+    // request.
     if !client.login.has_secret() {
         let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.members(v1::MembersRequest {}).await })
@@ -462,7 +463,12 @@ mod tests {
     fn redirect_is_followed_and_a_refusal_is_final() {
         let status = redirect::not_leader(Some("127.0.0.1:7051"));
         assert!(matches!(classify_status::<()>(&status), CallResult::Redirect(to) if to == "127.0.0.1:7051"));
-        assert!(matches!(classify_status::<()>(&Status::invalid_argument("no")), CallResult::Refused(why) if why == "no"));
-        assert!(matches!(classify_status::<()>(&Status::unavailable("x")), CallResult::NoReply { sent: true, .. }));
+        assert!(
+            matches!(classify_status::<()>(&Status::invalid_argument("no")), CallResult::Refused(why) if why == "no")
+        );
+        assert!(matches!(
+            classify_status::<()>(&Status::unavailable("x")),
+            CallResult::NoReply { sent: true, .. }
+        ));
     }
 }

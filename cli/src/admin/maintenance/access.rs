@@ -43,7 +43,11 @@ pub(super) async fn run(AccessArgs { command, step, ask }: AccessArgs) -> Result
         return Ok(change::print_dry_run(&summary, ask.json));
     }
     let verb = Verb::Access((&change).into());
-    change::propose(&mut client, change::Change { verb, request_id: None, description: summary, json: ask.json }).await
+    change::propose(
+        &mut client,
+        change::Change { verb, request_id: None, description: summary, json: ask.json },
+    )
+    .await
 }
 
 async fn create(

@@ -4,7 +4,9 @@
 //! The meta group carries out the failover whether or not this subcommand keeps waiting. The output only
 //! reflects the cluster state.
 
-use crate::admin::change::{Change, print_reply, author, with_readable_names, propose, request_id, print_dry_run};
+use crate::admin::change::{
+    Change, author, print_dry_run, print_reply, propose, request_id, with_readable_names,
+};
 use crate::admin::client::{Client, connect};
 use crate::admin::names;
 use crate::admin::view::View;
@@ -123,12 +125,7 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
 
 /// Describes, for a dry run, which nodes could be promoted now. Which of them has the most data is known only
 /// during the failover.
-fn preview(
-    view: &View,
-    shard: &ShardRow,
-    to: Option<NodeId>,
-    args: &FailoverArgs,
-) -> Result<String, String> {
+fn preview(view: &View, shard: &ShardRow, to: Option<NodeId>, args: &FailoverArgs) -> Result<String, String> {
     let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
     let meant = members.filter(|row| match row.id == shard.primary {
         true => args.force && to == Some(row.id) && row.incarnation != shard.incarnation,
@@ -159,14 +156,22 @@ async fn cancel(
     if step.dry_run {
         return Ok(print_dry_run(&said, request.ask.json));
     }
-    propose(client, Change { verb, request_id: request.request_id, description: said, json: request.ask.json }).await
+    propose(
+        client,
+        Change { verb, request_id: request.request_id, description: said, json: request.ask.json },
+    )
+    .await
 }
 
 fn now() -> BootInstant {
     Env::real().clock.boot()
 }
 
-async fn wait(client: &mut Client, wanted: AwaitedAttempt, number: u32) -> Result<(View, NodeId, ShardEpoch), Ended> {
+async fn wait(
+    client: &mut Client,
+    wanted: AwaitedAttempt,
+    number: u32,
+) -> Result<(View, NodeId, ShardEpoch), Ended> {
     let until = now().after(ATTEMPT_TIMEOUT);
     loop {
         let view = View::fetch(client).await?;

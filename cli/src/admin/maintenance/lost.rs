@@ -3,7 +3,7 @@
 //! The operator thereby discards any data that only this node had. The meta group refuses the request while
 //! the node still sends heartbeats.
 
-use crate::admin::change::{print_reply, author, with_readable_names, request_id, print_dry_run};
+use crate::admin::change::{author, print_dry_run, print_reply, request_id, with_readable_names};
 use crate::admin::client::connect;
 use crate::admin::names;
 use crate::admin::view::View;

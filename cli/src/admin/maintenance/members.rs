@@ -1,6 +1,6 @@
 //! `capstan meta ...`: lists, adds, removes, replaces and moves meta servers, and transfers leadership.
 
-use crate::admin::change::{author, request_id, print_dry_run};
+use crate::admin::change::{author, print_dry_run, request_id};
 use crate::admin::client::{connect, host_and_port};
 use crate::admin::view::DISK_STALL_MS;
 use crate::args::maintenance::{MembersArgs, MembersChange, MoveArgs, TransferArgs};
@@ -67,14 +67,16 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     if args.step.dry_run {
         let able =
             |it: &&v1::Member| it.voter && it.reachable && args.to.map_or(it.id != before, |to| it.id == to);
-        let candidates: Vec<String> = members.iter().filter(able).map(|member| member.id.to_string()).collect();
+        let candidates: Vec<String> =
+            members.iter().filter(able).map(|member| member.id.to_string()).collect();
         return match candidates.is_empty() {
             true => Err(Ended::refused(
                 "no matching meta server is a reachable voter: see `capstan meta members`",
             )),
-            false => {
-                Ok(print_dry_run(&format!("meta server {} becomes the leader", candidates.join(" or ")), args.ask.json))
-            }
+            false => Ok(print_dry_run(
+                &format!("meta server {} becomes the leader", candidates.join(" or ")),
+                args.ask.json,
+            )),
         };
     }
     let change = Change::Lead(args.to.unwrap_or_default());

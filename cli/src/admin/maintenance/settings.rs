@@ -38,7 +38,8 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             Ok(Ended::Success)
         }
         Some(SettingsCommand::Get { name, shard }) => {
-            let row = row(&View::fetch(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
+            let row =
+                row(&View::fetch(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
             if args.ask.json {
                 output::json(&row);
             } else if output::on_a_terminal() {
@@ -50,13 +51,14 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             Ok(Ended::Success)
         }
         Some(SettingsCommand::Set { name, value, shard: Some(shard), request_id }) => {
-            let (setting, said) =
-                shard_setting(&View::fetch(&mut client).await?, &shard, (&name, value)).map_err(Ended::refused)?;
+            let (setting, said) = shard_setting(&View::fetch(&mut client).await?, &shard, (&name, value))
+                .map_err(Ended::refused)?;
             if args.step.dry_run {
                 return Ok(change::print_dry_run(&said, args.ask.json));
             }
             let verb = v1::verb::Verb::SetSetting(setting);
-            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json }).await
+            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json })
+                .await
         }
         Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
             let (name, value, note) = validate(&name, &value).map_err(Ended::refused)?;
@@ -74,7 +76,8 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
             let said = format!("{name} = {value}{note}");
-            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json }).await
+            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json })
+                .await
         }
     }
 }

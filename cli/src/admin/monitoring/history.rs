@@ -157,8 +157,8 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
     vec![index, output::time(event.time_ms), who_in_text(view, event), what]
 }
 
-/// Formats an event's author. `secret:` marks a name that a holder of the cluster secret chose, and that looks like another
-/// kind of author.
+/// Formats an event's author. `secret:` marks a name that a holder of the cluster secret chose, and that
+/// looks like another kind of author.
 pub(super) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
     match event.who.strip_prefix("secret:") {
         Some(name) => format!("\"{}\" (self-declared)", names::replace_ids(view, name)),

@@ -72,8 +72,8 @@ struct Slots {
 /// The status of the cluster. `--json` prints this struct.
 #[derive(Serialize)]
 pub(super) struct StatusReport {
-    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served), or `asking`: the
-    /// meta leader is new, and not all primaries have reported to it yet.
+    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served), or
+    /// `asking`: the meta leader is new, and not all primaries have reported to it yet.
     pub(super) state: &'static str,
     group: Option<String>,
     /// The meta server that was asked.
@@ -133,7 +133,11 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
     let unassigned_slots = view.unassigned_slots();
     let all = usize::from(SLOTS);
     StatusReport {
-        state: match (served.confirmed == all, served.confirmed + served.unconfirmed == all, problems.is_empty()) {
+        state: match (
+            served.confirmed == all,
+            served.confirmed + served.unconfirmed == all,
+            problems.is_empty(),
+        ) {
             _ if !members.quorum => "down",
             (true, _, true) => "ok",
             (true, _, false) => "degraded",
@@ -152,7 +156,11 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         },
         nodes: Nodes::of(view),
         shards: view.topology.shards.len(),
-        slots: Slots { owned: all - unassigned_slots, served: served.confirmed, unassigned: unassigned_slots },
+        slots: Slots {
+            owned: all - unassigned_slots,
+            served: served.confirmed,
+            unassigned: unassigned_slots,
+        },
         migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
         feature_level: levels::FeatureLevel::of(view, members),
         safety: in_sync::summary(view),
@@ -255,7 +263,11 @@ mod tests {
         let (state, problems) = state_and_problems(&view);
         assert!(state == "down" && problems.contains("came back empty"), "{problems}");
         view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 7000;
-        assert!(state_and_problems(&view).1.contains("unreachable for 7.0 s"), "{}", state_and_problems(&view).1);
+        assert!(
+            state_and_problems(&view).1.contains("unreachable for 7.0 s"),
+            "{}",
+            state_and_problems(&view).1
+        );
     }
 
     #[test]

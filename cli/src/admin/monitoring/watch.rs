@@ -32,9 +32,9 @@ pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
             match fetched {
                 Ok(report) if json && !changes.is_empty() => output::json_line(&report)?,
                 Ok(_) | Err(_) if json => {}
-                Ok(_) | Err(_) => changes
-                    .iter()
-                    .try_for_each(|change| output::try_line(format!("{time}  {change}")))?,
+                Ok(_) | Err(_) => {
+                    changes.iter().try_for_each(|change| output::try_line(format!("{time}  {change}")))?
+                }
             }
             before = now;
         }
@@ -80,8 +80,10 @@ impl Observation {
             let fresh = one.iter().filter(|found| other.iter().all(|known| known.key() != found.key()));
             fresh.map(Finding::line).collect()
         };
-        changes.extend(only_in(&self.problems, &before.problems).iter().map(|line| format!("problem  {line}")));
-        changes.extend(only_in(&before.problems, &self.problems).iter().map(|line| format!("solved   {line}")));
+        changes
+            .extend(only_in(&self.problems, &before.problems).iter().map(|line| format!("problem  {line}")));
+        changes
+            .extend(only_in(&before.problems, &self.problems).iter().map(|line| format!("solved   {line}")));
         changes
     }
 }

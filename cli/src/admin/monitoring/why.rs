@@ -235,7 +235,8 @@ fn state(view: &View, subject: Subject) -> (String, Vec<Decision>, Option<Subjec
 
 /// Formats the disk problems of `nodes`, each preceded by a semicolon.
 fn disk_problems<'a>(view: &View, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-    let findings = nodes.into_iter().filter_map(|id| health::disk_finding(view, view.topology.nodes.get(id)?));
+    let findings =
+        nodes.into_iter().filter_map(|id| health::disk_finding(view, view.topology.nodes.get(id)?));
     findings.map(|finding| format!("; {}", finding.what)).collect()
 }
 
@@ -290,7 +291,8 @@ fn describe_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
 }
 
 fn explain(view: &View, now: String, decisions: &[Decision], events: &[v1::HistoryEvent]) -> Explanation {
-    let newest_event = |decision: &Decision| events.iter().rev().find(|event| decision.is_recorded_by(&event.what));
+    let newest_event =
+        |decision: &Decision| events.iter().rev().find(|event| decision.is_recorded_by(&event.what));
     let mut found: Vec<&v1::HistoryEvent> = decisions.iter().filter_map(newest_event).collect();
     let forgotten = decisions.len() - found.len();
     found.sort_by_key(|event| std::cmp::Reverse(event.time_ms));

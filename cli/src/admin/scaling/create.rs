@@ -102,7 +102,8 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
             Step::Formed => return Ok(sent),
             Step::Await(what) if clock.boot().since(sent_at) >= Duration::from_secs(args.wait.seconds) => {
                 let all_joined =
-                    admission::unassigned(&view, plan.parts.iter().flat_map(|it| it.nodes.clone())).is_empty();
+                    admission::unassigned(&view, plan.parts.iter().flat_map(|it| it.nodes.clone()))
+                        .is_empty();
                 let message = match all_joined && !plan.spreads {
                     true => {
                         format!("all requests were applied, and the rest continues in the background: {what}")

@@ -1,7 +1,7 @@
 //! `capstan join` and `capstan add-slots`: the individual requests on which `create` and `add-node` are
 //! built.
 
-use crate::admin::change::{Change, new_shard_id, propose, print_dry_run};
+use crate::admin::change::{Change, new_shard_id, print_dry_run, propose};
 use crate::admin::client::connect;
 use crate::admin::view::{self, Role, View};
 use crate::admin::{admission, names};

@@ -1,6 +1,6 @@
 //! `capstan migrations`: lists slot migrations with their progress, or cancels one.
 
-use crate::admin::change::{Change, propose, print_dry_run};
+use crate::admin::change::{Change, print_dry_run, propose};
 use crate::admin::client::connect;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::names;
@@ -24,7 +24,11 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
             return Ok(print_dry_run(&said, args.ask.json));
         }
         let verb = Verb::CancelMigration((&id).into());
-        return propose(&mut client, Change { verb, request_id: None, description: said, json: args.ask.json }).await;
+        return propose(
+            &mut client,
+            Change { verb, request_id: None, description: said, json: args.ask.json },
+        )
+        .await;
     }
     loop {
         let seen: Vec<MigrationProgress> =

@@ -5,7 +5,7 @@
 //! Stopping the subcommand ends only the retries, while `capstan migrations --cancel` also cancels the
 //! migration in progress.
 
-use crate::admin::change::{author, with_readable_names, request_id};
+use crate::admin::change::{author, request_id, with_readable_names};
 use crate::admin::client::{Client, connect};
 use crate::admin::migration::{MigrationProgress, name, why_undone};
 use crate::admin::names;
@@ -101,10 +101,14 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
             after = wait_for_end(&mut client, id, json) => after?,
         };
         if has_moved(&after.topology, &plan) {
-            let hold_us = pause_duration_us(&mut client, &after, id, clock.boot().after(PAUSE_REPORT_TIMEOUT)).await?;
+            let hold_us =
+                pause_duration_us(&mut client, &after, id, clock.boot().after(PAUSE_REPORT_TIMEOUT)).await?;
             let took_ms = clock.boot().since(began).as_millis() as u64;
             let (from, to) = (args.from, args.to);
-            print_result(&MoveReport { migration: migration_name, slots, from, to, hold_us, took_ms, tries }, json);
+            print_result(
+                &MoveReport { migration: migration_name, slots, from, to, hold_us, took_ms, tries },
+                json,
+            );
             return Ok(Ended::Success);
         }
         let why = why_undone(&mut client, id, view.topology.version.index).await?;
@@ -175,7 +179,8 @@ fn last(topology: &Topology, shard: ShardId, count: u16) -> Result<BTreeSet<Slot
 
 async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Result<MigrationId, Ended> {
     let id = MigrationId { source: plan.from, attempt: AttemptId(0) };
-    let wanted = Migration { id, target: Some(plan.to), slots: plan.slots.clone(), way: MigrationKind::Copied };
+    let wanted =
+        Migration { id, target: Some(plan.to), slots: plan.slots.clone(), way: MigrationKind::Copied };
     let reply = client.propose(request, &author(), Verb::BeginMigration((&wanted).into())).await?;
     let reply = with_readable_names(client, reply).await;
     if !reply.done {
@@ -205,7 +210,12 @@ fn has_moved(topology: &Topology, plan: &SlotMove) -> bool {
 }
 
 /// Returns how long the old owner paused its clients, or `None` if it has not reported that by `until`.
-async fn pause_duration_us(client: &mut Client, after: &View, id: MigrationId, until: BootInstant) -> Result<Option<u64>, Ended> {
+async fn pause_duration_us(
+    client: &mut Client,
+    after: &View,
+    id: MigrationId,
+    until: BootInstant,
+) -> Result<Option<u64>, Ended> {
     let Some(source) = after.topology.shards.get(&id.source).map(|shard| shard.primary) else {
         return Ok(None);
     };

@@ -127,7 +127,12 @@ fn new_assignment(view: &View, node: NodeId, shard: Option<ShardId>, note: Optio
     Assignment { node, address: view.address(node), shard, note }
 }
 
-async fn finish_when_synced(client: &mut Client, part: &Assignment, seconds: u64, json: bool) -> Result<Ended, Ended> {
+async fn finish_when_synced(
+    client: &mut Client,
+    part: &Assignment,
+    seconds: u64,
+    json: bool,
+) -> Result<Ended, Ended> {
     if part.shard.is_some() {
         until_in_sync(client, part.node, seconds, json).await?;
     }

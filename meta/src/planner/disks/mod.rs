@@ -9,8 +9,8 @@
 
 use super::candidates::{self, CandidatePosition};
 use super::{LastHeartbeat, View, validity};
-pub use crate::state::holders::{has_no_copy, holders, may_hold_copy, is_declared_lost};
-use crate::state::{Consent, Fence, EPOCH_JUMP};
+pub use crate::state::holders::{has_no_copy, holders, is_declared_lost, may_hold_copy};
+use crate::state::{Consent, EPOCH_JUMP, Fence};
 use capstan_proto::holding::DiskLog;
 use capstan_proto::ids::{Position, ShardId};
 use capstan_proto::level::Level;
@@ -172,7 +172,8 @@ fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRo
     let followed = view.current_heartbeat(row.id).and_then(|said| said.synced_with);
     row.whole
         && !row.holding.missed_writes
-        && followed.is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(EPOCH_JUMP) == shard.epoch.0)
+        && followed
+            .is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(EPOCH_JUMP) == shard.epoch.0)
 }
 
 /// Returns whether a member is loading its data. A member that restarts in time is allowed to finish. A

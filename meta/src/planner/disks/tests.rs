@@ -45,7 +45,8 @@ fn is_back(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
 fn killed(replica: u64) -> Scene {
     let mut scene = scene(&[REPLICA]);
     let said = scene.heartbeat(PRIMARY);
-    (said.disk, said.reached) = (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
+    (said.disk, said.reached) =
+        (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
     scene.node(PRIMARY).dead = true;
     scene.ask();
     report(&mut scene, REPLICA, TRUNCATED, replica);
@@ -119,7 +120,8 @@ fn wal_is_not_intact_if_replaced_or_shorter_than_last_reported() {
     scene.node(PRIMARY).holding.directory_replaced = true;
     assert_eq!(scene.plan(), []);
     scene.node(PRIMARY).holding.directory_replaced = false;
-    scene.heartbeats.get_mut(&PRIMARY).expect("heard").reached = Some(PrimaryProgress { last: at(4, 100), near: at(4, 1) });
+    scene.heartbeats.get_mut(&PRIMARY).expect("heard").reached =
+        Some(PrimaryProgress { last: at(4, 100), near: at(4, 1) });
     assert_eq!(scene.plan(), []);
 }
 
@@ -157,8 +159,10 @@ fn holders_and_missed_writes_are_committed_from_level_6() {
     scene.heartbeats.get_mut(&PRIMARY).expect("heard").disconnected = vec![REPLICA];
     assert_eq!(scene.plan(), []);
     scene.topology.level = Level::SIXTH;
-    let news =
-        |by, node, what| Decision::Record { node: by, body: Body::Update { node, incarnation: nth_incarnation(1), what } };
+    let news = |by, node, what| Decision::Record {
+        node: by,
+        body: Body::Update { node, incarnation: nth_incarnation(1), what },
+    };
     let missed = NodeUpdate::MissedWrites { shard: SHARD, epoch: at(4, 9).epoch, missed: true };
     let all = [
         news(PRIMARY, PRIMARY, NodeUpdate::KeptLog { shard: SHARD, kept: true }),

@@ -16,7 +16,7 @@
 //! mode.
 
 use super::candidates::{self, CandidatePosition};
-use super::{PositionQuery, Decision, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
+use super::{Decision, PositionQuery, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
 use crate::lease::Holder;
 use crate::state::{Consent, Fence};
 use capstan_proto::env::BootInstant;
@@ -59,7 +59,11 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             .then_some(in_sync::NOTHING_LOST)?
             .to_owned()
     } else {
-        let stake = if row.whole { loss_risk(view, shard, (&candidates, &answers), best) } else { LossRisk::InFlight };
+        let stake = if row.whole {
+            loss_risk(view, shard, (&candidates, &answers), best)
+        } else {
+            LossRisk::InFlight
+        };
         let wait = disks::wait(view, shard, fence, best);
         if waited < answer_timeout(view, (fence, stake), all_answered)
             || wait.as_ref().is_some_and(|wait| waited < wait.limit)
@@ -72,8 +76,8 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             disks::loss(view, shard, best, wait.as_ref()).or_else(|| validity::loss(view, shard, best));
         loss.unwrap_or_else(|| stake.history_suffix().to_owned())
     };
-    let reached =
-        disks::primary_progress(view, shard).map(|reached| format!("; the primary had reached {}", reached.last));
+    let reached = disks::primary_progress(view, shard)
+        .map(|reached| format!("; the primary had reached {}", reached.last));
     Some(Decision::Promote(Box::new(Promotion {
         old,
         candidate: best.node,
@@ -132,7 +136,9 @@ fn answer_timeout(view: &View<'_>, (fence, stake): (Fence, LossRisk), all_answer
         (LossRisk::InFlight, _) if all_answered => Duration::ZERO,
         (LossRisk::InFlight, _) => STRAGGLER_TIMEOUT,
         // No other node could have more data.
-        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, Fence::ProvenDead) if all_answered => Duration::ZERO,
+        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, Fence::ProvenDead) if all_answered => {
+            Duration::ZERO
+        }
         (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, _) => lease(view),
     }
 }
@@ -143,7 +149,8 @@ fn lease(view: &View<'_>) -> Duration {
 
 /// Returns the instants at which a pending position query must be checked again.
 pub(super) fn deadlines(view: &View<'_>, asked: &PositionQuery) -> [BootInstant; 4] {
-    [STRAGGLER_TIMEOUT, QUERY_TIMEOUT, lease(view), disks::restart_wait(view)].map(|limit| asked.at.after(limit))
+    [STRAGGLER_TIMEOUT, QUERY_TIMEOUT, lease(view), disks::restart_wait(view)]
+        .map(|limit| asked.at.after(limit))
 }
 
 /// Returns the proof that the primary no longer serves, or `None` if it may still serve.
@@ -153,7 +160,9 @@ pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
         return Some(Fence::ProvenDead);
     }
     // A newly promoted primary has no lease until it learns of its promotion, so it gets one lease duration.
-    let away = view.lease_expired.contains(&shard.id) && !view.newly_promoted.contains(&shard.id) && !claims(view, shard);
+    let away = view.lease_expired.contains(&shard.id)
+        && !view.newly_promoted.contains(&shard.id)
+        && !claims(view, shard);
     away.then_some(Fence::LeaseOver)
 }
 
@@ -186,8 +195,10 @@ fn answers(
     candidates: &[&NodeRow],
     asked: &PositionQuery,
 ) -> Vec<CandidatePosition> {
-    let answered = |row: &&&NodeRow| view.current_heartbeat(row.id).is_some_and(|said| said.number > asked.after);
-    let standings = candidates.iter().filter(answered).filter_map(|row| candidates::reported_position(view, row.id));
+    let answered =
+        |row: &&&NodeRow| view.current_heartbeat(row.id).is_some_and(|said| said.number > asked.after);
+    let standings =
+        candidates.iter().filter(answered).filter_map(|row| candidates::reported_position(view, row.id));
     standings.filter(|standing| shard.floor.is_none_or(|floor| standing.position >= floor)).collect()
 }
 

@@ -55,7 +55,10 @@ fn successor(fates: [NodeCondition; 3]) -> Option<NodeId> {
     safety.own = Some(WriteSafety::Strict);
     safety.in_sync.members.push(Member { node: REPLICA, incarnation: nth_incarnation(1) });
     let all = |scene: &mut Scene| {
-        [PRIMARY, REPLICA, OTHER].into_iter().zip(fates).for_each(|(node, fate)| set_condition(scene, node, fate));
+        [PRIMARY, REPLICA, OTHER]
+            .into_iter()
+            .zip(fates)
+            .for_each(|(node, fate)| set_condition(scene, node, fate));
         // Their reports that they keep logs are committed.
         [PRIMARY, REPLICA, OTHER].into_iter().for_each(|node| scene.node(node).holding.log = DiskLog::Kept);
     };

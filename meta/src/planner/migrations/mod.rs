@@ -78,17 +78,23 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Opti
             let why = Rejection::KeysLeft { slot, keys };
             Some((MigrationOutcome::Aborted { why: why.to_string() }, Some(why)))
         }
-        MigrationKind::Emptied => arrived(None, "its primary had stopped serving them, and no key was left".to_owned()),
-        MigrationKind::Left => arrived(None, format!("its primary had stopped serving them; {keys} keys stay there")),
+        MigrationKind::Emptied => {
+            arrived(None, "its primary had stopped serving them, and no key was left".to_owned())
+        }
+        MigrationKind::Left => {
+            arrived(None, format!("its primary had stopped serving them; {keys} keys stay there"))
+        }
         MigrationKind::Copied => match import_complete_at(view, source, target?, migration.id) {
             Some(floor) => arrived(
                 Some(floor),
                 format!("its primary had stopped serving them; the target holds all of it from {floor} on"),
             ),
-            None if view.heartbeats.get(&source.primary)?.broken_links.contains(&migration.id) => Some(undone(
-                migration,
-                "the link to the target broke after the source had stopped serving the slots".to_owned(),
-            )),
+            None if view.heartbeats.get(&source.primary)?.broken_links.contains(&migration.id) => {
+                Some(undone(
+                    migration,
+                    "the link to the target broke after the source had stopped serving the slots".to_owned(),
+                ))
+            }
             None => overdue(view, migration),
         },
     }
@@ -120,7 +126,12 @@ fn has_reported(view: &View<'_>, target: Option<&ShardRow>, id: MigrationId) -> 
     said.is_some_and(|said| said.imports.iter().any(|taken| taken.id == id))
 }
 
-fn import_complete_at(view: &View<'_>, source: &ShardRow, target: &ShardRow, id: MigrationId) -> Option<Position> {
+fn import_complete_at(
+    view: &View<'_>,
+    source: &ShardRow,
+    target: &ShardRow,
+    id: MigrationId,
+) -> Option<Position> {
     let said = view.heartbeats.get(&target.primary).filter(|said| said.incarnation == target.incarnation)?;
     if said.claim != Some((target.id, target.epoch)) {
         return None;

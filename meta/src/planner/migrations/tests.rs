@@ -67,8 +67,10 @@ fn slots_leave_a_dead_shard_only_without_their_keys() {
         let (mut scene, _) = scene(way);
         assert!(plan(&scene.view()).is_empty(), "silence proves nothing");
         scene.node(PRIMARY).dead = true;
-        let arrives =
-            matches!(plan(&scene.view())[..], [Decision::Migration { end: MigrationOutcome::Completed { .. }, .. }]);
+        let arrives = matches!(
+            plan(&scene.view())[..],
+            [Decision::Migration { end: MigrationOutcome::Completed { .. }, .. }]
+        );
         assert_eq!(arrives, way == MigrationKind::Left);
         scene.shard().replicas.push(OTHER);
         assert!(plan(&scene.view()).is_empty(), "a replica lives");
@@ -98,7 +100,9 @@ fn copied_slots_move_once_the_target_has_all_data_of_this_epoch() {
     hear(&mut scene, OTHER).imports = taken(3, Some(at(3, 9)));
     assert_eq!(end(&scene), None, "what an earlier primary had is not all there is");
     hear(&mut scene, OTHER).imports = taken(4, Some(at(3, 9)));
-    assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { floor: Some(floor), .. }) if floor == at(3, 9)));
+    assert!(
+        matches!(end(&scene), Some(MigrationOutcome::Completed { floor: Some(floor), .. }) if floor == at(3, 9))
+    );
 }
 
 #[test]
@@ -123,6 +127,7 @@ fn migration_is_aborted_if_the_link_breaks_before_completion() {
     let said = hear(&mut scene, PRIMARY);
     (said.stopped_serving, said.broken_links) = (vec![(id, 7)], vec![id]);
     assert!(matches!(end(&scene), Some(MigrationOutcome::Aborted { why }) if why.contains("broke")));
-    hear(&mut scene, OTHER).imports = vec![ImportReport { id, source: ShardEpoch(4), complete_at: Some(at(3, 9)) }];
+    hear(&mut scene, OTHER).imports =
+        vec![ImportReport { id, source: ShardEpoch(4), complete_at: Some(at(3, 9)) }];
     assert!(matches!(end(&scene), Some(MigrationOutcome::Completed { .. })), "it broke afterwards");
 }

@@ -36,8 +36,9 @@ impl PollInput<'_> {
     /// Returns the last heartbeat of `node`, if it is recent and comes from the node's current incarnation.
     fn recent_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node).filter(|row| !row.dead)?;
-        let lately =
-            |said: &&LastHeartbeat| said.incarnation == row.incarnation && self.now.since(said.received) <= HEARTBEAT_AGE_MAX;
+        let lately = |said: &&LastHeartbeat| {
+            said.incarnation == row.incarnation && self.now.since(said.received) <= HEARTBEAT_AGE_MAX
+        };
         self.heartbeats.get(&node).filter(lately)
     }
 
@@ -94,9 +95,14 @@ impl Orphans {
             let Some(primary) = sight.staying(shard.primary) else { continue };
             let alone = shard.replicas.iter().all(|replica| sight.recent_heartbeat(*replica).is_none());
             let same = known.remove(&shard.id).filter(|calm| calm.shard == *shard && calm.alone == alone);
-            let calm =
-                same.unwrap_or_else(|| StableShard { shard: shard.clone(), alone, since: now, positions: [None; 2] });
-            self.shards.insert(shard.id, StableShard { positions: [calm.positions[1], primary.position], ..calm });
+            let calm = same.unwrap_or_else(|| StableShard {
+                shard: shard.clone(),
+                alone,
+                since: now,
+                positions: [None; 2],
+            });
+            self.shards
+                .insert(shard.id, StableShard { positions: [calm.positions[1], primary.position], ..calm });
         }
     }
 }
@@ -111,14 +117,19 @@ struct MoveScore {
 }
 
 /// Returns the best replica that `donor` can spare for `orphan`.
-fn offer(sight: PollInput<'_>, donor: &StableShard, orphan: &StableShard) -> Option<(MoveScore, ReplicaMove)> {
+fn offer(
+    sight: PollInput<'_>,
+    donor: &StableShard,
+    orphan: &StableShard,
+) -> Option<(MoveScore, ReplicaMove)> {
     let (topology, from, to) = (sight.topology, &donor.shard, &orphan.shard);
     let needed = donor.positions[0].max(from.floor).unwrap_or_default();
     let keeps_up = |said: &LastHeartbeat| {
         said.synced_with == Some((from.id, from.epoch)) && said.position.unwrap_or_default() >= needed
     };
-    let heirs: Vec<&NodeRow> =
-        replicas::promotable(topology, from).filter(|row| sight.staying(row.id).is_some_and(keeps_up)).collect();
+    let heirs: Vec<&NodeRow> = replicas::promotable(topology, from)
+        .filter(|row| sight.staying(row.id).is_some_and(keeps_up))
+        .collect();
     let home = |shard: &ShardRow| topology.nodes.get(&shard.primary).map(NodeRow::machine);
     let merit = |row: &&NodeRow| MoveScore {
         apart_from_orphan: home(to) != Some(row.machine()),

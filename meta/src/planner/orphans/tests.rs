@@ -42,7 +42,11 @@ fn moved(meanwhile: impl Fn(&mut Scene, u64)) -> Option<(u64, NodeId)> {
         scene.advance(1000);
         REACHABLE.into_iter().for_each(|node| scene.heartbeat(node).position = Some(at(4, 100 + second)));
         meanwhile(&mut scene, second);
-        let what = orphans.poll(PollInput { topology: &scene.topology, heartbeats: &scene.heartbeats, now: scene.now })?;
+        let what = orphans.poll(PollInput {
+            topology: &scene.topology,
+            heartbeats: &scene.heartbeats,
+            now: scene.now,
+        })?;
         assert_eq!((what.from, what.to), (SHARD, SECOND));
         Some((second, what.node))
     })
@@ -76,7 +80,9 @@ fn no_replica_moves_that_is_needed_where_it_is_or_is_not_needed_elsewhere() {
     let never = |why: &str, so: fn(&mut Scene)| assert_eq!(moved(|scene, _| so(scene)), None, "{why}");
     never("the other is silent", |scene| _ = scene.heartbeats.remove(&OTHER));
     never("the other falls behind", |scene| scene.heartbeat(OTHER).position = Some(at(4, 100)));
-    never("the other is copied anew", |scene| scene.heartbeats.get_mut(&OTHER).expect("heard").synced_with = None);
+    never("the other is copied anew", |scene| {
+        scene.heartbeats.get_mut(&OTHER).expect("heard").synced_with = None
+    });
     never("both are below the floor", |scene| scene.shard().floor = Some(at(4, 999)));
     never("their primary is silent", |scene| _ = scene.heartbeats.remove(&PRIMARY));
     never("their primary is about to stop", |scene| scene.heartbeat(PRIMARY).wants_handover = true);

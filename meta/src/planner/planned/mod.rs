@@ -11,7 +11,7 @@
 
 use super::candidates;
 use super::failover::{self, primary_exited};
-use super::{Decision, Promotion, LastHeartbeat, View, holder, last_heartbeat};
+use super::{Decision, LastHeartbeat, Promotion, View, holder, last_heartbeat};
 use crate::state::{Body, Consent, Fence};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
@@ -62,7 +62,9 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let why = match (view.topology.drained.contains(&shard.primary), wants) {
         (true, _) => "the primary is drained",
         (false, true) => "the primary is about to stop",
-        (false, false) if view.current_heartbeat(shard.primary).is_some_and(LastHeartbeat::has_failed_disk) => {
+        (false, false)
+            if view.current_heartbeat(shard.primary).is_some_and(LastHeartbeat::has_failed_disk) =>
+        {
             "the primary's disk has failed"
         }
         (false, false) if quicker.is_some() => {
@@ -116,7 +118,8 @@ fn fenced(view: &View<'_>, shard: &ShardRow, due: (AttemptId, NodeId), consent: 
         (false, true) => Fence::LeaseOver,
         (false, false) => return None,
     };
-    let position = candidates::reported_position(view, due.1).map(|standing| standing.position).unwrap_or_default();
+    let position =
+        candidates::reported_position(view, due.1).map(|standing| standing.position).unwrap_or_default();
     promote(view, shard, due, (fence, position, consent))
 }
 
@@ -153,7 +156,9 @@ fn promote(
 fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, NodeId)) -> Option<Decision> {
     let why = match running_replica(view, shard, candidate) {
         None => "the candidate has exited".to_owned(),
-        Some(row) if is_out_of_sync(view, shard, row) && matches!(shard.phase, ShardPhase::Planned { .. }) => {
+        Some(row)
+            if is_out_of_sync(view, shard, row) && matches!(shard.phase, ShardPhase::Planned { .. }) =>
+        {
             "the candidate is no longer in sync".to_owned()
         }
         Some(_) => {

@@ -7,7 +7,7 @@
 mod transfer;
 
 use super::types::{MetaNode, TypeConfig};
-use super::wire::{self, MemberIdentity, Addressing, Kind};
+use super::wire::{self, Addressing, Kind, MemberIdentity};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::rpc::redirect;
@@ -60,7 +60,13 @@ pub(crate) const REMOVED: &str = "this server was removed from the group";
 
 impl Links {
     pub(crate) fn new(env: Env, secret: Secret) -> Self {
-        Self { env, secret, open: Arc::default(), address_overrides: Arc::default(), removed: watch::channel(false).0 }
+        Self {
+            env,
+            secret,
+            open: Arc::default(),
+            address_overrides: Arc::default(),
+            removed: watch::channel(false).0,
+        }
     }
 
     /// Returns a channel that becomes `true` when another member reports that this server was removed.
@@ -206,7 +212,8 @@ impl Link {
         let unreachable = |status: Status| RPCError::Unreachable(Unreachable::new(&status));
         let packed = wire::pack(kind, &(self.ends, asked));
         let packed = packed.map_err(|why| unreachable(Status::internal(why.to_string())))?;
-        let detour = self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
+        let detour =
+            self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
         let address = detour.as_deref().unwrap_or(&self.address);
         let answer = self.links.call(address, packed, limit).await.map_err(unreachable)?;
         let answer: Result<A, RaftError<u64, E>> = wire::unpack(&answer).map_err(unreachable)?;

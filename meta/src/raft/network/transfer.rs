@@ -1,12 +1,13 @@
 //! Sends log entries and snapshot chunks that may take longer than one Raft heartbeat interval.
 //!
-//! openraft cancels every AppendEntries call after one heartbeat interval, whatever its size, and then retries it. A slow link
-//! or disk would never complete such a call. So the entries travel in a task that outlives the call, and each retry sends only
-//! a heartbeat and collects the task's result. A large message has its own connection, so that heartbeats and the confirmations
-//! of leases do not queue behind it.
+//! openraft cancels every AppendEntries call after one heartbeat interval, whatever its size, and then
+//! retries it. A slow link or disk would never complete such a call. So the entries travel in a task that
+//! outlives the call, and each retry sends only a heartbeat and collects the task's result. A large message
+//! has its own connection, so that heartbeats and the confirmations of leases do not queue behind it.
 //!
-//! Invariant: openraft treats a successful call as proof that the follower accepted this leader after the call began. A retry
-//! therefore succeeds only if its own heartbeat does, never on the task's older reply alone.
+//! Invariant: openraft treats a successful call as proof that the follower accepted this leader after the
+//! call began. A retry therefore succeeds only if its own heartbeat does, never on the task's older reply
+//! alone.
 
 use super::{Failure, Link, Links};
 use crate::raft::types::{LogId, TypeConfig, Vote};
@@ -60,14 +61,16 @@ impl Drop for PendingAppend {
 }
 
 impl Link {
-    /// Sends entries or a heartbeat. openraft cancels the call after `limit`; the transfer of entries then continues.
+    /// Sends entries or a heartbeat. openraft cancels the call after `limit`; the transfer of entries then
+    /// continues.
     pub(super) async fn append(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
     ) -> AppendResult {
         let Some(last) = rpc.entries.last().map(|entry| entry.log_id) else {
-            // A heartbeat can come between two retries, so a pending transfer stays. It has its own handle of the connection.
+            // A heartbeat can come between two retries, so a pending transfer stays. It has its own handle of
+            // the connection.
             self.transfers.bulk = None;
             return self.call(Kind::Append, &rpc, limit).await;
         };
@@ -82,9 +85,11 @@ impl Link {
         self.finish_append().await
     }
 
-    /// Sends `heartbeat` in place of the pending entries, and reports how far the follower's log is known to match.
+    /// Sends `heartbeat` in place of the pending entries, and reports how far the follower's log is known to
+    /// match.
     async fn resume(&mut self, heartbeat: AppendEntriesRequest<TypeConfig>, limit: Duration) -> AppendResult {
-        // Created first, so that the time of the heartbeat counts and the call returns before openraft cancels it.
+        // Created first, so that the time of the heartbeat counts and the call returns before openraft
+        // cancels it.
         let deadline = tokio::time::sleep(limit / 2);
         let response =
             self.call::<_, AppendEntriesResponse<u64>, Infallible>(Kind::Append, &heartbeat, limit).await?;
@@ -125,8 +130,8 @@ impl Link {
 
     /// Sends one chunk of a snapshot, and heartbeats beside it.
     ///
-    /// openraft sends no regular heartbeats during a snapshot, and a chunk does not reset the follower's election timer. The
-    /// follower would start an election, which ends the transfer.
+    /// openraft sends no regular heartbeats during a snapshot, and a chunk does not reset the follower's
+    /// election timer. The follower would start an election, which ends the transfer.
     pub(super) async fn send_chunk(
         &mut self,
         rpc: InstallSnapshotRequest<TypeConfig>,
@@ -165,7 +170,8 @@ impl Link {
     ) -> Result<impl Future<Output = Reply> + Send + use<Q>, Status> {
         let envelope =
             wire::pack(kind, &(self.ends, rpc)).map_err(|why| Status::internal(why.to_string()))?;
-        let detour = self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
+        let detour =
+            self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
         let (links, address) = (self.links.clone(), detour.unwrap_or_else(|| self.address.clone()));
         let bulk =
             (envelope.body.len() > SHARED_BYTES_MAX).then(|| self.bulk_client(&address)).transpose()?;
@@ -215,7 +221,8 @@ fn time_limit(bytes: usize) -> Duration {
     STORE_LIMIT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN)
 }
 
-/// Sends a large message. Gives up after `limit`, or when the follower stops answering on the shared connection.
+/// Sends a large message. Gives up after `limit`, or when the follower stops answering on the shared
+/// connection.
 async fn send_bulk(
     links: &Links,
     address: &str,

@@ -41,7 +41,8 @@ mod tests {
         let (mut failures, address) = (Failures::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
         let waits = Vec::from_iter((0..20).map(|_| failures.add(address(0), BootInstant(0)).as_millis()));
         assert_eq!((&waits[3..8], waits[19]), (&[0, 0, 20, 40, 60][..], 200));
-        let others = (1..2 * ADDRESSES_MAX as u32).filter(|n| failures.add(address(*n), BootInstant(0)).is_zero());
+        let others =
+            (1..2 * ADDRESSES_MAX as u32).filter(|n| failures.add(address(*n), BootInstant(0)).is_zero());
         assert_eq!(others.count(), ADDRESSES_MAX - 1);
         assert!(failures.add(address(0), BootInstant(0).after(FORGET_AFTER)).is_zero());
     }

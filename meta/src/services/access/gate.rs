@@ -10,7 +10,7 @@ use super::{Admin, Caller};
 use crate::host::Host;
 use crate::raft::ReadError;
 use capstan_proto::access::{Credential, Identity, Kind, Role, Token, TokenHash};
-use capstan_proto::rpc::door::Refusals;
+use capstan_proto::rpc::authenticator::Refusals;
 use capstan_proto::rpc::guests::{CALLS_MAX, Guest};
 use capstan_proto::rpc::redirect;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, Origin};

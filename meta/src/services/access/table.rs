@@ -53,7 +53,9 @@ const OPERATOR_SETTINGS: [&str; 6] = [
 /// Returns the requirement of a route, and its name for messages. An unknown path is never echoed.
 pub(super) fn route(path: &str) -> (Requirement, &'static str) {
     let found = ROUTES.iter().find(|(route, _)| *route == path);
-    found.map_or((Requirement::Secret, "an unknown route"), |(route, need)| (*need, route.trim_start_matches('/')))
+    found.map_or((Requirement::Secret, "an unknown route"), |(route, need)| {
+        (*need, route.trim_start_matches('/'))
+    })
 }
 
 /// A request that changes something.
@@ -66,7 +68,10 @@ pub(in crate::services) trait ChangeRequest {
 
 impl ChangeRequest for v1::ProposeRequest {
     fn required_role(&self) -> (Role, &'static str) {
-        self.verb.as_ref().and_then(|verb| verb.verb.as_ref()).map_or((Owner, "an unknown operation"), command_role)
+        self.verb
+            .as_ref()
+            .and_then(|verb| verb.verb.as_ref())
+            .map_or((Owner, "an unknown operation"), command_role)
     }
 
     fn author(&mut self) -> &mut String {
@@ -76,7 +81,8 @@ impl ChangeRequest for v1::ProposeRequest {
 
 fn command_role(verb: &Verb) -> (Role, &'static str) {
     let keeps_keys = |asked: &v1::Migration| {
-        Migration::try_from(asked.clone()).is_ok_and(|it| it.way == MigrationKind::Copied && it.target.is_some())
+        Migration::try_from(asked.clone())
+            .is_ok_and(|it| it.way == MigrationKind::Copied && it.target.is_some())
     };
     match verb {
         Verb::Failover(v1::FailoverVerb { kind: 0, .. }) | Verb::EndAttempt(_) => {
@@ -162,7 +168,10 @@ mod tests {
         };
         let allowed = Vec::from_iter((1..100).filter(|field| empty(*field).required_role().0 < Owner));
         assert_eq!(allowed, [1, 2, 3, 5, 6, 8, 11, 12]);
-        assert_eq!(command_role(&Verb::Failover(v1::FailoverVerb { kind: 1, ..Default::default() })).0, Owner);
+        assert_eq!(
+            command_role(&Verb::Failover(v1::FailoverVerb { kind: 1, ..Default::default() })).0,
+            Owner
+        );
         let asked = |ask| command_role(&Verb::Asked(v1::Asked { ask: Some(ask), ..Default::default() })).0;
         assert_eq!(
             [Ask::Forget(Default::default()), Ask::DelSlots(Default::default())].map(asked),
@@ -174,8 +183,9 @@ mod tests {
             command_role(&Verb::BeginMigration(v1::Migration { id, target, slots, way })).0
         };
         assert_eq!([(0, true), (0, false), (1, true), (2, true)].map(moved), [Operator, Owner, Owner, Owner]);
-        let set =
-            |name: &str| command_role(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0;
+        let set = |name: &str| {
+            command_role(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0
+        };
         assert_eq!(["migration-rate", "history-length", "write-safety"].map(set), [Operator, Owner, Owner]);
     }
 }

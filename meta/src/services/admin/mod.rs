@@ -7,15 +7,15 @@
 
 use super::access::{self, Caller};
 use super::settled::settled;
-use super::{layout, lost, past, read_status, propose_status, restart, users};
+use super::{layout, lost, past, propose_status, read_status, restart, users};
 use crate::controller::{FailoverCommands, FailoverKind, ManualFailover};
 use crate::group_fencing::{self, RestoreWait};
-use crate::host::{Host, GroupMember};
+use crate::host::{GroupMember, Host};
 use crate::members::{self, Change};
 use crate::raft::MetaRaft;
 use crate::state::{
-    Body, Command, Done, Draining, MigrationOutcome, Event, JoinRole, LayoutChange, Outcome, Rejection, Restore,
-    read_asked,
+    Body, Command, Done, Draining, Event, JoinRole, LayoutChange, MigrationOutcome, Outcome, Rejection,
+    Restore, read_asked,
 };
 use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
 use capstan_proto::level::Level;
@@ -54,7 +54,8 @@ impl AdminService {
         raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()))?;
         let (env, leases_ms) = (&self.host.env, asked.leases_ms);
         let restore = Restore::try_from(asked).map_err(invalid_argument)?;
-        let left = self.old_lease_wait.lock().remaining(&restore.last, leases_ms, env.clock.boot(), env.rules);
+        let left =
+            self.old_lease_wait.lock().remaining(&restore.last, leases_ms, env.clock.boot(), env.rules);
         if left.is_zero() {
             return Ok(Ok((None, FailoverCommands { first: None, body: Body::Restore(Box::new(restore)) })));
         }
@@ -74,13 +75,18 @@ fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
 
 /// Converts an admin command to a log command. Fails for commands that depend on the leader's own knowledge.
 fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
-    let verb = verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
+    let verb =
+        verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
     Ok(match verb {
         v1::verb::Verb::Join(join) => {
             let node = NodeId::from_slice(&join.node).map_err(invalid_argument)?;
             let role = match join.shard {
-                Some(shard) => JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(invalid_argument)? },
-                None => JoinRole::Primary { new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)? },
+                Some(shard) => {
+                    JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(invalid_argument)? }
+                }
+                None => JoinRole::Primary {
+                    new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)?,
+                },
             };
             Body::Join { node, role }
         }
@@ -137,11 +143,20 @@ fn parse_failover(failover: &v1::FailoverVerb, who: &str) -> Result<ManualFailov
     let kind = match failover.kind {
         0 => FailoverKind::Planned,
         1 => FailoverKind::Forced,
-        other => return Err(invalid_argument(format!("a kind of failover that this version does not know: {other}"))),
+        other => {
+            return Err(invalid_argument(format!(
+                "a kind of failover that this version does not know: {other}"
+            )));
+        }
     };
     Ok(ManualFailover {
         shard: ShardId::from_slice(&failover.shard).map_err(invalid_argument)?,
-        candidate: failover.candidate.as_deref().map(NodeId::from_slice).transpose().map_err(invalid_argument)?,
+        candidate: failover
+            .candidate
+            .as_deref()
+            .map(NodeId::from_slice)
+            .transpose()
+            .map_err(invalid_argument)?,
         kind,
         who: who.to_owned(),
     })
@@ -153,7 +168,11 @@ pub(super) type PreparedProposal = Result<(Option<LeaderId>, FailoverCommands), 
 
 /// Validates an admin command and prepares its proposal. A failover depends on the leader's knowledge of the
 /// replicas, so the leader first applies everything that is committed.
-async fn prepare_proposal(seated: &GroupMember, verb: v1::Verb, who: &str) -> Result<PreparedProposal, Status> {
+async fn prepare_proposal(
+    seated: &GroupMember,
+    verb: v1::Verb,
+    who: &str,
+) -> Result<PreparedProposal, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
         if let Body::SetSetting { name, .. } = &body
@@ -171,7 +190,8 @@ async fn prepare_proposal(seated: &GroupMember, verb: v1::Verb, who: &str) -> Re
         {
             return Ok(Err(rejection));
         }
-        let judged = seated.controller.check_leaving(&body).and(seated.controller.check_migration_target(&body).await);
+        let judged =
+            seated.controller.check_leaving(&body).and(seated.controller.check_migration_target(&body).await);
         return Ok(judged.map(|()| (None, FailoverCommands { first: None, body })));
     };
     let wish = parse_failover(failover, who)?;
@@ -184,7 +204,11 @@ async fn prepare_proposal(seated: &GroupMember, verb: v1::Verb, who: &str) -> Re
 }
 
 /// Returns the reply to a request that needs no proposal, or `None` if it needs one.
-async fn cached_reply(seated: &GroupMember, verb: &v1::Verb, id: &RequestId) -> Result<Option<v1::ProposeReply>, Status> {
+async fn cached_reply(
+    seated: &GroupMember,
+    verb: &v1::Verb,
+    id: &RequestId,
+) -> Result<Option<v1::ProposeReply>, Status> {
     let raft = &seated.raft;
     // These commands are decided afresh on each try, so their bodies can differ, and a known request id is
     // answered from its remembered outcome. All other commands go through the log, which rejects a known id
@@ -307,16 +331,21 @@ fn state(seated: &GroupMember) -> v1::StateReply {
 fn change(change: Option<v1::change_members_request::Change>) -> Result<Change, Status> {
     use v1::change_members_request::Change as Wire;
     let numbered = |id: u64| (id != 0).then_some(id);
-    Ok(match change.ok_or_else(|| invalid_argument("a change of the members that this version does not know"))? {
-        Wire::Add(fresh) => Change::Add { id: numbered(fresh.id), address: fresh.address },
-        Wire::Remove(id) => Change::Remove { id },
-        Wire::Replace(replace) => {
-            let fresh = replace.fresh.ok_or_else(|| invalid_argument("a replacement without the new server"))?;
-            Change::Replace { old: replace.old, id: numbered(fresh.id), address: fresh.address }
-        }
-        Wire::Moved(moved) => Change::Move { id: moved.id, address: moved.address },
-        Wire::Lead(id) => Change::Lead { id: numbered(id) },
-    })
+    Ok(
+        match change
+            .ok_or_else(|| invalid_argument("a change of the members that this version does not know"))?
+        {
+            Wire::Add(fresh) => Change::Add { id: numbered(fresh.id), address: fresh.address },
+            Wire::Remove(id) => Change::Remove { id },
+            Wire::Replace(replace) => {
+                let fresh =
+                    replace.fresh.ok_or_else(|| invalid_argument("a replacement without the new server"))?;
+                Change::Replace { old: replace.old, id: numbered(fresh.id), address: fresh.address }
+            }
+            Wire::Moved(moved) => Change::Move { id: moved.id, address: moved.address },
+            Wire::Lead(id) => Change::Lead { id: numbered(id) },
+        },
+    )
 }
 
 #[tonic::async_trait]
@@ -337,7 +366,9 @@ impl v1::admin_server::Admin for AdminService {
         }
         // A command from a node's client is answered as Redis answers it: only after it has taken effect.
         let asked = match &verb.verb {
-            Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(invalid_argument)?.1),
+            Some(v1::verb::Verb::Asked(asked)) => {
+                Some(read_asked(asked.clone()).map_err(invalid_argument)?.1)
+            }
             Some(_) | None => None,
         };
         let command = |request, leader, body| {
@@ -429,7 +460,8 @@ impl v1::admin_server::Admin for AdminService {
         let _alone = self.past_query_lock.lock().await;
         let state = raft.state();
         let answer = tokio::task::spawn_blocking(move || past::answer(&state, asked.at)).await;
-        let mut reply = answer.map_err(|why| Status::unavailable(why.to_string()))?.map_err(invalid_argument)?;
+        let mut reply =
+            answer.map_err(|why| Status::unavailable(why.to_string()))?.map_err(invalid_argument)?;
         Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
         Ok(Response::new(reply))
     }

@@ -138,7 +138,8 @@ impl Watcher {
     /// Waits for the changes that make up the next event. Returns at least one.
     async fn next(&self, live: &mut broadcast::Receiver<Change>) -> Result<Vec<Change>, RecvError> {
         let mut changes = Vec::new();
-        if let Some((node, rest)) = self.node.zip(pace::event_delay(WATCHERS_MAX - self.permits.available_permits()))
+        if let Some((node, rest)) =
+            self.node.zip(pace::event_delay(WATCHERS_MAX - self.permits.available_permits()))
         {
             let interest = Interest::of(self.raft.state().topology(), node);
             changes = gather(live, &interest, rest).await?;

@@ -25,7 +25,8 @@ const BURST_DELAYS_MAX: u32 = 4;
 
 /// Returns the delay after each event for a server with `watchers` watchers, or `None` for no delay.
 pub(super) fn event_delay(watchers: usize) -> Option<Duration> {
-    (watchers > UNPACED_WATCHERS_MAX).then(|| DELAY_PER_WATCHER.saturating_mul((watchers - UNPACED_WATCHERS_MAX) as u32).min(DELAY_MAX))
+    (watchers > UNPACED_WATCHERS_MAX)
+        .then(|| DELAY_PER_WATCHER.saturating_mul((watchers - UNPACED_WATCHERS_MAX) as u32).min(DELAY_MAX))
 }
 
 /// Returns whether to delay once more, after `rows` rows have arrived within `rests` delays.
@@ -81,15 +82,23 @@ mod tests {
     #[test]
     fn delay_is_zero_for_small_clusters_and_capped_for_large_ones() {
         assert_eq!([6, UNPACED_WATCHERS_MAX, 8192].map(event_delay), [None, None, Some(DELAY_MAX)]);
-        assert!(!should_delay_again(4, 1) && should_delay_again(250, 1) && !should_delay_again(250, BURST_DELAYS_MAX));
+        assert!(
+            !should_delay_again(4, 1)
+                && should_delay_again(250, 1)
+                && !should_delay_again(250, BURST_DELAYS_MAX)
+        );
     }
 
     #[test]
     fn a_failover_and_a_migration_are_urgent_for_their_shards_alone() {
         let mut scene = Scene::new(&[REPLICA]);
         let id = MigrationId { source: ShardId([77; 20]), attempt: AttemptId(1) };
-        let begun =
-            Row::Migration(Migration { id, target: Some(SHARD), slots: Vec::new(), way: MigrationKind::Copied });
+        let begun = Row::Migration(Migration {
+            id,
+            target: Some(SHARD),
+            slots: Vec::new(),
+            way: MigrationKind::Copied,
+        });
         scene.topology.set(begun.clone());
         let [member, other] = [REPLICA, NodeId([77; 20])].map(|node| Interest::of(&scene.topology, node));
         let (death, promotion) = (Row::Node(scene.node(PRIMARY).clone()), Row::Shard(scene.shard().clone()));

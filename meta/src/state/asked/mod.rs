@@ -23,7 +23,7 @@ use super::rejection::Rejection;
 use super::slots;
 use capstan_proto::ids::{ConfigEpoch, NodeId, ShardId};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Mark, Staged, MigrationKind};
+use capstan_proto::migration::{Mark, MigrationKind, Staged};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{NodeRow, Row, ShardRow, SlotRun};
 use std::collections::BTreeSet;
@@ -44,9 +44,7 @@ pub enum ClusterRequest {
         ranges: Vec<SlotRange>,
     },
     /// CLUSTER SET-CONFIG-EPOCH: sets the config epoch with which this node will join.
-    SetConfigEpoch {
-        epoch: ConfigEpoch,
-    },
+    SetConfigEpoch { epoch: ConfigEpoch },
     /// CLUSTER BUMPEPOCH: gives this node's shard the highest config epoch in the cluster.
     BumpEpoch,
     /// CLUSTER MEET: puts this node and `peer` in the same cluster.
@@ -57,9 +55,7 @@ pub enum ClusterRequest {
         new_shards: [ShardId; 2],
     },
     /// CLUSTER FORGET: removes `node` from its shard.
-    Forget {
-        node: NodeId,
-    },
+    Forget { node: NodeId },
     /// CLUSTER RESET: removes this node from its shard.
     Reset,
     /// CLUSTER SETSLOT MIGRATING, IMPORTING or STABLE: opens or closes a slot at this node's shard.
@@ -127,14 +123,23 @@ pub enum OpenDirection {
 }
 
 /// Validates a request that a client sent to `node`.
-pub(super) fn judge(state: &State, node: NodeId, ask: &ClusterRequest, planted: Planted) -> Result<Change, Rejection> {
+pub(super) fn judge(
+    state: &State,
+    node: NodeId,
+    ask: &ClusterRequest,
+    planted: Planted,
+) -> Result<Change, Rejection> {
     let asked = state.live_node(node)?;
     match ask {
-        ClusterRequest::AddSlots { ranges, new_shard } => add_slots(state, asked, ranges, *new_shard, planted),
+        ClusterRequest::AddSlots { ranges, new_shard } => {
+            add_slots(state, asked, ranges, *new_shard, planted)
+        }
         ClusterRequest::DelSlots { ranges } => del_slots(state, asked, ranges),
         ClusterRequest::SetConfigEpoch { epoch } => set_config_epoch(state, asked, *epoch),
         ClusterRequest::BumpEpoch => bump_epoch(state, asked),
-        ClusterRequest::Meet { peer, new_shards } => joining::meet(state, asked, state.live_node(*peer)?, *new_shards),
+        ClusterRequest::Meet { peer, new_shards } => {
+            joining::meet(state, asked, state.live_node(*peer)?, *new_shards)
+        }
         ClusterRequest::Forget { node } => {
             leaving::judge(state, state.node(*node)?, "CLUSTER FORGET or `capstan remove-node` named it")
         }
@@ -219,7 +224,12 @@ fn del_slots(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Cha
         Some(_) => Ok(()),
         None => Err(Rejection::SlotUnowned { slot }),
     })?;
-    let request = MigrationRequest { source: source.id, target: None, slots: SlotRange::of(&named), way: MigrationKind::Left };
+    let request = MigrationRequest {
+        source: source.id,
+        target: None,
+        slots: SlotRange::of(&named),
+        way: MigrationKind::Left,
+    };
     migrations::begin(state, &request, "a client asked its primary to give them up")
 }
 
@@ -247,7 +257,12 @@ fn bump_epoch(state: &State, asked: &NodeRow) -> Result<Change, Rejection> {
 }
 
 /// Handles SETSLOT MIGRATING, IMPORTING and STABLE.
-fn open(state: &State, asked: &NodeRow, slot: Slot, side: Option<OpenDirection>) -> Result<Change, Rejection> {
+fn open(
+    state: &State,
+    asked: &NodeRow,
+    slot: Slot,
+    side: Option<OpenDirection>,
+) -> Result<Change, Rejection> {
     let here = shard_led_by(state, asked.id)?;
     let owner = state.topology.owner(slot);
     let other = |node| shard_led_by(state, node).map(|shard| shard.id);
@@ -330,7 +345,12 @@ fn own(
                 Ok(Change::nothing(Done::MigrationBegun { migration: under_way.id }))
             }
             Some(_) | None => {
-                let request = MigrationRequest { source: present, target: Some(next.id), slots, way: MigrationKind::Emptied };
+                let request = MigrationRequest {
+                    source: present,
+                    target: Some(next.id),
+                    slots,
+                    way: MigrationKind::Emptied,
+                };
                 migrations::begin(state, &request, "its keys were moved one by one")
             }
         },

@@ -33,7 +33,11 @@ pub(in crate::state) fn join(state: &State, node: NodeId, role: JoinRole) -> Res
 }
 
 /// Creates a shard with `node` as its primary, and with the node's staged slots and config epoch.
-pub(in crate::state) fn create_shard(state: &State, node: &NodeRow, id: ShardId) -> Result<Change, Rejection> {
+pub(in crate::state) fn create_shard(
+    state: &State,
+    node: &NodeRow,
+    id: ShardId,
+) -> Result<Change, Rejection> {
     let topology = &state.topology;
     if topology.shards.contains_key(&id) {
         return Err(Rejection::ShardExists { shard: id });
@@ -151,7 +155,10 @@ pub(in crate::state) fn meet(
             let subject = Subject { shard: Some(mine), nodes: vec![asked.id, peer.id] };
             let rows = first.rows.into_iter().chain(second.rows).collect();
             let founds = first.shards_created.saturating_add(second.shards_created);
-            Ok(Change { shards_created: founds, ..Change::with_event(Done::Updated, rows, EventText::plain(told, subject)) })
+            Ok(Change {
+                shards_created: founds,
+                ..Change::with_event(Done::Updated, rows, EventText::plain(told, subject))
+            })
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use super::builders::{LEADER, OTHER, addresses, node, place, request, shard, token};
 use crate::state::{
-    ClusterRequest, Body, Command, Consent, Draining, MigrationOutcome, Fence, JoinRole, LeaseOver, NodeUpdate, NodeEvent, Promote,
-    Register, MigrationRequest, OpenDirection, State,
+    Body, ClusterRequest, Command, Consent, Draining, Fence, JoinRole, LeaseOver, MigrationOutcome,
+    MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Promote, Register, State,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -82,7 +82,9 @@ impl Generator {
                 let drawn =
                     run.and_then(|run| Some((run.owner?, SlotRange { first: run.first, last: run.last })));
                 let Some((source, range)) = drawn else { return self.setting() };
-                let way = *[MigrationKind::Copied, MigrationKind::Emptied, MigrationKind::Left].choose(&mut self.rng).unwrap_or(&MigrationKind::Left);
+                let way = *[MigrationKind::Copied, MigrationKind::Emptied, MigrationKind::Left]
+                    .choose(&mut self.rng)
+                    .unwrap_or(&MigrationKind::Left);
                 let target = (way != MigrationKind::Left).then(|| self.shard());
                 Body::BeginMigration {
                     request: MigrationRequest { source, target, slots: vec![range], way },

@@ -24,7 +24,8 @@ fn in_sync(bench: &Fixture) -> &InSyncSet {
 
 /// Returns a proposal by node `by` of `members` as the in-sync set of shard 1.
 fn proposal(bench: &Fixture, by: u8, members: &[u8]) -> Body {
-    let members = members.iter().map(|n| Member { node: node(*n), incarnation: bench.incarnation(*n) }).collect();
+    let members =
+        members.iter().map(|n| Member { node: node(*n), incarnation: bench.incarnation(*n) }).collect();
     let set = InSyncSet { revision: in_sync(bench).revision, members };
     let what = NodeUpdate::InSync { shard: shard(1), epoch: bench.epoch(1), set };
     Body::Update { node: node(by), incarnation: bench.incarnation(by), what }

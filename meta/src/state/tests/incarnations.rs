@@ -209,7 +209,8 @@ fn the_history_tells_a_clean_stop_from_a_crash() {
     {
         let mut bench = Fixture::cluster();
         bench.raise_level();
-        let exited = Body::Exited { node: node(4), token: bench.incarnation(4).token, exit: Exit { code, signal } };
+        let exited =
+            Body::Exited { node: node(4), token: bench.incarnation(4).token, exit: Exit { code, signal } };
         let exited = bench.command(None, exited);
         bench.apply(&exited);
         let event = bench.state.history().iter().next_back().expect("an event");

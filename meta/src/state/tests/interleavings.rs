@@ -1,4 +1,5 @@
-//! Random interleavings of fresh, stale, duplicate and foreign-leader commands: I1, I2 and I3 hold after each.
+//! Random interleavings of fresh, stale, duplicate and foreign-leader commands: I1, I2 and I3 hold after
+//! each.
 //!
 //! A failure prints its seed; `CAPSTAN_SEED=<seed>` runs that one alone.
 
@@ -58,7 +59,9 @@ impl RequestModel {
         };
         let same = match (outcome, &expected) {
             // From level 2 on, a rejection is stored as text.
-            (Outcome::Rejected(said), Outcome::Rejected(known)) => said.to_text_form() == known.to_text_form(),
+            (Outcome::Rejected(said), Outcome::Rejected(known)) => {
+                said.to_text_form() == known.to_text_form()
+            }
             (said, known) => said == known,
         };
         match same {

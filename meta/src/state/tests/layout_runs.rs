@@ -4,7 +4,7 @@
 use super::builders::{Fixture, node, promotion, range, register};
 use crate::planner::layout::{LayoutFacts, next};
 use crate::planner::scene::{SHARD, Scene};
-use crate::state::{Body, MigrationOutcome, Fence, LayoutChange, Promote, invariants};
+use crate::state::{Body, Fence, LayoutChange, MigrationOutcome, Promote, invariants};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{Layout, LayoutShard, Progress};
 use capstan_proto::topology::ShardRow;

@@ -1,7 +1,7 @@
 //! Declared layouts: what the first commit changes, and that it takes nothing from a shard.
 
 use super::builders::{Fixture, node, promotion, range, shard};
-use crate::state::{Body, MigrationOutcome, LayoutChange, MigrationRequest, invariants};
+use crate::state::{Body, LayoutChange, MigrationOutcome, MigrationRequest, invariants};
 use capstan_proto::layout::{Layout, LayoutPlan, LayoutShard, Progress};
 use capstan_proto::migration::MigrationKind;
 use std::sync::Arc;
@@ -47,8 +47,7 @@ fn begin_move() -> Body {
 }
 
 #[test]
-fn layout_is_placed_in_one_commit_and_is_idempotent_after_a_failover()
-{
+fn layout_is_placed_in_one_commit_and_is_idempotent_after_a_failover() {
     let mut bench = Fixture::cluster();
     bench.raise_level();
     let layout = declare(&[(&[1, 2, 3], 8191), (&[4], 12000), (&[5], 16383)]);
@@ -86,8 +85,10 @@ fn an_operator_who_cancels_a_move_stops_the_plan_until_the_layout_is_sent_again(
     accept(&mut bench, layout.clone());
     bench.done(begin_move());
     let migration = *bench.state.topology().migrations.keys().next().expect("one");
-    let cancel =
-        bench.command(None, Body::EndMigration { migration, end: MigrationOutcome::Aborted { why: String::new() } });
+    let cancel = bench.command(
+        None,
+        Body::EndMigration { migration, end: MigrationOutcome::Aborted { why: String::new() } },
+    );
     bench.apply(&cancel);
     assert_eq!(plan(&bench).progress, Progress::Stopped);
     assert_eq!(accept(&mut bench, layout).progress, Progress::Running);

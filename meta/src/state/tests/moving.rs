@@ -2,7 +2,10 @@
 //! of late and stale ones.
 
 use super::builders::{Fixture, node, range, register, shard};
-use crate::state::{ClusterRequest, Body, Done, MigrationOutcome, JoinRole, NodeEvent, Rejection, MigrationRequest, OpenDirection};
+use crate::state::{
+    Body, ClusterRequest, Done, JoinRole, MigrationOutcome, MigrationRequest, NodeEvent, OpenDirection,
+    Rejection,
+};
 use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, MigrationId, MigrationKind};
@@ -14,7 +17,12 @@ fn slot(n: u16) -> Slot {
 
 /// Returns the command that begins a migration of `slots` from shard 1 to shard 2.
 pub(super) fn begins(slots: SlotRange) -> Body {
-    let request = MigrationRequest { source: shard(1), target: Some(shard(2)), slots: vec![slots], way: MigrationKind::Copied };
+    let request = MigrationRequest {
+        source: shard(1),
+        target: Some(shard(2)),
+        slots: vec![slots],
+        way: MigrationKind::Copied,
+    };
     Body::BeginMigration { request, why: "asked for".into() }
 }
 
@@ -48,7 +56,7 @@ pub(super) fn everything_moves(bench: &mut Fixture) {
     bench.done(asks(5, ClusterRequest::SetConfigEpoch { epoch: ConfigEpoch(77) }));
 }
 
-/// Returns [`Bench::cluster`] at a feature level that supports migrations.
+/// Returns [`Fixture::cluster`] at a feature level that supports migrations.
 fn cluster() -> Fixture {
     let mut bench = Fixture::cluster();
     bench.raise_level();
@@ -99,7 +107,10 @@ fn an_aborted_migration_changes_nothing_and_its_id_is_not_reused() {
     let mut bench = cluster();
     let before = bench.state.topology().runs();
     bench.done(begins(range(0, 99)));
-    bench.done(Body::EndMigration { migration: id(1), end: MigrationOutcome::Aborted { why: "cancelled".into() } });
+    bench.done(Body::EndMigration {
+        migration: id(1),
+        end: MigrationOutcome::Aborted { why: "cancelled".into() },
+    });
     assert_eq!(bench.state.topology().runs(), before);
     assert_eq!(bench.done(begins(range(0, 99))), Done::MigrationBegun { migration: id(2) });
     let end = arrives(&bench, 1);
@@ -137,8 +148,10 @@ fn versions(bench: &Fixture, n: u16) -> [(u32, u32); 2] {
 #[test]
 fn a_slot_is_released_only_by_a_completed_or_aborted_migration() {
     let mut bench = cluster();
-    let undone =
-        |attempt| Body::EndMigration { migration: id(attempt), end: MigrationOutcome::Aborted { why: "cancelled".into() } };
+    let undone = |attempt| Body::EndMigration {
+        migration: id(attempt),
+        end: MigrationOutcome::Aborted { why: "cancelled".into() },
+    };
     bench.done(begins(range(0, 99)));
     bench.done(undone(1));
     assert_eq!(versions(&bench, 99), [(0, 0), (1, 0)]);
@@ -175,7 +188,10 @@ fn open_at_a_third_shard(level: Level) -> Fixture {
 fn a_slot_open_at_a_third_shard_is_not_copied_and_stays_open_there() {
     let mut bench = open_at_a_third_shard(Level::SIXTH);
     assert_eq!(bench.refused(begins(range(0, 99))), Rejection::SlotOpen { slot: slot(7) });
-    bench.done(asks(4, ClusterRequest::Open { slot: slot(7), side: Some(OpenDirection::Importing { from: node(1) }) }));
+    bench.done(asks(
+        4,
+        ClusterRequest::Open { slot: slot(7), side: Some(OpenDirection::Importing { from: node(1) }) },
+    ));
     bench.done(asks(4, ClusterRequest::Own { slot: slot(7), owner: node(4) }));
     let end = arrives(&bench, 1);
     bench.done(end);
@@ -210,11 +226,21 @@ fn invalid_cluster_requests_get_the_errors_of_redis() {
     let mut bench = cluster();
     let mut told = |n, ask| bench.refused(asks(n, ask)).redis_text().unwrap_or_default();
     let open = |side| ClusterRequest::Open { slot: slot(7), side: Some(side) };
-    assert_eq!(told(2, open(OpenDirection::Migrating { to: node(4) })), "Please use SETSLOT only with masters.");
+    assert_eq!(
+        told(2, open(OpenDirection::Migrating { to: node(4) })),
+        "Please use SETSLOT only with masters."
+    );
     assert_eq!(told(4, open(OpenDirection::Migrating { to: node(1) })), "I'm not the owner of hash slot 7");
-    assert_eq!(told(1, open(OpenDirection::Importing { from: node(4) })), "I'm already the owner of hash slot 7");
-    assert_eq!(told(1, ClusterRequest::DelSlots { ranges: vec![range(9000, 9000)] }), "Slot 9000 is already unassigned");
-    let twice = ClusterRequest::AddSlots { ranges: vec![range(9000, 9001), range(9001, 9001)], new_shard: shard(9) };
+    assert_eq!(
+        told(1, open(OpenDirection::Importing { from: node(4) })),
+        "I'm already the owner of hash slot 7"
+    );
+    assert_eq!(
+        told(1, ClusterRequest::DelSlots { ranges: vec![range(9000, 9000)] }),
+        "Slot 9000 is already unassigned"
+    );
+    let twice =
+        ClusterRequest::AddSlots { ranges: vec![range(9000, 9001), range(9001, 9001)], new_shard: shard(9) };
     assert_eq!(told(1, twice), "Slot 9001 specified multiple times");
 }
 
@@ -254,7 +280,8 @@ fn the_first_meet_creates_the_cluster_and_later_ones_need_a_member() {
     let mut bench = Fixture::founded();
     bench.raise_level();
     (1..=4).for_each(|n| drop(bench.done(Body::Register(register(n, u32::from(n), None)))));
-    let meet = |n, peer| asks(n, ClusterRequest::Meet { peer: node(peer), new_shards: [shard(n), shard(peer)] });
+    let meet =
+        |n, peer| asks(n, ClusterRequest::Meet { peer: node(peer), new_shards: [shard(n), shard(peer)] });
     bench.done(meet(1, 2));
     let of = |bench: &Fixture, n| bench.state.topology().nodes[&node(n)].shard;
     assert_eq!([1, 2, 3].map(|n| of(&bench, n)), [Some(shard(1)), Some(shard(2)), None]);
@@ -297,9 +324,15 @@ fn the_last_copy_of_a_shard_cannot_be_forgotten_after_its_primary_died() {
 fn an_epoch_is_raised_above_all_others_unless_it_is_the_highest() {
     let mut bench = cluster();
     let highest = bench.state.topology().config_epoch;
-    assert_eq!(bench.done(asks(4, ClusterRequest::BumpEpoch)), Done::EpochBumped { epoch: highest, higher: false });
+    assert_eq!(
+        bench.done(asks(4, ClusterRequest::BumpEpoch)),
+        Done::EpochBumped { epoch: highest, higher: false }
+    );
     let next = highest.next();
-    assert_eq!(bench.done(asks(1, ClusterRequest::BumpEpoch)), Done::EpochBumped { epoch: next, higher: true });
+    assert_eq!(
+        bench.done(asks(1, ClusterRequest::BumpEpoch)),
+        Done::EpochBumped { epoch: next, higher: true }
+    );
     assert_eq!(bench.state.topology().shards[&shard(1)].config_epoch, next);
 }
 

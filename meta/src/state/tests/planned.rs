@@ -169,8 +169,10 @@ fn a_note_that_the_history_has_forgotten_is_not_written_again() {
     let mut bench = Fixture::cluster();
     bench.done(Body::Raise { level: Level::SECOND, evidence: "3 meta servers".into() });
     bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
-    let news =
-        [NodeEvent::FirstServed { epoch: ShardEpoch(1) }, NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 }];
+    let news = [
+        NodeEvent::FirstServed { epoch: ShardEpoch(1) },
+        NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 },
+    ];
     let note = |what| Body::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
     for what in news {
         bench.done(note(what));

@@ -35,8 +35,12 @@ fn restore_keeps_nodes_and_slots_aborts_attempts_and_begins_a_generation() {
         last_attempt,
         why: why(),
     });
-    let request =
-        MigrationRequest { source: shard(1), target: Some(shard(2)), slots: vec![range(0, 9)], way: MigrationKind::Copied };
+    let request = MigrationRequest {
+        source: shard(1),
+        target: Some(shard(2)),
+        slots: vec![range(0, 9)],
+        way: MigrationKind::Copied,
+    };
     bench.done(Body::BeginMigration { request, why: why() });
     let lost = bench.state.topology().clone();
     // The restore shares a log entry with the next command.

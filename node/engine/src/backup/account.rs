@@ -29,7 +29,8 @@ pub struct AdoptionReport {
     pub version: Version,
     /// Whether the current incarnation received that state from the meta group. A state loaded from disk may
     /// be older than what the previous incarnation acted on.
-    #[serde(rename = "has_lived_on")] pub is_state_current: bool,
+    #[serde(rename = "has_lived_on")]
+    pub is_state_current: bool,
     /// Whether the node holds a lease.
     pub has_lease: bool,
     /// How much longer a lease of any node may last, in milliseconds.

@@ -9,8 +9,8 @@
 use super::wire::Reply;
 use super::{Refusal, STEP_BYTES, STEP_TIME, has_lease};
 use crate::backup::Backups;
-use crate::migration::yield_to_clients;
 use crate::migration::relay::Relay;
+use crate::migration::yield_to_clients;
 use crate::replication::snapshot::{PieceTaker, SlotSelection};
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::StreamCursor;
@@ -45,7 +45,8 @@ pub(super) struct Export<'a> {
 impl<'a> Export<'a> {
     /// Starts an export of `slots`. The caller must have made the node keep a log (`count_readers`).
     pub(super) fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
-        let (copy, slots, epoch) = (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.primary_epoch());
+        let (copy, slots, epoch) =
+            (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.primary_epoch());
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
         let taking = PieceTaker::new(&core.engine, copy, SlotSelection::Some(Arc::clone(&slots)));
@@ -103,7 +104,9 @@ impl<'a> Export<'a> {
             let (all, position) = core.engine.log.lock_all_and_seal();
             let leads = || core.engine.log.primary_epoch() == epoch && has_lease(&core);
             let keys = if leads() { keys_of(&all, &slots) } else { Err(Refusal::NotPrimary) };
-            tell.send((keys, position)).is_ok() && going.recv_timeout(limit.min(CUT_PAUSE_MAX)).is_ok() && leads()
+            tell.send((keys, position)).is_ok()
+                && going.recv_timeout(limit.min(CUT_PAUSE_MAX)).is_ok()
+                && leads()
         });
         let (keys, position) = told.await.map_err(|_| Refusal::Stopping)?;
         let keys = keys?;

@@ -22,7 +22,7 @@ pub mod wire;
 use crate::engine::Engine;
 use crate::engine::group_binding::AdoptionError;
 use crate::engine::offload::Offload;
-use crate::log::{FrameError, BacklogError};
+use crate::log::{BacklogError, FrameError};
 use crate::store::codec::DecodeError;
 use crate::store::{Access, Lane};
 use capstan_proto::slot::Slot;

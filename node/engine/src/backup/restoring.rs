@@ -12,7 +12,7 @@
 
 use super::sums::PAUSE_MAX;
 use super::wire::{ExistingKeys, Reply};
-use super::{Refusal, STEP_BYTES, STEP_TIME, run_blocking, check_serving};
+use super::{Refusal, STEP_BYTES, STEP_TIME, check_serving, run_blocking};
 use crate::backup::Backups;
 use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
@@ -77,7 +77,9 @@ impl Restoring {
     pub(super) fn apply_to_shadow(mut self, core: &Backups, mut load: &[u8]) -> Result<Self, Refusal> {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
-            (effect.db == 0 && self.slots.has(effect.slot)).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
+            (effect.db == 0 && self.slots.has(effect.slot))
+                .then_some(())
+                .ok_or(Refusal::UnexpectedRequest)?;
             let needed = effect.change.level();
             (needed <= core.engine.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
@@ -203,13 +205,14 @@ impl Restoring {
     }
 }
 
-/// Returns the bytes of a slot's keys and their table. An empty slot counts as 0, even if its table is still allocated.
+/// Returns the bytes of a slot's keys and their table. An empty slot counts as 0, even if its table is still
+/// allocated.
 fn bytes_of_keys(table: &SlotTable) -> usize {
     if table.is_empty() { 0 } else { table.occupied() }
 }
 
-/// Estimates the size of the client write that produced `change`. A long string arrives as a `Room` (its full length) and then
-/// in parts, so its length counts instead of the encoded size.
+/// Estimates the size of the client write that produced `change`. A long string arrives as a `Room` (its full
+/// length) and then in parts, so its length counts instead of the encoded size.
 fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
     if let Change::Key(KeyChange::Room(Room { kind: Kind::Text, size, .. })) = change {
         size as usize

@@ -116,7 +116,8 @@ impl Session<'_> {
             }
             Request::Take => {
                 let restoring = begun(self.restoring.take())?;
-                let restoring = run_blocking(core, move |core| restoring.apply_to_shadow(core, &load)).await?;
+                let restoring =
+                    run_blocking(core, move |core| restoring.apply_to_shadow(core, &load)).await?;
                 reply.keys = self.restoring.insert(restoring).keys();
             }
             Request::Put(present) => {
@@ -124,10 +125,8 @@ impl Session<'_> {
                 reply = self.restoring.insert(restoring).progress(core);
             }
             Request::Sync(position) => {
-                let synced = tokio::time::timeout(
-                    PAUSE_MAX,
-                    core.engine.log.wal().until_durable(position.batch.0),
-                );
+                let synced =
+                    tokio::time::timeout(PAUSE_MAX, core.engine.log.wal().until_durable(position.batch.0));
                 reply.done = core.engine.log.holds(position) && synced.await.is_ok();
             }
             Request::Epochs(shard) => reply = epochs(core, shard)?,
@@ -146,8 +145,12 @@ impl Session<'_> {
                 (reply, self.cursor) = run_blocking(core, move |core| sums::next(core, cursor)).await?;
             }
             Request::SumAt(position, slots) => reply = sums::at(core, pause, position, slots).await?,
-            Request::Account(known) => reply = run_blocking(core, move |core| account::report(core, known)).await?,
-            Request::Obey(group, servers) => group_binding::switch_group(&core.engine, group, servers).await?,
+            Request::Account(known) => {
+                reply = run_blocking(core, move |core| account::report(core, known)).await?
+            }
+            Request::Obey(group, servers) => {
+                group_binding::switch_group(&core.engine, group, servers).await?
+            }
         }
         Ok(reply)
     }

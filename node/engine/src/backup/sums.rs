@@ -5,7 +5,7 @@
 //! Nothing is written to the log, and the primary never waits for a replica.
 
 use super::wire::{Reply, SlotChecksum};
-use super::{Refusal, run_blocking, has_lease};
+use super::{Refusal, has_lease, run_blocking};
 use crate::backup::Backups;
 use crate::log::Drained;
 use crate::rdb::crc64;

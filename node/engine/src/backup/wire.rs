@@ -104,7 +104,8 @@ pub struct Reply {
     pub time: UnixMs,
     /// Bulk data, sent in a separate block.
     #[serde(skip)]
-    #[serde(rename = "load")] pub payload: Vec<u8>,
+    #[serde(rename = "load")]
+    pub payload: Vec<u8>,
 }
 
 /// The key count and checksum of a slot.

@@ -1,7 +1,7 @@
 //! The admin port: a second RESP port, and the only one that accepts Dragonfly's cluster commands. The rules
 //! of the client port apply to it too.
 
-use super::{Config, Key, BindPolicy, PEER_PORT_OFFSET};
+use super::{BindPolicy, Config, Key, PEER_PORT_OFFSET};
 
 impl Config {
     /// The admin port, if there is one.

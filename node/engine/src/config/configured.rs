@@ -1,7 +1,7 @@
 //! The values that a node was started with, and which of them have no effect on it.
 
 use super::load::Source;
-use super::{Config, Key, Row, Scope, Mutability};
+use super::{Config, Key, Mutability, Row, Scope};
 use capstan_proto::settings::ClusterSetting;
 
 /// A value from the file, the environment or a flag.

@@ -18,8 +18,8 @@ fn pairs(text: &str) -> Option<Vec<[u64; 2]>> {
 }
 
 impl Config {
-    /// Gives `save` Redis' default on a standalone node that has a data directory and no WAL, unless an operator has set it.
-    /// Runs at the start and after each CONFIG SET, which may have turned the WAL off.
+    /// Gives `save` Redis' default on a standalone node that has a data directory and no WAL, unless an
+    /// operator has set it. Runs at the start and after each CONFIG SET, which may have turned the WAL off.
     pub(super) fn apply_default_save(&self) {
         let mut book = self.book.lock();
         // CONFIG REWRITE empties `unsaved`, so the fact is recorded separately.

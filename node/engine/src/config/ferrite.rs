@@ -111,7 +111,9 @@ pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(),
                     implied.extend([pair.entry("tls-port", "6380"), pair.entry("tls-auth-clients", "no")]);
                 }
                 _ if is_unset && has_address => {}
-                (_, Some(name)) => contents.entries.extend(pair.entries(name)?.into_iter().map(translate_value)),
+                (_, Some(name)) => {
+                    contents.entries.extend(pair.entries(name)?.into_iter().map(translate_value))
+                }
                 (written, None) => {
                     let why = REASONS.iter().find(|(key, _)| *key == written).map_or("", |(_, why)| *why);
                     contents.ignored.push((written.to_owned(), why));
@@ -162,8 +164,9 @@ fn setting(table: &str, pair: &Pair) -> Option<&'static str> {
 }
 
 fn translate_value(entry: Entry) -> Entry {
-    let word =
-        VALUE_ALIASES.iter().find(|(name, word, _)| *name == entry.name && entry.value.eq_ignore_ascii_case(word));
+    let word = VALUE_ALIASES
+        .iter()
+        .find(|(name, word, _)| *name == entry.name && entry.value.eq_ignore_ascii_case(word));
     match word {
         Some((_, _, ours)) => Entry { value: (*ours).to_owned(), ..entry },
         None => entry,

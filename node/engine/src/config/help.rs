@@ -1,6 +1,6 @@
 //! How a setting is described in `--help` and in the reference: its values, its unit and its default.
 
-use super::{Key, Kind, Row, Scope, Mutability};
+use super::{Key, Kind, Mutability, Row, Scope};
 
 /// The largest maximum that is shown. A larger one is just the limit of the integer type.
 const MAX_SHOWN: i64 = i32::MAX as i64 - 1;

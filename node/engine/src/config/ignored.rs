@@ -1,4 +1,5 @@
-//! CONFIG SET of the directives that only tune Redis. A node checks and remembers their values, and is not affected by them.
+//! CONFIG SET of the directives that only tune Redis. A node checks and remembers their values, and is not
+//! affected by them.
 
 use super::foreign::{self, Directive, Omission};
 use super::{Config, memory};
@@ -46,7 +47,8 @@ fn canonical_name(directive: Directive) -> String {
 }
 
 impl Config {
-    /// Logs the directives without effect among the pairs of a successful CONFIG SET, and remembers them for CONFIG GET.
+    /// Logs the directives without effect among the pairs of a successful CONFIG SET, and remembers them for
+    /// CONFIG GET.
     pub fn note_ignored(&self, pairs: &[(&[u8], &[u8])]) {
         for (name, value) in pairs {
             let Some(directive) = foreign::find(&String::from_utf8_lossy(name)) else { continue };
@@ -54,7 +56,8 @@ impl Config {
             if !value.eq_ignore_ascii_case(default) {
                 tracing::warn!(setting = directive.name, "this setting of Redis has no effect in Capstan");
             }
-            // `Harmless("")` marks a tuning directive. Other accepted values are defaults or credentials, and are not stored.
+            // `Harmless("")` marks a tuning directive. Other accepted values are defaults or credentials, and
+            // are not stored.
             if directive.omission(&value) != Omission::Harmless("") {
                 continue;
             }

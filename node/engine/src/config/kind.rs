@@ -12,24 +12,13 @@ pub enum Kind {
     /// `yes` or `no`.
     YesNo,
     /// An integer in the inclusive range from `min` to `max`.
-    Int {
-        min: i64,
-        max: i64,
-    },
+    Int { min: i64, max: i64 },
     /// A power of two up to `max`.
-    PowerOfTwo {
-        max: i64,
-    },
+    PowerOfTwo { max: i64 },
     /// An integer from 0 to `max`. A value below `floor` is raised to `floor`, with a warning.
-    Floored {
-        floor: i64,
-        max: i64,
-    },
+    Floored { floor: i64, max: i64 },
     /// A size from `min` to `max` bytes, optionally written with a unit.
-    Memory {
-        min: i64,
-        max: i64,
-    },
+    Memory { min: i64, max: i64 },
     /// One of several words.
     Choice {
         /// All values that Redis knows.

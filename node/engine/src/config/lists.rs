@@ -41,7 +41,8 @@ impl Config {
             let lines = earlier.unwrap_or_default().lines().chain(text.lines());
             return Ok(Value::Text(Vec::from_iter(lines.filter(|line| !line.is_empty())).join("\n")));
         }
-        // `save ""` drops the earlier pairs. Each line is checked alone, so that two halves do not make a pair.
+        // `save ""` drops the earlier pairs. Each line is checked alone, so that two halves do not make a
+        // pair.
         let value = self.read(row, text)?;
         match earlier.filter(|_| row.name == "save" && !text.trim().is_empty()) {
             Some(earlier) => self.read(row, &format!("{earlier} {text}")),

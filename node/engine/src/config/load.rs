@@ -79,7 +79,8 @@ pub fn load_from(
     let flags: Vec<(String, String)> = flags.into_iter().collect();
     let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
     for row in ROWS.iter().filter(|row| !is_flag(row.key)) {
-        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan, and likewise for capstan-metrics.
+        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan, and likewise
+        // for capstan-metrics.
         let is_ours = |value: &String| !row.name.ends_with("port") || !value.starts_with("tcp://");
         if let Some((name, value)) = row
             .names()

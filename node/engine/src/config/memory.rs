@@ -1,5 +1,5 @@
-//! Amounts of memory as people write them: `512mb`, `1g`, `1048576`. Units are Redis': `k` is 1000, `kb` is 1024.
-//! Also the values of `maxmemory-policy` and `maxmemory-clients`.
+//! Amounts of memory as people write them: `512mb`, `1g`, `1048576`. Units are Redis': `k` is 1000, `kb`
+//! is 1024. Also the values of `maxmemory-policy` and `maxmemory-clients`.
 
 use super::units::Unit;
 use super::{Config, Key};

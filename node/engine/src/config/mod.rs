@@ -29,7 +29,7 @@ pub mod units;
 
 pub use kind::{Kind, Value};
 pub use output_limits::{Limit, OutputLimits, Verdict};
-pub use rows::{Key, ROWS, Row, Scope, Mutability};
+pub use rows::{Key, Mutability, ROWS, Row, Scope};
 
 pub use mode::{Mode, PEER_PORT_OFFSET};
 

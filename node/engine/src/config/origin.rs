@@ -118,7 +118,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         let names = Vec::from_iter(others.iter().map(|(name, _)| name.as_str())).join(", ");
         warnings.push(format!("these settings have no effect in Capstan and are ignored: {names}"));
     }
-    // Without `bind`, Redis listens on all addresses, and serves other hosts if it has a password or is not protected.
+    // Without `bind`, Redis listens on all addresses, and serves other hosts if it has a password or is not
+    // protected.
     let has_login =
         [Key::Requirepass, Key::Aclfile, Key::User].iter().any(|key| !config.text(*key).is_empty());
     let was_open = has_login || origin.ignored.contains_key("protected-mode");

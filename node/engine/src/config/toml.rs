@@ -1,4 +1,5 @@
-//! The TOML file: settings as `name = value` at the top level, and Ferrite's tables, which [`super::ferrite`] translates.
+//! The TOML file: settings as `name = value` at the top level, and Ferrite's tables, which [`super::ferrite`]
+//! translates.
 //!
 //! Pure. A rewrite changes values, and leaves comments, order and line endings as they are.
 

@@ -1,13 +1,16 @@
-//! Durations and sizes with units, such as `500ms`, `1h30m` and `16GiB`, for settings and command-line flags. Pure.
+//! Durations and sizes with units, such as `500ms`, `1h30m` and `16GiB`, for settings and command-line flags.
+//! Pure.
 //!
-//! Units exist only in input and in text for people. Values are stored, replicated and reported as plain numbers.
+//! Units exist only in input and in text for people. Values are stored, replicated and reported as plain
+//! numbers.
 
 use super::kind::{Kind, Value};
 use super::rows::{self, Row};
 
 const SECOND_US: u64 = 1_000_000;
 
-/// Suffixes of durations in microseconds, largest first. They are case-sensitive, because `1M` could mean a month.
+/// Suffixes of durations in microseconds, largest first. They are case-sensitive, because `1M` could mean a
+/// month.
 const DURATIONS: &[(&str, u64)] = &[
     ("d", 86_400 * SECOND_US),
     ("h", 3600 * SECOND_US),
@@ -159,7 +162,8 @@ impl Unit {
         Ok(times_scale(whole)? + numerator / denominator)
     }
 
-    /// Formats `count` of this unit with the largest suffix that is exact, so that [`Self::parse`] reads it back.
+    /// Formats `count` of this unit with the largest suffix that is exact, so that [`Self::parse`] reads it
+    /// back.
     #[must_use]
     pub fn format(self, count: u64) -> String {
         let total = u128::from(count) * u128::from(self.scale());
@@ -201,7 +205,8 @@ impl Row {
         }
     }
 
-    /// Reads a value of this setting, with or without a unit. The error is the reason in CONFIG SET's error reply.
+    /// Reads a value of this setting, with or without a unit. The error is the reason in CONFIG SET's error
+    /// reply.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         match self.without_unit(text) {
             Ok(plain) => self.kind.read(&plain),
@@ -219,7 +224,8 @@ impl Row {
     }
 }
 
-/// Formats the stored `value` of the setting `name` for people. A value that is no duration or size stays as it is.
+/// Formats the stored `value` of the setting `name` for people. A value that is no duration or size stays as
+/// it is.
 #[must_use]
 pub fn with_unit(name: &str, value: &str) -> String {
     match rows::find(name).and_then(Row::base_unit).zip(value.parse().ok()) {
@@ -231,7 +237,7 @@ pub fn with_unit(name: &str, value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Key, ROWS, Mutability, load};
+    use crate::config::{Config, Key, Mutability, ROWS, load};
     use Unit::{Bytes, Days, Microseconds, Milliseconds, Minutes, Seconds};
 
     #[test]

@@ -62,7 +62,8 @@ pub fn resume() {
 #[inline]
 #[must_use]
 pub fn gathers(len: usize) -> bool {
-    len <= GATHERED_REPLY_BYTES_MAX && GATHERED.with_borrow(|gathered| gathered.is_enabled && !gathered.is_suspended)
+    len <= GATHERED_REPLY_BYTES_MAX
+        && GATHERED.with_borrow(|gathered| gathered.is_enabled && !gathered.is_suspended)
 }
 
 /// Defers writing the replies of `outbox` until this thread parks or has gathered too many.

@@ -68,7 +68,8 @@ impl Gathering {
     pub fn begin(core: &Arc<Engine>, slot: Slot) -> Self {
         let shared = Arc::clone(core);
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
-        let (until, slots) = (PauseUntil::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
+        let (until, slots) =
+            (PauseUntil::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
         core.hold.begin_slots(core.env.clock.boot(), WAIT_MAX, until, slots);
         core.gatherings.slots.lock().insert(number, (slot, false));
         core.update_slot_access();

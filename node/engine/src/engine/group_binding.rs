@@ -79,7 +79,11 @@ impl GroupBinding {
 }
 
 /// Binds this node to `group`, for this and all later incarnations.
-pub(crate) async fn switch_group(core: &Engine, group: GroupId, servers: String) -> Result<(), AdoptionError> {
+pub(crate) async fn switch_group(
+    core: &Engine,
+    group: GroupId,
+    servers: String,
+) -> Result<(), AdoptionError> {
     let adoption = Adoption { group, servers, instead_of: core.config.text(Key::Meta).to_string() };
     let orders = core.group_binding.requests.get().ok_or(AdoptionError::NoControl)?;
     let (done, outcome) = oneshot::channel();

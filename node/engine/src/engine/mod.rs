@@ -1,11 +1,12 @@
-//! The engine joins the data, its log and this node's view of the cluster, and decides when a reply may leave.
+//! The engine joins the data, its log and this node's view of the cluster, and decides when a reply may
+//! leave.
 //!
 //! Each part above it has a handle of its own, which holds that part's state and the [`Engine`].
 
 pub mod addresses;
-pub mod group_binding;
 pub mod flush;
 pub mod gathering;
+pub mod group_binding;
 pub mod memory;
 pub mod offload;
 pub mod outbox;
@@ -24,11 +25,11 @@ use crate::log::Log;
 use crate::scripting::{LibraryStore, ScriptCache};
 use crate::store::{Access, Lanes};
 use crate::view::View;
-use crate::view::slot_pause::SlotPauses;
 use crate::view::moves::Moves;
 use crate::view::report::Report;
 use crate::view::role::Role;
 use crate::view::serving::Serving;
+use crate::view::slot_pause::SlotPauses;
 use arc_swap::ArcSwap;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{NodeId, ShardId};

@@ -51,7 +51,8 @@ mod tests {
     fn a_few_large_buffers_are_kept_however_many_small_ones_are_idle() {
         (0..IDLE_BUFFERS_MAX / 2).for_each(|_| give_back(Vec::with_capacity(SMALL_BUFFER_BYTES)));
         (0..IDLE_BUFFERS_MAX).for_each(|_| give_back(Vec::with_capacity(FLUSH_BYTES)));
-        let large = std::iter::repeat_with(borrow).take_while(|buffer| buffer.capacity() > SMALL_BUFFER_BYTES);
+        let large =
+            std::iter::repeat_with(borrow).take_while(|buffer| buffer.capacity() > SMALL_BUFFER_BYTES);
         assert_eq!(large.count(), IDLE_LARGE_BUFFERS_MAX);
     }
 }

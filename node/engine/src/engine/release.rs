@@ -60,7 +60,8 @@ impl ReleaseQueue {
         loop {
             {
                 let mut waiting = self.waiting.lock();
-                while taken.len() < DEQUEUE_MAX && waiting.front().is_some_and(|(number, _)| *number <= batch) {
+                while taken.len() < DEQUEUE_MAX && waiting.front().is_some_and(|(number, _)| *number <= batch)
+                {
                     taken.extend(waiting.pop_front().map(|(_, outbox)| outbox));
                 }
                 if taken.is_empty() {

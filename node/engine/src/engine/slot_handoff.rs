@@ -12,9 +12,9 @@
 use crate::engine::Engine;
 use crate::store::{Access, Lane};
 use crate::view::View;
-use crate::view::slot_pause::PauseUntil;
 use crate::view::lease::Lead;
 use crate::view::report::FailoverPause;
+use crate::view::slot_pause::PauseUntil;
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
@@ -147,7 +147,11 @@ pub fn end(core: &Engine, topology: &Topology) {
             "clients of the migrating slots are resumed"
         );
         if state.requested.contains_key(&id) {
-            core.report.set_last_pause(FailoverPause { shard: id.source, attempt: id.attempt, duration: hold });
+            core.report.set_last_pause(FailoverPause {
+                shard: id.source,
+                attempt: id.attempt,
+                duration: hold,
+            });
             core.moves().record_pause(id, hold);
         }
     }
@@ -169,7 +173,11 @@ pub fn settle(core: &Engine) {
     };
     // Skip copying migrations: their key counts are not needed, and counting is slow.
     let counted = held.iter().filter(|migration| migration.way != MigrationKind::Copied);
-    report_stopped(core, lead, counted.map(|migration| (migration.id, count_live_keys(core, migration))).collect());
+    report_stopped(
+        core,
+        lead,
+        counted.map(|migration| (migration.id, count_live_keys(core, migration))).collect(),
+    );
 }
 
 /// Reports that a copying migration's slots are no longer served. The caller has locked each of their lanes
@@ -192,7 +200,8 @@ pub(crate) fn cancel_pause(core: &Engine, lead: Lead, id: MigrationId) {
 fn report_stopped(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
     let state = core.slot_handoff.0.lock();
     let Some((present, held)) = &state.in_force else { return core.report.set_stopped_serving(None) };
-    let mut told: BTreeMap<MigrationId, u64> = core.report.stopped_serving(Some(*present)).into_iter().collect();
+    let mut told: BTreeMap<MigrationId, u64> =
+        core.report.stopped_serving(Some(*present)).into_iter().collect();
     if lead == *present {
         told.extend(let_go);
     }

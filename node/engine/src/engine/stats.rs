@@ -1,7 +1,8 @@
 //! Counters of the node and of each command, cheap enough for the hot path.
 //!
-//! Calls are added once per run of equal commands in a batch. Time is measured for one batch in [`SAMPLE_EVERY`] and
-//! shared out among its commands, because two clock reads a command would cost more than a command does.
+//! Calls are added once per run of equal commands in a batch. Time is measured for one batch in
+//! [`SAMPLE_EVERY`] and shared out among its commands, because two clock reads a command would cost more than
+//! a command does.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};

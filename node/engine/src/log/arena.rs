@@ -155,7 +155,10 @@ mod tests {
         let mut seen = HashSet::new();
         for round in 0..50u8 {
             seen.insert(frame(&mut arena, &vec![round; SEGMENT_BYTES - FRAME_HEADER_BYTES]).as_ptr() as usize);
-            assert!(held[FRAME_HEADER_BYTES..].iter().all(|byte| *byte == 1), "a frame that is held was overwritten");
+            assert!(
+                held[FRAME_HEADER_BYTES..].iter().all(|byte| *byte == 1),
+                "a frame that is held was overwritten"
+            );
         }
         assert!(seen.len() <= 8, "{} segments for frames that are all gone", seen.len());
     }

@@ -7,8 +7,8 @@
 //! the order of operations that makes batch tags exact.
 
 use super::arena::Arena;
-use super::follower::{Pushed, FollowerState};
-use super::{Log, Shared, LogWanted};
+use super::follower::{FollowerState, Pushed};
+use super::{Log, LogWanted, Shared};
 use crate::store::LaneGuard;
 use crate::store::frame::{BODY_MAX, Frame, Kind};
 use crate::store::log::{LaneBits, Part};

@@ -134,7 +134,9 @@ impl Log {
     /// Enables or disables isolation detection, depending on whether the shard has replicas.
     pub(super) fn reset_contact(&self, wanted: LogWanted) {
         let matters = wanted == LogWanted::Yes;
-        self.update_contact(self.clock.boot(), |talk| *talk = ContactState { has_replicas: matters, unacked: None, ..*talk });
+        self.update_contact(self.clock.boot(), |talk| {
+            *talk = ContactState { has_replicas: matters, unacked: None, ..*talk }
+        });
     }
 
     /// Records whether any replica could take over, according to the newest cluster state.
@@ -193,7 +195,10 @@ mod tests {
 
     #[test]
     fn primary_without_running_replicas_is_never_isolated() {
-        for nobody in [ContactState { has_replicas: false, ..talk() }, ContactState { successors: Successors::AllStopped, ..talk() }] {
+        for nobody in [
+            ContactState { has_replicas: false, ..talk() },
+            ContactState { successors: Successors::AllStopped, ..talk() },
+        ] {
             let mut talk = nobody;
             talk.on_sent(7, ms(1100));
             assert!(!talk.is_lost(ms(9000)));

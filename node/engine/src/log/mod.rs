@@ -26,7 +26,7 @@ pub use crate::store::frame::{self, Frame, FrameError, Kind};
 pub use contact::Successors;
 pub use follower::{Follower, FollowerOut, FollowerStatus};
 pub use required::MinReplicas;
-pub use ring::{EpochStart, BacklogError, OutOfSequence};
+pub use ring::{BacklogError, EpochStart, OutOfSequence};
 
 use crate::config::Mode;
 use crate::store::Lanes;

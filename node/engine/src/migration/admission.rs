@@ -4,7 +4,7 @@
 //! source, and both must agree on the epochs of both shards. A target with an older or newer cluster state is
 //! refused, and retries shortly.
 
-use crate::replication::wire::migration::{Refusal, MigrationRequest};
+use crate::replication::wire::migration::{MigrationRequest, Refusal};
 use crate::view::View;
 use crate::view::lease::Lead;
 use capstan_proto::migration::{Migration, MigrationKind};
@@ -17,10 +17,13 @@ pub(super) fn admit(request: &MigrationRequest, view: &View) -> Result<(Lead, Mi
     }
     let source = topology.shards.get(&request.source).filter(|shard| view.leads(shard));
     let source = source.ok_or(Refusal::NotPrimary)?;
-    let fits = |migration: &&Migration| migration.way == MigrationKind::Copied && migration.target == Some(request.target);
+    let fits = |migration: &&Migration| {
+        migration.way == MigrationKind::Copied && migration.target == Some(request.target)
+    };
     let migration = topology.migrations.get(&request.id()).filter(fits).ok_or(Refusal::NoMigration)?;
     let asks = topology.shards.get(&request.target).is_some_and(|target| {
-        (target.epoch, target.primary, target.incarnation) == (request.target_epoch, request.node, request.incarnation)
+        (target.epoch, target.primary, target.incarnation)
+            == (request.target_epoch, request.node, request.incarnation)
     });
     match asks && source.epoch == request.source_epoch {
         true => Ok((Lead { shard: source.id, epoch: source.epoch }, migration.clone())),

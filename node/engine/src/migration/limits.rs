@@ -103,7 +103,8 @@ impl Throttle {
             return Duration::ZERO;
         }
         let rate = rate as f64;
-        self.ahead = (self.ahead - passed * rate).max(-THROTTLE_CREDIT_MAX.as_secs_f64() * rate) + bytes as f64;
+        self.ahead =
+            (self.ahead - passed * rate).max(-THROTTLE_CREDIT_MAX.as_secs_f64() * rate) + bytes as f64;
         Duration::try_from_secs_f64(self.ahead / rate).unwrap_or_default()
     }
 }
@@ -115,7 +116,8 @@ mod tests {
     #[test]
     fn permits_are_limited_and_memory_is_reserved_once() {
         let turns = Permits::default();
-        let (mut first, mut second) = (turns.try_acquire(2).expect("free"), turns.try_acquire(2).expect("free"));
+        let (mut first, mut second) =
+            (turns.try_acquire(2).expect("free"), turns.try_acquire(2).expect("free"));
         assert!(turns.try_acquire(2).is_none());
         assert_eq!((first.reserve(70, 100), second.reserve(70, 100)), (Ok(()), Err(30)));
         first.consume(20);

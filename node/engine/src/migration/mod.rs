@@ -62,7 +62,8 @@ impl Imports {
     pub fn follow(&mut self, core: &Arc<Migrations>, lead: Option<Lead>) {
         let topology = core.engine.topology();
         let wanted = |migration: &&Migration| {
-            migration.way == MigrationKind::Copied && lead.is_some_and(|lead| migration.target == Some(lead.shard))
+            migration.way == MigrationKind::Copied
+                && lead.is_some_and(|lead| migration.target == Some(lead.shard))
         };
         let wanted: BTreeMap<MigrationId, &Migration> =
             topology.migrations.values().filter(wanted).map(|migration| (migration.id, migration)).collect();

@@ -58,7 +58,8 @@ impl Rounds {
     /// Records a round that sent `bytes` in the time `took`, and decides what comes next.
     pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
         // The threshold is 13 ms after ten rounds, 37 ms after twenty, and one second after eighty.
-        if took <= SHORT_ROUND + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512) {
+        if took <= SHORT_ROUND + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512)
+        {
             return Verdict::CaughtUp;
         }
         // A round that is a third shorter than the last is good progress.
@@ -116,12 +117,20 @@ impl Pressure {
     /// Charges these write commands, and returns how long their replies must wait.
     #[inline]
     #[must_use]
-    pub fn delay_for<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: BootInstant) -> Duration {
+    pub fn delay_for<'c>(
+        &self,
+        writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>,
+        now: BootInstant,
+    ) -> Duration {
         if self.on.load(Relaxed) { self.longest(writes, now) } else { Duration::ZERO }
     }
 
     #[cold]
-    fn longest<'c>(&self, writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>, now: BootInstant) -> Duration {
+    fn longest<'c>(
+        &self,
+        writes: impl Iterator<Item = (&'c [KeyAt], Args<'c>)>,
+        now: BootInstant,
+    ) -> Duration {
         let mut slowed = self.slowed.lock();
         let pauses = writes.filter_map(|(keys, args)| {
             // In a cluster, all keys of a command are in one slot.
@@ -164,7 +173,11 @@ mod tests {
     #[test]
     fn price_bounds_the_write_rate_for_any_connections_and_pipelines() {
         for (connections, pipeline) in [(1, 1), (1, 1000), (1000, 1), (50, 64)] {
-            let mut line = Slowed { slots: Arc::default(), price: Duration::from_micros(20), paid_until: BootInstant(0) };
+            let mut line = Slowed {
+                slots: Arc::default(),
+                price: Duration::from_micros(20),
+                paid_until: BootInstant(0),
+            };
             let mut ready: std::collections::VecDeque<BootInstant> = vec![BootInstant(0); connections].into();
             let mut writes = 0;
             while let Some(now) = ready.pop_front().filter(|now| now.0 < 1_000_000_000) {

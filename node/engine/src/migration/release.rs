@@ -53,8 +53,10 @@ impl Unrecorded {
         }
         let Some(shard) = shard else { return };
         self.slots.retain(|slot| !is_explained(topology, shard, *slot));
-        let copied =
-            topology.migrations.values().filter(|it| it.way == MigrationKind::Copied && topology.level < Level::SIXTH);
+        let copied = topology
+            .migrations
+            .values()
+            .filter(|it| it.way == MigrationKind::Copied && topology.level < Level::SIXTH);
         let ours = copied.filter(|it| it.id.source == shard || it.target == Some(shard));
         self.slots.extend(ours.flat_map(|it| it.slots.iter().flat_map(SlotRange::slots)));
     }

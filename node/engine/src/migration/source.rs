@@ -12,13 +12,13 @@ use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
 use crate::config::Key;
 use crate::engine::slot_handoff;
-use crate::log::{FollowerOut, FrameError, BacklogError};
+use crate::log::{BacklogError, FollowerOut, FrameError};
 use crate::migration::Migrations;
 use crate::replication::scripts::{self, Recipient};
-use crate::replication::snapshot::{PieceTaker, SlotSelection, with_lane, put_mark};
-use crate::replication::wire::migration::{MigrationMessage, Refusal, MigrationRequest};
+use crate::replication::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
+use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, WireError};
-use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, COPY_WINDOW_BYTES};
+use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
 use crate::store::Access;
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::StreamCursor;
@@ -94,7 +94,18 @@ pub(crate) async fn serve(
     let slots = Arc::new(SlotSet::of(&migration.slots));
     let lanes: BTreeSet<usize> = slots.slots().map(|slot| core.engine.lanes.of(slot)).collect();
     let (taken, heard, has_let_go) = Default::default();
-    let session = Session { core, request, lead, migration, slots, lanes, out, confirmed_bytes: taken, ack_received: heard, has_paused: has_let_go };
+    let session = Session {
+        core,
+        request,
+        lead,
+        migration,
+        slots,
+        lanes,
+        out,
+        confirmed_bytes: taken,
+        ack_received: heard,
+        has_paused: has_let_go,
+    };
     let id = session.migration.id;
     let name = core.engine.topology().migration_name(id);
     tracing::info!(migration = name, target = %core.engine.topology().node_name(session.request.node), "migrating slots to another shard");
@@ -124,7 +135,9 @@ async fn admit(core: &Migrations, request: &MigrationRequest) -> Result<(Lead, M
     loop {
         let judged = admission::admit(request, &core.engine.view());
         match judged {
-            Ok((lead, _)) if core.engine.slot_handoff.is_paused(request.id(), lead) => return Err(Refusal::LetGo),
+            Ok((lead, _)) if core.engine.slot_handoff.is_paused(request.id(), lead) => {
+                return Err(Refusal::LetGo);
+            }
             Ok(judged) => return Ok(judged),
             Err(refusal) if core.engine.now() >= until => return Err(refusal),
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -181,7 +194,8 @@ impl Session<'_> {
     async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox) -> Endless {
         loop {
             while let Some(received) = inbox.pop()? {
-                let Received::Message(Message::Migration(MigrationMessage::Taken { bytes })) = received else {
+                let Received::Message(Message::Migration(MigrationMessage::Taken { bytes })) = received
+                else {
                     return Err(SourceError::UnexpectedMessage);
                 };
                 self.confirmed_bytes.fetch_max(bytes, Relaxed);
@@ -271,7 +285,8 @@ impl Session<'_> {
         loop {
             let (rate, now) =
                 (self.core.engine.topology().setting_number(MIGRATION_RATE), self.core.engine.now());
-            let wait = self.core.limits.throttle.lock().record_and_delay(std::mem::take(&mut bytes), rate, now);
+            let wait =
+                self.core.limits.throttle.lock().record_and_delay(std::mem::take(&mut bytes), rate, now);
             if wait.is_zero() {
                 return Ok(());
             }
@@ -364,7 +379,9 @@ impl Session<'_> {
             self.until_confirmed(course, course.sent).await?;
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
-                Verdict::CaughtUp if self.core.engine.pause_for_migration(&self.migration, self.lead) => return Ok(()),
+                Verdict::CaughtUp if self.core.engine.pause_for_migration(&self.migration, self.lead) => {
+                    return Ok(());
+                }
                 Verdict::CaughtUp => tokio::time::sleep(POLL_INTERVAL).await,
                 Verdict::Again(_) => {
                     tracing::debug!(took_ms = took.as_millis() as u64, "the target has not caught up yet")

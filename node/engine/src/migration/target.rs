@@ -9,19 +9,19 @@
 //! being paused.
 
 use super::limits::Permit;
-use super::{yield_to_clients, release, replica_acks};
+use super::{release, replica_acks, yield_to_clients};
 use crate::engine::memory::Incoming;
 use crate::migration::Migrations;
 use crate::replication::snapshot::with_lane;
-use crate::replication::wire::migration::{MigrationMessage, Refusal, MigrationRequest};
+use crate::replication::wire::migration::{MigrationMessage, MigrationRequest, Refusal};
 use crate::replication::wire::{Inbox, Message, Received, Side, WireError};
 use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};
 use crate::store::codec::DecodeError;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
-use crate::view::slot_pause::PauseUntil;
 use crate::view::lease::Lead;
 use crate::view::report::ImportProgress;
+use crate::view::slot_pause::PauseUntil;
 use capstan_proto::auth::Service;
 use capstan_proto::env::Stream;
 use capstan_proto::ids::{Position, ShardEpoch};
@@ -104,14 +104,20 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
 /// Waits until the promotable replicas have caught up. Retrying earlier would only put load on the source.
 async fn until_replicas_ready(core: &Migrations, migration: &Migration, lead: Lead) {
     let batch = core.engine.log.last().batch.0;
-    while tokio::time::timeout(ECHO_INTERVAL, replica_acks::until_replicated(&core.engine, lead.shard, batch)).await.is_err()
+    while tokio::time::timeout(ECHO_INTERVAL, replica_acks::until_replicated(&core.engine, lead.shard, batch))
+        .await
+        .is_err()
     {
         let trouble = match core.engine.log.in_sync().refuses_writes() {
             true => "the target has fewer in-sync replicas than min-in-sync: see `capstan shards`",
             false => "a replica of the target does not follow: see `capstan status`",
         };
         let trouble = trouble.to_owned();
-        core.engine.report.set_import_progress(lead, migration.id, ImportProgress { trouble, ..ImportProgress::default() });
+        core.engine.report.set_import_progress(
+            lead,
+            migration.id,
+            ImportProgress { trouble, ..ImportProgress::default() },
+        );
     }
 }
 
@@ -122,7 +128,11 @@ async fn acquire_permit<'c>(core: &'c Migrations, migration: &Migration, lead: L
         if let Some(turn) = turns.try_acquire(core.engine.topology().setting_number(MIGRATIONS_PER_NODE)) {
             return turn;
         }
-        core.engine.report.set_import_progress(lead, migration.id, ImportProgress { is_queued: true, ..ImportProgress::default() });
+        core.engine.report.set_import_progress(
+            lead,
+            migration.id,
+            ImportProgress { is_queued: true, ..ImportProgress::default() },
+        );
         // The limit may rise meanwhile.
         let _ = tokio::time::timeout(PERMIT_RETRY_INTERVAL, turns.ended()).await;
     }
@@ -223,7 +233,11 @@ struct Import<'a> {
 impl Import<'_> {
     /// Applies incoming effects up to the source's end marker, and waits until the promotable replicas have
     /// them. Returns the position from which the log contains the import.
-    async fn receive(&self, mut read: ReadHalf<Stream>, mut turn: Permit<'_>) -> Result<Position, TargetError> {
+    async fn receive(
+        &self,
+        mut read: ReadHalf<Stream>,
+        mut turn: Permit<'_>,
+    ) -> Result<Position, TargetError> {
         let mut inbox = Inbox::new(Side::Target);
         let mut status = ImportProgress { source: self.request.source_epoch, ..ImportProgress::default() };
         let (clock, mut begun) = (&self.core.engine.env.clock, SlotSet::default());
@@ -256,7 +270,9 @@ impl Import<'_> {
                     }
                     MigrationMessage::Keepalive => {}
                     MigrationMessage::End { bytes } => return self.end(bytes, status).await,
-                    MigrationMessage::Request(_) | MigrationMessage::Taken { .. } => return Err(TargetError::UnexpectedMessage),
+                    MigrationMessage::Request(_) | MigrationMessage::Taken { .. } => {
+                        return Err(TargetError::UnexpectedMessage);
+                    }
                 }
                 (status.slots, status.took) = (begun.count(), clock.boot().since(began));
                 self.core.engine.report.set_import_progress(self.lead, self.migration.id, status.clone());

@@ -10,14 +10,14 @@ use super::Persistence;
 use crate::engine::flush;
 use crate::engine::offload::Offload;
 use crate::log::wal::State;
-use crate::log::wal::error::Safeguard;
 use crate::log::wal::dir::WalDir;
-use crate::log::wal::format::{Manifest, FileName};
-use crate::log::wal::watermarks::{StreamPhase, SEGMENT_BYTES};
+use crate::log::wal::error::Safeguard;
+use crate::log::wal::format::{FileName, Manifest};
+use crate::log::wal::watermarks::{SEGMENT_BYTES, StreamPhase};
 use crate::log::{Drained, Frame, Kind};
 use crate::store::effect::KeyChange;
 use crate::store::frame::{BODY_MAX, FRAME_HEADER_BYTES};
-use crate::store::slot_stream::{self, Budget, StreamCursor, SlotPiece};
+use crate::store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
 use crate::store::{Change, Effect, Lane, codec};
 use bytes::{Bytes, BytesMut};
 use capstan_proto::env::{BootInstant, File};
@@ -71,7 +71,8 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
     let (journal, checkpoint) = (core.engine.log.wal(), core.engine.env.random.u64());
     let (files, path) = (Arc::clone(&dir.files), dir.path(FileName::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
-    let file = monitored_io(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
+    let file =
+        monitored_io(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
     let start = journal.change(|State { watermarks: ledger, .. }| {
         ledger.end_segment();
         let history = &ledger.current;
@@ -88,7 +89,8 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
     let (to, began) = (from.batch.0, core.engine.wall_time());
     let manifest = Manifest { stream, shard, from, to, epochs, checkpoint, began, ..Manifest::default() };
     let waiting = vec![FileName::Checkpoint(checkpoint).header().into()];
-    let mut writing = CheckpointWriter { core, file, manifest, waiting, written: 0, rested: (core.engine.now(), 0) };
+    let mut writing =
+        CheckpointWriter { core, file, manifest, waiting, written: 0, rested: (core.engine.now(), 0) };
     writing.copy().await?;
     let CheckpointWriter { file, manifest, .. } = writing;
     monitored_io(core, move || file.sync()).await?;
@@ -98,7 +100,9 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
         let state = journal.state.lock();
         match (&state.watermarks.current, &state.writing.failure) {
             (history, _) if history.stream != stream => Some(Err(CheckpointError::Cancelled)),
-            (history, _) if history.synced >= manifest.to || !Safeguard::AwaitLog.is_enabled() => Some(Ok(())),
+            (history, _) if history.synced >= manifest.to || !Safeguard::AwaitLog.is_enabled() => {
+                Some(Ok(()))
+            }
             // Give up, because the checkpoint itself may have taken the space that the WAL needs.
             (_, failure) => failure.clone().map(|why| Err(io::Error::other(why).into())),
         }
@@ -274,7 +278,8 @@ impl CheckpointWriter<'_> {
         flush::flush_gathered();
         let (clock, processed) = (&self.core.engine.env.clock, &self.core.engine.stats.processed);
         if clock.boot().since(self.rested.0) >= WORK_SLICE {
-            let is_awaited = self.core.engine.log.wal().state.lock().watermarks.phase == StreamPhase::AwaitingCheckpoint;
+            let is_awaited =
+                self.core.engine.log.wal().state.lock().watermarks.phase == StreamPhase::AwaitingCheckpoint;
             let before = processed.load(Relaxed);
             if before != self.rested.1 && !is_awaited {
                 tokio::time::sleep(REST_SLICE).await;

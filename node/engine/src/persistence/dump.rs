@@ -8,7 +8,7 @@ use super::frozen::Frozen;
 use super::{Persistence, versions};
 use crate::config::Mode;
 use crate::rdb::file::RdbWriter;
-use crate::store::{Access, Entry, LaneGuard, Lane, Lanes};
+use crate::store::{Access, Entry, Lane, LaneGuard, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_proto::env::UnixMs;
 use capstan_proto::library::Libraries;
@@ -143,7 +143,12 @@ impl Dump {
 
 /// Writes a dump and atomically replaces `path` once it is complete and fsynced. `on_progress` is called with
 /// the number of keys so far. Blocking.
-pub(super) fn write(core: &Persistence, path: &Path, moment: DumpConsistency, on_progress: impl Fn(u64)) -> io::Result<()> {
+pub(super) fn write(
+    core: &Persistence,
+    path: &Path,
+    moment: DumpConsistency,
+    on_progress: impl Fn(u64),
+) -> io::Result<()> {
     let part = path.with_added_extension("part");
     let swept = || core.engine.lanes.lock(0).node_wide_changes();
     let freezes = moment == DumpConsistency::PerSlot && core.engine.mode == Mode::Emulated;
@@ -154,7 +159,8 @@ pub(super) fn write(core: &Persistence, path: &Path, moment: DumpConsistency, on
         if freezes {
             dump.frozen.begin();
         }
-        let held = if moment == DumpConsistency::PointInTime { core.engine.lanes.lock_all() } else { Vec::new() };
+        let held =
+            if moment == DumpConsistency::PointInTime { core.engine.lanes.lock_all() } else { Vec::new() };
         while !dump.has_ended() {
             let piece = dump.piece(&core.engine.lanes, &held);
             file.write_all(&piece)?;
@@ -167,7 +173,8 @@ pub(super) fn write(core: &Persistence, path: &Path, moment: DumpConsistency, on
         }
         drop(held);
         let is_whole = dump.frozen.end() || !freezes;
-        Ok((!dump.is_outdated && (moment == DumpConsistency::PointInTime || is_whole && swept() == before)).then_some(file))
+        Ok((!dump.is_outdated && (moment == DumpConsistency::PointInTime || is_whole && swept() == before))
+            .then_some(file))
     };
     let write = || {
         let whole = (0..ATTEMPTS_MAX).find_map(|_| once().transpose());

@@ -9,7 +9,7 @@
 use crate::engine::group_binding::Adoption;
 use crate::view::saved::{self, Saved};
 use capstan_proto::codec::{self, CodecError};
-use capstan_proto::env::{Env, DirLock};
+use capstan_proto::env::{DirLock, Env};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
 use capstan_proto::topology::{ProcessPlace, Topology};
 use serde::{Deserialize, Serialize};

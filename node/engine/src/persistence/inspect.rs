@@ -53,7 +53,9 @@ fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
         Err(why) => report("identity", Verdict::Damaged, why.to_string()),
     }
     match data_dir.adoption() {
-        Ok(Some(it)) => report("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers)),
+        Ok(Some(it)) => {
+            report("adoption", Verdict::Sound, format!("by group {} at {}", it.group, it.servers))
+        }
         Ok(None) => {}
         Err(why) => report("adoption", Verdict::Damaged, why.to_string()),
     }
@@ -68,7 +70,9 @@ fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
     }
     let read = env.disk.read(&dir.join(libraries::NAME)).map_err(|error| error.to_string());
     match read.and_then(|bytes| bytes.map(|bytes| libraries::parse(&bytes)).transpose()) {
-        Ok(Some(all)) => report(libraries::NAME, Verdict::Sound, format!("function libraries: {}", all.len())),
+        Ok(Some(all)) => {
+            report(libraries::NAME, Verdict::Sound, format!("function libraries: {}", all.len()))
+        }
         Ok(None) => {}
         Err(why) => report(libraries::NAME, Verdict::Damaged, why),
     }

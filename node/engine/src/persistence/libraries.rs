@@ -1,7 +1,7 @@
 //! The file `functions` in the data directory.
 //!
-//! On a standalone node with a WAL it holds the libraries in force, and a change is synced to it before it takes effect. On a
-//! node of a cluster it holds imported libraries until the cluster state has them.
+//! On a standalone node with a WAL it holds the libraries in force, and a change is synced to it before it
+//! takes effect. On a node of a cluster it holds imported libraries until the cluster state has them.
 
 use super::import::sources::Source;
 use super::import::{ImportError, free_name};

@@ -9,7 +9,7 @@ use crate::config::Key;
 use crate::engine::offload::Offload;
 use crate::engine::stopping::SHUTDOWN_GRACE;
 use crate::log::wal::dir::WalDir;
-use crate::log::wal::watermarks::{StreamPhase, Watermarks, FsyncPolicy};
+use crate::log::wal::watermarks::{FsyncPolicy, StreamPhase, Watermarks};
 use crate::log::wal::{Job, State, file_check};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Position;
@@ -132,7 +132,9 @@ pub async fn close(core: &Persistence) -> Closed {
     }
     let mut closed = Closed { is_busy: !task.is_finished(), failure: None };
     task.abort();
-    if (journal.is_on() || is_wal_configured(core)) && journal.durable() < Some(core.engine.log.last().batch.0) {
+    if (journal.is_on() || is_wal_configured(core))
+        && journal.durable() < Some(core.engine.log.last().batch.0)
+    {
         tracing::warn!(synced = journal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
         // A replica in a full sync has nothing on its disk either, but that is not a failure.
         closed.failure = match journal.disk_failure() {
@@ -210,7 +212,9 @@ fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootIn
         let state = journal.state.lock();
         let sync = state.syncing.since.filter(|_| state.watermarks.waits_for_syncs());
         let (gate, call) = (state.watermarks.gate(), sync.or(state.writing.since));
-        let waits = core.engine.log.primary_epoch().0 != 0 && state.watermarks.phase == StreamPhase::Active && gate < sent;
+        let waits = core.engine.log.primary_epoch().0 != 0
+            && state.watermarks.phase == StreamPhase::Active
+            && gate < sent;
         call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
     };
     let ahead = wait.map(|wait| core.engine.log.have_synced(wait.batch)).unwrap_or_default();
@@ -229,7 +233,9 @@ fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootIn
     };
     if by != journal.outrun().0 {
         if !by.is_empty() {
-            tracing::warn!("writers wait for this disk while a replica's disk responds: asking the replica to take over");
+            tracing::warn!(
+                "writers wait for this disk while a replica's disk responds: asking the replica to take over"
+            );
         }
         journal.change(|state| (state.outrun_by, state.outrun_at) = (by, Some(now)));
         journal.health.send_modify(|_| ());
@@ -295,7 +301,8 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
         // No disk I/O happens here.
         if is_stuck || queued > 0 {
             journal.change(|State { watermarks: ledger, .. }| {
-                (is_stuck && queued > FAILED_QUEUE_BYTES_MAX).then(|| ledger.restart_stream(ledger.current.last))
+                (is_stuck && queued > FAILED_QUEUE_BYTES_MAX)
+                    .then(|| ledger.restart_stream(ledger.current.last))
             });
         }
         core.engine.releases.release(&core.engine, core.engine.log.sent());
@@ -304,8 +311,14 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
 }
 
 /// Returns whether a checkpoint should start now.
-fn is_due(ledger: &Watermarks, last: &Checkpoints, (percentage, size_min): (u64, u64), now: BootInstant) -> bool {
-    let (rested, took, grown) = (now.since(last.ended), last.took.unwrap_or_default(), ledger.current.bytes_since_checkpoint);
+fn is_due(
+    ledger: &Watermarks,
+    last: &Checkpoints,
+    (percentage, size_min): (u64, u64),
+    now: BootInstant,
+) -> bool {
+    let (rested, took, grown) =
+        (now.since(last.ended), last.took.unwrap_or_default(), ledger.current.bytes_since_checkpoint);
     let is_long = percentage > 0
         && last.bytes + grown >= size_min
         && grown.saturating_mul(100) > last.bytes.saturating_mul(percentage);
@@ -318,8 +331,12 @@ fn is_due(ledger: &Watermarks, last: &Checkpoints, (percentage, size_min): (u64,
     };
     match ledger.phase {
         StreamPhase::Off => false,
-        StreamPhase::Enabling | StreamPhase::AwaitingCheckpoint => last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK),
-        StreamPhase::Active => last.is_requested || (is_long || is_old) && rested >= rest.min(CHECKPOINT_PAUSE_MAX),
+        StreamPhase::Enabling | StreamPhase::AwaitingCheckpoint => {
+            last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK)
+        }
+        StreamPhase::Active => {
+            last.is_requested || (is_long || is_old) && rested >= rest.min(CHECKPOINT_PAUSE_MAX)
+        }
     }
 }
 
@@ -398,7 +415,8 @@ async fn run_checkpoint(core: &Arc<Persistence>, wal_dir: &WalDir) -> bool {
                 tracing::warn!(%error, dir = %wal_dir.root.display(), tries = last.failures, "no checkpoint was written");
             }
             let mut state = core.engine.log.wal().state.lock();
-            state.checkpointing.failure = (state.watermarks.phase == StreamPhase::AwaitingCheckpoint).then(|| error.to_string());
+            state.checkpointing.failure =
+                (state.watermarks.phase == StreamPhase::AwaitingCheckpoint).then(|| error.to_string());
         }
     }
     *core.checkpoints.lock() =

@@ -42,7 +42,7 @@ pub mod versions;
 pub mod watchdog;
 
 use crate::log::wal::format;
-pub use maintenance::{Closed, close, apply_settings};
+pub use maintenance::{Closed, apply_settings, close};
 pub use owner::until_owned;
 pub use recovery::{Recovered, verify};
 pub(crate) use stamp::{log_end, stamp_words};

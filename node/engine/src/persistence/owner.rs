@@ -24,7 +24,8 @@ fn ownerless(core: &Persistence) -> Option<ShardId> {
     identity.is_none().then(|| wal_dir.manifest(&wal_dir.list().ok()?).ok()??.shard)?
 }
 
-/// Returns when the node may start. Until then it changes no file, does not register, and answers clients with LOADING.
+/// Returns when the node may start. Until then it changes no file, does not register, and answers clients
+/// with LOADING.
 pub async fn until_owned(core: &Arc<Persistence>) {
     for poll in 0u64.. {
         let of = Arc::clone(core);

@@ -2,8 +2,8 @@
 //! the file size before it is used (I12). All of this blocks on disk I/O.
 
 use crate::log::Frame;
+use crate::log::wal::dir::{Listing, WalDir};
 use crate::log::wal::error::{Damage, DiskError};
-use crate::log::wal::dir::{WalDir, Listing};
 use crate::log::wal::format::{END_MARKER, FILE_HEADER_BYTES, FileName};
 use crate::store::frame::{FRAME_HEADER_BYTES, Head};
 use bytes::{Buf, Bytes};

@@ -9,10 +9,10 @@ use super::high_water_mark;
 use super::reading::Reader;
 use crate::log::Frame;
 use crate::log::ring::Ring;
-use crate::log::wal::error::{Safeguard, Damage, DiskError, LAST_RESORT};
+use crate::log::wal::dir::{Listing, WalDir};
+use crate::log::wal::error::{Damage, DiskError, LAST_RESORT, Safeguard};
 use crate::log::wal::file_check::NeededFiles;
-use crate::log::wal::dir::{WalDir, Listing};
-use crate::log::wal::format::{Manifest, SyncMark, FileName, Promise, CheckpointTotals};
+use crate::log::wal::format::{CheckpointTotals, FileName, Manifest, Promise, SyncMark};
 use crate::store::replay;
 use capstan_proto::env::RealFiles;
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
@@ -173,7 +173,8 @@ impl StoredLog {
         let Manifest { shard, from, keys, .. } = self.manifest;
         let mut pieces =
             Reader::open(&self.dir, &self.listing, FileName::Checkpoint(self.manifest.checkpoint))?;
-        let (mut piece, mut tally, mut segment, mut bytes) = (pieces.next()?, CheckpointTotals::default(), None, 0);
+        let (mut piece, mut tally, mut segment, mut bytes) =
+            (pieces.next()?, CheckpointTotals::default(), None, 0);
         let cut = loop {
             while let Some(due) = piece.take_if(|piece| piece.number() <= ring.last().batch.0) {
                 each(&due)?;
@@ -193,8 +194,10 @@ impl StoredLog {
         let position = ring.last();
         cut.iter().try_for_each(|damage| self.check_truncation(damage, position.batch.0, mode))?;
         if tally != self.manifest.tally {
-            let why =
-                format!("its {} pieces do not match the {} in the manifest", tally.pieces, self.manifest.tally.pieces);
+            let why = format!(
+                "its {} pieces do not match the {} in the manifest",
+                tally.pieces, self.manifest.tally.pieces
+            );
             return Err(pieces.damage(why).into());
         }
         let boot = self.dir.files.boot(&self.dir.root);
@@ -258,7 +261,8 @@ impl StoredLog {
     /// Durably truncates the WAL after batch `last`, so that new batches can follow it.
     pub(super) fn truncate_after(&self, last: u64) -> io::Result<()> {
         let (dir, files, is_loss) = (&self.dir, &self.dir.files, last < self.synced());
-        for (name, part) in self.unsynced.take().into_iter().filter(|_| Safeguard::SyncInherited.is_enabled()) {
+        for (name, part) in self.unsynced.take().into_iter().filter(|_| Safeguard::SyncInherited.is_enabled())
+        {
             dir.write_again(name, part)?;
         }
         for path in self.segments_after(last).map(|(name, _)| dir.path(*name)) {

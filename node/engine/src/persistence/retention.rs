@@ -7,7 +7,7 @@
 
 use super::Persistence;
 use super::reading::Reader;
-use crate::log::wal::dir::{WalDir, Listing};
+use crate::log::wal::dir::{Listing, WalDir};
 use crate::log::wal::format::FileName;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
@@ -151,8 +151,7 @@ pub async fn run(
     mut in_force: Receiver<Version>,
     (node, incarnation): (NodeId, Incarnation),
 ) {
-    let (mut alarm, mut is_clean, mut has_failed) =
-        (core.engine.log.wal().alarm.subscribe(), false, false);
+    let (mut alarm, mut is_clean, mut has_failed) = (core.engine.log.wal().alarm.subscribe(), false, false);
     loop {
         let topology = core.engine.topology_snapshot();
         let [seconds, bytes] = [LOG_RETENTION, LOG_RETENTION_SIZE].map(|name| topology.setting_number(name));

@@ -228,7 +228,8 @@ pub async fn save_on_shutdown(core: &Persistence) -> Result<(), SaveError> {
     if !wanted.saves(core) {
         return Ok(());
     }
-    let mut saving = std::pin::pin!(async { SavePermit::acquire(core).await?.save(DumpConsistency::PerSlot).await });
+    let mut saving =
+        std::pin::pin!(async { SavePermit::acquire(core).await?.save(DumpConsistency::PerSlot).await });
     let so_far = || core.saves.state.lock().under_way.map(|progress| progress.keys);
     loop {
         let before = so_far();

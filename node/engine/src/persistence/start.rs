@@ -5,14 +5,14 @@
 
 use super::aside::Origin;
 use super::import::{self, ImportOutcome, LogEnd, WalContents};
-use super::recovery::{RecoveryMode, StoredLog, Recovered};
+use super::recovery::{Recovered, RecoveryMode, StoredLog};
 use super::stamp::Stamp;
 use super::{Persistence, checkpoint, high_water_mark, libraries, maintenance};
 use crate::config::{Key, Mode};
 use crate::engine::offload::Offload;
 use crate::log::ring::Ring;
-use crate::log::wal::error::DiskError;
 use crate::log::wal::dir::WalDir;
+use crate::log::wal::error::DiskError;
 use crate::log::wal::format::FileName;
 use crate::log::wal::watermarks::StreamPhase;
 use crate::log::{EpochStart, Frame};
@@ -93,9 +93,9 @@ fn remember_origin(core: &Persistence, outcome: &ImportOutcome) {
 /// replicas' copies of that epoch are contained in the dump, so they need not be set aside.
 fn continue_epoch(core: &Persistence, outcome: &ImportOutcome) {
     let last = outcome.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
-    let Some((shard, mut position)) =
-        last.filter(|(shard, at)| core.engine.mode == Mode::Cluster && led_shard(core) == Some((*shard, at.epoch)))
-    else {
+    let Some((shard, mut position)) = last.filter(|(shard, at)| {
+        core.engine.mode == Mode::Cluster && led_shard(core) == Some((*shard, at.epoch))
+    }) else {
         return remember_origin(core, outcome);
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
@@ -168,8 +168,9 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
     let end = recovered.position.batch.0;
     // Record staleness on disk. It outlasts this incarnation, and the next one can learn of it only from the
     // files.
-    let ended =
-        found.truncate_after(end).and_then(|()| if recovered.stale { found.mark_incomplete(end) } else { Ok(()) });
+    let ended = found
+        .truncate_after(end)
+        .and_then(|()| if recovered.stale { found.mark_incomplete(end) } else { Ok(()) });
     maintenance::switch(core, |ledger, last| {
         ledger.shard = recovered.shard;
         ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
@@ -275,7 +276,10 @@ fn replay(
         let read = read.and_then(move |recovered| hand_out(chunk).map(|()| recovered));
         // Prefer a failed apply thread's error, which has the real cause.
         for thread in threads {
-            thread.join().map_err(|_| found.load_error("a thread has failed"))?.map_err(|why| found.load_error(why))?;
+            thread
+                .join()
+                .map_err(|_| found.load_error("a thread has failed"))?
+                .map_err(|why| found.load_error(why))?;
         }
         read
     })

@@ -3,7 +3,7 @@
 
 use super::aside::Aside;
 use super::dump::DumpConsistency;
-use super::saving::{Saves, SavePermit};
+use super::saving::{SavePermit, Saves};
 use super::{Frontend, Recovered, maintenance};
 use crate::config::Mode;
 use crate::engine::Engine;
@@ -319,7 +319,8 @@ pub fn refusal(
     }
     let is_served = |key: &KeyAt| core.engine.view().access(key.slot).is_served();
     let runs_here = || {
-        core.engine.mode == Mode::Emulated || keys.first().map_or(core.engine.log.primary_epoch().0 != 0, is_served)
+        core.engine.mode == Mode::Emulated
+            || keys.first().map_or(core.engine.log.primary_epoch().0 != 0, is_served)
     };
     match (writes && runs_here()).then(|| core.engine.log.wal().disk_failure()).flatten() {
         Some(why) => Err(Error::Custom(format!("MISCONF Errors writing to the AOF file: {why}").into())),

@@ -49,9 +49,8 @@ fn read(field: &[u8], shard: Option<ShardId>) -> Option<ShardVersions> {
 pub fn assign(core: &Engine, source: &Source) {
     let versions = match source {
         // A dump without the field is from an older software version, and predates any release of a slot.
-        Source::OurDump(path) => {
-            long_aux_field(path, FIELD).map_or(Some(ShardVersions::default()), |field| read(&field, shard(core)))
-        }
+        Source::OurDump(path) => long_aux_field(path, FIELD)
+            .map_or(Some(ShardVersions::default()), |field| read(&field, shard(core))),
         Source::AppendOnly(_) | Source::Dump(_) => None,
     };
     // A standalone node keeps the versions from a shard's dump, in case it returns to that shard. It sets no

@@ -7,7 +7,7 @@
 
 use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
-use super::snapshot::{PieceTaker, SlotSelection, with_lane, put_mark};
+use super::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
 use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
 use crate::engine::offload::Offload;
 use crate::key::Key;
@@ -111,7 +111,8 @@ impl Session<'_> {
         for (lane, mut keys) in keys.into_iter().enumerate() {
             while !keys.is_empty() {
                 let taken =
-                    with_lane(&self.core.engine.lanes, lane, |lane| take(lane, &mut keys, (copy, number))).await;
+                    with_lane(&self.core.engine.lanes, lane, |lane| take(lane, &mut keys, (copy, number)))
+                        .await;
                 let effects = taken.ok_or(SessionError::NoRewind("its tail has touched a large value"))?;
                 self.out
                     .send(Message::Piece(Piece { copy, number, begins: Vec::new(), effects }).to_bytes()?)
@@ -151,7 +152,8 @@ mod tests {
     #[test]
     fn logs_diverge_at_the_earlier_end_of_their_newest_common_epoch() {
         let at = |theirs: &[Start], last| {
-            common_position((&[(1, 1), (3, 10), (6, 20)], 30), (theirs, last)).map(|at| (at.epoch.0, at.batch.0))
+            common_position((&[(1, 1), (3, 10), (6, 20)], 30), (theirs, last))
+                .map(|at| (at.epoch.0, at.batch.0))
         };
         assert_eq!(at(&[(1, 1), (3, 10)], 25), Some((3, 19)));
         assert_eq!(at(&[(1, 1), (3, 10), (4, 15)], 16), Some((3, 14)));

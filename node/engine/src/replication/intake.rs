@@ -161,7 +161,8 @@ impl<'a> Intake<'a> {
 
     /// Buffers a message or frame of a rewind, and applies the rewind once it is complete.
     async fn rewind(&mut self, received: Received) -> Result<(), LinkError> {
-        let State::Rewinding(mut rewinding) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else {
+        let State::Rewinding(mut rewinding) = std::mem::replace(&mut self.state, State::AwaitingAnswer)
+        else {
             return Ok(());
         };
         rewinding.take(received)?;
@@ -218,7 +219,8 @@ impl<'a> Intake<'a> {
         match frame.kind() {
             Kind::EpochOpened => Ok(()),
             Kind::NodeWide => {
-                let record = frame.node_wide_change().map_err(|error| self.invalidate_position(error.into()))?;
+                let record =
+                    frame.node_wide_change().map_err(|error| self.invalidate_position(error.into()))?;
                 let lanes = Arc::clone(lanes);
                 let applied =
                     Offload::of(&self.core.engine.env).run(move || lanes.apply_node_wide(record)).await;
@@ -260,7 +262,9 @@ impl<'a> Intake<'a> {
             return Ok(());
         }
         self.core.engine.report.record_full_sync();
-        let State::Copying(copying) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else { return Ok(()) };
+        let State::Copying(copying) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else {
+            return Ok(());
+        };
         let core = Arc::clone(self.core);
         let now = core.engine.now();
         let swapped = Offload::of(&self.core.engine.env)

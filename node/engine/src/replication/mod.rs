@@ -46,7 +46,8 @@ const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_INTERVAL.as_millis());
 /// Maximum bytes of pieces that have been sent and that the receiver has not applied yet.
 pub const COPY_WINDOW_BYTES: u64 = 4 << 20;
 
-/// Returns the message that makes a replica fsync what it has applied, or `None` below the feature level that has it.
+/// Returns the message that makes a replica fsync what it has applied, or `None` below the feature level that
+/// has it.
 #[must_use]
 pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
     let is_known = core.lanes.tagging().level() >= capstan_proto::level::Level::FIFTH;

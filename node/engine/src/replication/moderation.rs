@@ -42,7 +42,11 @@ impl Moderation {
         let paused = self.in_a_row >= READS_BEFORE_PAUSE;
         let since = self.last.replace(now).map(|last| now.since(last));
         // A read after a pause includes everything that arrived meanwhile, so the limits are wider.
-        let (quick, small) = if paused { (PAUSED_READ_GAP, 16 * SMALL_READ_BYTES) } else { (QUICK_READ_GAP, SMALL_READ_BYTES) };
+        let (quick, small) = if paused {
+            (PAUSED_READ_GAP, 16 * SMALL_READ_BYTES)
+        } else {
+            (QUICK_READ_GAP, SMALL_READ_BYTES)
+        };
         let goes_on = bytes <= small && since.is_some_and(|since| since <= quick);
         let attentive = self.asked.is_some_and(|asked| now.since(asked) < NO_PAUSE_AFTER_REQUEST);
         self.in_a_row = if goes_on && !attentive { (self.in_a_row + 1).min(READS_BEFORE_PAUSE) } else { 0 };

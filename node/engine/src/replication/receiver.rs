@@ -306,7 +306,8 @@ impl<'a> Link<'a> {
                 Ok(Ok(read)) => {
                     self.process_inbox().await?;
                     self.ack_pending = true;
-                    let asked = self.intake.take_ack_request() || self.core.engine.log.in_sync().is_of_strict_shard();
+                    let asked =
+                        self.intake.take_ack_request() || self.core.engine.log.in_sync().is_of_strict_shard();
                     let now = self.core.engine.now();
                     let pauses = self.moderation.pauses_after(now, read, asked);
                     if asked || now.since(self.last_ack) >= ACK_INTERVAL {

@@ -94,7 +94,11 @@ impl Rewinding {
             Received::Message(_) => return Err(LinkError::OutOfPlace("a part of another copy")),
             Received::Frame(frame) => self.frame(frame)?,
         }
-        if self.bytes > BUFFERED_BYTES_MAX { Err(LinkError::NoRewind("too much has changed")) } else { Ok(()) }
+        if self.bytes > BUFFERED_BYTES_MAX {
+            Err(LinkError::NoRewind("too much has changed"))
+        } else {
+            Ok(())
+        }
     }
 
     fn frame(&mut self, frame: Frame) -> Result<(), LinkError> {

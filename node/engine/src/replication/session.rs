@@ -2,16 +2,16 @@
 //! then leaves new frames to the batcher (`log/follower/`) and tracks acknowledgements.
 //!
 //! Four loops run concurrently: receiving, sending, echoes and scripts. The session ends when any of them
-//! does. A replica costs at most the memory of its socket's queue (`QUEUE_MAX`). A replica that cannot keep
-//! up is served from the backlog, and one that falls out of the backlog needs a full sync.
+//! does. A replica costs at most the memory of its socket's queue (`QUEUE_BYTES_MAX`). A replica that cannot
+//! keep up is served from the backlog, and one that falls out of the backlog needs a full sync.
 
 use super::fork::{self, Rewind};
-use super::lag::{Echoes, EchoTimer};
+use super::lag::{EchoTimer, Echoes};
 use super::scripts::{self, Recipient};
 use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
 use super::{LINK_TIMEOUT, admission};
-use crate::log::{Follower, FollowerOut, BacklogError};
+use crate::log::{BacklogError, Follower, FollowerOut};
 use crate::replication::Replication;
 use crate::view::View;
 use crate::view::lease::Lead;

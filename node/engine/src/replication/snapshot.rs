@@ -5,7 +5,7 @@
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
 use crate::store::slot_set::SlotSet;
-use crate::store::slot_stream::{self, Budget, StreamCursor, SlotPiece};
+use crate::store::slot_stream::{self, Budget, SlotPiece, StreamCursor};
 use crate::store::{Lane, Lanes};
 use capstan_proto::env::BootInstant;
 use capstan_proto::level::Level;
@@ -74,7 +74,8 @@ impl<'a> PieceTaker<'a> {
             take_marked(lane, place, (self.slots.budget(), level), &self.slots, of_hold)
         });
         let taken = taken.await?;
-        let taken = if taken.needs_long_budget() { self.next_long(lane, place, of_hold).await? } else { taken };
+        let taken =
+            if taken.needs_long_budget() { self.next_long(lane, place, of_hold).await? } else { taken };
         if !under_hold {
             tokio::time::sleep(Duration::from_millis(1)).await;
             with_lane(&self.core.lanes, lane, |lane| put_mark(lane, mark)).await;
@@ -84,7 +85,12 @@ impl<'a> PieceTaker<'a> {
 
     /// Like [`Self::next`], for a value that cannot be copied in parts. Runs off the I/O workers with a long
     /// hold of the lane.
-    async fn next_long(&self, number: usize, place: &mut StreamCursor, mark: Option<Mark>) -> Option<SlotPiece> {
+    async fn next_long(
+        &self,
+        number: usize,
+        place: &mut StreamCursor,
+        mark: Option<Mark>,
+    ) -> Option<SlotPiece> {
         let (lanes, which, mut there) = (Arc::clone(&self.core.lanes), self.slots.clone(), place.clone());
         let taking = Offload::of(&self.core.env).run(move || {
             let mut lane = lanes.lock_long(number);

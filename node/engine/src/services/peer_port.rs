@@ -15,7 +15,7 @@ use crate::services::Services;
 use crate::services::pubsub_link::OPENING;
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Listener, Stream};
-use capstan_proto::rpc::door::Authenticator;
+use capstan_proto::rpc::authenticator::Authenticator;
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -114,7 +114,13 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
     }
 }
 
-async fn authenticate_and_serve(core: &Arc<Services>, door: &Authenticator, stream: Stream, from: SocketAddr, sessions: &Semaphore) {
+async fn authenticate_and_serve(
+    core: &Arc<Services>,
+    door: &Authenticator,
+    stream: Stream,
+    from: SocketAddr,
+    sessions: &Semaphore,
+) {
     let Some(stream) = door.admit(stream, from).await else { return };
     let ended = serve(core, stream, from, sessions).await;
     tracing::debug!(%from, %ended, "a peer's connection has ended");
@@ -170,7 +176,10 @@ enum FirstMessage {
 
 /// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub link, whose opening
 /// bytes stay in `inbox`.
-async fn read_first_message(read: &mut ReadHalf<Stream>, inbox: &mut Inbox) -> Result<Option<FirstMessage>, SessionError> {
+async fn read_first_message(
+    read: &mut ReadHalf<Stream>,
+    inbox: &mut Inbox,
+) -> Result<Option<FirstMessage>, SessionError> {
     loop {
         if read.read_buf(inbox.buffer_mut()).await? == 0 {
             return Err(SessionError::Closed);

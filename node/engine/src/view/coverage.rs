@@ -46,7 +46,8 @@ fn has_failed(topology: &Topology, shard: ShardId) -> bool {
     let Some(shard) = topology.shards.get(&shard) else { return false };
     let replicas = || shard.replicas.iter().filter_map(|id| topology.nodes.get(id));
     let can_take_over = |node: &NodeRow| node.whole && !node.is_failed() && !node.holding.missed_writes;
-    // A restarted primary is not promoted while a failed replica may have more on its disk (rule `wait-for-holders`).
+    // A restarted primary is not promoted while a failed replica may have more on its disk (rule
+    // `wait-for-holders`).
     let waits = |primary: &NodeRow| {
         primary.incarnation != shard.incarnation
             && replicas().any(|node| node.is_failed() && node.holding.log == DiskLog::Kept)

@@ -95,7 +95,12 @@ mod tests {
 
         let moving = |source, target| {
             let id = MigrationId { source, attempt: AttemptId(1) };
-            Row::Migration(Migration { id, target: Some(target), slots: Vec::new(), way: MigrationKind::Copied })
+            Row::Migration(Migration {
+                id,
+                target: Some(target),
+                slots: Vec::new(),
+                way: MigrationKind::Copied,
+            })
         };
         for row in [
             promoted(&own),

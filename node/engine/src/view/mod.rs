@@ -7,7 +7,6 @@
 
 mod coverage;
 mod guide;
-pub mod slot_pause;
 pub mod lease;
 pub mod local_view;
 pub mod moves;
@@ -22,6 +21,7 @@ pub mod route;
 pub mod samples;
 pub mod saved;
 pub mod serving;
+pub mod slot_pause;
 
 pub use coverage::Coverage;
 pub use reached::LocalEndpoint;
@@ -30,7 +30,7 @@ use crate::resp::{Reply, Resp};
 use crate::store::Access;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId};
-use capstan_proto::migration::{Mark, Staged, MigrationKind};
+use capstan_proto::migration::{Mark, MigrationKind, Staged};
 use capstan_proto::settings::{FULL_COVERAGE, READS_WHEN_DOWN};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::{
@@ -465,7 +465,8 @@ pub(super) fn access_table(view: &View) -> Vec<Access> {
             *access = view.access_if_open(*access, mark);
         }
     }
-    let arriving = view.topology().migrations.values().filter(|it| it.way == MigrationKind::Copied && it.target == own);
+    let arriving =
+        view.topology().migrations.values().filter(|it| it.way == MigrationKind::Copied && it.target == own);
     for slot in arriving.flat_map(|migration| migration.slots.iter().flat_map(SlotRange::slots)) {
         if let Some(access) = table.get_mut(slot.index()).filter(|access| **access == Access::Elsewhere) {
             *access = Access::Staged;

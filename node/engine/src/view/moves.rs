@@ -97,7 +97,9 @@ impl Moves {
             self.ended.push_front(Move { state: fate, ended: Some(now), ..over });
         }
         self.ended.truncate(ENDED_MAX);
-        for migration in topology.migrations.values().filter(|migration| migration.way == MigrationKind::Copied) {
+        for migration in
+            topology.migrations.values().filter(|migration| migration.way == MigrationKind::Copied)
+        {
             let shards = [Some(migration.id.source), migration.target];
             let primaries = shards.map(|shard| Some(topology.shards.get(&shard?)?.primary));
             let ([Some(from), Some(to)], true) = (primaries, shards.contains(&own)) else { continue };
@@ -159,7 +161,10 @@ mod tests {
     fn both_shards_remember_how_their_moves_have_ended_and_nobody_else_does() {
         let states = || [moving(1), moving(2), moving(2), arrived()];
         for (byte, side) in [(1, Side::Source), (4, Side::Source), (2, Side::Target)] {
-            assert_eq!(seen(byte, states()), [(2, side, MoveState::Completed), (1, side, MoveState::Aborted)]);
+            assert_eq!(
+                seen(byte, states()),
+                [(2, side, MoveState::Completed), (1, side, MoveState::Aborted)]
+            );
         }
         assert_eq!(seen(5, states()), []);
     }

@@ -131,7 +131,10 @@ fn listed(slots: &[SlotRange]) -> String {
 
 fn exports(view: &View) -> impl Iterator<Item = &Migration> {
     let own = view.shard().map(|shard| shard.id);
-    view.topology().migrations.values().filter(move |it| it.way == MigrationKind::Copied && Some(it.id.source) == own)
+    view.topology()
+        .migrations
+        .values()
+        .filter(move |it| it.way == MigrationKind::Copied && Some(it.id.source) == own)
 }
 
 /// Returns the address to which MOVED would redirect a client.
@@ -231,7 +234,10 @@ mod tests {
     #[test]
     fn a_move_that_is_undone_ends_where_it_began_before_the_next_begins() {
         let states = [moving(1), moving(2)];
-        assert_eq!(notifications(1, &states, 1), format!("{BEGUN} >3 SMIGRATED :9 *1 *3 7001 7001 200 {BEGUN}"));
+        assert_eq!(
+            notifications(1, &states, 1),
+            format!("{BEGUN} >3 SMIGRATED :9 *1 *3 7001 7001 200 {BEGUN}")
+        );
         assert_eq!(notifications(2, &states, 1), "");
     }
 
@@ -239,7 +245,10 @@ mod tests {
     fn lagging_client_gets_the_recent_moves_in_one_push() {
         let states: Vec<Topology> = (0..OWNER_CHANGES_MAX).flat_map(|_| [arrived(), cluster()]).collect();
         let all = " *3 7001 7002 200 *3 7002 7001 200".repeat(OWNER_CHANGES_MAX / 2);
-        assert_eq!(notifications(1, &states, states.len()), format!(">3 SMIGRATED :9 *{OWNER_CHANGES_MAX}{all}"));
+        assert_eq!(
+            notifications(1, &states, states.len()),
+            format!(">3 SMIGRATED :9 *{OWNER_CHANGES_MAX}{all}")
+        );
     }
 
     #[test]

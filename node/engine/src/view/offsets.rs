@@ -18,7 +18,8 @@ impl View {
     pub fn note_offsets(&self, received: &[v1::Offset]) {
         let nodes = &self.topology.nodes;
         let mut offsets = self.offsets.lock();
-        offsets.extend(received.iter().filter_map(|it| Some((NodeId::from_slice(&it.node).ok()?, it.offset))));
+        offsets
+            .extend(received.iter().filter_map(|it| Some((NodeId::from_slice(&it.node).ok()?, it.offset))));
         if offsets.len() > nodes.len() {
             offsets.retain(|node, _| nodes.contains_key(node));
         }

@@ -8,7 +8,7 @@
 //! it executed. Its pending replies are never sent (rule `reply-under-lease`).
 
 use super::lease::Lead;
-use crate::log::{Successors, LogWanted};
+use crate::log::{LogWanted, Successors};
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::{Migration, MigrationKind};
 use capstan_proto::topology::{ShardPhase, ShardRow, Topology};
@@ -118,7 +118,8 @@ impl ShardRole {
 
 /// Returns whether the shard's log has readers: replicas, or other shards that copy slots from it.
 fn wanted(topology: &Topology, shard: &ShardRow) -> LogWanted {
-    let copied = |migration: &Migration| migration.id.source == shard.id && migration.way == MigrationKind::Copied;
+    let copied =
+        |migration: &Migration| migration.id.source == shard.id && migration.way == MigrationKind::Copied;
     match shard.replicas.is_empty() && !topology.migrations.values().any(copied) {
         true => LogWanted::No,
         false => LogWanted::Yes,
@@ -330,14 +331,22 @@ mod tests {
         let follows = Source { shard: led(1).shard, primary: node(1), epoch: led(1).epoch };
         assert_eq!(of(&topology, 4), ShardRole::Replica(follows));
         assert_eq!(of(&topology, 5), ShardRole::Nothing, "no shard");
-        assert_eq!(ShardRole::of(&topology, node(1), incarnation(7)), ShardRole::Nothing, "an earlier life leads");
+        assert_eq!(
+            ShardRole::of(&topology, node(1), incarnation(7)),
+            ShardRole::Nothing,
+            "an earlier life leads"
+        );
 
         let mut shard = topology.shards[&led(1).shard].clone();
         shard.phase = ShardPhase::Planned { attempt: AttemptId(6), candidate: node(4) };
         topology.set(Row::Shard(shard));
         let attempt = Attempt { id: AttemptId(6), candidate: node(4), catch_up: CatchUp::Required };
         assert_eq!(of(&topology, 1).attempt(), Some(attempt));
-        assert_eq!(of(&topology, 4), ShardRole::Replica(follows), "the candidate follows until it is promoted");
+        assert_eq!(
+            of(&topology, 4),
+            ShardRole::Replica(follows),
+            "the candidate follows until it is promoted"
+        );
     }
 
     #[test]
@@ -365,7 +374,12 @@ mod tests {
         );
         assert_eq!(
             steps(&ShardRole::Nothing, &primary(1, LogWanted::No)),
-            [Step::OpenEpoch(ShardEpoch(1)), Step::AwaitLease, Step::SetRecording(LogWanted::No), Step::UpdateLanes]
+            [
+                Step::OpenEpoch(ShardEpoch(1)),
+                Step::AwaitLease,
+                Step::SetRecording(LogWanted::No),
+                Step::UpdateLanes
+            ]
         );
     }
 
@@ -436,7 +450,13 @@ mod tests {
     #[test]
     fn a_first_replica_starts_the_log_and_the_last_one_to_go_ends_it() {
         let (without, with) = (primary(3, LogWanted::No), primary(3, LogWanted::Yes));
-        assert_eq!(steps(&without, &with), [Step::SetRecordingInBackground(LogWanted::Yes), Step::UpdateLanes]);
-        assert_eq!(steps(&with, &without), [Step::SetRecordingInBackground(LogWanted::No), Step::UpdateLanes]);
+        assert_eq!(
+            steps(&without, &with),
+            [Step::SetRecordingInBackground(LogWanted::Yes), Step::UpdateLanes]
+        );
+        assert_eq!(
+            steps(&with, &without),
+            [Step::SetRecordingInBackground(LogWanted::No), Step::UpdateLanes]
+        );
     }
 }

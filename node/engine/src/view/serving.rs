@@ -133,12 +133,16 @@ mod tests {
         );
         serving.set_lease(epoch, BootInstant(20), BootInstant(9));
         assert_eq!(serving.tenure(BootInstant(9)), first);
-        assert!(serving.still_covers(first, BootInstant(19)) && !serving.still_covers(first, BootInstant(20)));
+        assert!(
+            serving.still_covers(first, BootInstant(19)) && !serving.still_covers(first, BootInstant(20))
+        );
         // The lease is checked after it has expired, first without a new lease and then with one.
         serving.set_lease(epoch, BootInstant(20), BootInstant(21));
         serving.set_lease(epoch, BootInstant(40), BootInstant(30));
         let second = serving.tenure(BootInstant(31));
-        assert!(!serving.still_covers(first, BootInstant(31)) && serving.still_covers(second, BootInstant(31)));
+        assert!(
+            !serving.still_covers(first, BootInstant(31)) && serving.still_covers(second, BootInstant(31))
+        );
         // The lease is given up and immediately granted again.
         serving.set_lease(epoch, BootInstant(0), BootInstant(32));
         serving.set_lease(epoch, BootInstant(50), BootInstant(32));

@@ -207,13 +207,20 @@ mod tests {
             (hold.action(BootInstant(14)), hold.action(BootInstant(15))),
             (PauseAction::Wait, PauseAction::TimedOut(HANDED_OVER))
         );
-        assert_eq!(hold.action(BootInstant(u64::MAX)), PauseAction::TimedOut(HANDED_OVER), "no timer ends it (14)");
+        assert_eq!(
+            hold.action(BootInstant(u64::MAX)),
+            PauseAction::TimedOut(HANDED_OVER),
+            "no timer ends it (14)"
+        );
         // A second attempt follows immediately. The pause still counts from the first attempt, whose end no
         // longer releases clients.
         let next = PauseUntil::HandedOver(AttemptId(2));
         hold.begin(BootInstant(20), Duration::from_nanos(5), next);
         assert_eq!((hold.end(HANDED_OVER), hold.action(BootInstant(24))), (None, PauseAction::Wait));
-        assert_eq!((hold.end(next), hold.action(BootInstant(24))), (Some(BootInstant(10)), PauseAction::NotPaused));
+        assert_eq!(
+            (hold.end(next), hold.action(BootInstant(24))),
+            (Some(BootInstant(10)), PauseAction::NotPaused)
+        );
     }
 
     #[test]
@@ -222,7 +229,10 @@ mod tests {
         hold.begin(BootInstant(10), Duration::from_nanos(5), FirstLease);
         assert_eq!((hold.end(HANDED_OVER), hold.action(BootInstant(14))), (None, PauseAction::Wait));
         assert_eq!(hold.action(BootInstant(15)), PauseAction::TimedOut(FirstLease));
-        assert_eq!((hold.end(FirstLease), hold.action(BootInstant(14))), (Some(BootInstant(10)), PauseAction::NotPaused));
+        assert_eq!(
+            (hold.end(FirstLease), hold.action(BootInstant(14))),
+            (Some(BootInstant(10)), PauseAction::NotPaused)
+        );
     }
 
     #[test]
@@ -238,7 +248,10 @@ mod tests {
         hold.begin_slots(now, Duration::from_nanos(9), moved(2), only(high));
         let at = |now, slot| hold.action_for_slot(BootInstant(now), slot);
         assert_eq!(hold.action(now), PauseAction::NotPaused, "the node as a whole");
-        assert_eq!((at(14, Some(low)), at(15, Some(low))), (PauseAction::Wait, PauseAction::TimedOut(moved(1))));
+        assert_eq!(
+            (at(14, Some(low)), at(15, Some(low))),
+            (PauseAction::Wait, PauseAction::TimedOut(moved(1)))
+        );
         assert_eq!((at(15, Some(high)), at(15, None)), (PauseAction::Wait, PauseAction::Wait));
         assert_eq!(at(15, Slot::new(7)), PauseAction::NotPaused);
         assert_eq!((hold.end(moved(2)), at(15, Some(high))), (Some(now), PauseAction::NotPaused));

@@ -78,8 +78,8 @@ fn tables_with_a_nil_have_the_length_that_they_have_in_redis() {
     assert_eq!(shown(&bench.run("ARGV[4] = nil return #ARGV", 0, &[&b"1"[..]; 5]).1), ":3");
 }
 
-/// Keys with equal hashes share one chain of the table, and `pairs` gives those in the order of their insertion or its
-/// reverse. The keys here differ only in bytes that unpatched Lua does not hash.
+/// Keys with equal hashes share one chain of the table, and `pairs` gives those in the order of their
+/// insertion or its reverse. The keys here differ only in bytes that unpatched Lua does not hash.
 #[test]
 fn every_byte_of_a_long_string_is_hashed() {
     let script = "

@@ -15,7 +15,7 @@ pub mod counts;
 pub mod readers;
 
 use self::counts::EndConditions;
-use super::answer::{Answer, OnDisconnect, DeferredReply};
+use super::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::key::Key;
@@ -212,7 +212,9 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
     for waiter in waiting {
         let error = match why {
             ReleaseReason::RoleChanged => Some(role_changed()),
-            ReleaseReason::SlotsLeft => waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.own_ip)),
+            ReleaseReason::SlotsLeft => {
+                waiter.keys.iter().find_map(|key| redirect(core, key.slot, &waiter.own_ip))
+            }
         };
         if let Some(error) = error {
             waiter.dismiss(Err(error));
@@ -230,7 +232,9 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Err
         return None;
     }
     let view = core.view();
-    let refusal = route::decide(view.for_redirects(), slot, access, Intent::Write, ReadPreference::PrimariesOnly).err()?;
+    let refusal =
+        route::decide(view.for_redirects(), slot, access, Intent::Write, ReadPreference::PrimariesOnly)
+            .err()?;
     Some(refusal.error(&view, slot, own_ip))
 }
 
@@ -295,7 +299,10 @@ impl Drop for WaiterGuard {
         waiter.dismiss(Ok(()));
         for OwnedKey { slot, key } in &waiter.keys {
             let what = Interest::Waited(waiter.clone());
-            self.lanes.leave(self.lanes.of(*slot), StaleInterest { db: waiter.db, key: key.clone(), interest: what });
+            self.lanes.leave(
+                self.lanes.of(*slot),
+                StaleInterest { db: waiter.db, key: key.clone(), interest: what },
+            );
         }
         let mut waiting = self.blocking.waiting.lock();
         if waiting.get(&waiter.client).is_some_and(|there| Arc::ptr_eq(there, waiter)) {

@@ -6,7 +6,7 @@
 //! reader is then nudged, and checks its keys itself.
 
 use super::{Blocking, PendingAnswer, Waiter, Wanted, enqueue, until_served};
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
 use crate::engine::outbox::Stamp;
 use crate::key::Key;
@@ -17,8 +17,8 @@ use crate::store::object::Kind;
 use crate::store::waiting::{self, Ready};
 use crate::store::{Access, Data, Locked};
 use crate::view::LocalEndpoint;
-use crate::view::slot_pause::PauseAction;
 use crate::view::route::{self, KeyPresence, Refusal};
+use crate::view::slot_pause::PauseAction;
 use capstan_proto::env::BootInstant;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -160,8 +160,9 @@ impl KeyPoller {
         Some(())
     }
 
-    /// Returns the error that a new command would get, given that `missing` is absent from a slot that migrates key by key.
-    /// The stream may be on the target, so its absence does not mean that the group is gone.
+    /// Returns the error that a new command would get, given that `missing` is absent from a slot that
+    /// migrates key by key. The stream may be on the target, so its absence does not mean that the group is
+    /// gone.
     ///
     /// Returns `None` for an XREAD that can go on waiting for its other streams.
     fn redirection(&self, data: &mut Data<'_>, missing: Key<'_>) -> Option<Error> {

@@ -52,7 +52,9 @@ mod tests {
         let (names, mut hanging) = (Resolver::default(), Vec::new());
         for _ in 0..3 * CONCURRENT_LOOKUPS_MAX {
             let (answer, asked) = std::sync::mpsc::channel::<()>();
-            assert!(tokio::time::timeout(Duration::ZERO, names.with_permit(move || asked.recv())).await.is_err());
+            assert!(
+                tokio::time::timeout(Duration::ZERO, names.with_permit(move || asked.recv())).await.is_err()
+            );
             hanging.push(answer);
         }
         assert!(names.addresses("::1", 1).await.is_ok());

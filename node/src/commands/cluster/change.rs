@@ -10,7 +10,7 @@
 
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::lookup::Command;
 use crate::config::Mode;
 use crate::control::admin::{Done, MetaRequest};
@@ -81,7 +81,8 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         && let Some(core) = ctx.core.me.upgrade()
     {
         let answer = once_registered(core, (name, judge), args.to_owned());
-        ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(answer.await) }));
+        ctx.session.later =
+            Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(answer.await) }));
         return Ok(());
     }
     may_gather(ctx, args);
@@ -93,8 +94,9 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         ChangeAction::Propose(verbs) => verbs,
     };
     let admin = meta_proposer(ctx.core, name)?;
-    ctx.session.later =
-        Some(DeferredReply::new(OnDisconnect::Continue, async move { to_answer(propose_all(&admin, name, verbs).await) }));
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, async move {
+        to_answer(propose_all(&admin, name, verbs).await)
+    }));
     Ok(())
 }
 
@@ -162,7 +164,11 @@ pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
 
 /// Runs a transaction that consists only of cluster changes, and returns its deferred reply. Returns `None`
 /// for any other transaction, or if the node has not joined a cluster.
-pub(crate) fn exec_cluster_changes(core: &NodeCore, resp: Resp, queue: &[(Command, OwnedArgs)]) -> Option<DeferredReply> {
+pub(crate) fn exec_cluster_changes(
+    core: &NodeCore,
+    resp: Resp,
+    queue: &[(Command, OwnedArgs)],
+) -> Option<DeferredReply> {
     let is_change = |(command, args): &(Command, OwnedArgs)| {
         command.spec.container == "cluster" && find_validator(args.args()).is_some()
     };
@@ -226,7 +232,8 @@ fn swap(
         return None;
     }
     let view = core.engine.view_now();
-    let (one, next) = (ChangeRequest { core, view: &view, args: one }, ChangeRequest { core, view: &view, args: next });
+    let (one, next) =
+        (ChangeRequest { core, view: &view, args: one }, ChangeRequest { core, view: &view, args: next });
     let taken = slots::take(&one, &next)?;
     Some((slots::delete(&one).map(|_| Done::Applied), Ok(taken)))
 }

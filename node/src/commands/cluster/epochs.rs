@@ -1,7 +1,7 @@
 //! CLUSTER SET-CONFIG-EPOCH, which sets the config epoch that a node joins with, and CLUSTER BUMPEPOCH, which
 //! raises it.
 
-use super::change::{ChangeRequest, ChangeAction};
+use super::change::{ChangeAction, ChangeRequest};
 use crate::control::admin::Done;
 use crate::resp::Error;
 use capstan_proto::ids::ConfigEpoch;

@@ -30,7 +30,8 @@ pub(super) fn count(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let others = lane.databases().iter().enumerate().any(|(n, count)| n != usize::from(db) && count.keys > 0);
     let table = lane.slot(slot);
     // Scan the entries only if some may have expired, or may belong to another database of a standalone node.
-    let keys = if others || table.expiring() > 0 { live_entries(table, db, now).count() } else { table.len() };
+    let keys =
+        if others || table.expiring() > 0 { live_entries(table, db, now).count() } else { table.len() };
     ctx.out.count(keys);
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! A shard is removed when its primary leaves it, so its replicas are first assigned to other shards.
 
-use super::change::{ChangeRequest, ChangeAction};
+use super::change::{ChangeAction, ChangeRequest};
 use super::{node_by_id, slots};
 use crate::control::admin::{Done, MetaRequest};
 use crate::resp::Error;
@@ -126,7 +126,7 @@ fn reassign_replicas(topology: &Topology, shard: &ShardRow) -> Vec<MetaRequest> 
 
 #[cfg(test)]
 mod tests {
-    use super::super::change::tests::{validated, on};
+    use super::super::change::tests::{on, validated};
     use super::*;
     use crate::commands::test_harness::TestNode;
     use crate::view::report::SyncedWith;
@@ -199,18 +199,26 @@ mod tests {
     #[test]
     fn a_primary_replicates_another_once_it_has_no_slots() {
         let line = format!("REPLICATE {}", node(2));
-        assert_eq!(immediate_reply(1, &line), "ERR To set a master the node must be empty and without assigned slots.");
+        assert_eq!(
+            immediate_reply(1, &line),
+            "ERR To set a master the node must be empty and without assigned slots."
+        );
         assert!(validated(1, &without_slots(), &line).is_ok());
     }
 
     #[test]
     fn forget_is_idempotent_and_refuses_self_and_own_primary() {
-        assert_eq!(immediate_reply(1, &format!("FORGET {}", node(1))), "ERR I tried hard but I can't forget myself...");
+        assert_eq!(
+            immediate_reply(1, &format!("FORGET {}", node(1))),
+            "ERR I tried hard but I can't forget myself..."
+        );
         assert_eq!(immediate_reply(4, &format!("FORGET {}", node(1))), "ERR Can't forget my master!");
         assert!(immediate_reply(1, &format!("FORGET {}", node(9))).starts_with("ERR Unknown node "));
         assert_eq!(immediate_reply(1, &format!("FORGET {}", node(5))), "+OK", "it has no shard");
         let forgotten = validated(2, &without_slots(), &format!("FORGET {}", node(1))).expect("allowed");
-        let [MetaRequest::Replicate { node: replica, .. }, MetaRequest::Ask { node: asked, .. }] = &forgotten[..] else {
+        let [MetaRequest::Replicate { node: replica, .. }, MetaRequest::Ask { node: asked, .. }] =
+            &forgotten[..]
+        else {
             panic!("{forgotten:?}")
         };
         assert_eq!((*replica, *asked), (node(4), node(2)));
@@ -226,6 +234,8 @@ mod tests {
         let second = alone.led_by(node(2)).expect("leads").id;
         alone.set(Row::ShardGone(second));
         let verbs = validated(1, &alone, "RESET SOFT").expect("allowed");
-        assert!(matches!(&verbs[1], MetaRequest::Ask { node: replica, ask: Ask::Reset(_) } if *replica == node(4)));
+        assert!(
+            matches!(&verbs[1], MetaRequest::Ask { node: replica, ask: Ask::Reset(_) } if *replica == node(4))
+        );
     }
 }

@@ -58,7 +58,9 @@ fn standalone_node_answers_as_a_cluster_of_one() {
     assert_eq!(desk.run_line(&format!("cluster count-failure-reports {me}")), ":0\\r\\n");
     assert_eq!(desk.run_line("cluster links"), "*0\\r\\n");
     assert_eq!(desk.run_line("cluster saveconfig"), "+OK\\r\\n");
-    assert!(desk.run_line("cluster info").contains("cluster_state:ok\\r\\ncluster_slots_assigned:16384\\r\\n"));
+    assert!(
+        desk.run_line("cluster info").contains("cluster_state:ok\\r\\ncluster_slots_assigned:16384\\r\\n")
+    );
     assert!(desk.run_line("cluster nodes").ends_with("myself,master - 0 0 1 connected 0-16383\\n\\r\\n"));
     assert!(desk.run_line("cluster slots").starts_with("*1\\r\\n*3\\r\\n:0\\r\\n:16383\\r\\n"));
 }
@@ -108,11 +110,15 @@ fn slot_stats_selects_by_range_or_by_size() {
         let parts = reply.split("*2\\r\\n:").skip(1);
         parts.map(|part| part.split("\\r").next().unwrap_or_default().to_owned()).collect()
     };
-    assert_eq!(slots(desk.run_line("cluster slot-stats slotsrange 15890 15892")), ["15890", "15891", "15892"]);
+    assert_eq!(
+        slots(desk.run_line("cluster slot-stats slotsrange 15890 15892")),
+        ["15890", "15891", "15892"]
+    );
     assert_eq!(slots(desk.run_line("cluster slot-stats orderby key-count limit 1")), ["15891"]);
     assert_eq!(slots(desk.run_line("cluster slot-stats orderby key-count asc limit 2")), ["0", "1"]);
     assert!(
-        desk.run_line("cluster slot-stats slotsrange 15891 15891").contains("$9\\r\\nkey-count\\r\\n:2\\r\\n")
+        desk.run_line("cluster slot-stats slotsrange 15891 15891")
+            .contains("$9\\r\\nkey-count\\r\\n:2\\r\\n")
     );
     for (words, told) in [
         ("cluster slot-stats slotsrange 2 1", "-ERR Start slot number 2 is greater than end slot number 1"),

@@ -1,6 +1,7 @@
 //! The context of a data-type command: the keyspace, the reply, and a few narrow questions to the node.
 //!
-//! The node and the session are private to the framework. If a data type needs more from them, add a method here.
+//! The node and the session are private to the framework. If a data type needs more from them, add a method
+//! here.
 
 use super::invoke::call::Within;
 use super::lookup::CommandTable;
@@ -46,8 +47,8 @@ pub(crate) struct StreamWait {
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than an entry
-/// can hold (I12).
+/// Returns the length of the longest string that a command may create: `proto-max-bulk-len`, but no more than
+/// an entry can hold (I12).
 pub(crate) fn value_bytes_max(core: &NodeCore) -> u64 {
     core.config().size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
 }

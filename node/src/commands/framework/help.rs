@@ -23,7 +23,7 @@ fn usage(row: &Spec) -> String {
     [row.name.to_uppercase()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the usage syntax of an argument: `<name>`, `WORD`, `(ONE|OTHER)` or `[optional]`.
+/// Returns the usage syntax of an argument: `<name>`, `CONNECTION_COMMAND`, `(ONE|OTHER)` or `[optional]`.
 fn syntax(arg: &Arg) -> String {
     let parts = |between: &str| arg.args.iter().map(syntax).collect::<Vec<_>>().join(between);
     let value = match arg.kind {

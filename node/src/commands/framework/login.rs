@@ -9,7 +9,7 @@ use crate::acl::Trust;
 use crate::acl::log::{Reason, Refusal};
 use crate::acl::table::Table;
 use crate::acl::user::{PasswordHash, User};
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::Error;
@@ -125,7 +125,13 @@ pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls:
     }
 }
 
-fn switch_user(core: &NodeCore, session: &mut Session, user: &Arc<User>, how: (Trust, Credential), now: BootInstant) {
+fn switch_user(
+    core: &NodeCore,
+    session: &mut Session,
+    user: &Arc<User>,
+    how: (Trust, Credential),
+    now: BootInstant,
+) {
     let unconfirmed = (session.authenticated && how.0 != Trust::Confirmed).then_some(how.1);
     session.login = Login { user: Some(Arc::clone(user)), unconfirmed, ..Login::default() };
     if let Some(client) = &session.client {

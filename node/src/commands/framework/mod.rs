@@ -1,4 +1,5 @@
-//! What all commands share: the types of a row, the contexts, the session, and the checks and accounting around a call.
+//! What all commands share: the types of a row, the contexts, the session, and the checks and accounting
+//! around a call.
 //!
 //! Nothing here imports a family of commands. `tests/tidy/commands.rs` checks that.
 

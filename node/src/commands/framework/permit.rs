@@ -199,7 +199,8 @@ pub(crate) fn may_run(session: &Session, command: Command, args: Args<'_>) -> bo
     user.is_none_or(|user| check(user, command, args).is_ok())
 }
 
-/// Returns whether one selector of the connection's user allows both the command in `args` and reading every key.
+/// Returns whether one selector of the connection's user allows both the command in `args` and reading every
+/// key.
 pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     let login = &ctx.session.login;
     let Some(user) = login.user.as_deref().filter(|_| login.is_checked) else { return true };

@@ -1,13 +1,14 @@
 //! The command table: one static row per command, and the lookup by name.
 //!
-//! Everything that is said about a command in more than one place (arity checks, key extraction, COMMAND DOCS, ACL
-//! categories, metrics) derives from its row. Families are slices of rows, listed once in `commands/families.rs`.
+//! Everything that is said about a command in more than one place (arity checks, key extraction, COMMAND
+//! DOCS, ACL categories, metrics) derives from its row. Families are slices of rows, listed once in
+//! `commands/families.rs`.
 
 use super::work::Work;
 use super::{Args, Ctx, DataCtx, Outcome};
 
 pub(crate) use super::categories::Categories;
-pub(crate) use super::key_specs::{KeySpec, KeyUse, Keys, Place, Advertised};
+pub(crate) use super::key_specs::{Advertised, KeySpec, KeyUse, Keys, Place};
 
 /// Returns the positions of the arguments that logs must hide, in ascending order.
 pub(crate) type FindSecrets = fn(Args<'_>) -> Vec<usize>;
@@ -173,7 +174,8 @@ bitflags::bitflags! {
         const WHOLE_NODE = 1 << 26;
         /// Marks EXEC itself, which locks the lanes of all queued commands. Internal.
         const EXEC = 1 << 27;
-        /// Runs a script, which may touch keys that it does not declare, and may write unless it is `READONLY`.
+        /// Runs a script, which may touch keys that it does not declare, and may write unless it is
+        /// `READONLY`.
         const SCRIPT = 1 << 31;
         /// Sent by servers rather than clients. COMMAND DOCS reports this flag, but COMMAND INFO does not.
         const SYSTEM = 1 << 28;

@@ -71,7 +71,10 @@ fn a_file_can_do_nothing_but_write_keys() {
         "EXEC",
         "RENAME a b",
     ] {
-        assert!(matches!(read(&mut TestNode::new(), &commands(line)), Err(Unreadable::Refused(0, _))), "{line}");
+        assert!(
+            matches!(read(&mut TestNode::new(), &commands(line)), Err(Unreadable::Refused(0, _))),
+            "{line}"
+        );
     }
 }
 

@@ -31,7 +31,7 @@ use crate::persistence::versions;
 use crate::rdb::decode::TargetKey;
 use crate::rdb::file::RdbItem;
 use crate::rdb::payload::{self, PayloadError};
-use crate::rdb::{FormatError, Foreign};
+use crate::rdb::{Foreign, FormatError};
 use crate::resp::{Error, Reply, Resp};
 use crate::store::hash::Hasher;
 use crate::store::object::Kind;
@@ -167,8 +167,12 @@ impl Importer<'_> {
     fn put(&mut self, found: RdbItem<'_>) {
         match found {
             RdbItem::Key(entry) => self.put_entry(entry),
-            RdbItem::Foreign { db, expires, .. } if self.is_expired_in_missing_db(db, expires) => self.result.expired += 1,
-            RdbItem::Foreign { db, key, what, expires } => self.put_placeholder(db.into(), key, what, expires),
+            RdbItem::Foreign { db, expires, .. } if self.is_expired_in_missing_db(db, expires) => {
+                self.result.expired += 1
+            }
+            RdbItem::Foreign { db, key, what, expires } => {
+                self.put_placeholder(db.into(), key, what, expires)
+            }
             RdbItem::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
             RdbItem::Functions(code) => self.put_library(code),
         }
@@ -248,7 +252,8 @@ impl Importer<'_> {
             return;
         }
         let key = self.key(key);
-        let what = self.ctx.data.peek(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
+        let what =
+            self.ctx.data.peek(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
         if what.is_some_and(|what| what.ends_with(MAYBE_GONE.as_bytes())) {
             self.ctx.data.apply(key, Change::DELETE);
         }
@@ -293,7 +298,9 @@ impl Importer<'_> {
                         entry.set_expires(expires);
                         self.put_entry(entry);
                     }
-                    Err(PayloadError::Value(FormatError::Foreign(what))) => self.put_placeholder(self.db, key, what, expires),
+                    Err(PayloadError::Value(FormatError::Foreign(what))) => {
+                        self.put_placeholder(self.db, key, what, expires)
+                    }
                     Err(PayloadError::Frame | PayloadError::Value(_)) => {
                         self.result.unknown.remedies.insert(Remedy::Rewrite);
                         self.put_placeholder(self.db, key, why, expires);
@@ -338,7 +345,10 @@ impl Importer<'_> {
     }
 
     fn is_placeholder(&mut self, key: &[u8]) -> bool {
-        self.ctx.data.peek(self.key(key)).is_some_and(|entry| placeholder_text(entry, &self.placeholder_prefix).is_some())
+        self.ctx
+            .data
+            .peek(self.key(key))
+            .is_some_and(|entry| placeholder_text(entry, &self.placeholder_prefix).is_some())
     }
 
     /// Removes the expired keys and the placeholders from `slot`, reports the placeholders as unsupported,

@@ -14,7 +14,8 @@ fn load(dump: &[u8], lines: &str) -> Result<(TestNode, ImportResult), Unreadable
         bytes.extend(format!("*{}\r\n{}", words.len(), words.concat()).bytes());
     }
     let desk = TestNode::new();
-    let (filled, _) = fill(&desk.core, |hasher, show| Window::open(&bytes[..], show)?.append_only_file(hasher))?;
+    let (filled, _) =
+        fill(&desk.core, |hasher, show| Window::open(&bytes[..], show)?.append_only_file(hasher))?;
     Ok((desk, filled))
 }
 

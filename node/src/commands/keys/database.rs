@@ -14,7 +14,8 @@ pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(super) fn flushall(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    flush(ctx, args, NodeWide::FlushAll).inspect(|()| crate::persistence::saving::record_flush(&ctx.core.disk))
+    flush(ctx, args, NodeWide::FlushAll)
+        .inspect(|()| crate::persistence::saving::record_flush(&ctx.core.disk))
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`

@@ -1,7 +1,7 @@
 //! Key expiry: the EXPIRE and TTL families, and PERSIST. The effect is the deadline in Unix milliseconds, or
 //! a deletion if the deadline has already passed.
 
-use crate::commands::types::deadline::{TimeBase, ExpiryFormat, Unit};
+use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::Error;
 use crate::store::Change;

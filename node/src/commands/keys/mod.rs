@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod cursor_tests;
+mod database;
 mod encoding;
 mod expire;
 mod expiry_rows;
@@ -18,7 +19,6 @@ mod sort_rows;
 #[cfg(test)]
 mod sort_tests;
 pub(crate) mod transfer;
-mod database;
 
 pub(crate) use expiry_rows::ROWS as EXPIRY_ROWS;
 pub(crate) use rows::ROWS;

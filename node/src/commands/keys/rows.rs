@@ -1,6 +1,6 @@
 //! Command table rows for the commands that work on keys of any type or on whole databases.
 
-use super::{object, rename, scan, single, database};
+use super::{database, object, rename, scan, single};
 use crate::commands::framework::table::{
     Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Spec,
 };

@@ -14,7 +14,11 @@ fn call(desk: &mut TestNode, cursor: &str, options: &str) -> (String, Vec<String
 }
 
 /// Runs a complete iteration, and returns the keys of each call. `between` runs between calls.
-fn iterate(desk: &mut TestNode, options: &str, mut between: impl FnMut(&mut TestNode, usize)) -> Vec<Vec<String>> {
+fn iterate(
+    desk: &mut TestNode,
+    options: &str,
+    mut between: impl FnMut(&mut TestNode, usize),
+) -> Vec<Vec<String>> {
     let (mut cursor, mut calls) = ("0".to_owned(), Vec::new());
     loop {
         let (next, keys) = call(desk, &cursor, options);
@@ -165,7 +169,11 @@ fn a_key_whose_whole_value_is_replaced_meanwhile_is_shown() {
 }
 
 /// Returns all strings that a complete HSCAN, SSCAN or ZSCAN of `key` yields. `between` runs between calls.
-fn elements(desk: &mut TestNode, scan: &str, mut between: impl FnMut(&mut TestNode, usize)) -> BTreeSet<String> {
+fn elements(
+    desk: &mut TestNode,
+    scan: &str,
+    mut between: impl FnMut(&mut TestNode, usize),
+) -> BTreeSet<String> {
     let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
     for calls in 0.. {
         let reply = desk.run_line(&format!("{scan} key {cursor} COUNT 10"));

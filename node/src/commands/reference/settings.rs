@@ -1,6 +1,6 @@
 //! Generates docs/reference/configuration.md from the table of settings, and keeps generated pages current.
 
-use crate::config::{ROWS, Row, Scope, Mutability};
+use crate::config::{Mutability, ROWS, Row, Scope};
 use std::path::Path;
 
 const UPDATE: &str = "CAPSTAN_UPDATE_DOCS";

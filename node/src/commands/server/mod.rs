@@ -1,4 +1,5 @@
-//! The commands about the server and its connections: settings, diagnostics, users, transactions, scripts and pub/sub.
+//! The commands about the server and its connections: settings, diagnostics, users, transactions, scripts and
+//! pub/sub.
 
 pub(crate) mod acks;
 pub(crate) mod acl;

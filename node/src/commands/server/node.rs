@@ -3,7 +3,7 @@
 use super::info::facts::Facts;
 use super::info::{self, text};
 use super::script::long;
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::engine::stopping::ShutdownMode;
@@ -100,7 +100,8 @@ fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `LOLWUT [VERSION version]`: every version has the same drawing. Client libraries look for `Redis ver.` in the reply.
+/// `LOLWUT [VERSION version]`: every version has the same drawing. Client libraries look for `Redis ver.` in
+/// the reply.
 fn lolwut(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     const DRAWING: &str = r"       _____
 o=====[_____]=====o

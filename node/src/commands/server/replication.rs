@@ -119,8 +119,8 @@ fn no_stream(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ))
 }
 
-/// Accepts what `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and `rdb-only` need no action, because SYNC
-/// always sends a file of unknown length and no stream.
+/// Accepts what `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and `rdb-only` need no
+/// action, because SYNC always sends a file of unknown length and no stream.
 fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.len() < 3 {
         return no_stream(ctx, args);

@@ -1,13 +1,13 @@
 //! Commands for RDB dumps: SAVE, BGSAVE, LASTSAVE, and the dump that SHUTDOWN writes.
 
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::engine::stopping::ShutdownMode;
 use crate::persistence::dump::DumpConsistency;
-use crate::persistence::saving::{self, ShutdownSave, SavePermit};
+use crate::persistence::saving::{self, SavePermit, ShutdownSave};
 use crate::resp::Error;
 use std::sync::Arc;
 

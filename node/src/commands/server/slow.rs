@@ -98,7 +98,12 @@ static LOG_ROWS: &[Spec] = &[
 ];
 
 static LATENCY_ROWS: &[Spec] = &[
-    Spec { name: "doctor", summary: "Describes the recorded latency spikes in plain text", run: Handler::Node(doctor), ..LATENCY },
+    Spec {
+        name: "doctor",
+        summary: "Describes the recorded latency spikes in plain text",
+        run: Handler::Node(doctor),
+        ..LATENCY
+    },
     Spec {
         name: "graph",
         arity: 3,
@@ -234,8 +239,8 @@ fn graph(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `LATENCY HISTOGRAM [command ...]`. While `latency-tracking` is off, a command without recorded times shows its calls and an
-/// empty histogram.
+/// `LATENCY HISTOGRAM [command ...]`. While `latency-tracking` is off, a command without recorded times shows
+/// its calls and an empty histogram.
 fn histogram(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let core = ctx.core;
     let is_tracking = core.config().number(Key::LatencyTracking) != 0;

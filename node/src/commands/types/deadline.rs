@@ -70,8 +70,14 @@ mod tests {
 
     #[test]
     fn deadline_is_relative_to_now_or_to_the_epoch() {
-        assert_eq!(expiry_format(Unit::Seconds, TimeBase::Now).positive_deadline(5, NOW), Ok(UnixMs(1_005_000)));
-        assert_eq!(expiry_format(Unit::Milliseconds, TimeBase::Now).positive_deadline(5, NOW), Ok(UnixMs(1_000_005)));
+        assert_eq!(
+            expiry_format(Unit::Seconds, TimeBase::Now).positive_deadline(5, NOW),
+            Ok(UnixMs(1_005_000))
+        );
+        assert_eq!(
+            expiry_format(Unit::Milliseconds, TimeBase::Now).positive_deadline(5, NOW),
+            Ok(UnixMs(1_000_005))
+        );
         assert_eq!(expiry_format(Unit::Seconds, TimeBase::Epoch).positive_deadline(5, NOW), Ok(UnixMs(5000)));
         assert_eq!(expiry_format(Unit::Milliseconds, TimeBase::Epoch).deadline_ms(-5, NOW), Ok(-5));
     }
@@ -80,7 +86,11 @@ mod tests {
     fn out_of_range_expiry_is_refused() {
         let refused = Err(Error::InvalidExpire("set"));
         for value in [0, -1, i64::MIN, i64::MAX, i64::MAX / 1000, i64::MAX / 1000 + 1] {
-            assert_eq!(expiry_format(Unit::Seconds, TimeBase::Now).positive_deadline(value, NOW), refused, "{value}");
+            assert_eq!(
+                expiry_format(Unit::Seconds, TimeBase::Now).positive_deadline(value, NOW),
+                refused,
+                "{value}"
+            );
         }
         assert_eq!(
             expiry_format(Unit::Milliseconds, TimeBase::Now).deadline_ms(i64::MAX, NOW),

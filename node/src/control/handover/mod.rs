@@ -20,9 +20,9 @@ pub mod outcome;
 
 use super::incarnation::IncarnationContext;
 use crate::log::Log;
-use crate::view::slot_pause::{PauseAction, PauseUntil};
-use crate::view::report::{HandedOver, FailoverPause};
+use crate::view::report::{FailoverPause, HandedOver};
 use crate::view::role::{Attempt, CatchUp, ShardRole};
+use crate::view::slot_pause::{PauseAction, PauseUntil};
 use capstan_proto::ids::Position;
 use capstan_proto::settings::HOLD_LIMIT;
 use outcome::AttemptOutcome;
@@ -54,7 +54,11 @@ pub async fn run(incarnation: Arc<IncarnationContext>) {
 }
 
 /// Runs one attempt, from the pause until clients resume or the next attempt begins.
-async fn hand_over(incarnation: &Arc<IncarnationContext>, attempt: Attempt, duty: &mut watch::Receiver<ShardRole>) {
+async fn hand_over(
+    incarnation: &Arc<IncarnationContext>,
+    attempt: Attempt,
+    duty: &mut watch::Receiver<ShardRole>,
+) {
     incarnation.handing_over.store(attempt.id.0, SeqCst);
     let lead = duty.borrow().lead();
     tracing::info!(attempt = %attempt.id, candidate = %incarnation.core.engine.topology().node_name(attempt.candidate), "clients are paused for a planned failover");
@@ -78,12 +82,18 @@ async fn hand_over(incarnation: &Arc<IncarnationContext>, attempt: Attempt, duty
         AttemptOutcome::InProgress | AttemptOutcome::Superseded => return,
         AttemptOutcome::Aborted => {
             incarnation.heartbeat_now.notify_one();
-            let back = |incarnation: &IncarnationContext| incarnation.core.engine.serving.covers(incarnation.core.engine.now());
-            wait_while_paused(incarnation, |incarnation| back(incarnation) || incarnation.duty.borrow().attempt().is_some()).await;
+            let back = |incarnation: &IncarnationContext| {
+                incarnation.core.engine.serving.covers(incarnation.core.engine.now())
+            };
+            wait_while_paused(incarnation, |incarnation| {
+                back(incarnation) || incarnation.duty.borrow().attempt().is_some()
+            })
+            .await;
         }
         AttemptOutcome::PrimaryAgain => {}
         AttemptOutcome::Demoted => {
-            let answered = wait_while_paused(incarnation, |incarnation| incarnation.core.services.replication.link().up);
+            let answered =
+                wait_while_paused(incarnation, |incarnation| incarnation.core.services.replication.link().up);
             let _ = tokio::time::timeout(NEW_PRIMARY_TIMEOUT, answered).await;
         }
     }
@@ -92,7 +102,11 @@ async fn hand_over(incarnation: &Arc<IncarnationContext>, attempt: Attempt, duty
     let promoted = end != AttemptOutcome::Aborted;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
     if let Some(lead) = lead {
-        incarnation.core.engine.report.set_last_pause(FailoverPause { shard: lead.shard, attempt: attempt.id, duration: hold });
+        incarnation.core.engine.report.set_last_pause(FailoverPause {
+            shard: lead.shard,
+            attempt: attempt.id,
+            duration: hold,
+        });
     }
 }
 
@@ -153,7 +167,10 @@ fn may_release_lease(log: &Log, attempt: Attempt, position: Position) -> bool {
 }
 
 /// Waits until `can_resume` is true, but no longer than paused clients wait.
-async fn wait_while_paused(incarnation: &IncarnationContext, can_resume: impl Fn(&IncarnationContext) -> bool) {
+async fn wait_while_paused(
+    incarnation: &IncarnationContext,
+    can_resume: impl Fn(&IncarnationContext) -> bool,
+) {
     let core = &incarnation.core;
     while !can_resume(incarnation) && core.engine.hold.action(core.engine.now()) == PauseAction::Wait {
         tokio::time::sleep(POLL_INTERVAL).await;

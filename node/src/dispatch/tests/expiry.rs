@@ -1,4 +1,5 @@
-//! Expired data is removed by writers alone: no sweep runs here, and the clock moves only when a test moves it.
+//! Expired data is removed by writers alone: no sweep runs here, and the clock moves only when a test moves
+//! it.
 
 use super::*;
 use crate::config::load::load;

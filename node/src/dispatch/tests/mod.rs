@@ -302,7 +302,8 @@ fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
 #[test]
 fn writes_are_refused_while_too_few_replicas_are_there_and_reads_are_not() {
     let mut bench = logged();
-    let required = |replicas| crate::log::MinReplicas { replicas, lag_max: std::time::Duration::from_secs(10) };
+    let required =
+        |replicas| crate::log::MinReplicas { replicas, lag_max: std::time::Duration::from_secs(10) };
     bench.core.engine.log.set_required(required(1));
     let refused = "-NOREPLICAS Not enough good replicas to write.\r\n";
     assert_eq!(bench.say("SET a 1\nGET a\n"), format!("{refused}$-1\r\n"));

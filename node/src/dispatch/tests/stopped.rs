@@ -105,7 +105,11 @@ fn command_pipelined_after_auth_gets_authenticated_limits() {
 #[test]
 fn paused_clients_resume_when_the_slot_returns() {
     let mut bench = Bench::new();
-    bench.core.engine.hold.begin(BootInstant(0), Duration::from_secs(1), PauseUntil::HandedOver(AttemptId(1)));
+    bench.core.engine.hold.begin(
+        BootInstant(0),
+        Duration::from_secs(1),
+        PauseUntil::HandedOver(AttemptId(1)),
+    );
     bench.core.lanes().set_access(|_| Access::Replica);
     bench.arrive(b"SET foo 1\n");
     assert!(matches!(bench.run().1, Step::Paused), "where it went is not ready for clients yet");

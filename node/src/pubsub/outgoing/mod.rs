@@ -163,7 +163,8 @@ impl Link {
         }
     }
 
-    /// Connects whenever a message waits. A failed attempt drops the messages that were published before it began.
+    /// Connects whenever a message waits. A failed attempt drops the messages that were published before it
+    /// began.
     async fn run(self: Arc<Self>) {
         loop {
             while !self.queue.lock().has_output() {

@@ -120,7 +120,9 @@ impl Queue {
         if can_match && !self.interests.matches(channel, hash) {
             return Offered::Unwanted;
         }
-        let Some(message) = (self.size < QUEUE_BYTES_MAX).then(encode).flatten() else { return Offered::Dropped };
+        let Some(message) = (self.size < QUEUE_BYTES_MAX).then(encode).flatten() else {
+            return Offered::Dropped;
+        };
         self.size += message.size();
         (if can_match { &mut self.ready } else { &mut self.held }).push_back(message);
         Offered::Queued
@@ -284,7 +286,10 @@ mod tests {
         let mut queue = Queue::default();
         let subscribe = |queue: &mut Queue| {
             written(queue, 10);
-            assert!(queue.handle_record(Record::Add(1, Interest::Pattern(b"*"))) && queue.handle_record(Record::Pong));
+            assert!(
+                queue.handle_record(Record::Add(1, Interest::Pattern(b"*")))
+                    && queue.handle_record(Record::Pong)
+            );
         };
         offer(&mut queue, "first", 10);
         subscribe(&mut queue);

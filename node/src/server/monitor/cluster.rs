@@ -14,7 +14,11 @@ const CLUSTER_INFO: [(&str, &str, &str); 5] = [
     ("cluster_slots_assigned", "capstan_cluster_slots_assigned", "Slots that have an owner"),
     ("cluster_slots_ok", "capstan_cluster_slots_ok", "Slots whose shard has a node that can serve them"),
     ("cluster_slots_fail", "capstan_cluster_slots_fail", "Slots whose shard has no node that can serve them"),
-    ("cluster_known_nodes", "capstan_cluster_known_nodes", "Nodes that belong to a shard, always counting this node"),
+    (
+        "cluster_known_nodes",
+        "capstan_cluster_known_nodes",
+        "Nodes that belong to a shard, always counting this node",
+    ),
     ("cluster_size", "capstan_cluster_size", "Shards that own slots"),
 ];
 

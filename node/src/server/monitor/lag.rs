@@ -44,7 +44,8 @@ mod tests {
         for (newest, now) in [(0, 0), (5, 10), (5, 20), (9, 30)] {
             timeline.note(newest, BootInstant(now));
         }
-        let lags = |timeline: &Timeline| [0, 4, 5, 9].map(|acked| timeline.lag(acked, BootInstant(100)).as_nanos());
+        let lags =
+            |timeline: &Timeline| [0, 4, 5, 9].map(|acked| timeline.lag(acked, BootInstant(100)).as_nanos());
         assert_eq!(lags(&timeline), [90, 90, 70, 0]);
         timeline.note(3, BootInstant(40));
         assert_eq!(lags(&timeline), [60, 0, 0, 0]);

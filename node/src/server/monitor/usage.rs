@@ -121,7 +121,11 @@ pub(super) fn disk(page: &mut Page, facts: &Facts) {
         let checkpoint = number("aof_base_size");
         let grown = number("aof_current_size").saturating_sub(checkpoint);
         page.gauge("capstan_wal_bytes", "Size of the WAL since the last checkpoint", grown);
-        page.gauge("capstan_wal_queued_bytes", "Bytes queued for writing to the WAL", number("aof_buffer_length"));
+        page.gauge(
+            "capstan_wal_queued_bytes",
+            "Bytes queued for writing to the WAL",
+            number("aof_buffer_length"),
+        );
         let unsynced = facts.replication.offset.saturating_sub(number("capstan_synced_offset"));
         page.gauge("capstan_wal_unsynced_batches", "Batches that are not fsynced yet", unsynced);
         page.gauge("capstan_checkpoint_bytes", "Size of the last checkpoint", checkpoint);

@@ -12,21 +12,22 @@
 //! key | value
 //! ```
 //!
-//! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that of Put is
-//! described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are written only where everybody
-//! reads them: [`capstan_base::level::Level::SECOND`]. Clear has neither key nor value, and is written from
-//! [`capstan_base::level::Level::THIRD`] on. Room has the type as its number (0: a string) and the size as its value, four
-//! bytes, and is written from [`capstan_base::level::Level::FOURTH`] on. Version has no key, and two numbers of four bytes as its
-//! value; it is written from [`capstan_base::level::Level::SIXTH`] on. So are the effects on streams, whose values
-//! `store/object/stream/change.rs` describes, and Room with type 5, a stream.
-//! So are those on arrays (`store/object/array/change.rs`), and Room with type 6.
-//! So are HashSetExpiring, which is HashSet with the field's deadline as its expiry, and HashExpire, whose value is the field.
+//! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that
+//! of Put is described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are
+//! written only where everybody reads them: [`capstan_base::level::Level::SECOND`]. Clear has neither key nor
+//! value, and is written from [`capstan_base::level::Level::THIRD`] on. Room has the type as its number (0: a
+//! string) and the size as its value, four bytes, and is written from [`capstan_base::level::Level::FOURTH`]
+//! on. Version has no key, and two numbers of four bytes as its value; it is written from
+//! [`capstan_base::level::Level::SIXTH`] on. So are the effects on streams, whose values
+//! `store/object/stream/change.rs` describes, and Room with type 5, a stream. So are those on arrays
+//! (`store/object/array/change.rs`), and Room with type 6. So are HashSetExpiring, which is HashSet with the
+//! field's deadline as its expiry, and HashExpire, whose value is the field.
 //!
-//! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths are
-//! checked against what is there before anything is allocated (I12).
+//! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths
+//! are checked against what is there before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{End, Kind, Room, Score, EncodedCollection, array, hash, list, set, stream, zset};
+use super::object::{EncodedCollection, End, Kind, Room, Score, array, hash, list, set, stream, zset};
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
@@ -281,7 +282,8 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     let (score, rest) = if op == OP_ZSET_SET { take::<8>(rest)? } else { ([0; 8], rest) };
     let (key, rest) = rest.split_at_checked(key_len).ok_or(DecodeError::Short)?;
     let (value, rest) = rest.split_at_checked(value_len).ok_or(DecodeError::Short)?;
-    let between = OptionalFields { expires, number: u32::from_le_bytes(number), score: f64::from_le_bytes(score) };
+    let between =
+        OptionalFields { expires, number: u32::from_le_bytes(number), score: f64::from_le_bytes(score) };
     let change = change(op, &between, value)?;
     Ok((Effect { slot, db, key, change }, rest))
 }
@@ -307,7 +309,10 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         OP_DELETE => Change::DELETE,
         OP_PUT => {
             let kind = Kind::ALL.into_iter().find(|kind| *kind as u32 == number).ok_or(refused)?;
-            Change::Key(KeyChange::Put { value: EncodedCollection::new(kind, value).ok_or(refused)?, expires })
+            Change::Key(KeyChange::Put {
+                value: EncodedCollection::new(kind, value).ok_or(refused)?,
+                expires,
+            })
         }
         OP_ROOM => {
             let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;

@@ -30,8 +30,8 @@ impl<'l> Data<'l> {
         Ok(edit)
     }
 
-    /// Reads a hash, and counts a hit or a miss. A primary removes the expired fields among `named` (rule `primary-expires-keys`), unless its
-    /// writes are paused.
+    /// Reads a hash, and counts a hit or a miss. A primary removes the expired fields among `named` (rule
+    /// `primary-expires-keys`), unless its writes are paused.
     #[inline]
     pub fn read_hash<'f>(
         &mut self,

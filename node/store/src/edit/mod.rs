@@ -100,7 +100,15 @@ impl<'l> Data<'l> {
             }
             there = Some((at, Footprint::of(entry)));
         }
-        Ok(Edit { data: self, key, bucket: there, changed: false, key_count_changed: false, may_unblock: false, of: PhantomData })
+        Ok(Edit {
+            data: self,
+            key,
+            bucket: there,
+            changed: false,
+            key_count_changed: false,
+            may_unblock: false,
+            of: PhantomData,
+        })
     }
 
     /// Replaces the value of `key` with the collection that `changes` build. Deletes the key if that is

@@ -6,7 +6,7 @@
 
 use super::lane::{Access, DatabaseCount, Lane, SlotTable};
 use super::object::{
-    Array, Hash, Kind, List, Room, Set, Stream, EncodedCollection, Zset, array, hash, list, set, stream, zset,
+    Array, EncodedCollection, Hash, Kind, List, Room, Set, Stream, Zset, array, hash, list, set, stream, zset,
 };
 use super::raw::Entry;
 use super::reclaim::Garbage;
@@ -99,10 +99,7 @@ pub enum TextChange<'a> {
     },
     /// Writes `bytes` into the string at `offset`, and fills any gap with zeros. A missing key counts as an
     /// empty string. The expiry is unchanged.
-    Write {
-        offset: u32,
-        bytes: &'a [u8],
-    },
+    Write { offset: u32, bytes: &'a [u8] },
 }
 
 impl<'a> Change<'a> {
@@ -360,8 +357,9 @@ fn flush_db(lane: &mut Lane, db: u8) {
 /// Swaps two databases by changing the database number of their entries.
 fn swap_db(lane: &mut Lane, a: u8, b: u8) {
     // A watched key that is missing in both databases is unchanged.
-    lane.watchers
-        .touch_where(|db, key| (db == a || db == b) && (key_exists(lane, a, key) || key_exists(lane, b, key)));
+    lane.watchers.touch_where(|db, key| {
+        (db == a || db == b) && (key_exists(lane, a, key) || key_exists(lane, b, key))
+    });
     for entry in lane.slots.iter_mut().flat_map(|slot| slot.entries.iter_mut()) {
         let db = entry.db();
         if db == a {

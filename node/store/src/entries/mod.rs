@@ -198,7 +198,9 @@ impl Entries {
                 Some(entry) => {
                     Some((entry.first_line(), (reach == PrefetchDepth::Value).then_some(Step::Rest(behind))))
                 }
-                None if behind < PREFETCH_OVERFLOW_MAX && group(behind)?.overflow_count() > 0 => ask_for(behind + 1),
+                None if behind < PREFETCH_OVERFLOW_MAX && group(behind)?.overflow_count() > 0 => {
+                    ask_for(behind + 1)
+                }
                 None => None,
             },
             Step::Rest(behind) => Some((group(behind)?.probable(hash)?.further_lines(), None)),

@@ -1,7 +1,7 @@
 //! Keyspace events: their classes, the setting that selects them, and how a change raises one.
 //!
-//! An event goes to the [`Listener`](crate::observe::Listener) at once, while the lane of its key is held. So the events of one
-//! key are published in the order of its changes.
+//! An event goes to the [`Listener`](crate::observe::Listener) at once, while the lane of its key is held. So
+//! the events of one key are published in the order of its changes.
 
 pub(crate) mod replica;
 
@@ -159,7 +159,8 @@ impl Data<'_> {
         }
     }
 
-    /// Runs `store`, which replaces a key by a result or deletes it if that is empty, and raises the event for either.
+    /// Runs `store`, which replaces a key by a result or deletes it if that is empty, and raises the event
+    /// for either.
     pub fn notify_store(
         &mut self,
         (class, name): (Class, &'static str),

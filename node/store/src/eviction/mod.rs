@@ -132,8 +132,9 @@ impl Evictor {
         if fits() {
             return Progress::Done;
         }
-        let is_current =
-            |(policy, at): (Policy, BootInstant)| policy == request.policy && request.boot.since(at) < STALE_AFTER;
+        let is_current = |(policy, at): (Policy, BootInstant)| {
+            policy == request.policy && request.boot.since(at) < STALE_AFTER
+        };
         if !self.last.is_some_and(is_current) {
             self.pool.clear();
             self.weights.invalidate();
@@ -210,7 +211,13 @@ impl Evictor {
 
     /// Deletes the key that is now in the candidate's bucket if it ranks at least as high as the sampled key
     /// did. Returns whether it did.
-    fn evict(&mut self, lane: &mut Lane, candidate: Candidate, request: &Request, usage: UsageSnapshot) -> bool {
+    fn evict(
+        &mut self,
+        lane: &mut Lane,
+        candidate: Candidate,
+        request: &Request,
+        usage: UsageSnapshot,
+    ) -> bool {
         let (slot, table) = (candidate.slot, lane.slot(candidate.slot));
         let entry = table.table().get_bucket(candidate.bucket).filter(|_| table.access().is_served());
         let Some(entry) = entry.filter(|entry| !is_moving(lane, entry, request)) else { return false };
@@ -257,7 +264,8 @@ fn rank(entry: &Entry, request: &Request, usage: UsageSnapshot) -> Option<u64> {
 /// Whether MIGRATE is sending the key to another server.
 #[inline]
 fn is_moving(lane: &Lane, entry: &Entry, request: &Request) -> bool {
-    !lane.moving.is_empty() && lane.moving.transfer_of(lane.hasher().hash(entry.key()), request.boot).is_some()
+    !lane.moving.is_empty()
+        && lane.moving.transfer_of(lane.hasher().hash(entry.key()), request.boot).is_some()
 }
 
 /// Prefetches the group pointers, then the groups, then their entries, each stage for all probes at once.
@@ -285,7 +293,8 @@ impl Lane {
         self.notify(db, crate::events::Class::EVICTED, "evicted", key.bytes);
     }
 
-    /// Frees the table of a slot without keys. Deletions keep small tables, which add up to 2 MiB over all slots.
+    /// Frees the table of a slot without keys. Deletions keep small tables, which add up to 2 MiB over all
+    /// slots.
     fn free_empty_table(&mut self, slot: Slot) {
         let SlotTable { entries, moves, .. } = self.slot_mut(slot);
         if entries.is_empty() && entries.num_buckets() > 0 {

@@ -162,7 +162,9 @@ fn nothing_is_evicted_that_the_node_may_not_write() {
     assert_eq!(cache.lanes.stats().evicted, 0);
 
     cache.lanes.set_access(|_| Access::Mine);
-    cache.with(0, "key7", |data, key| data.lane(key.slot).moving.add(key.hash, &KeyTransfer::new(BootInstant(1))));
+    cache.with(0, "key7", |data, key| {
+        data.lane(key.slot).moving.add(key.hash, &KeyTransfer::new(BootInstant(1)))
+    });
     assert_eq!(cache.evict_to(0), Progress::Blocked, "a key under MIGRATE");
     assert!(cache.get("key7") && cache.lanes.stats().evicted == 99);
 }

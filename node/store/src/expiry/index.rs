@@ -1,14 +1,16 @@
 //! The deadline index of a lane: finds the entries that may have expired without reading the others.
 //!
-//! A slot's table is divided into blocks of [`BLOCK_BUCKETS`] buckets. The index keeps a lower bound for the deadlines in
-//! each block, in each slot and in the lane, which takes about one byte per key. A write only ever lowers a bound. When a
-//! bound has passed, the block is scanned and its bound is computed anew.
+//! A slot's table is divided into blocks of [`BLOCK_BUCKETS`] buckets. The index keeps a lower bound for the
+//! deadlines in each block, in each slot and in the lane, which takes about one byte per key. A write only
+//! ever lowers a bound. When a bound has passed, the block is scanned and its bound is computed anew.
 //!
 //! # Invariants
 //!
 //! * No entry has a deadline before the bound of its block, or before `SlotTable::earliest`.
-//! * A table of several blocks whose `earliest` is not `NEVER` has a tree with one leaf per block. A table of one block has none.
-//! * The lane's tree has `earliest` for each served slot, and `NEVER` for the others (rule `primary-expires-keys`).
+//! * A table of several blocks whose `earliest` is not `NEVER` has a tree with one leaf per block. A table of
+//!   one block has none.
+//! * The lane's tree has `earliest` for each served slot, and `NEVER` for the others (rule
+//!   `primary-expires-keys`).
 
 use super::Deadline;
 use super::min_tree::MinTree;

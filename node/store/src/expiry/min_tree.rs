@@ -7,7 +7,8 @@ use std::ops::Range;
 /// seventh to the size of the leaves.
 const FANOUT: usize = 8;
 
-/// A tree in one array: the inner nodes level by level, then the leaves. An inner node is the minimum of its children.
+/// A tree in one array: the inner nodes level by level, then the leaves. An inner node is the minimum of its
+/// children.
 #[derive(Debug, Default)]
 pub(super) struct MinTree {
     nodes: Box<[Deadline]>,

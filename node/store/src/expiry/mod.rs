@@ -14,13 +14,14 @@ pub(crate) use index::DeadlineIndex;
 use crate::accounts::Account;
 use crate::effect::places::{self, Footprint, KeyLocation};
 use crate::key::Key;
-use crate::{Data, Entry, LaneGuard, Lane, Lanes, Locked, field_expiry};
+use crate::{Data, Entry, Lane, LaneGuard, Lanes, Locked, field_expiry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
 /// Steps that a writer owes for each deadline: twice what the deadline can cause, so that a backlog shrinks.
 const STEPS_PER_DEADLINE: usize = 4;
-/// A writer owes one more step for this many bytes with a deadline, so that large values do not pile up behind small ones.
+/// A writer owes one more step for this many bytes with a deadline, so that large values do not pile up
+/// behind small ones.
 const BYTES_PER_STEP: usize = 256;
 /// The number of expired fields that may be removed from a hash even if fewer steps are left, because finding
 /// the hash cost a scan.
@@ -107,7 +108,8 @@ impl Lane {
         removed
     }
 
-    /// Removes an expired key, or up to `fields_max` expired fields of a hash. Returns how many keys and fields it has removed.
+    /// Removes an expired key, or up to `fields_max` expired fields of a hash. Returns how many keys and
+    /// fields it has removed.
     fn expire_entry(&mut self, spot: KeyLocation<'_>, now: UnixMs, fields_max: usize) -> usize {
         let key = Key { bytes: spot.key, slot: spot.slot, hash: spot.hash };
         let Some(bucket) = places::find(self, spot) else { return 0 };
@@ -183,7 +185,8 @@ impl Data<'_> {
 #[inline(never)]
 fn pay(lane: &mut LaneGuard<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
     let steps = std::mem::take(&mut lane.expiry_debt);
-    // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that the lane has not applied.
+    // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that the lane
+    // has not applied.
     if lane.may_have_expired(now) && may_write() && !lane.is_stale() {
         lane.remove_expired(now, steps);
     }

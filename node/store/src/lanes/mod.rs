@@ -328,7 +328,8 @@ impl Lanes {
         self.reclaimer.tick();
     }
 
-    /// Starts returning free memory to the operating system in the background; see [`Reclaimer::give_back`].
+    /// Starts returning free memory to the operating system in the background; see
+    /// [`Reclaimer::release_memory`].
     pub fn give_memory_back(&self) {
         self.reclaimer.release_memory();
     }
@@ -456,7 +457,11 @@ impl Lanes {
 
     /// Like `put_access_in_force`, but for a primary: the next holder of each lane also brings its slots to
     /// `versions` (rule `free-on-release`).
-    pub fn put_access_and_versions_in_force(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
+    pub fn put_access_and_versions_in_force(
+        &self,
+        access: impl Fn(Slot) -> Access,
+        versions: Option<ShardVersions>,
+    ) {
         self.access_table.put(access, versions);
         self.make_stale();
     }

@@ -30,7 +30,9 @@ impl Lanes {
         loop {
             let places = self.queue_heads(&wanted);
             let lanes = self.lanes.iter().zip(&places);
-            lanes.filter(|(_, place)| place.is_some()).for_each(|(padded, _)| padded.waiters.yield_to_waiters());
+            lanes
+                .filter(|(_, place)| place.is_some())
+                .for_each(|(padded, _)| padded.waiters.yield_to_waiters());
             let all = places.into_iter().enumerate().map(|(lane, place)| {
                 place.map(|place| self.lanes[lane].take_unless_kept(place).ok_or(lane)).transpose()
             });

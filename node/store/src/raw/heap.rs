@@ -21,8 +21,8 @@ const fn is_aligned(size: usize, align: usize) -> bool {
     align <= ALIGNED / 2 || (align == ALIGNED && size >= ALIGNED)
 }
 
-// SAFETY: all memory comes from mimalloc, in blocks of at least the size and the alignment of the layout, and goes back
-// to it; it never unwinds.
+// SAFETY: all memory comes from mimalloc, in blocks of at least the size and the alignment of the layout, and
+// goes back to it; it never unwinds.
 unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

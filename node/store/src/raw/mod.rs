@@ -244,8 +244,8 @@ impl Entry {
     fn fill(&mut self, key: &[u8], value: &[u8]) {
         let shape = self.shape();
         assert!(key.len() == shape.klen);
-        // SAFETY: the range lies within `shape.size()` bytes of the allocation; the source is a shared slice, which
-        // cannot overlap memory that `&mut self` owns.
+        // SAFETY: the range lies within `shape.size()` bytes of the allocation; the source is a shared slice,
+        // which cannot overlap memory that `&mut self` owns.
         unsafe {
             std::ptr::copy_nonoverlapping(key.as_ptr(), self.0.as_ptr().add(shape.key_at()), key.len());
         }
@@ -444,7 +444,8 @@ impl Entry {
     fn write_value(&mut self, offset: usize, bytes: &[u8]) {
         let shape = self.shape();
         assert!(offset + bytes.len() <= shape.vlen);
-        // SAFETY: the range lies within the value (checked above); the source cannot overlap what `&mut self` owns.
+        // SAFETY: the range lies within the value (checked above); the source cannot overlap what `&mut self`
+        // owns.
         unsafe {
             let at = self.0.as_ptr().add(shape.value_at() + offset);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len());
@@ -455,7 +456,8 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         if let Some(object) = self.pointer() {
-            // SAFETY: from `Box::into_raw`, owned by this entry alone (third invariant), and never used again.
+            // SAFETY: from `Box::into_raw`, owned by this entry alone (third invariant), and never used
+            // again.
             drop(unsafe { Box::from_raw(object) });
         }
         // SAFETY: allocated with exactly this layout (first invariant), and never used again.

@@ -20,7 +20,8 @@ impl Entry {
         let mut entry = Self::allocate(Shape::new(key.len(), len, 0, expires.is_some()), db, expires);
         entry.fill(key, &[]);
         let first = entry.0.addr().get();
-        let within = first.next_multiple_of(HUGE_PAGE_BYTES)..(first + len) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
+        let within =
+            first.next_multiple_of(HUGE_PAGE_BYTES)..(first + len) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
         prefer_huge_pages(&within, false);
         // The whole value is initialized before the entry is returned (the second invariant of the `raw`
         // module).

@@ -6,7 +6,7 @@
 
 use super::input::Input;
 use super::listpack::Item;
-use super::{FormatError, Foreign, Origin, array, form, intset, listpack, skip, stream, ziplist};
+use super::{Foreign, FormatError, Origin, array, form, intset, listpack, skip, stream, ziplist};
 use crate::Entry;
 use crate::hash::Hasher;
 use crate::numbers::double;
@@ -34,7 +34,9 @@ pub(crate) fn value(
     place: TargetKey<'_>,
 ) -> Result<Entry, FormatError> {
     match form {
-        _ if origin == Origin::Valkey && form > form::HASH_EXPIRING_AMBIGUOUS => Err(FormatError::UnknownType(form)),
+        _ if origin == Origin::Valkey && form > form::HASH_EXPIRING_AMBIGUOUS => {
+            Err(FormatError::UnknownType(form))
+        }
         form::TEXT => Ok(Entry::new(place.db, place.key, &input.text()?, None)),
         form::LIST | form::LIST_ZIPLIST | form::LIST_ZIPLISTS | form::LIST_LISTPACKS => {
             CollectionBuilder::new(place).list(form, input)
@@ -114,7 +116,10 @@ impl CollectionBuilder<'_, List> {
         self.finish()
     }
 
-    fn push_all<'i>(&mut self, items: impl Iterator<Item = Result<Item<'i>, FormatError>>) -> Result<(), FormatError> {
+    fn push_all<'i>(
+        &mut self,
+        items: impl Iterator<Item = Result<Item<'i>, FormatError>>,
+    ) -> Result<(), FormatError> {
         for item in items {
             self.push(item?.text(&mut itoa::Buffer::new()))?;
         }
@@ -179,7 +184,12 @@ impl CollectionBuilder<'_, Hash> {
     }
 
     /// Decodes a hash whose fields may expire.
-    fn expiring_hash(mut self, form: u8, origin: Origin, input: &mut Input<'_>) -> Result<Entry, FormatError> {
+    fn expiring_hash(
+        mut self,
+        form: u8,
+        origin: Origin,
+        input: &mut Input<'_>,
+    ) -> Result<Entry, FormatError> {
         let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
         let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
         let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
@@ -195,7 +205,9 @@ impl CollectionBuilder<'_, Hash> {
             let bytes = input.text()?;
             let mut items = listpack::open(&bytes)?;
             while let Some(field) = items.next() {
-                let (Some(value), Some(at)) = (items.next(), items.next()) else { return Err(INCOMPLETE_TUPLE) };
+                let (Some(value), Some(at)) = (items.next(), items.next()) else {
+                    return Err(INCOMPLETE_TUPLE);
+                };
                 let Item::Integer(at @ 0..) = at? else {
                     return Err(INVALID_EXPIRY);
                 };
@@ -205,7 +217,11 @@ impl CollectionBuilder<'_, Hash> {
         } else if origin == Origin::Valkey {
             for _ in 0..input.count()? {
                 let (field, value, at) = (input.text()?, input.text()?, i64::from_le_bytes(input.array()?));
-                set(&field, &value, (at != -1).then(|| u64::try_from(at).map_err(|_| INVALID_EXPIRY)).transpose()?)?;
+                set(
+                    &field,
+                    &value,
+                    (at != -1).then(|| u64::try_from(at).map_err(|_| INVALID_EXPIRY)).transpose()?,
+                )?;
             }
         } else {
             for _ in 0..input.count()? {

@@ -1,4 +1,5 @@
-//! The payload of FUNCTION DUMP and FUNCTION RESTORE: the source of each library as in a file, then version and checksum.
+//! The payload of FUNCTION DUMP and FUNCTION RESTORE: the source of each library as in a file, then version
+//! and checksum.
 
 use super::file::FUNCTIONS;
 use super::input::Input;

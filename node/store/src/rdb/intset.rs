@@ -4,7 +4,10 @@ use super::FormatError;
 use super::input::Input;
 
 /// Calls `visit` with each integer of the intset in `bytes`.
-pub(super) fn each(bytes: &[u8], mut visit: impl FnMut(i64) -> Result<(), FormatError>) -> Result<(), FormatError> {
+pub(super) fn each(
+    bytes: &[u8],
+    mut visit: impl FnMut(i64) -> Result<(), FormatError>,
+) -> Result<(), FormatError> {
     let mut input = Input::new(bytes);
     let width = u32::from_le_bytes(input.array()?);
     let count = u32::from_le_bytes(input.array()?) as usize;

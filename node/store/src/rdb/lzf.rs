@@ -72,7 +72,8 @@ pub(super) fn compress(bytes: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
             continue;
         }
         let from = before - 1;
-        let equal = bytes[from..].iter().zip(&bytes[at..]).take(MATCH_BYTES_MAX).take_while(|(a, b)| a == b).count();
+        let equal =
+            bytes[from..].iter().zip(&bytes[at..]).take(MATCH_BYTES_MAX).take_while(|(a, b)| a == b).count();
         put_runs(&bytes[run..at], out);
         let (code, back) = (equal - 2, at - from - 1);
         let (first, far) = ((code.min(7) << 5) as u8, (back >> 8) as u8);

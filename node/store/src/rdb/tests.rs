@@ -2,9 +2,9 @@
 //! corrupted input.
 
 use super::decode::TargetKey;
-use super::file::{self, RdbItem, RdbFileError, RdbWriter};
+use super::file::{self, RdbFileError, RdbItem, RdbWriter};
 use super::payload::{self, PayloadError};
-use super::{FormatError, Foreign, crc64, form, output};
+use super::{Foreign, FormatError, crc64, form, output};
 use crate::hash::Hasher;
 use crate::object::{End, Hash, Kind, List, Score, Set, Zset, hash, list, set, zset};
 use crate::{Entry, rebuild};
@@ -166,7 +166,11 @@ fn checksum_errors_are_distinguished_from_malformed_values() {
     }
     assert_eq!(read(b"").map(drop), Err(PayloadError::Frame));
     let version = |version| read(&framed(form::TEXT, b"\x01a", version)).map(drop);
-    assert_eq!((version(17), version(18)), (Ok(()), Err(PayloadError::Frame)), "newer than all that is known");
+    assert_eq!(
+        (version(17), version(18)),
+        (Ok(()), Err(PayloadError::Frame)),
+        "newer than all that is known"
+    );
     assert_eq!((version(79), version(80)), (Err(PayloadError::Frame), Ok(())));
     let behind = read(&framed(form::TEXT, b"\x01ab", 10)).map(drop);
     assert_eq!(behind, Err(FormatError::Corrupt("trailing bytes after the value").into()));
@@ -300,7 +304,10 @@ fn unsupported_values_are_identified() {
     // Hashes with expiring fields: first Redis' encodings, then Valkey's.
     let head = [0u8; 8];
     assert_eq!(foreign(form::HASH_EXPIRING, &[&head[..], b"\x01\x00\x01f\x01f"].concat(), 12), hash);
-    assert_eq!(foreign(form::HASH_EXPIRING_AMBIGUOUS, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80), hash);
+    assert_eq!(
+        foreign(form::HASH_EXPIRING_AMBIGUOUS, b"\x01\x01f\x01f\xff\xff\xff\xff\xff\xff\xff\xff", 80),
+        hash
+    );
     assert_eq!(foreign(form::HASH_EXPIRING_AMBIGUOUS, b"\x01\x00\x01f\x01f", 12), hash);
     // A module's value: a number, a string and the end tag.
     assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));

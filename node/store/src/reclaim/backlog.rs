@@ -1,4 +1,5 @@
-//! The queue of garbage. The reclaim thread frees whole pieces of it, and writers free as many bytes as they owe.
+//! The queue of garbage. The reclaim thread frees whole pieces of it, and writers free as many bytes as they
+//! owe.
 
 use super::Garbage;
 use crate::entries::Entries;
@@ -25,7 +26,8 @@ pub(super) struct Backlog {
 #[derive(Debug, Default)]
 struct Queue {
     pieces: VecDeque<Piece>,
-    /// Unused budget of earlier writers. If the first piece is a single value, it is freed once the budgets cover its size.
+    /// Unused budget of earlier writers. If the first piece is a single value, it is freed once the budgets
+    /// cover its size.
     credit: usize,
 }
 
@@ -81,8 +83,9 @@ impl Queue {
         self.pieces.pop_front()
     }
 
-    /// Takes the first piece for a writer that owes `budget` bytes. A single value is taken only when writers together
-    /// have paid its size, which gives the thread time to free a huge value without stalling any client.
+    /// Takes the first piece for a writer that owes `budget` bytes. A single value is taken only when writers
+    /// together have paid its size, which gives the thread time to free a huge value without stalling any
+    /// client.
     fn pop_within(&mut self, budget: &mut usize) -> Option<Piece> {
         if let Piece::One(entry) = self.pieces.front()? {
             let price = entry.allocated().saturating_sub(self.credit);

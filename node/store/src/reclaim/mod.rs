@@ -61,7 +61,8 @@ const KEPT_TICKS_MAX: u32 = 30;
 
 /// With more than this many bytes still to free, writers help the thread.
 const BACKLOG_THRESHOLD_BYTES: usize = 4 << 20;
-/// Bytes of garbage that a helping writer frees for each byte that it allocates. More than one, so that the backlog shrinks.
+/// Bytes of garbage that a helping writer frees for each byte that it allocates. More than one, so that the
+/// backlog shrinks.
 const FREED_PER_ALLOCATED: usize = 2;
 
 /// A handle to the reclaim thread, which exits when the last handle is dropped.
@@ -102,7 +103,8 @@ impl Reclaimer {
 
     /// Frees `garbage`, normally in the background.
     pub fn free(&self, garbage: Garbage) {
-        // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the thread.
+        // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the
+        // thread.
         if matches!(&garbage, Garbage::Entry(entry) if entry.object().is_none())
             && self.pending() > BACKLOG_THRESHOLD_BYTES
         {
@@ -114,7 +116,8 @@ impl Reclaimer {
         }
     }
 
-    /// Frees garbage on the calling thread, in proportion to the `bytes` that it has allocated, if the thread is behind.
+    /// Frees garbage on the calling thread, in proportion to the `bytes` that it has allocated, if the thread
+    /// is behind.
     pub(crate) fn pay_for_allocation(&self, bytes: usize) {
         if self.pending() > BACKLOG_THRESHOLD_BYTES {
             self.work.backlog.free_bytes(bytes.saturating_mul(FREED_PER_ALLOCATED));

@@ -50,7 +50,11 @@ fn writers_free_as_much_garbage_as_they_make() {
         for _ in 0..30 {
             fill(&mut lane, b"key", kind);
             remove(&mut lane);
-            assert!(lane.reclaimer.pending() < BACKLOG_THRESHOLD_BYTES + (1 << 20), "{}", lane.reclaimer.pending());
+            assert!(
+                lane.reclaimer.pending() < BACKLOG_THRESHOLD_BYTES + (1 << 20),
+                "{}",
+                lane.reclaimer.pending()
+            );
         }
         assert!(lane.reclaimer.freed_objects() > 10);
     }

@@ -26,7 +26,7 @@ use super::rebuild;
 use capstan_base::level::Level;
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
-use parts::{Parts, PartOutcome};
+use parts::{PartOutcome, Parts};
 use std::collections::BTreeSet;
 
 /// Limits the work for one piece, during which the lane is locked: about 100 to 200 µs of cache misses, or 20
@@ -187,7 +187,10 @@ impl<'a> Visit<'a> {
         let table = self.table.table();
         while *bucket < table.num_buckets() {
             self.step()?;
-            table.get_bucket(*bucket + PREFETCH_DISTANCE).into_iter().for_each(|entry| entry.first_line().fetch());
+            table
+                .get_bucket(*bucket + PREFETCH_DISTANCE)
+                .into_iter()
+                .for_each(|entry| entry.first_line().fetch());
             table.get_bucket(*bucket).into_iter().for_each(|entry| each(self, entry));
             *bucket += 1;
         }

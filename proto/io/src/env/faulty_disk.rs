@@ -5,7 +5,7 @@
 //! (like a hung drive: syncs block, and soon writes do too) or `frozen` (every change and sync blocks at
 //! once). The synced length of each file is recorded in the server's data directory.
 
-use super::disk::{Disk, DirLock, RealDisk, Store};
+use super::disk::{DirLock, Disk, RealDisk, Store};
 use super::files::{File, Files, RealFiles};
 use super::{BootInstant, Clock, RealClock};
 use parking_lot::Mutex;
@@ -71,7 +71,9 @@ impl FaultInjectingDisk {
                     return Ok(());
                 }
                 "hung" if call == Call::Sync => _ = self.hangs_since.lock().get_or_insert(now),
-                "hung" if self.hangs_since.lock().is_none_or(|since| now.since(since) < WRITE_CACHE_WINDOW) => {
+                "hung"
+                    if self.hangs_since.lock().is_none_or(|since| now.since(since) < WRITE_CACHE_WINDOW) =>
+                {
                     return Ok(());
                 }
                 "hung" | "frozen" => {}
@@ -85,7 +87,12 @@ impl FaultInjectingDisk {
     }
 
     fn wrap(&self, file: Arc<dyn File>, path: &Path) -> Arc<dyn File> {
-        Arc::new(FaultInjectingFile { disk: self.clone(), file, path: path.into(), end: AtomicU64::new(u64::MAX) })
+        Arc::new(FaultInjectingFile {
+            disk: self.clone(),
+            file,
+            path: path.into(),
+            end: AtomicU64::new(u64::MAX),
+        })
     }
 }
 
@@ -99,7 +106,10 @@ struct FaultInjectingFile {
 
 /// Records that the file is synced up to offset `end`.
 fn record_synced(path: &Path, end: u64) -> io::Result<()> {
-    append_to_sync_log(data_dir_of(path), &format!("{end} {}", path.strip_prefix(data_dir_of(path)).unwrap_or(path).display()))
+    append_to_sync_log(
+        data_dir_of(path),
+        &format!("{end} {}", path.strip_prefix(data_dir_of(path)).unwrap_or(path).display()),
+    )
 }
 
 impl File for FaultInjectingFile {
@@ -156,7 +166,10 @@ impl Files for FaultInjectingDisk {
     }
 
     fn boot(&self, dir: &Path) -> Option<String> {
-        let cuts = fs::read_to_string(dir.with_file_name(SYNC_LOG)).unwrap_or_default().matches(POWER_CUT_LINE).count();
+        let cuts = fs::read_to_string(dir.with_file_name(SYNC_LOG))
+            .unwrap_or_default()
+            .matches(POWER_CUT_LINE)
+            .count();
         Some(format!("{} {cuts}", RealFiles.boot(dir)?))
     }
 }
@@ -204,7 +217,10 @@ pub fn cut_power(dir: &Path, seed: u64) -> io::Result<()> {
     // Keep only the last entry for each file, so that the log stays short over many power cuts.
     let kept = synced.iter().filter(|(name, _)| dir.join(name).exists());
     let kept: String = kept.map(|(name, end)| format!("{end} {name}\n")).collect();
-    fs::write(dir.join(SYNC_LOG), kept + &format!("{POWER_CUT_LINE}\n").repeat(notes.matches(POWER_CUT_LINE).count()))?;
+    fs::write(
+        dir.join(SYNC_LOG),
+        kept + &format!("{POWER_CUT_LINE}\n").repeat(notes.matches(POWER_CUT_LINE).count()),
+    )?;
     for ((name, end), way) in synced.into_iter().zip(seed % 3..) {
         let mut bytes = RealDisk.read(&dir.join(name))?.unwrap_or_default();
         let Some(lost @ 1..) = bytes.len().checked_sub(end) else { continue };

@@ -1,6 +1,6 @@
 //! Stores that fail or hang on demand, to test how a server handles a broken disk.
 
-use super::disk::{Disk, DirLock, Op, Pace, Pair, RealDisk, Store};
+use super::disk::{DirLock, Disk, Op, Pace, Pair, RealDisk, Store};
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -131,7 +131,8 @@ impl Files for RealFiles {
     fn boot(&self, dir: &Path) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         // Include the mount id, because a detached volume loses its dirty pages.
-        let mount = rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT_ID).map_or(0, |facts| facts.stx_mnt_id);
+        let mount =
+            rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT_ID).map_or(0, |facts| facts.stx_mnt_id);
         Some(format!("{} {mount:x}", boot.trim()))
     }
 }

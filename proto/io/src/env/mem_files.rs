@@ -38,7 +38,10 @@ impl DirChange {
     }
 
     fn is_in(&self, dir: &Path) -> bool {
-        self.removed.iter().chain(self.added.iter().map(|(name, _)| name)).any(|name| name.parent() == Some(dir))
+        self.removed
+            .iter()
+            .chain(self.added.iter().map(|(name, _)| name))
+            .any(|name| name.parent() == Some(dir))
     }
 }
 
@@ -125,7 +128,8 @@ struct MemFile(MemFiles, Inode);
 impl File for MemFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let (content, at) = (self.1.lock(), offset as usize);
-        buffer.copy_from_slice(content.visible.get(at..at + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
+        buffer
+            .copy_from_slice(content.visible.get(at..at + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
@@ -163,7 +167,8 @@ impl Files for MemFiles {
 
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.read(path).or_else(|_| {
-            self.change()?.change_dir(DirChange { removed: None, added: Some((path.into(), Inode::default())) });
+            self.change()?
+                .change_dir(DirChange { removed: None, added: Some((path.into(), Inode::default())) });
             self.read(path)
         })
     }

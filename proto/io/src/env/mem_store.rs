@@ -1,7 +1,7 @@
 //! An in-memory disk for tests and the simulation. Its files, locks and stores outlive the server that uses
 //! them, and its stores lose unflushed writes in a simulated power failure.
 
-use super::disk::{Disk, DirLock, Op, Pace, Pair, Store};
+use super::disk::{DirLock, Disk, Op, Pace, Pair, Store};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -202,7 +202,12 @@ impl Disk for MemDisk {
         let next = dirs.inodes.len() as u64 + 1;
         let inode = (0, *dirs.inodes.entry(dir.to_owned()).or_insert(next));
         drop(dirs);
-        Ok(Arc::new(MemLock { contents: Arc::clone(&self.contents), dir: dir.to_owned(), serial: taking, inode }))
+        Ok(Arc::new(MemLock {
+            contents: Arc::clone(&self.contents),
+            dir: dir.to_owned(),
+            serial: taking,
+            inode,
+        }))
     }
 }
 

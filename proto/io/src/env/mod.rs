@@ -9,9 +9,9 @@
 //! `select!` is such a source unless it is `biased`, so every `select!` on the control path is `biased`
 //! (`tests/sim` checks this).
 
-mod faulty_disk;
 mod clock;
 mod disk;
+mod faulty_disk;
 mod faulty_store;
 mod files;
 mod mem_files;
@@ -23,11 +23,11 @@ mod sled_store;
 #[cfg(test)]
 mod sled_store_tests;
 
-pub use faulty_disk::{FaultInjectingDisk, cut_power};
 pub use capstan_base::time::{BootInstant, Clock, UnixMs};
 pub use clock::RealClock;
-pub use disk::{Disk, DirLock, Op, Pace, Pair, RealDisk, Store};
-pub use faulty_store::{HangSwitch, Fault, FaultyStore, HangingDisk};
+pub use disk::{DirLock, Disk, Op, Pace, Pair, RealDisk, Store};
+pub use faulty_disk::{FaultInjectingDisk, cut_power};
+pub use faulty_store::{Fault, FaultyStore, HangSwitch, HangingDisk};
 pub use files::{File, Files, RealFiles};
 pub use mem_files::MemFiles;
 pub use mem_store::{MemDisk, MemStore};
@@ -83,3 +83,19 @@ impl Env {
         }
     }
 }
+
+/// The former name of [`BootInstant`].
+#[deprecated(since = "0.3.0", note = "renamed to `BootInstant`")]
+pub use self::BootInstant as Boot;
+
+/// The former name of [`DirLock`].
+#[deprecated(since = "0.3.0", note = "renamed to `DirLock`")]
+pub use self::DirLock as FolderLock;
+
+/// The former name of [`FaultInjectingDisk`].
+#[deprecated(since = "0.3.0", note = "renamed to `FaultInjectingDisk`")]
+pub type AilingDisk = FaultInjectingDisk;
+
+/// The former name of [`HangSwitch`].
+#[deprecated(since = "0.3.0", note = "renamed to `HangSwitch`")]
+pub use self::HangSwitch as Answers;

@@ -50,7 +50,7 @@ fn damaged_index_files_are_moved_aside_and_the_store_opens_complete() {
     }
     drop(open(dir.path()));
     let index: Vec<_> = std::fs::read_dir(dir.path())
-        .expect("a folder")
+        .expect("a directory")
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("snap.")))
         .collect();
@@ -79,7 +79,7 @@ fn truncated_store_is_refused_or_opens_with_a_prefix() {
     let mut refused = 0;
     for cut in [1, 37_000, 130_000, 400_001, 740_000, bytes.len() - 1] {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        for entry in std::fs::read_dir(whole.path()).expect("a folder") {
+        for entry in std::fs::read_dir(whole.path()).expect("a directory") {
             let path = entry.expect("an entry").path();
             if path.is_file() {
                 std::fs::copy(&path, dir.path().join(path.file_name().expect("named"))).expect("room");

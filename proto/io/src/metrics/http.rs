@@ -1,4 +1,5 @@
-//! The HTTP/1 server of the metrics port: one request per connection, with limits on connections, size and time.
+//! The HTTP/1 server of the metrics port: one request per connection, with limits on connections, size and
+//! time.
 
 use super::{EndpointError, Reason, Reporter};
 use crate::env::{Env, Listener, Stream};

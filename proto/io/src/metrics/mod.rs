@@ -1,7 +1,7 @@
 //! The metrics port of a data node or a meta server: `/metrics`, `/healthz` and `/readyz`.
 //!
-//! A server implements [`Source`], and starts an [`Endpoint`]. The endpoint has a thread of its own, so a scrape takes no time
-//! from the server's workers, and is answered even if they hang.
+//! A server implements [`Source`], and starts an [`Endpoint`]. The endpoint has a thread of its own, so a
+//! scrape takes no time from the server's workers, and is answered even if they hang.
 
 mod http;
 mod page;

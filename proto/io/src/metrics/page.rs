@@ -1,6 +1,7 @@
 //! One scrape in Prometheus' text format. Pure.
 //!
-//! Names and help texts are constants. Anything that a user chose can only be the value of a label, which is clipped and escaped.
+//! Names and help texts are constants. Anything that a user chose can only be the value of a label, which is
+//! clipped and escaped.
 
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};

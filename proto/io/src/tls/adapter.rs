@@ -4,8 +4,9 @@
 //! * A client's or server's certificate with `CA:TRUE`, which `openssl req -x509 -CA` makes.
 //! * A critical `certificatePolicies` extension. No policy is required, so every policy is acceptable.
 //!
-//! webpki gets a copy without these traits, and the copy's signature is verified against the original bytes. A copy has the
-//! names, key, validity and restrictions of its original, and is a CA only if the original is one.
+//! webpki gets a copy without these traits, and the copy's signature is verified against the original bytes.
+//! A copy has the names, key, validity and restrictions of its original, and is a CA only if the original is
+//! one.
 
 use super::certificate::Certificate;
 use rustls::pki_types::{

@@ -1,7 +1,8 @@
 //! The trusted CAs, and the validation of a chain against them.
 //!
-//! webpki builds and verifies the chain, but it trusts an anchor without looking at it. This module adds the checks that
-//! OpenSSL makes: the anchor must be a CA, be valid now, and allow the purpose and the length of the chain.
+//! webpki builds and verifies the chain, but it trusts an anchor without looking at it. This module adds the
+//! checks that OpenSSL makes: the anchor must be a CA, be valid now, and allow the purpose and the length of
+//! the chain.
 
 use super::adapter::{Adapter, Position};
 use super::certificate::{Certificate, Purpose};
@@ -16,7 +17,8 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 /// Maximum number of certificates in a chain that is completed from the CA file.
 const CHAIN_LEN_MAX: usize = 8;
 
-/// Whether a CA in a valid chain restricts the names below it. webpki applies such restrictions to alternative names only.
+/// Whether a CA in a valid chain restricts the names below it. webpki applies such restrictions to
+/// alternative names only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Names {
     Constrained,
@@ -202,7 +204,8 @@ impl Authorities {
         }
     }
 
-    /// Returns the earliest expiry time among the certificates of a completed `chain` and its root, in Unix milliseconds.
+    /// Returns the earliest expiry time among the certificates of a completed `chain` and its root, in Unix
+    /// milliseconds.
     pub(super) fn expiry(&self, chain: &[CertificateDer<'_>]) -> Option<u64> {
         let chain = Vec::from_iter(chain.iter().filter_map(|der| Certificate::parse(der)));
         let root = self.signer(chain.last()?);

@@ -113,7 +113,8 @@ impl Certificate {
         self.fields().extensions.iter().flatten().any(|extension| extension.extn_id == NameConstraints::OID)
     }
 
-    /// Returns whether the alternative names include a host name or an IP address. Unreadable ones count as such.
+    /// Returns whether the alternative names include a host name or an IP address. Unreadable ones count as
+    /// such.
     pub(super) fn names_a_host(&self) -> bool {
         let is_host =
             |name: &GeneralName| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_));

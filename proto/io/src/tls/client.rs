@@ -137,8 +137,11 @@ impl Connector {
         let offering = Self { config: Arc::new(config), server_name: self.server_name.clone() };
         let mut stream = offering.handshake(address, stream).await?;
         stream.until_greeted().await?;
-        let spoken =
-            if stream.protocol() == Some(MetaProtocol::Grpc.alpn()) { MetaProtocol::Grpc } else { MetaProtocol::Handshake };
+        let spoken = if stream.protocol() == Some(MetaProtocol::Grpc.alpn()) {
+            MetaProtocol::Grpc
+        } else {
+            MetaProtocol::Handshake
+        };
         Ok((Box::new(stream), spoken))
     }
 

@@ -118,8 +118,8 @@ impl Settings {
         Ok(Authorities::new(listed))
     }
 
-    /// Refuses a chain that a trusted CA has signed in an unsupported way, if that would lock out other servers or clients.
-    /// The CA most likely signs their certificates in the same way.
+    /// Refuses a chain that a trusted CA has signed in an unsupported way, if that would lock out other
+    /// servers or clients. The CA most likely signs their certificates in the same way.
     fn check_signatures(
         &self,
         file: Option<&PathBuf>,

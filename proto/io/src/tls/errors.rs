@@ -15,16 +15,10 @@ pub(super) const UNSUPPORTED_SIGNATURE: &str = "has a signature that cannot be v
 pub enum TlsError {
     /// A file is missing, unreadable or has the wrong content.
     #[error("{}: {why}", path.display())]
-    File {
-        path: PathBuf,
-        why: String,
-    },
+    File { path: PathBuf, why: String },
     /// The private key does not belong to the certificate.
     #[error("the key in {} does not match the certificate in {}", key.display(), cert.display())]
-    KeyMismatch {
-        cert: PathBuf,
-        key: PathBuf,
-    },
+    KeyMismatch { cert: PathBuf, key: PathBuf },
     /// The settings are incomplete or contradict each other.
     #[error("{0}")]
     Settings(String),
@@ -68,7 +62,9 @@ pub(super) fn failure(error: &Error) -> io::Error {
                 "TLS: the other side answered in plain text: check the port, and that it has TLS turned on";
             return io::Error::new(io::ErrorKind::InvalidData, why);
         }
-        Error::InvalidCertificate(error) => format!("the other side's certificate {}", describe_certificate_error(error)),
+        Error::InvalidCertificate(error) => {
+            format!("the other side's certificate {}", describe_certificate_error(error))
+        }
         Error::NoCertificatesPresented => "the other side sent no certificate, and one is required".into(),
         Error::AlertReceived(alert) => describe_alert(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidServerName)

@@ -102,8 +102,8 @@ fn ca_file(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
 
 /// Returns the certificates of a CA file or directory.
 ///
-/// If a directory has the hashed names of `openssl rehash`, only those are trusted, as in OpenSSL. Otherwise only files with one
-/// of [`CA_EXTENSIONS`] or no extension are, so that a copy such as `ca.crt.old` is not.
+/// If a directory has the hashed names of `openssl rehash`, only those are trusted, as in OpenSSL. Otherwise
+/// only files with one of [`CA_EXTENSIONS`] or no extension are, so that a copy such as `ca.crt.old` is not.
 pub(super) fn authorities(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
     if !path.is_dir() {
         return ca_file(path);

@@ -16,6 +16,10 @@ mod resumption;
 mod session;
 mod signatures;
 mod stream;
+/// The former name of [`MetaProtocol`].
+#[deprecated(since = "0.3.0", note = "renamed to `MetaProtocol`")]
+pub use self::MetaProtocol as Spoken;
+
 #[cfg(test)]
 mod tests;
 mod trust;

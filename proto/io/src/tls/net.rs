@@ -128,7 +128,9 @@ impl Net for TlsNet {
     fn secure_meta<'a>(&'a self, accepted: Stream, secret: &'a Secret) -> BoxFuture<'a, io::Result<Secured>> {
         match self.mode {
             ClusterMode::No => self.plain.secure_meta(accepted, secret),
-            ClusterMode::Optional | ClusterMode::Yes => Box::pin(self.secure_accepted(accepted, Some(secret))),
+            ClusterMode::Optional | ClusterMode::Yes => {
+                Box::pin(self.secure_accepted(accepted, Some(secret)))
+            }
         }
     }
 

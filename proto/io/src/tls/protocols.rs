@@ -51,9 +51,11 @@ pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvid
     // build.
     #[allow(deprecated)]
     let all = ring::default_provider();
-    let chosen =
-        [select("tls-ciphersuites", ciphersuites, TLS13_SUITES)?, select("tls-ciphers", ciphers, TLS12_SUITES)?]
-            .concat();
+    let chosen = [
+        select("tls-ciphersuites", ciphersuites, TLS13_SUITES)?,
+        select("tls-ciphers", ciphers, TLS12_SUITES)?,
+    ]
+    .concat();
     let find = |(_, id): &Named| all.cipher_suites.iter().copied().find(|suite| suite.suite() == *id);
     let cipher_suites: Vec<SupportedCipherSuite> = chosen.iter().filter_map(find).collect();
     Ok(CryptoProvider { cipher_suites, ..all })

@@ -1,4 +1,5 @@
-//! The signature algorithms that can be verified: those of ring, and ECDSA with SHA-512 or P-521, which ring lacks.
+//! The signature algorithms that can be verified: those of ring, and ECDSA with SHA-512 or P-521, which ring
+//! lacks.
 
 use super::certificate::Certificate;
 use p256::ecdsa::signature::hazmat::PrehashVerifier;

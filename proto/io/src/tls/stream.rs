@@ -37,7 +37,8 @@ impl Encrypted {
         self.inner.get_ref().1.alpn_protocol()
     }
 
-    /// Waits until the other side has sent something, which proves that it has accepted this side's certificate.
+    /// Waits until the other side has sent something, which proves that it has accepted this side's
+    /// certificate.
     pub(super) async fn until_greeted(&mut self) -> io::Result<()> {
         self.inner.fill_buf().await.map(|_| ()).map_err(explained)
     }

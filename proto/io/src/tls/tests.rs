@@ -39,7 +39,8 @@ impl Pki {
         self.issue_with(name, signer, extensions, P256, "");
     }
 
-    /// Writes `NAME.key` and `NAME.crt`. `key` is the argument of `-newkey`, and `flags` are those of the signing command.
+    /// Writes `NAME.key` and `NAME.crt`. `key` is the argument of `-newkey`, and `flags` are those of the
+    /// signing command.
     fn issue_with(&self, name: &str, signer: &str, extensions: &str, key: &str, flags: &str) {
         std::fs::write(self.path("extensions"), extensions).expect("a file");
         let extensions = if extensions.is_empty() { "" } else { "-extfile extensions" };

@@ -1,4 +1,5 @@
-//! redis-rs' cluster client: every key, a pipeline, a transaction, a redirect from a node that is not the owner.
+//! redis-rs' cluster client: every key, a pipeline, a transaction, a redirect from a node that is not the
+//! owner.
 #![forbid(unsafe_code)]
 
 use redis::cluster::ClusterClient;
@@ -55,7 +56,8 @@ async fn transaction(client: &mut ClusterConnection) -> Checked {
     expect("transaction", got, (42, "42".to_owned()))
 }
 
-/// The command is sent to a node that does not own the slot, as from a stale map; the client follows the redirect.
+/// The command is sent to a node that does not own the slot, as from a stale map; the client follows the
+/// redirect.
 async fn stale_redirect(client: &mut ClusterConnection) -> Checked {
     let () = client.set("redis-rs:stale", "here").await?;
     let slot: i64 = cmd("CLUSTER").arg("KEYSLOT").arg("redis-rs:stale").query_async(client).await?;

@@ -174,7 +174,8 @@ impl Restart {
     /// Renews the restart lock and requests the restart of `process`, if given. If the meta leader declines,
     /// prints its reason and returns `false`.
     async fn renew(&mut self, process: Option<Process>) -> Result<bool, AskError> {
-        let reply = self.client.renew(v1::RenewRequest { author: author(), run: self.run_id, process }).await?;
+        let reply =
+            self.client.renew(v1::RenewRequest { author: author(), run: self.run_id, process }).await?;
         if !reply.not_now.is_empty() {
             self.progress.print(&reply.not_now);
         }
@@ -345,7 +346,8 @@ mod tests {
     #[test]
     fn worker_crash_does_not_count_as_a_restart() {
         let (mut view, elapsed) = (well(), Duration::from_secs(10));
-        let current = CurrentTurn::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), BootInstant(0));
+        let current =
+            CurrentTurn::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), BootInstant(0));
         assert!(!current.has_crashed(&view, elapsed));
         node(&mut view, REPLICA).incarnation = incarnation(2);
         for (supervisor_uptime_ms, crashed) in [(60_000, true), (1000, false)] {

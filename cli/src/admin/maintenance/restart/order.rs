@@ -106,8 +106,10 @@ fn lacks_successor(view: &View, shard: &ShardRow, elapsed: Duration) -> bool {
         !view.is_lost(node)
             && view.reports.get(&node.id).is_some_and(|it| it.heartbeat_age_ms < REPLICA_RETURN_TIMEOUT_MS)
     };
-    let is_available = |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead || expected(node));
-    let to_come = view.topology.nodes.get(&shard.primary).is_some_and(|node| needs_restart(view, node, elapsed));
+    let is_available =
+        |id: &NodeId| view.topology.nodes.get(id).is_some_and(|node| !node.dead || expected(node));
+    let to_come =
+        view.topology.nodes.get(&shard.primary).is_some_and(|node| needs_restart(view, node, elapsed));
     to_come && !view.topology.runs_of(shard.id).is_empty() && !shard.replicas.iter().any(is_available)
 }
 
@@ -141,7 +143,9 @@ fn shard_wait_reason(view: &View, shard: &ShardRow) -> Option<String> {
     }
     let awaits_first_checkpoint =
         |id| view.reports.get(&id).and_then(|it| it.disk.as_ref()).is_some_and(|disk| disk.basing);
-    let behind = counted.into_iter().find(|node| node.dead || !view.is_synced(node) || awaits_first_checkpoint(node.id))?;
+    let behind = counted
+        .into_iter()
+        .find(|node| node.dead || !view.is_synced(node) || awaits_first_checkpoint(node.id))?;
     Some(format!("shard {number}: {} is not in sync yet", view.address(behind.id)))
 }
 

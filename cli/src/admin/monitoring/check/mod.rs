@@ -1,6 +1,7 @@
 //! `capstan check`: errors and warnings, each with advice.
 //!
-//! Errors come from [`health`], which `status` shows too. Warnings are found here. In JSON they are `wrong` and `soon`.
+//! Errors come from [`health`], which `status` shows too. Warnings are found here. In JSON they are `wrong`
+//! and `soon`.
 
 mod aside;
 mod certificates;
@@ -35,7 +36,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     client.confirm_lag(&mut members).await;
     let view = View::fetch_or_stale(&mut client, members.quorum).await?;
     let view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
-    let key_findings = open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
+    let key_findings =
+        open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
     let wrong = health::assess(&view, &members).1.into_iter().chain(key_findings).collect();
     let mut report = CheckReport { wrong, soon: warnings(&view, &members) };
     report.wrong.extend(aside::errors(&view));
@@ -236,7 +238,10 @@ mod tests {
         assert_eq!(kinds(meta_warnings(&meta(&[a, a, b]))), ["meta-on-one-machine"]);
         let mut view = well();
         assert!(shard_warnings(&view, &view.topology.shards[&SHARD], false).is_empty());
-        assert_eq!(kinds(shard_warnings(&view, &view.topology.shards[&SHARD], true)), ["copies-on-one-machine"]);
+        assert_eq!(
+            kinds(shard_warnings(&view, &view.topology.shards[&SHARD], true)),
+            ["copies-on-one-machine"]
+        );
         node(&mut view, REPLICA).addresses.ip = "10.0.0.2".into();
         assert!(shard_warnings(&view, &view.topology.shards[&SHARD], true).is_empty());
         view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();

@@ -100,7 +100,10 @@ impl Snapshot {
             all.extend(failover_to.iter().map(|node| ("failover", format!("of shard {number} to {node}"))));
         }
         for MigrationEntry { source, target, slots, .. } in &self.migrations {
-            all.push(("moving", format!("{} from {} to {}", format_ranges(slots), owner(*source), owner(*target))));
+            all.push((
+                "moving",
+                format!("{} from {} to {}", format_ranges(slots), owner(*source), owner(*target)),
+            ));
         }
         for open in &self.open_slots {
             let way = if open.migrating_to.is_some() { "to" } else { "from" };

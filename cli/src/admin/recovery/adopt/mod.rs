@@ -82,7 +82,11 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
 }
 
 /// Polls until `is_ready` holds or the timeout expires, and returns the last view in either case.
-async fn poll_until(client: &mut Client, ask: &AdminOptions, is_ready: impl Fn(&View) -> bool) -> Result<View, Ended> {
+async fn poll_until(
+    client: &mut Client,
+    ask: &AdminOptions,
+    is_ready: impl Fn(&View) -> bool,
+) -> Result<View, Ended> {
     let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
     loop {
         let view = View::fetch(client).await?;
@@ -141,7 +145,12 @@ async fn restore(
 }
 
 /// Waits until every surveyed node follows the new group.
-async fn wait_for_nodes(client: &mut Client, ask: &AdminOptions, survey: &Survey, group: GroupId) -> Result<(), Ended> {
+async fn wait_for_nodes(
+    client: &mut Client,
+    ask: &AdminOptions,
+    survey: &Survey,
+    group: GroupId,
+) -> Result<(), Ended> {
     let missed = |view: &View| {
         let generation = |node: &NodeId| view.reports.get(node).map(|report| report.version.generation);
         survey.accounts.keys().find(|node| generation(node) != Some(view.topology.version.generation))

@@ -89,7 +89,8 @@ impl RecoveredState {
         let (slots, number) = (&migration.slots, found.slot_versions.next(&migration.slots));
         // All slots of a migration move in one commit, so one logged slot proves the move of all.
         let has_logged = |shard, move_of: fn(SlotVersion) -> u32| {
-            logged_versions(survey, shard).any(|(slot, version)| move_of(version) == number && migration.has(slot))
+            logged_versions(survey, shard)
+                .any(|(slot, version)| move_of(version) == number && migration.has(slot))
         };
         if has_logged(source.id, |it| it.released) || has_logged(target, |it| it.acquired) {
             self.apply_move(slots, (source.id, target), number);
@@ -98,7 +99,8 @@ impl RecoveredState {
         // If the logs have no slot versions, only nodes that have not restarted can prove that the migration
         // was not committed.
         let has_log = |shard| found.shards.get(&shard).and_then(|row| most_advanced(survey, row)).is_some();
-        let knows = |shard| self.is_state_current(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
+        let knows =
+            |shard| self.is_state_current(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
         let doubt =
             if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
         // A target whose log has the acquisition keeps its keys despite this release, even if it rejoins much
@@ -243,7 +245,12 @@ mod tests {
         let (id, slots) =
             (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.accounts[&REPLICA].filled.clone());
         if is_moving {
-            topology.set(Row::Migration(Migration { id, target: Some(OTHER), slots, way: MigrationKind::Copied }));
+            topology.set(Row::Migration(Migration {
+                id,
+                target: Some(OTHER),
+                slots,
+                way: MigrationKind::Copied,
+            }));
         }
         survey
     }

@@ -69,7 +69,12 @@ impl Survey {
         }
     }
 
-    async fn query(&mut self, ask: &AdminOptions, at: &Addresses, expected: Option<NodeId>) -> Result<NodeId, Ended> {
+    async fn query(
+        &mut self,
+        ask: &AdminOptions,
+        at: &Addresses,
+        expected: Option<NodeId>,
+    ) -> Result<NodeId, Ended> {
         let (mut peer, newest) = (reach(ask, at, expected).await?, &self.newest.topology);
         let reply = peer.call(&Request::Account(newest.version)).await?;
         let refused = |why| Ended::refused(format!("{} {why}", peer.name));

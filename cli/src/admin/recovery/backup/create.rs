@@ -96,7 +96,11 @@ async fn copy(ask: &AdminOptions, view: &View, draft: &mut Draft) -> Result<Take
 
 /// Copies until all primaries have caught up with their logs. Those that catch up early keep streaming new
 /// writes. Only one reply is in memory at a time.
-async fn copy_until_caught_up(peers: &mut [Peer], draft: &mut Draft, meter: &mut Meter) -> Result<Vec<Data>, Ended> {
+async fn copy_until_caught_up(
+    peers: &mut [Peer],
+    draft: &mut Draft,
+    meter: &mut Meter,
+) -> Result<Vec<Data>, Ended> {
     loop {
         for peer in &mut *peers {
             peer.send(&Request::Next, &[]).await?;

@@ -44,7 +44,8 @@ pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Ended> {
         return Err(error_at(dir)("unfinished: it is being written, or was abandoned and can be removed"));
     }
     let path = dir.join(MANIFEST);
-    let manifest = Manifest::read(&fs::read_to_string(&path).map_err(error_at(&path))?).map_err(error_at(&path))?;
+    let manifest =
+        Manifest::read(&fs::read_to_string(&path).map_err(error_at(&path))?).map_err(error_at(&path))?;
     for (shard, data) in manifest.files() {
         let path = file_of(dir, shard);
         let bytes = fs::metadata(&path).map_err(error_at(&path))?.len();
@@ -157,9 +158,13 @@ impl Reader {
         let offset = self.read.bytes;
         if offset >= self.expected.bytes {
             let foreign = "it is damaged, or belongs to another backup";
-            return (self.read == self.expected).then_some(false).ok_or(foreign).map_err(error_at(&self.path));
+            return (self.read == self.expected)
+                .then_some(false)
+                .ok_or(foreign)
+                .map_err(error_at(&self.path));
         }
-        let damaged = |why| error_at(&self.path)(format!("it is damaged in the block at offset {offset}: {why}"));
+        let damaged =
+            |why| error_at(&self.path)(format!("it is damaged in the block at offset {offset}: {why}"));
         let (block, sum) = wire::read_block(&mut self.file, self.expected.longest).await.map_err(damaged)?;
         self.read.add(&block, sum);
         wire::each_effect(&block, &mut each).map(|()| true).map_err(damaged)

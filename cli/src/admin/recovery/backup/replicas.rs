@@ -19,7 +19,8 @@ fn running_replicas(view: &View, shard: ShardId) -> impl Iterator<Item = &NodeRo
 /// Fails if a replica that could be promoted is unreachable, because each step of a restore waits for those
 /// replicas (rule `target-has-all-data`).
 pub(super) async fn check_reachable(ask: &AdminOptions, view: &View) -> Result<(), Ended> {
-    for row in owners(view).iter().flat_map(|shard| running_replicas(view, shard.id)).filter(|row| row.whole) {
+    for row in owners(view).iter().flat_map(|shard| running_replicas(view, shard.id)).filter(|row| row.whole)
+    {
         let absent = |ended: Ended| {
             Ended::refused(format!("{}. Start that replica, or run `capstan lost`", ended.why()))
         };
@@ -53,7 +54,12 @@ pub(super) async fn wait_until_caught_up(
     Ok(())
 }
 
-async fn check_caught_up(client: &mut Client, ask: &AdminOptions, shard: ShardId, end: Position) -> Result<(), Ended> {
+async fn check_caught_up(
+    client: &mut Client,
+    ask: &AdminOptions,
+    shard: ShardId,
+    end: Position,
+) -> Result<(), Ended> {
     let view = View::fetch(client).await?;
     // Check the primary too, because it may have changed.
     let primary = view.topology.shards.get(&shard).map(|shard| shard.primary);

@@ -10,7 +10,7 @@ use super::safety::Safety;
 use super::summary::{check, print_summary};
 use super::{libraries, replicas, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
-use crate::admin::peer::{self, Peer, ExistingKeys, Request, owners, call_all, slots_of};
+use crate::admin::peer::{self, ExistingKeys, Peer, Request, call_all, owners, slots_of};
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, prompt};
@@ -32,7 +32,8 @@ const ROUND_BYTES: u64 = 16 << 20;
 
 pub(super) async fn run(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
     let Some(time) = args.until else { return restore(args, ask).await };
-    let dir = until::backup(args, time, &View::fetch(&mut connect_with_secret(ask).await?).await?, ask).await?;
+    let dir =
+        until::backup(args, time, &View::fetch(&mut connect_with_secret(ask).await?).await?, ask).await?;
     restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, ask).await
 }
 
@@ -92,7 +93,12 @@ async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
         None => Vec::new(),
     };
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
-    print_summary(&manifest, what, json!({ "done": true, "steps": descriptions, "warnings": warnings }), ask.json);
+    print_summary(
+        &manifest,
+        what,
+        json!({ "done": true, "steps": descriptions, "warnings": warnings }),
+        ask.json,
+    );
     Ok(())
 }
 

@@ -59,9 +59,14 @@ impl Safety {
 
     /// Checks that the backup's shards, formed from `members`, would accept the keys. Returns a line for each
     /// `write-safety` override.
-    pub(super) fn check_new(&self, manifest: &Manifest, members: &[Vec<NodeId>]) -> Result<Vec<String>, Ended> {
+    pub(super) fn check_new(
+        &self,
+        manifest: &Manifest,
+        members: &[Vec<NodeId>],
+    ) -> Result<Vec<String>, Ended> {
         for (shard, nodes) in manifest.shards.iter().zip(members).filter(|(it, _)| !it.slots.is_empty()) {
-            let (name, own) = (format!("the backup's shard {}", shard.number), self.overrides.get(&shard.number));
+            let (name, own) =
+                (format!("the backup's shard {}", shard.number), self.overrides.get(&shard.number));
             self.must_take_writes(&name, own.copied(), nodes.len().saturating_sub(1))?;
         }
         let words = self

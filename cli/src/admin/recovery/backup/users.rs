@@ -27,7 +27,8 @@ pub(super) fn plan(
     let names = Vec::from_iter(edits.iter().map(|edit| edit.name.escape_debug().to_string())).join(", ");
     let is_first = present.stage() != Stage::InUse;
     if args.keep_settings {
-        descriptions.push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
+        descriptions
+            .push(format!("the backup's ACL users {names} are not restored, because of --keep-settings"));
     } else if is_first || args.replace {
         requests.push(Verb::Users((&UserChange { edits, is_first }).into()));
         descriptions.push(format!("the cluster gets the ACL users {names}"));

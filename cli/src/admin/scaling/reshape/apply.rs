@@ -43,7 +43,8 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
         false => declared::read(&text, &view),
     });
     let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
-    let free = admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
+    let free =
+        admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
     let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.ask).await?;
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
@@ -178,7 +179,8 @@ impl LayoutPlanner<'_, '_> {
                 remove::require_primary(view, row)?;
             }
             let named = declared.primary.iter().chain(&declared.nodes).copied();
-            let candidates: Vec<NodeId> = named.filter(|node| self.shard_of.get(node) == Some(shard)).collect();
+            let candidates: Vec<NodeId> =
+                named.filter(|node| self.shard_of.get(node) == Some(shard)).collect();
             let stays = candidates.contains(&row.primary);
             self.primaries.insert(if stays { row.primary } else { self.plan.hand_over(row, &candidates)? });
         }

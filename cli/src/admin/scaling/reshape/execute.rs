@@ -4,7 +4,7 @@
 //! A step that is refused or rolled back has changed nothing, and is retried with backoff. A failover or an
 //! election during a plan therefore only delays it.
 
-use super::keys::{Primaries, KeysError};
+use super::keys::{KeysError, Primaries};
 use super::plan::Plan;
 use super::show::PlanReport;
 use super::step::{Next, Step, is_same_primary};
@@ -154,11 +154,17 @@ impl<'c> Pending<'c> {
         })
     }
 
-    async fn advance(&mut self, client: &mut Client, primaries: &Primaries, view: &View) -> Result<StepPoll, Ended> {
+    async fn advance(
+        &mut self,
+        client: &mut Client,
+        primaries: &Primaries,
+        view: &View,
+    ) -> Result<StepPoll, Ended> {
         let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.label));
         let (next, clock) = (self.step.next(view).map_err(|why| stopped(&why))?, Env::real().clock);
         // Do not restart a migration that an operator has cancelled.
-        if let Some((id, seen)) = self.in_progress.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
+        if let Some((id, seen)) =
+            self.in_progress.take_if(|(id, _)| !view.topology.migrations.contains_key(id))
             && next != Next::Done
         {
             self.failure =
@@ -188,7 +194,9 @@ impl<'c> Pending<'c> {
                         "{at} now has keys in that slot, which clients would not find"
                     )));
                 }
-                Ok(_) if is_same_primary(view, &View::fetch(client).await?, *empty) => ask(client, verb).await?,
+                Ok(_) if is_same_primary(view, &View::fetch(client).await?, *empty) => {
+                    ask(client, verb).await?
+                }
                 Ok(_) => "the node that counted the keys has exited or was replaced".to_owned(),
                 Err(trouble) => trouble.to_string(),
             },

@@ -72,14 +72,22 @@ impl Primaries {
     }
 
     /// Returns the number of keys that `node` has in each of `slots`, whether or not it owns them.
-    pub(super) async fn count(&self, view: &View, node: NodeId, slots: &[Slot]) -> Result<Vec<u64>, KeysError> {
+    pub(super) async fn count(
+        &self,
+        view: &View,
+        node: NodeId,
+        slots: &[Slot],
+    ) -> Result<Vec<u64>, KeysError> {
         let (mut connection, mut counts) = (self.dial(view, node).await?, Vec::new());
         for some in slots.chunks(BATCH) {
-            some.iter()
-                .for_each(|slot| connection.enqueue(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()]));
+            some.iter().for_each(|slot| {
+                connection.enqueue(&[b"CLUSTER", b"COUNTKEYSINSLOT", slot.to_string().as_bytes()])
+            });
             for _ in some {
                 let words = connection.read_reply().await?.map_err(|why| connection.failed(why))?;
-                counts.push(number(&words.concat()).ok_or_else(|| connection.failed("its reply is not a number"))?);
+                counts.push(
+                    number(&words.concat()).ok_or_else(|| connection.failed("its reply is not a number"))?,
+                );
             }
         }
         Ok(counts)
@@ -104,7 +112,8 @@ impl Primaries {
         let (slot, mut batch) = (slot.to_string(), BATCH);
         loop {
             let most = batch.to_string();
-            let keys = connection.call(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
+            let keys =
+                connection.call(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), most.as_bytes()]).await?;
             let Some(first) = keys.first() else { return Ok(()) };
             let words = migrate.iter().map(|word| word.as_bytes()).chain(keys.iter().map(Vec::as_slice));
             connection.enqueue(&words.collect::<Vec<_>>());
@@ -118,7 +127,10 @@ impl Primaries {
                     connection.call(&[b"UNLINK", first]).await?;
                 }
                 Err(_) => {
-                    return Err(KeysError::Duplicates { at: connection.at, key: first.escape_ascii().to_string() });
+                    return Err(KeysError::Duplicates {
+                        at: connection.at,
+                        key: first.escape_ascii().to_string(),
+                    });
                 }
             }
         }

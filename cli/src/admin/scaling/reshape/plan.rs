@@ -70,7 +70,9 @@ impl<'v> Plan<'v> {
         if let Some(keys) = Unexplained::all(self.view).next() {
             return Err(format!("{}: run `capstan repair` first", keys.finding().what));
         }
-        for migration in topology.migrations.values().filter(|migration| migration.way == MigrationKind::Copied) {
+        for migration in
+            topology.migrations.values().filter(|migration| migration.way == MigrationKind::Copied)
+        {
             let slots = migration.slots.iter().flat_map(SlotRange::slots).collect();
             if let Some(to) = migration.target {
                 self.push(Step::Move { from: Some(migration.id.source), to, slots });
@@ -118,9 +120,12 @@ impl<'v> Plan<'v> {
     /// else the first that is running and not drained.
     pub(super) fn hand_over(&mut self, shard: &ShardRow, candidates: &[NodeId]) -> Result<NodeId, String> {
         let view = self.view;
-        let able = candidates.iter().filter(|node| is_running(view, **node) && !view.topology.drained.contains(node));
+        let able = candidates
+            .iter()
+            .filter(|node| is_running(view, **node) && !view.topology.drained.contains(node));
         let rows = able.filter_map(|node| view.topology.nodes.get(node));
-        let Some(successor) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_synced(row)) else {
+        let Some(successor) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_synced(row))
+        else {
             let heirs: Vec<String> = candidates.iter().map(|node| view.address(*node)).collect();
             let (number, heirs) = (shard.number, heirs.join(" "));
             return Err(format!(

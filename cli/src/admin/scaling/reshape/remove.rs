@@ -83,7 +83,8 @@ fn dissolve_shards(plan: &mut Plan<'_>, ending: &[&ShardRow], staying: &[&ShardR
         }
         slots.extend(own);
     }
-    let takers: Vec<ShardId> = staying.iter().filter(|it| has_running_primary(view, it)).map(|it| it.id).collect();
+    let takers: Vec<ShardId> =
+        staying.iter().filter(|it| has_running_primary(view, it)).map(|it| it.id).collect();
     if takers.is_empty() && !slots.is_empty() {
         let advice = "`capstan add-node HOST:PORT` adds another node; run that first";
         return Err(format!("no serving shard would be left for the slots and their keys: {advice}"));

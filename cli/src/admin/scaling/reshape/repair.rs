@@ -8,9 +8,9 @@
 //! * Nodes that were declared lost are replaced with unassigned nodes.
 
 use super::execute;
-use super::keys::{Primaries, KeysError};
+use super::keys::{KeysError, Primaries};
 use super::plan::{Plan, members};
-use super::step::{Duplicates, Step, is_same_primary, has_no_copy, has_running_primary, is_lost, is_running};
+use super::step::{Duplicates, Step, has_no_copy, has_running_primary, is_lost, is_running, is_same_primary};
 use crate::admin::client::connect;
 use crate::admin::plan::machine;
 use crate::admin::unexplained::{self, Unexplained};
@@ -46,14 +46,16 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     let found = search(&view, &primaries).await.map_err(unknown)?;
     if !found.is_empty() {
         let after = View::fetch(&mut client).await?;
-        if let Some(shard) = view.shards().into_iter().find(|it| !is_same_primary(&view, &after, it.primary)) {
+        if let Some(shard) = view.shards().into_iter().find(|it| !is_same_primary(&view, &after, it.primary))
+        {
             let why = "it exited or was replaced while keys were counted; try again".to_owned();
             return Err(unknown(KeysError::Failed { at: view.address(shard.primary), why }));
         }
     }
     let mut plan =
         plan(&view, &found, if args.drop_duplicates { Duplicates::DropSource } else { Duplicates::Fail });
-    let left = health::assess(&view, &servers).1.into_iter().filter(|found| !HANDLED_KINDS.contains(&found.kind));
+    let left =
+        health::assess(&view, &servers).1.into_iter().filter(|found| !HANDLED_KINDS.contains(&found.kind));
     let given_up =
         |about: &str| view.shards().iter().any(|it| it.number.to_string() == about && has_no_copy(&view, it));
     let left = left.filter(|found| !given_up(&found.about));
@@ -139,7 +141,8 @@ fn assign_ownerless_slots(plan: &mut Plan<'_>, found: &KeyCounts) {
     }
     given.into_iter().for_each(|(to, slots)| plan.push(Step::Move { from: None, to, slots }));
     empty.retain(|slot| plan.owner(*slot).is_none());
-    let takers: Vec<ShardId> = view.shards().iter().filter(|it| has_running_primary(view, it)).map(|it| it.id).collect();
+    let takers: Vec<ShardId> =
+        view.shards().iter().filter(|it| has_running_primary(view, it)).map(|it| it.id).collect();
     plan.spread(&empty, &takers);
 }
 
@@ -190,7 +193,9 @@ fn revive_shards(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
         let waiting = shard.replicas.iter().copied().find(|node| is_running(view, *node));
         match waiting.or_else(|| free.pop().map(|row| row.id)) {
             Some(node) => plan.push(Step::PromoteEmpty { node, shard: shard.id }),
-            None => plan.notes.push(format!("not repaired: shard {} has no node; {START_NODE_ADVICE}", shard.number)),
+            None => plan
+                .notes
+                .push(format!("not repaired: shard {} has no node; {START_NODE_ADVICE}", shard.number)),
         }
     }
 }
@@ -200,7 +205,9 @@ fn revive_shards(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
 fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (plan.view, &plan.view.topology);
     for shard in view.shards() {
-        let Some(primary) = planned_primary(plan, shard.id).or(has_running_primary(view, shard).then_some(shard.primary)) else {
+        let Some(primary) =
+            planned_primary(plan, shard.id).or(has_running_primary(view, shard).then_some(shard.primary))
+        else {
             // The shard waits for its last holder. A node that joins now syncs as soon as that holder is
             // back.
             let left = members(shard).filter(|node| !is_lost(view, *node)).count();
@@ -217,7 +224,10 @@ fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
         if kept.is_empty() && !topology.runs_of(shard.id).is_empty() {
             let here = topology.nodes.get(&primary).map(machine);
             let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
-                plan.notes.push(format!("not repaired: shard {} has no replica; {START_NODE_ADVICE}", shard.number));
+                plan.notes.push(format!(
+                    "not repaired: shard {} has no replica; {START_NODE_ADVICE}",
+                    shard.number
+                ));
                 // Lost nodes stay in the shard until they are replaced, so that `status` keeps reporting the
                 // problem.
                 continue;

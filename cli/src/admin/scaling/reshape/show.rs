@@ -157,7 +157,9 @@ fn entry(plan: &Plan<'_>, step: &Step) -> StepEntry {
             let value = own.map_or("the cluster's value", WriteSafety::name);
             ('~', "set", format!("write-safety of {} = {value}", name(shard)))
         }
-        Step::CreateShard { node, .. } => ('+', "found", format!("{} is the primary of a new shard", at(node))),
+        Step::CreateShard { node, .. } => {
+            ('+', "found", format!("{} is the primary of a new shard", at(node)))
+        }
         Step::Replicate { node, shard } => {
             let other = its(node).filter(|old| *old != name(shard));
             let instead = other.map(|old| format!(" instead of {old}")).unwrap_or_default();

@@ -107,7 +107,9 @@ impl Step {
             }
             Self::Replicate { node, shard } => follow(view, node_row(view, *node)?, *shard),
             Self::Promote { node, shard } => promote(view, node_row(view, *node)?, shard_row(view, *shard)?),
-            Self::PromoteEmpty { node, shard } => promote_empty(view, node_row(view, *node)?, shard_row(view, *shard)?)?,
+            Self::PromoteEmpty { node, shard } => {
+                promote_empty(view, node_row(view, *node)?, shard_row(view, *shard)?)?
+            }
             Self::Leave { node } => leave(view, *node)?,
             Self::Forget { node } => match topology.nodes.get(node).filter(|row| row.dead) {
                 Some(row) => {
@@ -140,7 +142,10 @@ impl Step {
             }
             Self::AssignSlot { slot, shard } => {
                 let owned = v1::OwnedSlot { slot: slot.number().into(), owner: wire(primary(shard)?.0) };
-                unless(topology.owner(*slot) == Some(*shard), cluster_command(primary(shard)?, Ask::Own(owned)))
+                unless(
+                    topology.owner(*slot) == Some(*shard),
+                    cluster_command(primary(shard)?, Ask::Own(owned)),
+                )
             }
         })
     }
@@ -305,7 +310,12 @@ fn forget_request(view: &View, node: NodeId) -> Result<Next, String> {
 
 /// Returns the next action of a slot move. A shard takes part in one migration at a time, to limit the effect
 /// on its clients.
-fn move_slots(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSet<Slot>) -> Result<Next, String> {
+fn move_slots(
+    view: &View,
+    from: Option<ShardId>,
+    to: &ShardRow,
+    slots: &BTreeSet<Slot>,
+) -> Result<Next, String> {
     let topology = &view.topology;
     let left: BTreeSet<Slot> =
         slots.iter().copied().filter(|it| topology.owner(*it) != Some(to.id)).collect();
@@ -329,11 +339,12 @@ fn move_slots(view: &View, from: Option<ShardId>, to: &ShardRow, slots: &BTreeSe
     let id = MigrationId { source, attempt: AttemptId(0) };
     let wanted = Migration { id, target: Some(to.id), slots, way: MigrationKind::Copied };
     let unserved = until_served(view, shard_row(view, source)?).or(until_served(view, to));
-    let refusing = in_sync::refusal(topology, to.safety.own, in_sync::running_replicas(view, to)).map(|why| {
-        let number = to.number;
-        Next::Await(format!(
-            "shard {number} needs a replica first (`capstan add-node HOST:PORT --shard {number}`): {why}"
-        ))
-    });
+    let refusing =
+        in_sync::refusal(topology, to.safety.own, in_sync::running_replicas(view, to)).map(|why| {
+            let number = to.number;
+            Next::Await(format!(
+                "shard {number} needs a replica first (`capstan add-node HOST:PORT --shard {number}`): {why}"
+            ))
+        });
     Ok(unserved.or(refusing).unwrap_or(Next::Propose(Verb::BeginMigration((&wanted).into()))))
 }

@@ -89,7 +89,12 @@ fn migrating_slots_are_awaited_and_not_planned_again() {
     let mut view = cluster();
     let id = MigrationId { source: shard(1), attempt: AttemptId(1) };
     let slots = vec![SlotRange { first: slot(0), last: slot(4095) }];
-    view.topology.set(Row::Migration(Migration { id, target: Some(shard(2)), slots, way: MigrationKind::Copied }));
+    view.topology.set(Row::Migration(Migration {
+        id,
+        target: Some(shard(2)),
+        slots,
+        way: MigrationKind::Copied,
+    }));
     let plan = rebalance::plan(&view, &[("h:4".into(), 3000)], Loads::default(), 2.0).expect("a plan");
     assert!(matches!(plan.steps[0].next(&view), Ok(Next::Await(_))));
     assert_eq!(descriptions(Ok(plan)), ["4096 slots from shard 1 to shard 2: 0-4095 (in progress)"]);
@@ -131,7 +136,8 @@ fn no_key_is_dropped_at_a_shard_that_became_its_owner_after_planning() {
 #[test]
 fn node_is_replaced_only_after_it_is_declared_lost() {
     let mut view = cluster();
-    let repaired = |view: &View| descriptions(Ok(repair::plan(view, &repair::KeyCounts::new(), Duplicates::Fail)));
+    let repaired =
+        |view: &View| descriptions(Ok(repair::plan(view, &repair::KeyCounts::new(), Duplicates::Fail)));
     node(&mut view, id(2)).dead = true;
     assert!(repaired(&view).is_empty());
     view.topology.drained.insert(id(2));

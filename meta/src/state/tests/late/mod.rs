@@ -10,8 +10,8 @@ mod moving;
 
 use super::builders::{Fixture, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{
-    Body, Bug, Command, Done, Draining, Fence, JoinRole, NodeUpdate, NodeEvent, Outcome, Planted, Promote, State,
-    Switches,
+    Body, Bug, Command, Done, Draining, Fence, JoinRole, NodeEvent, NodeUpdate, Outcome, Planted, Promote,
+    State, Switches,
 };
 use capstan_proto::ids::{AttemptId, GroupId};
 use capstan_proto::rules::{Rule, Rules};
@@ -363,7 +363,10 @@ fn failovers() -> Vec<Case> {
 }
 
 fn cases() -> Vec<Case> {
-    [incarnations(), members(), failovers(), maintenance::cases(), moving::cases()].into_iter().flatten().collect()
+    [incarnations(), members(), failovers(), maintenance::cases(), moving::cases()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Applies the case's command and its later changes. Returns the resulting state, the command and its

@@ -3,7 +3,7 @@
 use super::{Case, Expected, promoted};
 use crate::state::tests::builders::{node, range, shard};
 use crate::state::tests::moving::{arrives, begins};
-use crate::state::{ClusterRequest, Body};
+use crate::state::{Body, ClusterRequest};
 
 pub(super) fn cases() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };

@@ -11,9 +11,8 @@
 //! | The log, and the buffers of replication and clients | no | their own settings |
 //!
 //! A shadow can be refused or interrupted, and an eviction cannot be undone. So no key is evicted and no
-//! write is
-//! refused for a shadow: it counts from the moment at which the node serves it (`store/accounts.rs`).
-//! `node/src/eviction.rs` performs the evictions, whenever the node may write.
+//! write is refused for a shadow: it counts from the moment at which the node serves it
+//! (`store/accounts.rs`). `node/src/eviction.rs` performs the evictions, whenever the node may write.
 
 use crate::config::memory::policy;
 use crate::config::{Config, Key};
@@ -27,7 +26,8 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 /// A cache, and therefore its backup, can exceed its limit by `1 / EXCESS_DIVISOR` of the limit while
 /// eviction is delayed.
 const EXCESS_DIVISOR: usize = 8;
-/// The counted memory can rise by `1 / SETTLING_DIVISOR` of the limit without a write, when lanes report their last changes.
+/// The counted memory can rise by `1 / SETTLING_DIVISOR` of the limit without a write, when lanes report
+/// their last changes.
 const SETTLING_DIVISOR: usize = 128;
 
 /// Incoming data that must be admitted against `maxmemory`.
@@ -40,7 +40,8 @@ pub enum Incoming {
     },
     /// This node's part of a backup.
     Backup {
-        /// The size of its largest string or element. Memory is checked before a write, so one write can exceed the limit.
+        /// The size of its largest string or element. Memory is checked before a write, so one write can
+        /// exceed the limit.
         largest_write_bytes: usize,
     },
 }
@@ -62,7 +63,8 @@ pub struct MemoryBudget {
     /// The size of the backup whose keys are being moved into their slots (at least 1), or 0 if there is
     /// none.
     placing_bytes: AtomicUsize,
-    /// The counted memory at the end of the last restore, plus the margin of [`SETTLING_DIVISOR`]; 0 after the next eviction.
+    /// The counted memory at the end of the last restore, plus the margin of [`SETTLING_DIVISOR`]; 0 after
+    /// the next eviction.
     restored_bytes: AtomicUsize,
     /// `maxmemory` at the end of the last restore.
     restored_under: AtomicUsize,
@@ -100,7 +102,8 @@ impl MemoryBudget {
         self.lanes.count() * size_of::<Lane>()
     }
 
-    /// Returns whether the data exceeds `maxmemory`. Commands that may need memory are then refused, unless keys can be evicted.
+    /// Returns whether the data exceeds `maxmemory`. Commands that may need memory are then refused, unless
+    /// keys can be evicted.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -109,8 +112,9 @@ impl MemoryBudget {
 
     /// Returns the counted bytes above which keys are evicted.
     ///
-    /// That keeps `used_memory` within `maxmemory`. While a restore places its keys the threshold is higher, so that neither
-    /// the backup's own excess nor the writes of a few clients evict what it has just restored.
+    /// That keeps `used_memory` within `maxmemory`. While a restore places its keys the threshold is higher,
+    /// so that neither the backup's own excess nor the writes of a few clients evict what it has just
+    /// restored.
     #[inline]
     #[must_use]
     pub fn eviction_threshold(&self) -> usize {
@@ -160,8 +164,9 @@ impl MemoryBudget {
 
     /// Returns the memory that `incoming` may take, or `None` if there is no limit.
     ///
-    /// Incoming data must fit beside the existing keys. Only slots that move into a cache with an `allkeys` policy must fit
-    /// alone: such a cache is always full, and evicts its own keys for them. A backup evicts nothing, because it may be refused.
+    /// Incoming data must fit beside the existing keys. Only slots that move into a cache with an `allkeys`
+    /// policy must fit alone: such a cache is always full, and evicts its own keys for them. A backup evicts
+    /// nothing, because it may be refused.
     #[must_use]
     pub fn room_for(&self, incoming: Incoming) -> Option<Headroom> {
         let limit = self.limit()?;

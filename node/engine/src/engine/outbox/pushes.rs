@@ -5,7 +5,7 @@
 //! receiver: a client that exceeds the `pubsub` class of `client-output-buffer-limit` is disconnected. Like a
 //! read, a push does not wait for the log.
 
-use super::{Inner, Outbox, Stamp, OutboxError};
+use super::{Inner, Outbox, OutboxError, Stamp};
 use crate::engine::{Engine, flush, output};
 use crate::resp::{Reply, Resp};
 use parking_lot::Mutex;
@@ -70,7 +70,8 @@ impl Outbox {
         self.push_chosen(core, |_| bytes)
     }
 
-    /// Sends the first value to a RESP3 client, the second to a RESP2 subscriber, and nothing to any other client.
+    /// Sends the first value to a RESP3 client, the second to a RESP2 subscriber, and nothing to any other
+    /// client.
     pub fn push_either(self: &Arc<Self>, core: &Arc<Engine>, resp3: &[u8], resp2_subscriber: &[u8]) -> bool {
         self.push_chosen(core, |pushes| match pushes.resp {
             Resp::Three => resp3,
@@ -92,7 +93,9 @@ impl Outbox {
             return !inner.pushes.is_closed;
         }
         let backlog = inner.pushes.unsent + inner.pushes.set_aside.len() + bytes.len();
-        if backlog >= WRITE_THRESHOLD_BYTES && (1..=backlog as u64).contains(&core.config.output_limits().pubsub.hard) {
+        if backlog >= WRITE_THRESHOLD_BYTES
+            && (1..=backlog as u64).contains(&core.config.output_limits().pubsub.hard)
+        {
             inner.end(OutboxError::Overflow);
             return false;
         }
@@ -200,7 +203,8 @@ impl Outbox {
         self.release_pushes(core) && has_room
     }
 
-    /// Sets pushes aside until [`Self::answered`] or [`Self::release_pushes`]. Called before a blocked command is served.
+    /// Sets pushes aside until [`Self::answered`] or [`Self::release_pushes`]. Called before a blocked
+    /// command is served.
     pub fn hold_pushes(&self) {
         self.inner.lock().pushes.is_held = true;
     }

@@ -22,7 +22,8 @@ impl FollowerState {
             return;
         }
         self.fsync_requested.store(covered, SeqCst);
-        // If bytes are queued, the session waits for the socket with its own waker, which must not be replaced.
+        // If bytes are queued, the session waits for the socket with its own waker, which must not be
+        // replaced.
         let is_idle = out.queue.is_empty();
         out.add(request.clone(), 0);
         if is_idle && !matches!(out.write(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {
@@ -32,7 +33,8 @@ impl FollowerState {
 }
 
 impl Log {
-    /// Waits until `replicas` replicas have fsynced `batch`. Sends `request`, if there is one, to each replica that has not.
+    /// Waits until `replicas` replicas have fsynced `batch`. Sends `request`, if there is one, to each
+    /// replica that has not.
     pub async fn until_synced(&self, batch: u64, replicas: usize, request: Option<&Bytes>) {
         self.until(|log| {
             if log.count_synced(batch) >= replicas {

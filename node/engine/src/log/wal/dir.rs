@@ -2,7 +2,7 @@
 //! obsolete files. All calls are blocking.
 
 use super::error::{Damage, DiskError};
-use super::format::{self, Manifest, FileName};
+use super::format::{self, FileName, Manifest};
 use crate::config::{Config, Key};
 use capstan_proto::env::{Env, Files};
 use parking_lot::Mutex;

@@ -5,9 +5,9 @@
 //! fails, memory has the only copy of the data, and a new WAL stream begins.
 
 use super::Wal;
-use super::error::DiskError;
 use super::dir::WalDir;
-use super::format::{FILE_HEADER_BYTES, Manifest, FileName};
+use super::error::DiskError;
+use super::format::{FILE_HEADER_BYTES, FileName, Manifest};
 use crate::log::Frame;
 use crate::store::frame::FRAME_HEADER_BYTES;
 use std::io;
@@ -75,8 +75,10 @@ impl NeededFiles {
     /// retries.
     fn missing(&self, dir: &WalDir, is_marked: bool) -> Option<FileName> {
         let (manifest, listing) = (self.manifest.as_ref()?, dir.list().ok()?);
-        let checkpoint =
-            ExpectedFile::new(FileName::Checkpoint(manifest.checkpoint), FILE_HEADER_BYTES as u64 + manifest.tally.bytes);
+        let checkpoint = ExpectedFile::new(
+            FileName::Checkpoint(manifest.checkpoint),
+            FILE_HEADER_BYTES as u64 + manifest.tally.bytes,
+        );
         let is_gone = |entry: &&ExpectedFile| match entry.is_intact(dir) {
             Ok(answers) => !answers,
             Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof),
@@ -103,7 +105,8 @@ pub(crate) fn verify(journal: &Wal, dir: &WalDir) -> bool {
     let Some(name) = needed.missing(dir, is_marked) else { return true };
     tracing::error!(path = %dir.path(name).display(), "removed or replaced under this node: writes wait until all data is on disk again");
     journal.change(|state| {
-        (state.watermarks.current.stream == stream).then(|| state.watermarks.restart_stream(state.watermarks.current.last))
+        (state.watermarks.current.stream == stream)
+            .then(|| state.watermarks.restart_stream(state.watermarks.current.last))
     });
     false
 }

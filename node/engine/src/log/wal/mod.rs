@@ -6,9 +6,9 @@
 //! unless the disk has recently been slow. Two background threads do everything else. A failed write is
 //! retried. A failed fsync has lost pages for good, so a new WAL stream begins.
 
+pub(crate) mod dir;
 pub mod error;
 pub(crate) mod file_check;
-pub(crate) mod dir;
 pub(crate) mod format;
 mod segments;
 pub(crate) mod watermarks;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use watermarks::{StreamPhase, Watermarks, FsyncPolicy, SyncRound, Run};
+use watermarks::{FsyncPolicy, Run, StreamPhase, SyncRound, Watermarks};
 
 /// A disk call that takes longer than this marks the disk as slow.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(10);
@@ -85,8 +85,11 @@ impl State {
     }
 
     fn sync_due(&self) -> Option<BootInstant> {
-        let due =
-            if self.unsynced.files.len() >= UNSYNCED_SEGMENTS_MAX { Some(BootInstant(0)) } else { self.watermarks.sync_due() };
+        let due = if self.unsynced.files.len() >= UNSYNCED_SEGMENTS_MAX {
+            Some(BootInstant(0))
+        } else {
+            self.watermarks.sync_due()
+        };
         self.syncer.as_ref().and(due).map(|due| due.max(self.retry_at))
     }
 
@@ -160,8 +163,7 @@ impl Wal {
     /// Sets the directory to write to once the WAL is enabled. `stream` is a random seed for stream ids.
     pub(crate) fn prepare(&self, dir: &WalDir, stream: u64) {
         let mut state = self.state.lock();
-        (state.appender, state.syncer) =
-            (Some(Appender::new(dir.clone())), Some(Syncer::new(dir.clone())));
+        (state.appender, state.syncer) = (Some(Appender::new(dir.clone())), Some(Syncer::new(dir.clone())));
         state.watermarks.next_stream = stream;
     }
 
@@ -381,7 +383,9 @@ impl Wal {
     /// Requests an fsync as soon as `batch` is written, whatever the policy.
     pub(crate) fn request_fsync(&self, batch: u64) {
         if self.state.lock().watermarks.current.fsync_requested < batch {
-            self.change(|state| state.watermarks.current.fsync_requested = state.watermarks.current.fsync_requested.max(batch));
+            self.change(|state| {
+                state.watermarks.current.fsync_requested = state.watermarks.current.fsync_requested.max(batch)
+            });
         }
     }
 

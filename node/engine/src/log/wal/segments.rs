@@ -1,10 +1,10 @@
 //! The WAL's file I/O: appends frames to segments, fsyncs them, and writes the sync mark. All calls are
 //! blocking; the decisions are in `watermarks.rs`.
 
-use super::error::Safeguard;
 use super::dir::WalDir;
-use super::format::{END_MARKER, SyncMark, FileName};
-use super::watermarks::{SyncRound, Run, SEGMENT_BYTES};
+use super::error::Safeguard;
+use super::format::{END_MARKER, FileName, SyncMark};
+use super::watermarks::{Run, SEGMENT_BYTES, SyncRound};
 use capstan_proto::env::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;

@@ -129,7 +129,8 @@ impl Watermarks {
     /// Continues a recovered stream, which is fsynced up to `last`.
     pub(crate) fn resume(&mut self, stream: u64, last: Position, grown: u64) {
         self.current = WalStream { bytes_since_checkpoint: grown, ..WalStream::new(stream, last) };
-        (self.phase, self.manifest_stream, self.untouched) = (StreamPhase::Active, Some((stream, last.batch.0)), true);
+        (self.phase, self.manifest_stream, self.untouched) =
+            (StreamPhase::Active, Some((stream, last.batch.0)), true);
     }
 
     /// Abandons the recovered stream, which is fsynced only up to `synced`, and starts a new one.
@@ -150,7 +151,9 @@ impl Watermarks {
         match self.phase {
             StreamPhase::Off => {}
             StreamPhase::Enabling => self.begin(StreamPhase::Enabling, last),
-            StreamPhase::AwaitingCheckpoint | StreamPhase::Active => self.begin(StreamPhase::AwaitingCheckpoint, last),
+            StreamPhase::AwaitingCheckpoint | StreamPhase::Active => {
+                self.begin(StreamPhase::AwaitingCheckpoint, last)
+            }
         }
     }
 
@@ -160,7 +163,8 @@ impl Watermarks {
             return self.restart_stream(frame.position());
         }
         let begins = history.segment_free_bytes == 0;
-        history.segment_free_bytes = if begins { SEGMENT_BYTES } else { history.segment_free_bytes }.saturating_sub(len as u64);
+        history.segment_free_bytes =
+            if begins { SEGMENT_BYTES } else { history.segment_free_bytes }.saturating_sub(len as u64);
         history.queue.push_back((frame.clone(), begins));
         history.queued += len;
         history.bytes_since_checkpoint += len as u64;
@@ -181,7 +185,8 @@ impl Watermarks {
     pub(crate) fn commit(&mut self, stream: u64, to: u64, obsolete_bytes: u64) {
         let history = &mut self.current;
         if stream != history.stream {
-            self.manifest_stream = self.manifest_stream.filter(|kept| kept.0 == stream).or(Some((stream, to)));
+            self.manifest_stream =
+                self.manifest_stream.filter(|kept| kept.0 == stream).or(Some((stream, to)));
             return;
         }
         if self.phase == StreamPhase::Enabling {
@@ -234,7 +239,10 @@ impl Watermarks {
     }
 
     pub(crate) fn owes_promise(&self) -> bool {
-        !self.untouched && self.manifest_stream.is_some_and(|(stream, _)| self.marked_promise != Some((stream, self.promise())))
+        !self.untouched
+            && self
+                .manifest_stream
+                .is_some_and(|(stream, _)| self.marked_promise != Some((stream, self.promise())))
     }
 
     /// Returns whether everything is fsynced and the sync mark's promise is current.
@@ -299,8 +307,9 @@ impl Watermarks {
 
     pub(super) fn take_round(&mut self) -> SyncRound {
         let (stream, up_to, promises) = (self.current.stream, self.current.written, self.owes_promise());
-        let mark =
-            self.manifest_stream.map(|(of, batch)| (of, if of == stream { up_to } else { batch }, self.promise()));
+        let mark = self
+            .manifest_stream
+            .map(|(of, batch)| (of, if of == stream { up_to } else { batch }, self.promise()));
         self.current.unsynced_since = None;
         self.marked_promise.take_if(|_| promises);
         SyncRound { stream, up_to, mark, is_new_promise: promises }

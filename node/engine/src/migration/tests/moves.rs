@@ -60,7 +60,9 @@ async fn reach(shards: &Shards, id: capstan_proto::migration::MigrationId, phase
     match phase {
         Phase::Copying => tokio::time::sleep(Duration::from_millis(3)).await,
         Phase::SourceStopped => until("the slots are let go", || shards.has_let_go(id)).await,
-        Phase::TargetComplete => until("the target is whole", || shards.has_let_go(id) && shards.is_import_complete(id)).await,
+        Phase::TargetComplete => {
+            until("the target is whole", || shards.has_let_go(id) && shards.is_import_complete(id)).await
+        }
     }
 }
 

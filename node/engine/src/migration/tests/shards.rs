@@ -223,7 +223,12 @@ impl Shards {
         let id = MigrationId { source: FROM, attempt };
         self.topology.set(Row::Shard(ShardRow { last_attempt: attempt, ..row }));
         let slots = vec![range(0, MOVING)];
-        self.topology.set(Row::Migration(Migration { id, target: Some(TO), slots, way: MigrationKind::Copied }));
+        self.topology.set(Row::Migration(Migration {
+            id,
+            target: Some(TO),
+            slots,
+            way: MigrationKind::Copied,
+        }));
         self.install_on_all().await;
         id
     }

@@ -158,7 +158,9 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
         return;
     }
     let ((pass, is_passed), is_abandoned) = (watch::channel(false), Arc::<AtomicBool>::default());
-    if let Some(earlier) = state.job.replace(Job { id, is_abandoned: Arc::clone(&is_abandoned), may_proceed: is_passed }) {
+    if let Some(earlier) =
+        state.job.replace(Job { id, is_abandoned: Arc::clone(&is_abandoned), may_proceed: is_passed })
+    {
         earlier.is_abandoned.store(true, SeqCst);
     }
     let is_passed_over =
@@ -166,7 +168,15 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
     let was_primary = origin.is_some_and(|(shard, last)| state.led == Some((shard, last.epoch)))
         && !core.engine.id().is_some_and(is_passed_over);
     drop(state);
-    let job = writing::Job { core: Arc::clone(core), directory, id, loss, was_primary, is_abandoned, may_proceed: pass };
+    let job = writing::Job {
+        core: Arc::clone(core),
+        directory,
+        id,
+        loss,
+        was_primary,
+        is_abandoned,
+        may_proceed: pass,
+    };
     core.engine.spawn(job.run());
 }
 

@@ -18,7 +18,9 @@ pub(super) fn read(text: &[u8], mut dir_entries: BTreeSet<String>) -> Result<Vec
             Some((name, b'i')) if !later.contains(&name) => later.push(name),
             // A history file, which Redis has yet to delete.
             Some((_, b'h')) => {}
-            Some(_) | None => return Err(format!("line {number} is not a valid entry for another file in this directory")),
+            Some(_) | None => {
+                return Err(format!("line {number} is not a valid entry for another file in this directory"));
+            }
         }
     }
     if let Some(name) = dir_entries.iter().find(|name| name.ends_with(".incr.aof")) {

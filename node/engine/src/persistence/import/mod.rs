@@ -16,7 +16,7 @@ use crate::log::wal::error::DiskError;
 use crate::persistence;
 use crate::store::NodeWide;
 use reading::Unreadable;
-use sources::{Source, error_in, aux_field};
+use sources::{Source, aux_field, error_in};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,12 @@ pub(super) type Renames = Vec<(PathBuf, &'static str)>;
 
 /// Chooses a source and loads it. Runs after the recovery of the node's own WAL, which is in the directory
 /// `log`. Blocking.
-pub(crate) fn read(core: &Persistence, own: WalContents, log: &Path, end: LogEnd) -> Result<ImportOutcome, ImportError> {
+pub(crate) fn read(
+    core: &Persistence,
+    own: WalContents,
+    log: &Path,
+    end: LogEnd,
+) -> Result<ImportOutcome, ImportError> {
     // A simulated node has no directory on this machine.
     let Some(dump) = saving::path(core).filter(|_| !core.engine.env.disk.inline()) else {
         return Ok(ImportOutcome::default());
@@ -154,9 +159,16 @@ pub(crate) fn read(core: &Persistence, own: WalContents, log: &Path, end: LogEnd
 
 /// Preserves a dump that the next save would overwrite although the node may lack some of its keys. Logs
 /// whether the dump or the WAL was used.
-fn protect_dump(dump: Option<&Source>, chosen: Option<&Source>, (own, age): (WalContents, Option<Age>), log: &Path) {
+fn protect_dump(
+    dump: Option<&Source>,
+    chosen: Option<&Source>,
+    (own, age): (WalContents, Option<Age>),
+    log: &Path,
+) {
     match dump {
-        Some(Source::OurDump(dump)) if chosen.is_none() && own != WalContents::Keys && age != Some(Age::Same) => {
+        Some(Source::OurDump(dump))
+            if chosen.is_none() && own != WalContents::Keys && age != Some(Age::Same) =>
+        {
             tracing::warn!(
                 "the node is empty: {} is read only if {} is taken away",
                 dump.display(),
@@ -225,7 +237,8 @@ fn warn_rename_failed(path: &Path, error: &io::Error) {
 }
 
 pub(super) fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
-    let mut names = (1..=NAME_SUFFIX_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
+    let mut names =
+        (1..=NAME_SUFFIX_MAX).map(|number| path.with_added_extension(format!("{ending}-{number}")));
     names.find(|name| !name.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 

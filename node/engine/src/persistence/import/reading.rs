@@ -6,7 +6,7 @@
 //! checksum, so only their syntax can be checked.
 
 use crate::key::Span;
-use crate::rdb::file::{RdbItem, RdbReader, RdbFileError};
+use crate::rdb::file::{RdbFileError, RdbItem, RdbReader};
 use crate::resp::args::Args;
 use crate::resp::args::OwnedArgs;
 use crate::resp::parse::{Limits, Parsed, Parser};
@@ -132,8 +132,9 @@ impl<'s, R: Read> Window<'s, R> {
                 Front::Incomplete | Front::Invalid => break,
             };
             let (args, at) = (Args::new(&self.bytes[self.consumed..], &spans, &[]), self.offset);
-            let mut repeat =
-                |args: Args<'_>| (self.visit)(Item::Command(args)).map_err(|why| Unreadable::Refused(at, why));
+            let mut repeat = |args: Args<'_>| {
+                (self.visit)(Item::Command(args)).map_err(|why| Unreadable::Refused(at, why))
+            };
             match &mut transaction {
                 _ if args.is_empty() => {}
                 None if args.is(0, "MULTI") => transaction = Some((at, Vec::new())),

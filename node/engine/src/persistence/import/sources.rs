@@ -1,10 +1,10 @@
 //! Finds the dumps and append-only files in a directory and reads them. All of this blocks on disk I/O.
 
-use super::reading::{Item, Visitor, Unreadable, Window};
+use super::reading::{Item, Unreadable, Visitor, Window};
 use super::{ImportError, manifest};
 use crate::persistence::dump;
 use crate::persistence::stamp::Stamp;
-use crate::rdb::file::{RdbItem, self};
+use crate::rdb::file::{self, RdbItem};
 use crate::store::hash::Hasher;
 use capstan_proto::ids::NodeId;
 use std::collections::BTreeSet;
@@ -43,7 +43,8 @@ impl Source {
     /// Returns the existing sources in the directory of `dump`, in the order that Redis with `appendonly yes`
     /// prefers: append-only data, then `dump`.
     pub fn all(dump: PathBuf) -> Vec<Self> {
-        let appended = APPEND_ONLY_NAMES.iter().map(|name| dump.with_file_name(name)).filter(|path| may_exist(path));
+        let appended =
+            APPEND_ONLY_NAMES.iter().map(|name| dump.with_file_name(name)).filter(|path| may_exist(path));
         let mut all: Vec<Self> = appended.map(Self::AppendOnly).collect();
         if may_exist(&dump) {
             let is_ours = aux_field(&dump, dump::VERSION_FIELD).is_some();
@@ -64,7 +65,8 @@ impl Source {
 
     /// Returns whether this is a dump written by `node`.
     pub(crate) fn is_written_by(&self, node: NodeId) -> bool {
-        !self.is_foreign() && Stamp::new(&aux_field(self.path(), dump::LOG_FIELD).unwrap_or_default()).is_written_by(node)
+        !self.is_foreign()
+            && Stamp::new(&aux_field(self.path(), dump::LOG_FIELD).unwrap_or_default()).is_written_by(node)
     }
 
     fn files(&self) -> Result<Vec<PathBuf>, ImportError> {
@@ -73,7 +75,10 @@ impl Source {
 
     /// Returns the total size of the source's files.
     pub fn bytes(&self) -> Result<u64, ImportError> {
-        self.files()?.iter().map(|path| path.metadata().map(|facts| facts.len()).map_err(error_in(path))).sum()
+        self.files()?
+            .iter()
+            .map(|path| path.metadata().map(|facts| facts.len()).map_err(error_in(path)))
+            .sum()
     }
 
     /// Passes every item of the source to `visit`. Only the last file may have a torn end, in which case a
@@ -84,12 +89,17 @@ impl Source {
             if let Some((before, offset)) = torn {
                 return Err(ImportError::File(before, Unreadable::Commands(offset)));
             }
-            let mut window = open(&path).and_then(|file| Window::open(file, visit)).map_err(error_in(&path))?;
-            match !matches!(self, Self::AppendOnly(_)) || path.extension().is_some_and(|ending| ending == "rdb")
+            let mut window =
+                open(&path).and_then(|file| Window::open(file, visit)).map_err(error_in(&path))?;
+            match !matches!(self, Self::AppendOnly(_))
+                || path.extension().is_some_and(|ending| ending == "rdb")
             {
                 true => window.dump(hasher).map_err(error_in(&path))?,
                 false => {
-                    torn = window.append_only_file(hasher).map_err(error_in(&path))?.map(|offset| (path.clone(), offset))
+                    torn = window
+                        .append_only_file(hasher)
+                        .map_err(error_in(&path))?
+                        .map(|offset| (path.clone(), offset))
                 }
             }
         }
@@ -168,7 +178,8 @@ pub(crate) fn check(path: PathBuf) -> Result<Checked, ImportError> {
             Item::Found(RdbItem::Key(_)) => checked.keys += 1,
             Item::Found(RdbItem::Foreign { .. }) => checked.unknown += 1,
             Item::Command(_) => checked.commands += 1,
-            Item::Found(RdbItem::Functions(_) | RdbItem::Import { .. }) | Item::Commands | Item::Bytes(_) => {}
+            Item::Found(RdbItem::Functions(_) | RdbItem::Import { .. }) | Item::Commands | Item::Bytes(_) => {
+            }
         }
         Ok(())
     })?;

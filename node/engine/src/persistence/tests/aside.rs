@@ -101,7 +101,11 @@ async fn at_the_limit_a_node_waits_until_an_operator_makes_room() {
     configure(&core, "set-aside-limit", &(first.bytes + 1).to_string());
     aside::begin(&core.disk, Loss::After(fork));
     until("it is blocked", || is_blocked(&core)).await;
-    assert!(tokio::time::timeout(Duration::from_millis(50), core.disk.aside.until_safe_to_replace()).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(50), core.disk.aside.until_safe_to_replace())
+            .await
+            .is_err()
+    );
     assert_eq!(entries(&core), [(Reason::Left, [true; 2])]);
     directory.delete(&first).expect("it is there");
     let _ = tokio::time::timeout(Duration::ZERO, aside::review_periodically(&core.disk)).await;

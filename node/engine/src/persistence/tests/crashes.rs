@@ -10,7 +10,7 @@
 //! intake code decide between partial sync, rewind and full sync.
 
 use super::super::apply_settings;
-use super::{Safeguard, LEFT_OUT, Machine, RunningCheckpoint, poll};
+use super::{LEFT_OUT, Machine, RunningCheckpoint, Safeguard, poll};
 use crate::key::Key;
 use crate::log::wal::{Job, file_check};
 use crate::log::{Kind, LogWanted};
@@ -317,7 +317,9 @@ fn run(seed: u64, sync_counts: &mut SyncCounts) -> Result<(), String> {
         if found < due {
             return Err(broken(format!("the log ends at {found}, and {due} was promised")));
         }
-        witness.data.retain(|position, _| *position <= found || position.epoch == peer.engine.log.primary_epoch());
+        witness
+            .data
+            .retain(|position, _| *position <= found || position.epoch == peer.engine.log.primary_epoch());
         witness.acknowledged = witness.acknowledged.min(found);
         let (machine, witness, core, jobs) = (&*machine, &mut witness, &core, Vec::new());
         NodeRun {
@@ -351,7 +353,10 @@ fn number(variable: &str) -> Option<u64> {
 fn recovery_after_any_crash_yields_a_log_prefix_with_all_promised_writes() {
     let (first, crashes) = (number("SEED").unwrap_or(0), number("CAPSTAN_CRASHES").unwrap_or(500));
     let mut ways = SyncCounts::new();
-    assert_eq!((first..first + crashes.div_ceil(INCARNATIONS)).try_for_each(|seed| run(seed, &mut ways)), Ok(()));
+    assert_eq!(
+        (first..first + crashes.div_ceil(INCARNATIONS)).try_for_each(|seed| run(seed, &mut ways)),
+        Ok(())
+    );
     println!("{ways:?}");
     assert!(ways.len() == 3 || crashes < 500);
 }

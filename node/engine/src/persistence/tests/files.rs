@@ -2,7 +2,7 @@
 //! removed or reused.
 
 use super::super::recovery::{RecoveryMode, StoredLog};
-use super::super::{log_end, stamp_words, maintenance, verify};
+use super::super::{log_end, maintenance, stamp_words, verify};
 use super::{Machine, poll};
 use crate::log::LogWanted;
 use crate::log::wal::error::DiskError;
@@ -43,11 +43,8 @@ impl Machine {
     }
 
     fn all_files(&self) -> Vec<(FileName, Vec<u8>)> {
-        let (dir, listing) = (self.dir(), self.dir().list().expect("a folder"));
-        listing
-            .keys()
-            .map(|name| (*name, dir.read(&listing, *name).expect("read").expect("there")))
-            .collect()
+        let (dir, listing) = (self.dir(), self.dir().list().expect("a directory"));
+        listing.keys().map(|name| (*name, dir.read(&listing, *name).expect("read").expect("there"))).collect()
     }
 
     fn put(&self, name: FileName, bytes: &[u8]) {
@@ -346,8 +343,9 @@ fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
 
 #[test]
 fn a_stop_waits_for_a_log_that_is_switched_off_and_on_again() {
-    let off =
-        |core: &Services| maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Off, last));
+    let off = |core: &Services| {
+        maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Off, last))
+    };
     let on = |core: &Services| {
         maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Enabling, last))
     };

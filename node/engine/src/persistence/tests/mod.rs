@@ -7,12 +7,12 @@ mod files;
 
 use super::{checkpoint, start};
 use crate::config::load::load;
-use crate::log::wal::error::{Safeguard, DiskError};
 use crate::log::wal::dir::WalDir;
+use crate::log::wal::error::{DiskError, Safeguard};
 use crate::replication::tests::pair::Dice;
 use crate::replication::tests::stepped::poll;
 use crate::services::Services;
-use capstan_proto::env::{BootInstant, Clock, Disk, Env, Files, DirLock, MemFiles, Random, Store, UnixMs};
+use capstan_proto::env::{BootInstant, Clock, DirLock, Disk, Env, Files, MemFiles, Random, Store, UnixMs};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::io;

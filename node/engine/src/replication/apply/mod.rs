@@ -12,7 +12,7 @@ use crate::store::effect::{self, KeyChange};
 use crate::store::entries::PrefetchDepth;
 use crate::store::log::take_logged;
 use crate::store::object::Room;
-use crate::store::{Busy, Change, Effect, LaneGuard, Lane, Lanes};
+use crate::store::{Busy, Change, Effect, Lane, LaneGuard, Lanes};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 

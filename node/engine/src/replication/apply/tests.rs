@@ -95,7 +95,8 @@ fn several_workers() -> tokio::runtime::Runtime {
 
 #[test]
 fn small_bodies_are_not_split() {
-    let table = [(0, 8, 1), (PART_BYTES_MIN, 8, 1), (2 * PART_BYTES_MIN, 8, 2), (1 << 30, 8, 8), (1 << 30, 1, 1)];
+    let table =
+        [(0, 8, 1), (PART_BYTES_MIN, 8, 1), (2 * PART_BYTES_MIN, 8, 2), (1 << 30, 8, 8), (1 << 30, 1, 1)];
     for (len, workers, wanted) in table {
         assert_eq!(parts(len, workers), wanted, "{len} bytes, {workers} workers");
     }

@@ -52,8 +52,10 @@ async fn full_sync_of_200_000_keys_under_load_matches_the_primary() {
     let writing = load(shard.core(1), &stop, 220_000, Dice::cast().below(u64::MAX));
     shard.promote(1, 2).await;
     let replica = shard.core(2).clone();
-    until("the copy is in force", || replica.engine.report.snapshot().synced_with.is_some_and(|w| w.epoch.0 == 2))
-        .await;
+    until("the copy is in force", || {
+        replica.engine.report.snapshot().synced_with.is_some_and(|w| w.epoch.0 == 2)
+    })
+    .await;
     stop.store(true, Ordering::Relaxed);
     assert!(writing.await.expect("no panic") > 1000, "there was no load");
     shard.until_synced(1, 2).await;

@@ -362,7 +362,10 @@ async fn the_positions_of_another_shard_mean_nothing() {
     assert_ne!(core.engine.log.last(), Position::default());
     let elsewhere =
         super::super::Receiver::start(&core.replication, ShardId([0xb2; 20]), node(1), ShardEpoch(1));
-    assert_eq!((core.engine.log.last(), core.engine.report.snapshot().synced_with), (Position::default(), None));
+    assert_eq!(
+        (core.engine.log.last(), core.engine.report.snapshot().synced_with),
+        (Position::default(), None)
+    );
     elsewhere.stop_and_join().await;
     shard.stop().await;
 }

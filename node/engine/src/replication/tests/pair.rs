@@ -234,7 +234,8 @@ impl Shard {
         // acknowledgement.
         let acked = || primary.engine.log.followers().iter().find(|it| it.node == who).map(|it| it.acked);
         until("the replica is level", || {
-            let whole = replica.engine.report.snapshot().synced_with.is_some_and(|whole| whole.epoch == epoch);
+            let whole =
+                replica.engine.report.snapshot().synced_with.is_some_and(|whole| whole.epoch == epoch);
             // The order matters: effects that are drained after the first check are seen by the next one.
             let drained = is_drained(primary);
             let last = primary.engine.log.last();

@@ -78,11 +78,16 @@ async fn full_sync_is_used_when_a_rewind_is_impossible() {
     assert_eq!(diverge_and_resync(Rules::ALL, flush, |_| ()).await, (1, None));
     assert_eq!(diverge_and_resync(Rules::ALL, touch, flush).await, (1, None));
     assert_eq!(diverge_and_resync(Rules::ALL, touch, rename).await, (1, None));
-    assert_eq!(diverge_and_resync(Rules::ALL, touch, |core| set(core, "{a}", &vec![1; 2 << 20])).await, (1, None));
+    assert_eq!(
+        diverge_and_resync(Rules::ALL, touch, |core| set(core, "{a}", &vec![1; 2 << 20])).await,
+        (1, None)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(debug_assertions)]
 async fn without_rewind_diverged_log_a_tail_incarnations_on_in_the_replica() {
-    assert!(diverge_and_resync(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some());
+    assert!(
+        diverge_and_resync(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some()
+    );
 }

@@ -4,7 +4,7 @@
 use super::super::intake::Intake;
 use super::super::receiver::{LinkError, Target};
 use super::super::wire::{Hello, Inbox, Message, Received, Side};
-use super::pair::{GROUP, SHARD, led_by, incarnation, node, row};
+use super::pair::{GROUP, SHARD, incarnation, led_by, node, row};
 use crate::log::LogWanted;
 use crate::services::{Services, peer_port};
 use crate::view::{View, ViewSource};

@@ -14,7 +14,7 @@
 pub(crate) mod migration;
 
 use super::scripts::{self, ScriptUpdate};
-use crate::store::frame::{Frame, FrameError, FRAME_HEADER_BYTES, Head};
+use crate::store::frame::{FRAME_HEADER_BYTES, Frame, FrameError, Head};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
@@ -398,7 +398,15 @@ impl Side {
             }
             Self::Replica | Self::Target if kind == scripts::KIND => true,
             Self::Replica => {
-                matches!(kind, KIND_ANSWER | KIND_PIECE | KIND_COPY_END | KIND_ECHO | KIND_REQUEST_ACK | KIND_REQUEST_FSYNC)
+                matches!(
+                    kind,
+                    KIND_ANSWER
+                        | KIND_PIECE
+                        | KIND_COPY_END
+                        | KIND_ECHO
+                        | KIND_REQUEST_ACK
+                        | KIND_REQUEST_FSYNC
+                )
             }
             Self::Target => MigrationMessage::is_of_source(kind),
         }

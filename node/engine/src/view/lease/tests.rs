@@ -61,7 +61,10 @@ fn reordered_and_repeated_answers_never_shorten_or_lengthen_a_lease() {
     let first = lease.send(STREAM, ms(1000));
     let second = lease.send(STREAM, ms(1500));
     lease.answered(STREAM, second, Some(grant(1, 1)), ms(1600));
-    assert_eq!(lease.answered(STREAM, first, Some(grant(1, 1)), ms(1700)), Some(GrantOutcome::Used(ms(6500))));
+    assert_eq!(
+        lease.answered(STREAM, first, Some(grant(1, 1)), ms(1700)),
+        Some(GrantOutcome::Used(ms(6500)))
+    );
     assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(1800)), Some(GrantOutcome::Unsolicited));
     assert_eq!(lease.until(), Some(ms(6500)));
 }
@@ -195,7 +198,10 @@ fn node_stalled_for_half_a_ttl_gives_up_its_lease_until_it_recovers() {
     assert_eq!(lease.answered(STREAM, second, Some(grant(1, 1)), ms(3501)), Some(GrantOutcome::Unsolicited));
     assert!(lease.note_health(None, TTL, ms(3600)));
     let third = lease.send(STREAM, ms(3600));
-    assert_eq!(lease.answered(STREAM, third, Some(grant(1, 1)), ms(3601)), Some(GrantOutcome::Used(ms(8600))));
+    assert_eq!(
+        lease.answered(STREAM, third, Some(grant(1, 1)), ms(3601)),
+        Some(GrantOutcome::Used(ms(8600)))
+    );
 }
 
 #[test]
@@ -233,7 +239,10 @@ fn after_a_hand_over_no_grant_is_accepted_until_a_commit_ends_the_attempt() {
     lease.set_attempt(None);
     assert!(!lease.holds(ms(9002)), "only a fresh grant brings the lease back");
     let sequence = lease.send(STREAM, ms(9100));
-    assert!(matches!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(9101)), Some(GrantOutcome::Used(_))));
+    assert!(matches!(
+        lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(9101)),
+        Some(GrantOutcome::Used(_))
+    ));
     assert!(lease.holds(ms(9102)));
 }
 

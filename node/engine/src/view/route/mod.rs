@@ -74,7 +74,13 @@ impl Refusal {
 }
 
 /// Decides in Redis' order: unowned slot, cluster down, read on a replica if the connection allows it, MOVED.
-pub fn decide(view: &View, slot: Slot, access: Access, intent: Intent, preference: ReadPreference) -> Result<(), Refusal> {
+pub fn decide(
+    view: &View,
+    slot: Slot,
+    access: Access,
+    intent: Intent,
+    preference: ReadPreference,
+) -> Result<(), Refusal> {
     let Some(shard) = view.owner(slot) else { return Err(Refusal::Unowned) };
     let is_primary_here = view.leads(shard);
     // A primary gets here for its own slot only if it cannot serve it, for example without a lease. That
@@ -98,7 +104,8 @@ fn elsewhere(
     preference: ReadPreference,
 ) -> Result<(), Refusal> {
     // A replica without a complete copy would report existing keys as missing.
-    let reads_here = intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.is_synced_replica();
+    let reads_here =
+        intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.is_synced_replica();
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
         // An earlier incarnation of this node is the primary. There is nowhere to redirect until this one is

@@ -76,7 +76,11 @@ fn replica_serves_readonly_connections_once_it_is_in_sync() {
     assert_eq!(elsewhere.as_deref(), Some("MOVED 0 10.0.0.1:7002"));
     let mut topology = cluster();
     change(&mut topology, 4, |row| row.whole = false);
-    assert_eq!(asks(topology, Intent::Read, ReadPreference::ReadReplicas), moved, "it would say that keys are missing");
+    assert_eq!(
+        asks(topology, Intent::Read, ReadPreference::ReadReplicas),
+        moved,
+        "it would say that keys are missing"
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The digits of a double by Grisu2 (Loitsch, 2010), which Redis uses. They identify the double, but in about one case in a
-//! thousand they are not the shortest or the nearest ones.
+//! The digits of a double by Grisu2 (Loitsch, 2010), which Redis uses. They identify the double, but in about
+//! one case in a thousand they are not the shortest or the nearest ones.
 
 use crate::numbers::extended;
 use std::sync::LazyLock;

@@ -84,7 +84,9 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
         (Some(own), _) if own.primary != me => {}
         // Keys copied from a shard that this node has just left do not count, because they are about to be
         // dropped.
-        _ if core.engine.has_keys() && (own.is_some() || core.engine.report.snapshot().synced_with.is_none()) => {
+        _ if core.engine.has_keys()
+            && (own.is_some() || core.engine.report.snapshot().synced_with.is_none()) =>
+        {
             return Err(refused(
                 "this node is not empty, and a replica would not serve its keys: flush it first",
             ));
@@ -102,7 +104,8 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
 /// created the shard concurrently.
 async fn create_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Result<ShardId, AdminError> {
     let [node, new_shard] = [primary.0, fresh_shard(&core.control).0].map(|id| Bytes::copy_from_slice(&id));
-    let joined = admin.change(MetaRequest::Direct(Wire::Join(v1::JoinVerb { node, shard: None, new_shard }))).await;
+    let joined =
+        admin.change(MetaRequest::Direct(Wire::Join(v1::JoinVerb { node, shard: None, new_shard }))).await;
     let led = || core.engine.view_now().topology().led_by(primary).map(|shard| shard.id);
     wait_until(Duration::from_secs(1), || led().is_some()).await;
     led().ok_or_else(|| joined.err().unwrap_or_else(|| refused("that node has left its shard again")))
@@ -114,7 +117,10 @@ async fn lead(core: &NodeCore, admin: &Proposer) -> Result<(), AdminError> {
     let view = core.engine.view_now();
     let Some(shard) = view.shard().filter(|shard| shard.primary != view.me()) else { return Ok(()) };
     if view.runs_of(shard.id).is_empty() {
-        return admin.change(MetaRequest::Ask { node: view.me(), ask: Ask::Reset(v1::Nothing {}) }).await.map(drop);
+        return admin
+            .change(MetaRequest::Ask { node: view.me(), ask: Ask::Reset(v1::Nothing {}) })
+            .await
+            .map(drop);
     }
     fail_over(core, admin, shard.id, view.me()).await
 }

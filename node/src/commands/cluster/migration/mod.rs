@@ -9,14 +9,14 @@ pub(super) mod valkey;
 
 use super::super::{Ctx, Outcome};
 use super::change::meta_proposer;
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::control::admin::{AdminError, Done, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::engine::Engine;
 use crate::resp::Reply;
 use crate::view::View;
 use crate::view::lease::Lead;
-use crate::view::moves::{Cause, MoveState, Move};
+use crate::view::moves::{Cause, Move, MoveState};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::slot::SlotRange;
 use std::sync::Arc;

@@ -13,11 +13,12 @@ fn refused(byte: u8, line: &str) -> String {
     let mut topology = moving(1);
     unassign(&mut topology, 300);
     let line = (1..5).fold(line.to_owned(), |line, n| line.replace(&format!("#{n}"), &node(n).to_string()));
-    let error =
-        on(&TestNode::new().core, &seen_by(byte, topology), &line, |asked| match asked.args.is(1, "MIGRATION") {
+    let error = on(&TestNode::new().core, &seen_by(byte, topology), &line, |asked| {
+        match asked.args.is(1, "MIGRATION") {
             true => redis::import(asked.view, asked.args).err(),
             false => valkey::exports(asked.view, asked.args).err(),
-        });
+        }
+    });
     error.expect(&line).to_string()
 }
 

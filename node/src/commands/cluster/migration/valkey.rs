@@ -3,14 +3,14 @@
 
 use super::super::{node_by_id, slots};
 use super::Field::{Number, Text};
-use super::{begin, cancel, cancellable, is_replica, later, format_ranges, name, show, show_all, error_text};
+use super::{begin, cancel, cancellable, error_text, format_ranges, is_replica, later, name, show, show_all};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::{AdminError, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::engine::Engine;
 use crate::resp::{Error, Reply};
 use crate::view::View;
-use crate::view::moves::{Cause, MoveState, Move, Side};
+use crate::view::moves::{Cause, Move, MoveState, Side};
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;

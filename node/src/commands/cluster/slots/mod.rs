@@ -5,7 +5,7 @@
 //! slot changes nothing. To take such a slot, Redis' tools send DELSLOTS and ADDSLOTS in one transaction.
 //! That changes the owner but leaves the keys where they are, for the tool to migrate.
 
-use super::change::{ChangeRequest, ChangeAction};
+use super::change::{ChangeAction, ChangeRequest};
 use crate::commands::Args;
 use crate::control::admin::{Done, MetaRequest};
 use crate::control::propose::fresh_shard;
@@ -163,7 +163,11 @@ pub(super) fn flush(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> 
     let slots = own(request.view);
     Ok(match request.view.topology().led_by(request.view.me()).filter(|_| !slots.is_empty()) {
         // Clients can still write until the slots are paused, so `Vacate` checks for keys again.
-        Some(led) => ChangeAction::Propose(vec![MetaRequest::Vacate { slots: SlotRange::of(&slots), from: led.id, refusal }]),
+        Some(led) => ChangeAction::Propose(vec![MetaRequest::Vacate {
+            slots: SlotRange::of(&slots),
+            from: led.id,
+            refusal,
+        }]),
         None => delete_own_slots(request, slots),
     })
 }

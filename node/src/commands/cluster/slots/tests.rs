@@ -1,6 +1,6 @@
 //! Tests of the slot subcommands, including Redis' exact error texts.
 
-use super::super::change::tests::{validated, on};
+use super::super::change::tests::{on, validated};
 use super::*;
 use crate::config::Config;
 use crate::core::NodeCore;
@@ -31,7 +31,9 @@ fn addslots_merges_unassigned_slots_into_runs() {
     let empty = Topology::default();
     let Ask::AddSlots(added) = proposed(5, &empty, "ADDSLOTS 3 1 2 7") else { panic!("something else") };
     assert_eq!(added.runs, ranges(&[(1, 3), (7, 7)]));
-    let Ask::AddSlots(added) = proposed(5, &empty, "ADDSLOTSRANGE 5 9 10 12") else { panic!("something else") };
+    let Ask::AddSlots(added) = proposed(5, &empty, "ADDSLOTSRANGE 5 9 10 12") else {
+        panic!("something else")
+    };
     assert_eq!(added.runs, ranges(&[(5, 12)]));
     for (line, text) in [
         ("ADDSLOTS x", "ERR Invalid or out of range slot"),
@@ -76,10 +78,12 @@ fn delslots_then_addslots_takes_slots_from_any_owner() {
     };
     assert_eq!(taken("DELSLOTS 100", "ADDSLOTS 100"), Some(ChangeAction::Done(Done::Applied)));
     assert_eq!(taken("DELSLOTS 100", "ADDSLOTS 101"), None);
-    let Some(ChangeAction::Propose(verbs)) = taken("DELSLOTSRANGE 98 100 500 500", "ADDSLOTS 100 98 99 500") else {
+    let Some(ChangeAction::Propose(verbs)) = taken("DELSLOTSRANGE 98 100 500 500", "ADDSLOTS 100 98 99 500")
+    else {
         panic!("something is to be done")
     };
-    let [MetaRequest::Ask { ask: Ask::AddSlots(added), .. }, MetaRequest::Take { slots, .. }] = &verbs[..] else {
+    let [MetaRequest::Ask { ask: Ask::AddSlots(added), .. }, MetaRequest::Take { slots, .. }] = &verbs[..]
+    else {
         panic!("{verbs:?}")
     };
     assert_eq!(
@@ -121,12 +125,19 @@ fn setslot_opens_closes_and_hands_over() {
     let id = |byte| Some(Bytes::copy_from_slice(&node(byte).0));
     let opened =
         |slot, migrating_to, importing_from| Ask::Open(v1::OpenedSlot { slot, migrating_to, importing_from });
-    assert_eq!(proposed(1, &topology, &format!("setslot 100 migrating {}", node(2))), opened(100, id(2), None));
+    assert_eq!(
+        proposed(1, &topology, &format!("setslot 100 migrating {}", node(2))),
+        opened(100, id(2), None)
+    );
     assert_eq!(proposed(1, &topology, &format!("setslot 0 importing {}", node(2))), opened(0, None, id(2)));
     let [here, there] = [1, 2].map(|byte| topology.led_by(node(byte)).expect("leads").id);
     topology.set(Row::Open { slot: slot(100), shard: here, mark: Some(Mark::Migrating { to: there }) });
     assert_eq!(proposed(1, &topology, "setslot 100 stable"), opened(100, None, None));
     let owned = |byte| Ask::Own(v1::OwnedSlot { slot: 100, owner: id(byte).expect("an id") });
     assert_eq!(proposed(1, &topology, &format!("setslot 100 node {}", node(2))), owned(2));
-    assert_eq!(proposed(1, &topology, &format!("setslot 100 node {}", node(1))), owned(1), "it is to be closed");
+    assert_eq!(
+        proposed(1, &topology, &format!("setslot 100 node {}", node(1))),
+        owned(1),
+        "it is to be closed"
+    );
 }

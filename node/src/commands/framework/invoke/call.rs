@@ -1,10 +1,10 @@
 //! One command, whoever asks for it: a client, EXEC for what its client has queued, or a script.
 //!
-//! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place that calls a command's
-//! function, and so the one where calls, failures and times are counted. In between `locks` says which lanes a command needs
-//! and whether it may touch them. A client's command takes these three steps; EXEC takes the first two once, for all that it runs.
-//! A script's commands are judged by its own `admit`, in `script/run.rs`, in place of [`admit`]. Both ask
-//! `permit.rs` what the user may do.
+//! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place
+//! that calls a command's function, and so the one where calls, failures and times are counted. In between
+//! `locks` says which lanes a command needs and whether it may touch them. A client's command takes these
+//! three steps; EXEC takes the first two once, for all that it runs. A script's commands are judged by its
+//! own `admit`, in `script/run.rs`, in place of [`admit`]. Both ask `permit.rs` what the user may do.
 
 use super::account::Account;
 use super::{hotkeys, monitor, pubsub, stopwatch, tracking};
@@ -68,7 +68,9 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Resu
 #[inline]
 fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
     let spec = command.spec;
-    if !spec.accepts_argc(call.args.len()) || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len())) {
+    if !spec.accepts_argc(call.args.len())
+        || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len()))
+    {
         return Err(arity_error(spec, call));
     }
     if !session.authenticated | session.login.is_checked {

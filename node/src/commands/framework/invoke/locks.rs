@@ -11,7 +11,7 @@ use crate::store::lanes::LANES_MAX;
 use crate::store::moving::KeyTransfer;
 use crate::store::{Access, Busy, LaneGuard, Locked, WaitPolicy};
 use crate::view::route::{Intent, ReadPreference};
-use crate::view::{slot_pause, route};
+use crate::view::{route, slot_pause};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::Slot;
@@ -125,7 +125,8 @@ pub(crate) fn may_touch(
         // The slot was handed over and its new owner is not ready for clients yet, or the slot is migrating
         // to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
-            if core.engine.hold.action_for_slot(now.boot, Some(key.slot)) == slot_pause::PauseAction::Wait =>
+            if core.engine.hold.action_for_slot(now.boot, Some(key.slot))
+                == slot_pause::PauseAction::Wait =>
         {
             Err(Refused::Wait(WaitReason::Paused))
         }
@@ -188,9 +189,12 @@ pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refu
     match core.engine.hold.action_for_slot(now.boot, slot) {
         slot_pause::PauseAction::Wait => Refused::Wait(WaitReason::Paused),
         slot_pause::PauseAction::TimedOut(
-            slot_pause::PauseUntil::HandedOver(_) | slot_pause::PauseUntil::Migrated(_) | slot_pause::PauseUntil::Gathered(_),
+            slot_pause::PauseUntil::HandedOver(_)
+            | slot_pause::PauseUntil::Migrated(_)
+            | slot_pause::PauseUntil::Gathered(_),
         ) => Error::StillPaused.into(),
-        slot_pause::PauseAction::TimedOut(slot_pause::PauseUntil::FirstLease) | slot_pause::PauseAction::NotPaused => Error::ClusterDown.into(),
+        slot_pause::PauseAction::TimedOut(slot_pause::PauseUntil::FirstLease)
+        | slot_pause::PauseAction::NotPaused => Error::ClusterDown.into(),
     }
 }
 
@@ -211,8 +215,10 @@ pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now
         }
         Locked::One(_) | Locked::Visiting(_) => false,
     };
-    let arrives =
-        || core.engine.hold.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused && has(Access::Staged);
+    let arrives = || {
+        core.engine.hold.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused
+            && has(Access::Staged)
+    };
     if !has(Access::Paused) && !arrives() && core.engine.serving.covers(now.boot) {
         let Locked::Many(lanes) = locked else { return Ok(()) };
         let stale = lanes.iter().flatten().find(|lane| lane.is_stale());

@@ -1,6 +1,8 @@
-//! MONITOR: sends each command that runs on this node to the clients that asked for it, in Redis' line format.
+//! MONITOR: sends each command that runs on this node to the clients that asked for it, in Redis' line
+//! format.
 //!
-//! A line is pushed while the command's lanes are held, so commands on one key appear in the order in which they ran.
+//! A line is pushed while the command's lanes are held, so commands on one key appear in the order in which
+//! they ran.
 
 use super::call::Within;
 use crate::commands::framework::{Args, Ctx, Flags, Group, Spec, secrets};

@@ -10,8 +10,8 @@ use crate::commands::framework::{Flags, Spec};
 use crate::core::NodeCore;
 use crate::key::Key;
 use crate::store::{Access, Busy, Lane, Locked};
-use crate::view::slot_pause::PauseAction;
 use crate::view::route::{self, KeyPresence, Refusal};
+use crate::view::slot_pause::PauseAction;
 
 /// The command that moves the keys. It is never redirected, because it must run on the node that it was sent
 /// to.

@@ -1,7 +1,7 @@
 //! Limits what a RESP2 subscriber may send, and redirects commands on shard channels.
 //!
-//! Every member of the slot's shard serves its shard channels, a replica too. They touch no data, so they need neither a lane nor the
-//! lease, and go on while the shard fails over or the cluster is down.
+//! Every member of the slot's shard serves its shard channels, a replica too. They touch no data, so they
+//! need neither a lane nor the lease, and go on while the shard fails over or the cluster is down.
 
 use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Args, Flags, Outcome, Spec};
@@ -9,8 +9,8 @@ use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::pubsub::shards::Relation;
 use crate::resp::Error;
-use crate::view::slot_pause::PauseAction;
 use crate::view::route::Refusal;
+use crate::view::slot_pause::PauseAction;
 use capstan_proto::slot::Slot;
 
 /// The commands allowed in subscriber mode. A RESP2 client can distinguish their replies from messages.
@@ -79,6 +79,7 @@ pub(crate) fn check<'n>(
     if is_served {
         return Ok(());
     }
-    let refusal = view.for_redirects().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
+    let refusal =
+        view.for_redirects().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
     Err(refusal.error(&view, slot, own_ip(session)))
 }

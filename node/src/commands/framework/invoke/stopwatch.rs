@@ -100,7 +100,12 @@ pub(crate) fn client_of(session: &Session) -> (String, String) {
 
 /// Builds the record of a command for SLOWLOG and LATENCY. `others` is the number of commands that were timed
 /// together with it, and `at` is in Unix seconds.
-pub(crate) fn slow<'a>((spec, args): (&Spec, Args<'a>), others: usize, spent: Duration, at: u64) -> LoggedCommand<'a> {
+pub(crate) fn slow<'a>(
+    (spec, args): (&Spec, Args<'a>),
+    others: usize,
+    spent: Duration,
+    at: u64,
+) -> LoggedCommand<'a> {
     let (is_fast, is_skipped) = (spec.flags.contains(Flags::FAST), spec.flags.contains(Flags::SKIP_SLOWLOG));
     let secrets = secrets::positions(spec, args);
     LoggedCommand { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }

@@ -36,7 +36,9 @@ const UNANSWERED_MAX: u32 = 128;
 enum NotifyWhen {
     /// At any time. Pushes to an idle client wait until `from`, in case its library name arrives and changes
     /// the mode.
-    Always { from: BootInstant },
+    Always {
+        from: BootInstant,
+    },
     /// Only just before a reply.
     BeforeReplies,
     Never,
@@ -68,7 +70,14 @@ impl NoticeSubscription {
         let mut sent = board.borrow().new_cursor();
         sent.is_tls = is_tls;
         let reads = NotifyWhen::Always { from: core.now().after(LIBRARY_NAME_WAIT) };
-        Self { clock: Arc::clone(&core.engine.env.clock), board, sent, when: reads, unanswered: 0, is_new: true }
+        Self {
+            clock: Arc::clone(&core.engine.env.clock),
+            board,
+            sent,
+            when: reads,
+            unanswered: 0,
+            is_new: true,
+        }
     }
 
     /// Chooses when to notify the client from the name of its library. An empty `name` changes nothing.
@@ -100,7 +109,11 @@ impl NoticeSubscription {
 
     /// Returns the pushes to send before the replies to a pipeline, if any. `last_command` is the id of the
     /// pipeline's last command.
-    pub(crate) fn pushes_before_replies(&mut self, last_command: Option<Command>, is_held: bool) -> Option<Vec<u8>> {
+    pub(crate) fn pushes_before_replies(
+        &mut self,
+        last_command: Option<Command>,
+        is_held: bool,
+    ) -> Option<Vec<u8>> {
         self.unanswered = 0;
         // The first replies may include the one to HELLO 3, which no push may precede.
         if std::mem::take(&mut self.is_new) || self.when == NotifyWhen::Never {
@@ -140,7 +153,8 @@ mod tests {
 
     fn ahead(listening: &mut NoticeSubscription, command: &[u8], is_held: bool) -> String {
         let command = crate::commands::table().command(command);
-        String::from_utf8_lossy(&listening.pushes_before_replies(command, is_held).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&listening.pushes_before_replies(command, is_held).unwrap_or_default())
+            .into_owned()
     }
 
     async fn is_notified(listening: &mut NoticeSubscription) -> bool {

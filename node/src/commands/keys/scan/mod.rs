@@ -173,7 +173,8 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     for number in 0..ctx.core.lanes().count() {
         let Some(lane) = ctx.data.visit(number) else { return Ok(()) };
         for entry in entries(lane) {
-            if is_visible(entry, db, now) && (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Exact))
+            if is_visible(entry, db, now)
+                && (pattern == b"*" || glob::matches(pattern, entry.key(), Case::Exact))
             {
                 bulks.bulk(entry.key());
                 found += 1;

@@ -123,8 +123,10 @@ fn advance(
                 || ctx.session.readonly && !ctx.core.replication.is_too_stale(ctx.core.now()));
         if !is_here && slot == began.0 {
             let view = ctx.core.engine.view();
-            let refusal =
-                view.for_redirects().owner(slot).map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
+            let refusal = view
+                .for_redirects()
+                .owner(slot)
+                .map_or(Refusal::Unowned, |shard| Refusal::Moved(shard.primary));
             return Err(refusal.error(&view, slot, own_ip(ctx.session)));
         }
         if !is_here {

@@ -33,13 +33,15 @@ impl<'a> Pattern<'a> {
         (close > open + 1 && !has_glob).then(|| Slot::of_key(self.prefix))
     }
 
-    /// Returns the value that the pattern names for `element`, or `None` if it is missing or its key has another type.
+    /// Returns the value that the pattern names for `element`, or `None` if it is missing or its key has
+    /// another type.
     pub(super) fn look_up(self, ctx: &mut Ctx<'_>, element: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
         let name = [self.prefix, element, self.suffix].concat();
         let key = Key { bytes: &name, slot: Slot::of_key(&name), hash: ctx.core.lanes().hash(&name) };
         // In a slot that migrates key by key, a missing key may be on the other node.
         if ctx.data.lane(key.slot).slot(key.slot).access().is_open() && ctx.data.peek(key).is_none() {
-            // A client repeats a command after TRYAGAIN, but a script or a transaction may have written already.
+            // A client repeats a command after TRYAGAIN, but a script or a transaction may have written
+            // already.
             return Err(match ctx.within.may_wait() {
                 true => Error::TryAgain,
                 false => Error::err(

@@ -102,7 +102,9 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 fn refused(refusal: PayloadError) -> Error {
     match refusal {
         PayloadError::Frame => Error::err("DUMP payload version or checksum are wrong"),
-        PayloadError::Value(FormatError::Truncated | FormatError::Corrupt(_)) => Error::err("Bad data format"),
+        PayloadError::Value(FormatError::Truncated | FormatError::Corrupt(_)) => {
+            Error::err("Bad data format")
+        }
         PayloadError::Value(fault @ (FormatError::UnknownType(_) | FormatError::Foreign(_))) => {
             Error::err(format!("Bad data format: {fault}"))
         }

@@ -2,7 +2,7 @@
 
 use super::{dump, migrate, restore};
 use crate::commands::framework::table::{
-    Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
+    Advertised, Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
 };
 use crate::commands::framework::work;
 
@@ -51,7 +51,10 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -6,
         flags: Flags::WRITE,
         keys: Keys::of(&[
-            KeySpec::new(Place::Chosen { advertised: Advertised::At(3), find: migrate::single_key }, KeyUse::TAKES),
+            KeySpec::new(
+                Place::Chosen { advertised: Advertised::At(3), find: migrate::single_key },
+                KeyUse::TAKES,
+            ),
             KeySpec::new(
                 Place::Chosen { advertised: Advertised::AllAfter("KEYS"), find: migrate::listed_keys },
                 KeyUse::TAKES,

@@ -6,7 +6,7 @@
 use crate::acl::table::{Table, UserMap};
 use crate::acl::user::{User, check_name};
 use crate::acl::{Acl, file};
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::login::refresh;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::{Change, Key, Mode, Value};
@@ -40,7 +40,10 @@ impl UserRequest {
                 let (args, reader, mut users) = (args.args(), acl.reader(), table.users.clone());
                 let name = check_name(args.at(2)).map_err(refused)?;
                 let old = users.get(name).map_or_else(|| User::new(name, &reader), |old| User::clone(old));
-                users.insert(name.to_owned(), Arc::new(old.with_rules(&reader, args.from(3)).map_err(refused)?));
+                users.insert(
+                    name.to_owned(),
+                    Arc::new(old.with_rules(&reader, args.from(3)).map_err(refused)?),
+                );
                 Ok((users, ok))
             }
             Self::Delete(args) => {

@@ -1,4 +1,5 @@
-//! The ACL commands. The framework has the logins and the check of each command, and `crate::acl` has the users.
+//! The ACL commands. The framework has the logins and the check of each command, and `crate::acl` has the
+//! users.
 
 mod change;
 mod rows;

@@ -1,6 +1,6 @@
 //! The ACL subcommands that change no user.
 
-use crate::acl::selector::{Selector, RuleFormat};
+use crate::acl::selector::{RuleFormat, Selector};
 use crate::commands::framework::categories::Categories;
 use crate::commands::framework::permit::check;
 use crate::commands::{Args, Ctx, Outcome};

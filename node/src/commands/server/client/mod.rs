@@ -409,7 +409,8 @@ fn setinfo(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if let Some(listening) = ctx.session.notices.as_mut().filter(|_| !version) {
         listening.set_library(&value);
     }
-    own_client(ctx)?.rename(|names| if version { names.library_version = value } else { names.library = value });
+    own_client(ctx)?
+        .rename(|names| if version { names.library_version = value } else { names.library = value });
     ctx.out.ok();
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! CLIENT PAUSE and CLIENT UNPAUSE, and which commands a pause stops.
 
-use crate::clients::answer::{Answer, OnDisconnect, DeferredReply};
+use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::clients::pause::Mode;
 use crate::commands::framework::invoke::locks::WaitReason;
 use crate::commands::framework::session::Session;

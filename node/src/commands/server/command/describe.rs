@@ -5,7 +5,7 @@
 //! from both replies.
 
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
+    Advertised, Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Spec,
 };
 use crate::resp::Reply;
 
@@ -38,8 +38,8 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
     out.map(3);
     out.bulk(b"flags");
     let at_most = spec.exact.map(|_| "variable_flags");
-    let may_be_none =
-        matches!(spec.place, Place::Chosen { advertised: Advertised::AllAfter(_), .. }).then_some("incomplete");
+    let may_be_none = matches!(spec.place, Place::Chosen { advertised: Advertised::AllAfter(_), .. })
+        .then_some("incomplete");
     key_use(out, spec.usage, at_most.or(may_be_none));
     out.bulk(b"begin_search");
     match spec.place {
@@ -47,10 +47,14 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
             kind_and_spec(out, "index", &[("index", at.into())]);
         }
         Place::Chosen { advertised: Advertised::AllAfter(word), .. } => keyword_search(out, word, -2),
-        Place::Chosen { advertised: Advertised::FirstHalf(word, from), .. } => keyword_search(out, word, from.into()),
+        Place::Chosen { advertised: Advertised::FirstHalf(word, from), .. } => {
+            keyword_search(out, word, from.into())
+        }
         Place::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
         Place::Pairs { count } => kind_and_spec(out, "index", &[("index", count.into())]),
-        Place::Chosen { advertised: Advertised::After(word, from), .. } => keyword_search(out, word, from.into()),
+        Place::Chosen { advertised: Advertised::After(word, from), .. } => {
+            keyword_search(out, word, from.into())
+        }
         Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
     }
     out.bulk(b"find_keys");
@@ -117,7 +121,8 @@ fn kind_and_spec(out: &mut Reply, kind: &str, numbers: &[(&str, i64)]) {
 pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
     out.bulk(spec.full_name().as_bytes());
     let (history, args, subs) = (spec.history, spec.args, spec.subcommands);
-    let doc_flags = [(spec.deprecated.is_some(), "deprecated"), (spec.flags.contains(Flags::SYSTEM), "syscmd")];
+    let doc_flags =
+        [(spec.deprecated.is_some(), "deprecated"), (spec.flags.contains(Flags::SYSTEM), "syscmd")];
     let doc_flags = doc_flags.iter().filter(|(is, _)| *is);
     let shown = [
         doc_flags.clone().count() > 0,

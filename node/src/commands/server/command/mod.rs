@@ -38,7 +38,12 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
 }];
 
 static SUBCOMMANDS: &[Spec] = &[
-    Spec { name: "count", summary: "Returns the number of supported commands", run: Handler::Node(count), ..BASE },
+    Spec {
+        name: "count",
+        summary: "Returns the number of supported commands",
+        run: Handler::Node(count),
+        ..BASE
+    },
     Spec {
         name: "docs",
         arity: -2,

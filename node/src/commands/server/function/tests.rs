@@ -71,8 +71,9 @@ fn import_replays_function_commands_and_names_a_broken_library() {
             [head.as_bytes(), format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat(),
         );
     }
-    let read =
-        import::fill(&TestNode::new().core, |hasher, show| Window::open(&file[..], show)?.append_only_file(hasher));
+    let read = import::fill(&TestNode::new().core, |hasher, show| {
+        Window::open(&file[..], show)?.append_only_file(hasher)
+    });
     let (filled, _) = read.expect("a sound file");
     assert!(filled.libraries.iter().map(|library| &library.name).eq(["added", "kept"]));
     assert!(filled.unknown.to_string().contains("#!js name=other"), "{}", filled.unknown);

@@ -84,7 +84,8 @@ fn slots(core: &NodeCore, args: Args<'_>, at: usize) -> Result<SlotSet, Error> {
     Ok(slots)
 }
 
-/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]`
+/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot
+/// ...]`
 fn start(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let in_progress = || Error::err("hotkey tracking session already in progress");
     if is_active(ctx.core) {

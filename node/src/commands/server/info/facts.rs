@@ -69,7 +69,8 @@ const IDLE_HEAP: u64 = 64 << 20;
 impl MemoryFacts {
     /// Compares the resident size with the expected size. Returns their ratio, and their difference in bytes.
     pub(crate) fn fragmentation(&self, process: &Process) -> (f64, i64) {
-        // The log, the program's code and what an idle process allocates are resident too, and are not fragmentation.
+        // The log, the program's code and what an idle process allocates are resident too, and are not
+        // fragmentation.
         let other = self.backlog + process.code + IDLE_HEAP;
         let expected = self.used + other.min(process.resident.saturating_sub(self.used));
         (process.resident as f64 / expected.max(1) as f64, process.resident as i64 - expected as i64)

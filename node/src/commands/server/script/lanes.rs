@@ -17,7 +17,7 @@ use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::key::{Key, KeyAt};
 use crate::resp::Error;
-use crate::store::{Access, LaneGuard, Lane};
+use crate::store::{Access, Lane, LaneGuard};
 use capstan_node_engine::scripting::{Reach, Script};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
@@ -274,7 +274,8 @@ impl<'c> Run<'_, 'c> {
             }
         }
         if spec.flags.contains(Flags::WRITE) {
-            locks::may_write_node_wide(core, self.ctx.data.locked(), Now::read(core)).map_err(script_error)?;
+            locks::may_write_node_wide(core, self.ctx.data.locked(), Now::read(core))
+                .map_err(script_error)?;
         }
         let is_leased = core.engine.serving.covers(core.now());
         self.ctx.session.scripts.under_lease |= is_leased;

@@ -54,7 +54,8 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
 
 /// Refuses EVAL and EVALSHA on a connection that has asked for the debugger.
 ///
-/// `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be rolled back.
+/// `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be
+/// rolled back.
 pub(crate) fn check_debugger(state: &ScriptState) -> Result<(), Error> {
     if state.expects_debugger {
         return Err(Error::err(
@@ -65,7 +66,13 @@ pub(crate) fn check_debugger(state: &ScriptState) -> Result<(), Error> {
     Ok(())
 }
 
-fn run_script(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form, script: &find::FoundScript, keys: usize) -> Outcome {
+fn run_script(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    form: Form,
+    script: &find::FoundScript,
+    keys: usize,
+) -> Outcome {
     // `dispatch` has checked this already, except for a script in a transaction.
     check_debugger(&ctx.session.scripts)?;
     let find::FoundScript { cached, code } = script;

@@ -1,9 +1,11 @@
-//! Decides which scripts take the gate before their first lane on a node of a cluster. The gate (`clients/scripts.rs`) is a
-//! node-wide lock that prevents deadlocks: only the script that holds it may wait for a lane while it holds another.
+//! Decides which scripts take the gate before their first lane on a node of a cluster. The gate
+//! (`clients/scripts.rs`) is a node-wide lock that prevents deadlocks: only the script that holds it may wait
+//! for a lane while it holds another.
 //!
-//! A script that takes the gate only when it needs a second lane can meet a holder that waits for its first lane, and then
-//! fails after its earlier writes. A script without a `#!` line may use several slots but does not declare that, and most use
-//! one. So the node learns from each script's runs, and scripts that stay in one slot run in parallel.
+//! A script that takes the gate only when it needs a second lane can meet a holder that waits for its first
+//! lane, and then fails after its earlier writes. A script without a `#!` line may use several slots but does
+//! not declare that, and most use one. So the node learns from each script's runs, and scripts that stay in
+//! one slot run in parallel.
 
 use super::{find, long};
 use crate::commands::framework::session::Session;
@@ -16,8 +18,8 @@ use std::time::Duration;
 /// A script's first run waits for the gate only until the script that blocks the gate has run for this long.
 pub(crate) const FIRST_RUN_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Returns the reach of the script that a command calls. `flags` are the script's declared flags. The digest of an EVAL's
-/// source is stored in `digest`, so that it is computed only once.
+/// Returns the reach of the script that a command calls. `flags` are the script's declared flags. The digest
+/// of an EVAL's source is stored in `digest`, so that it is computed only once.
 pub(crate) fn of_call(
     core: &NodeCore,
     (spec, args): (&Spec, Args<'_>),
@@ -29,8 +31,11 @@ pub(crate) fn of_call(
             return Reach::SeveralSlots;
         }
         (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
-        // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked up.
-        (None, "eval" | "eval_ro") if args.at(1).len() > find::INLINE_SOURCE_BYTES_MAX => return Reach::SeveralSlots,
+        // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked
+        // up.
+        (None, "eval" | "eval_ro") if args.at(1).len() > find::INLINE_SOURCE_BYTES_MAX => {
+            return Reach::SeveralSlots;
+        }
         (None, "eval" | "eval_ro") => Some(*digest.insert(Sha::of(args.at(1)))),
         _ => return Reach::OneSlot,
     };

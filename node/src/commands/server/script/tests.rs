@@ -9,7 +9,9 @@ fn script_debug_blocks_scripts_until_it_is_turned_off() {
     for mode in ["YES", "SYNC"] {
         let mut desk = TestNode::new();
         desk.run(&[b"SCRIPT", b"LOAD", source]);
-        assert!(desk.run_line(&format!("SCRIPT DEBUG {mode}")).starts_with("-ERR SCRIPT DEBUG is not supported"));
+        assert!(
+            desk.run_line(&format!("SCRIPT DEBUG {mode}")).starts_with("-ERR SCRIPT DEBUG is not supported")
+        );
         // As in Redis, RESET leaves the debug mode on.
         desk.run_line("RESET");
         for reply in [desk.run(&[b"EVAL", source, b"0"]), desk.run(&[b"EVALSHA", &sha, b"0"])] {

@@ -1,7 +1,7 @@
 //! ARGREP: finds the elements of a range that match a set of predicates.
 
 use super::read::write_element;
-use super::{Span, index, limit, regex, as_array, write_index};
+use super::{Span, as_array, index, limit, regex, write_index};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
@@ -135,7 +135,8 @@ pub(super) fn argrep(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (predicates, mut buffer) = (query.compile()?, Vec::new());
     let array = as_array(ctx.data.read(args.key(0)))?;
     let found = span(bounds, array).elements(array).filter(|(_, value)| {
-        let mut results = predicates.iter().map(|predicate| predicate.is_match(value, query.case, &mut buffer));
+        let mut results =
+            predicates.iter().map(|predicate| predicate.is_match(value, query.case, &mut buffer));
         if query.needs_all { results.all(|holds| holds) } else { results.any(|holds| holds) }
     });
     let found: Vec<_> = found.take(query.limit).collect();

@@ -1,6 +1,6 @@
 //! The commands that read elements by index, and those that describe an array.
 
-use super::{Span, index, limit, as_array, work_between, write_index, wrong_arity};
+use super::{Span, as_array, index, limit, work_between, write_index, wrong_arity};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::{Error, Reply};

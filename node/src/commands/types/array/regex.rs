@@ -1,6 +1,7 @@
 //! The regular expressions of ARGREP: POSIX extended syntax over bytes, with the escapes that Redis adds.
 //!
-//! An expression is translated for the `regex` crate, which matches in linear time. The error texts are those of Redis.
+//! An expression is translated for the `regex` crate, which matches in linear time. The error texts are those
+//! of Redis.
 
 use crate::resp::Error;
 use crate::resp::glob::Case;

@@ -1,6 +1,6 @@
 //! The commands that change an array.
 
-use super::{Span, index, as_array, unsigned, write_index, wrong_arity};
+use super::{Span, as_array, index, unsigned, write_index, wrong_arity};
 use crate::commands::framework::work;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;

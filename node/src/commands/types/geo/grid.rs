@@ -55,7 +55,8 @@ impl Area {
         let is_inside = match &self.shape {
             Shape::Circle(radius) => {
                 let radius_m = radius * self.unit_m;
-                // The latitude alone rules out many points. The margin leaves those near the edge to the exact test.
+                // The latitude alone rules out many points. The margin leaves those near the edge to the
+                // exact test.
                 let is_near = north_m <= radius_m * 1.001 + 1.0;
                 return is_near.then(|| distance(self.centre, point)).filter(|metres| *metres <= radius_m);
             }

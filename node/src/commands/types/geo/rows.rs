@@ -4,7 +4,7 @@ use super::query::{Command, Form, Stores};
 use super::{geoadd, geodist, geohash, geopos, search};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
+    Advertised, Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
 };
 use std::ops::Range;
 

@@ -159,7 +159,8 @@ fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options) -> Outcome 
     Ok(())
 }
 
-/// `HSETEX key [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS numfields field value [field value ...]`
+/// `HSETEX key [FNX | FXX] [EX | PX | EXAT | PXAT time | KEEPTTL] FIELDS numfields field value [field value
+/// ...]`
 pub(super) fn hsetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Options { expiry, must_exist, fields } = Options::read(ctx, args, true)?;
     let (deletes, names) = (deletes(ctx, expiry)?, || within(args, &fields).step_by(2));

@@ -88,7 +88,9 @@ fn wrong_arguments_get_the_errors_of_redis() {
     ];
     let mut desk = TestNode::new();
     check(&mut desk, &lines);
-    assert!(desk.run_line("HPEXPIREAT h 70368744177664 FIELDS 1 a").starts_with("-ERR invalid expire time in"));
+    assert!(
+        desk.run_line("HPEXPIREAT h 70368744177664 FIELDS 1 a").starts_with("-ERR invalid expire time in")
+    );
 }
 
 const READS: [&str; 13] = [

@@ -1,7 +1,7 @@
 //! Commands that edit a list by index or by value: LSET, LINSERT, LREM, LTRIM.
 
 use super::ends::{checked_len, remove_from_end};
-use super::read::{resolve_range, resolve_index};
+use super::read::{resolve_index, resolve_range};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::effect::Indices;

@@ -12,7 +12,7 @@ mod rows;
 
 pub(crate) use blocking_rows::ROWS as BLOCKING_ROWS;
 pub(super) use ends::mpop_count;
-pub(super) use read::{resolve_range, inside_range};
+pub(super) use read::{inside_range, resolve_range};
 pub(crate) use rows::ROWS;
 
 use crate::commands::Args;

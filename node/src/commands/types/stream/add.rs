@@ -97,7 +97,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [trimming] * | id field value ...`
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [trimming] * | id field
+/// value ...`
 pub(super) fn xadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::read(args, ctx.is_import())?;
     ctx.require_level(Level::SIXTH, "streams")?;

@@ -2,7 +2,8 @@
 
 use super::group::ConsumerRef;
 use super::{
-    Edit, ids, int_or, name_at, no_key_or_group, next_delivery_count, typed, with_group, write_id, write_record,
+    Edit, ids, int_or, name_at, next_delivery_count, no_key_or_group, typed, with_group, write_id,
+    write_record,
 };
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -116,7 +117,8 @@ impl<'a> Claim<'a> {
     }
 }
 
-/// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]`
+/// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID]
+/// [LASTID id]`
 pub(super) fn xclaim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (group, now) = (args.at(2), ctx.now.0);
     let mut edit = ctx.data.edit::<Stream>(args.key(0))?;

@@ -3,7 +3,7 @@
 use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
 use super::{BASE, claim, delete, pending, read, read_group};
 use crate::commands::framework::table::{
-    Arg, ArgKind, Flags, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec,
+    Advertised, Arg, ArgKind, Flags, Handler, KeySpec, KeyUse, Keys, Place, Spec,
 };
 
 const KEY: Arg = Arg::key("key");

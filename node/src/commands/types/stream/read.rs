@@ -203,7 +203,9 @@ pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let id = args.at(options.ids_at + number);
     let after = |id| stream.entries.at_most_between(id, Id::MAX);
     let available = match options.member.and_then(|member| with_group(Some(stream), member.group)) {
-        Some((_, group)) if id == b">" && options.read_options.idle_min.is_none() => after(group.progress.last),
+        Some((_, group)) if id == b">" && options.read_options.idle_min.is_none() => {
+            after(group.progress.last)
+        }
         Some((_, group)) => after(group.progress.last) + group.pending().len(),
         None => ids::parse(id, 0).map_or(1, after),
     };

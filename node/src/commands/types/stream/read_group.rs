@@ -1,8 +1,8 @@
 //! XREADGROUP.
 
 use super::group::ConsumerRef;
-use super::read::{ReadOptions, Options, begin_reply, begin_stream, reply};
-use super::{Edit, ids, no_key_or_group, next_delivery_count, typed, with_group, write_id, write_record};
+use super::read::{Options, ReadOptions, begin_reply, begin_stream, reply};
+use super::{Edit, ids, next_delivery_count, no_key_or_group, typed, with_group, write_id, write_record};
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply};
@@ -31,7 +31,8 @@ fn position(text: &[u8]) -> Result<Option<Id>, Error> {
     }
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key ... id ...`
+/// `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key ... id
+/// ...`
 pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (options, now) = (Options::read(args, ctx.now.0)?, ctx.now.0);
     let member = options.member.ok_or_else(|| Error::err("Missing GROUP option for XREADGROUP"))?;
@@ -48,8 +49,12 @@ pub(super) fn xreadgroup(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         options.wait(ctx, args, || {
             let (group, name) = (member.group.to_vec(), member.name.to_vec());
             Box::new(move |data: &mut Data<'_>, out: &mut Reply, key: Key<'_>| {
-                let reading =
-                    GroupRead { key, member: ConsumerRef { group: &group, name: &name }, read_options: manner, now: data.now().0 };
+                let reading = GroupRead {
+                    key,
+                    member: ConsumerRef { group: &group, name: &name },
+                    read_options: manner,
+                    now: data.now().0,
+                };
                 begin_reply(out, 1);
                 reading.run(data, out, None, ReadTrigger::Retry)
             })
@@ -103,8 +108,9 @@ impl GroupRead<'_> {
         if given.is_none() && trigger == ReadTrigger::Retry {
             return Ok(false);
         }
-        let is_active =
-            |given: &Delivered| !given.again.is_empty() || (!given.new.is_empty() && !self.read_options.no_ack);
+        let is_active = |given: &Delivered| {
+            !given.again.is_empty() || (!given.new.is_empty() && !self.read_options.no_ack)
+        };
         let got_any = after.is_none() && given.as_ref().is_some_and(is_active);
         let is_new = self.member.record_attempt(&mut edit, self.now, got_any);
         given.iter().for_each(|given| self.record(&mut edit, given));
@@ -156,7 +162,8 @@ impl GroupRead<'_> {
                 break;
             }
             if candidate.1 < first && skips_left.next().is_none() {
-                // Sorting the untrimmed entries by delivery time is now cheaper than skipping more trimmed ones.
+                // Sorting the untrimmed entries by delivery time is now cheaper than skipping more trimmed
+                // ones.
                 let owned = untrimmed.filter(|(_, pending)| pending.owner().is_some());
                 let mut owned: Vec<_> = owned.map(|(id, pending)| (pending.delivery.time, *id)).collect();
                 owned.sort_unstable();
@@ -180,7 +187,10 @@ impl GroupRead<'_> {
         let unread = group.progress.last.next().map(|from| stream.entries.from(from));
         let new = unread.into_iter().flatten().take(self.read_options.count - claimed.len());
         let given = Delivered {
-            again: claimed.iter().map(|(record, _, count)| (record.id, next_delivery_count(*count))).collect(),
+            again: claimed
+                .iter()
+                .map(|(record, _, count)| (record.id, next_delivery_count(*count)))
+                .collect(),
             new: new.clone().map(|record| record.id.raw()).collect(),
         };
         let total = given.again.len() + given.new.len();

@@ -1,7 +1,9 @@
 //! Command table rows for the commands that add, read and remove stream entries.
 
 use super::{BASE, add, delete, idempotent, range, read, trim};
-use crate::commands::framework::table::{Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Advertised, Spec};
+use crate::commands::framework::table::{
+    Advertised, Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+};
 
 const STRATEGY: Arg =
     Arg::one_of("strategy", &[Arg::word("maxlen", "MAXLEN"), Arg::word("minid", "MINID").since("6.2.0")]);

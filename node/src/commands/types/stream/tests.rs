@@ -207,8 +207,10 @@ fn no_stream_is_created_below_feature_level_6() {
         value: Value::Text("127.0.0.1:1".into()),
         raised_from: None,
     }]);
-    let mut desk =
-        TestNode { core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config), ..TestNode::new() };
+    let mut desk = TestNode {
+        core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config),
+        ..TestNode::new()
+    };
     let tries = |desk: &mut TestNode| {
         let restored = desk.run(&[b"RESTORE", b"r", b"0", payload]).escape_ascii().to_string();
         [desk.run_line("XADD s 1-1 a b"), desk.run_line("XGROUP CREATE t g $ MKSTREAM"), restored]

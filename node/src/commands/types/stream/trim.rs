@@ -1,6 +1,6 @@
 //! XTRIM, and the trimming options that XADD shares with it.
 
-use super::delete::{References, remove_pending, is_referenced};
+use super::delete::{References, is_referenced, remove_pending};
 use super::{Edit, ids};
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};

@@ -74,7 +74,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// `INCREX key [BYINT n | BYFLOAT x] [LBOUND l] [UBOUND u] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`
+/// `INCREX key [BYINT n | BYFLOAT x] [LBOUND l] [UBOUND u] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms |
+/// PERSIST] [ENX]`
 pub(super) fn increx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let request = Request::read(args)?;
     if request.is_float { add_float(ctx, args, &request) } else { add_integer(ctx, args, &request) }

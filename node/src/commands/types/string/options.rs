@@ -3,7 +3,7 @@
 
 use super::compare::Comparison;
 use crate::commands::Args;
-use crate::commands::types::deadline::{TimeBase, ExpiryFormat, Unit};
+use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
 use crate::resp::Error;
 use capstan_proto::env::UnixMs;
 
@@ -77,7 +77,10 @@ impl Options {
             self.get = true;
         } else if set && args.is(i, "KEEPTTL") && matches!(self.expiry, Expiry::Unspecified | Expiry::Keep) {
             self.expiry = Expiry::Keep;
-        } else if !set && args.is(i, "PERSIST") && matches!(self.expiry, Expiry::Unspecified | Expiry::Persist) {
+        } else if !set
+            && args.is(i, "PERSIST")
+            && matches!(self.expiry, Expiry::Unspecified | Expiry::Persist)
+        {
             self.expiry = Expiry::Persist;
         } else if let Some((unit, from)) = expiry_word(args, i)
             && i + 1 < args.len()
@@ -125,7 +128,9 @@ impl Options {
     ) -> Result<Option<UnixMs>, Error> {
         match self.expiry {
             Expiry::Unspecified | Expiry::Keep | Expiry::Persist => Ok(None),
-            Expiry::At(i, unit, from) => ExpiryFormat { unit, from, command }.positive_deadline(args.int(i)?, now).map(Some),
+            Expiry::At(i, unit, from) => {
+                ExpiryFormat { unit, from, command }.positive_deadline(args.int(i)?, now).map(Some)
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Commands that write whole strings: SET and its variants, GETSET, GETDEL, GETEX, MSET, MSETNX, MSETEX.
 
-use super::options::{Condition, Expiry, OptionsOf, Options};
-use crate::commands::types::deadline::{TimeBase, ExpiryFormat, Unit};
+use super::options::{Condition, Expiry, Options, OptionsOf};
+use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
@@ -10,7 +10,8 @@ use crate::store::events::Class;
 use crate::store::{Change, Data};
 use capstan_proto::env::UnixMs;
 
-/// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+/// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms |
+/// KEEPTTL]`
 pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     let value = args.at(2);

@@ -59,8 +59,12 @@ impl Fixture {
             Arc::new(group.expect("an address"))
         };
         let dir = DataDir::open(&core.engine.env, "").expect("no folder");
-        let incarnation =
-            Arc::new(IncarnationContext::new(core.control.clone(), (node(1), incarnation_of(1)), (group(), group()), dir));
+        let incarnation = Arc::new(IncarnationContext::new(
+            core.control.clone(),
+            (node(1), incarnation_of(1)),
+            (group(), group()),
+            dir,
+        ));
         let (states, installed) = watch::channel(Arc::new(Topology::default()));
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(install::run(incarnation.clone(), installed));
@@ -104,7 +108,11 @@ impl Fixture {
     }
 
     fn follow(&self) -> Follower {
-        self.incarnation.core.engine.log.follow(node(4), incarnation_of(4), FollowerOut::new(tokio::io::sink()))
+        self.incarnation.core.engine.log.follow(
+            node(4),
+            incarnation_of(4),
+            FollowerOut::new(tokio::io::sink()),
+        )
     }
 
     fn serves(&self) -> bool {
@@ -159,10 +167,16 @@ async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
     let last = log.last();
     follower.acked(last.batch.0 - 1, 0);
     tokio::task::yield_now().await;
-    assert!(scene.serves() && core.engine.report.snapshot().handed_over.is_none(), "the candidate lacks a batch");
+    assert!(
+        scene.serves() && core.engine.report.snapshot().handed_over.is_none(),
+        "the candidate lacks a batch"
+    );
     follower.acked(last.batch.0, 0);
     until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;
-    assert_eq!(core.engine.report.snapshot().handed_over, Some(HandedOver { attempt: ATTEMPT, position: last }));
+    assert_eq!(
+        core.engine.report.snapshot().handed_over,
+        Some(HandedOver { attempt: ATTEMPT, position: last })
+    );
     // The lease is released, and no grant that was in flight restores it (rule `commit-ends-attempt`).
     assert!(!scene.serves());
     scene.grant();
@@ -183,7 +197,9 @@ async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
     scene.topology.set(Row::Shard(promoted));
     scene.install().await;
     // The new primary may not know of its promotion yet, and would redirect clients back.
-    assert!(!waiting.is_finished() && matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(Step::Paused)));
+    assert!(
+        !waiting.is_finished() && matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(Step::Paused))
+    );
     until("released once the new primary has answered", || {
         core.replication.with_link(|link| link.up = true);
         waiting.is_finished()

@@ -18,20 +18,11 @@ const SEEK: u8 = 51;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
     /// Sets the element at `index`.
-    Set {
-        index: u64,
-        value: &'a [u8],
-    },
+    Set { index: u64, value: &'a [u8] },
     /// Sets the element at `index`, and moves the cursor to the next index.
-    Insert {
-        index: u64,
-        value: &'a [u8],
-    },
+    Insert { index: u64, value: &'a [u8] },
     /// Removes the elements in `from..=to`.
-    Delete {
-        from: u64,
-        to: u64,
-    },
+    Delete { from: u64, to: u64 },
     /// Moves the cursor to this index.
     Seek(u64),
 }

@@ -1,6 +1,7 @@
 //! The sparse array of Redis 8.8: strings at 64-bit indexes, and a cursor for insertions.
 //!
-//! Neighbouring elements are packed into [`Slice`]s, and a B-tree finds the slice of an index. Gaps cost neither memory nor time.
+//! Neighbouring elements are packed into [`Slice`]s, and a B-tree finds the slice of an index. Gaps cost
+//! neither memory nor time.
 
 mod change;
 mod slice;
@@ -32,7 +33,8 @@ pub(super) static EMPTY: Array = Array::new();
 /// A sparse array. Each slice covers the indexes from its key in the tree up to the next key.
 #[derive(Debug, Default)]
 pub struct Array {
-    /// The slice for the indexes below all keys, so that a small array needs no tree. Only this one may be empty.
+    /// The slice for the indexes below all keys, so that a small array needs no tree. Only this one may be
+    /// empty.
     first: Slice,
     rest: BTreeMap<u64, Slice>,
     count: usize,

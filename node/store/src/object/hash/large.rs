@@ -1,7 +1,8 @@
 //! The table form of a hash, and the deadlines of its fields.
 //!
-//! Deadlines are in a binary min-heap beside the table. A [`Pair`] holds its position in the heap, in bytes that would
-//! otherwise be padding, and a timer finds its pair by the field's hash. Changing a deadline moves no pair.
+//! Deadlines are in a binary min-heap beside the table. A [`Pair`] holds its position in the heap, in bytes
+//! that would otherwise be padding, and a timer finds its pair by the field's hash. Changing a deadline moves
+//! no pair.
 
 use crate::hash::Hasher;
 use crate::object::table::{Keyed, Table};

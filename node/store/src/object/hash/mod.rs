@@ -30,25 +30,13 @@ pub enum Hash {}
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
     /// Sets the field's value and removes its deadline.
-    Set {
-        field: &'a [u8],
-        value: &'a [u8],
-    },
+    Set { field: &'a [u8], value: &'a [u8] },
     /// Sets the field's value and deadline.
-    SetExpiring {
-        field: &'a [u8],
-        value: &'a [u8],
-        at: UnixMs,
-    },
+    SetExpiring { field: &'a [u8], value: &'a [u8], at: UnixMs },
     /// Sets or removes the field's deadline, if the field exists.
-    Expire {
-        field: &'a [u8],
-        at: Option<UnixMs>,
-    },
+    Expire { field: &'a [u8], at: Option<UnixMs> },
     /// Removes the field.
-    Delete {
-        field: &'a [u8],
-    },
+    Delete { field: &'a [u8] },
 }
 
 impl<'a> Change<'a> {

@@ -35,7 +35,13 @@ pub(crate) enum InvalidTail {
 
 impl Default for ChangeCounters {
     fn default() -> Self {
-        Self { list: NEXT_LIST_ID.fetch_add(1, Relaxed), pushed: [0; 2], popped: [0; 2], inserted: 0, removed: 0 }
+        Self {
+            list: NEXT_LIST_ID.fetch_add(1, Relaxed),
+            pushed: [0; 2],
+            popped: [0; 2],
+            inserted: 0,
+            removed: 0,
+        }
     }
 }
 

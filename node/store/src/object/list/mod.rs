@@ -43,25 +43,13 @@ pub enum List {}
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
     /// Adds an element at one end.
-    Push {
-        end: End,
-        value: &'a [u8],
-    },
+    Push { end: End, value: &'a [u8] },
     /// Removes `count` elements from one end.
-    Pop {
-        end: End,
-        count: u32,
-    },
+    Pop { end: End, count: u32 },
     /// Replaces the element at `index`.
-    Set {
-        index: u32,
-        value: &'a [u8],
-    },
+    Set { index: u32, value: &'a [u8] },
     /// Inserts an element before the one at `index`.
-    Insert {
-        index: u32,
-        value: &'a [u8],
-    },
+    Insert { index: u32, value: &'a [u8] },
     /// Removes the elements at `indices`.
     Remove {
         /// In ascending order.

@@ -125,7 +125,10 @@ fn a_list_is_chunked_when_it_has_many_elements_or_many_bytes() {
             list.object().is_some()
         })
     };
-    assert_eq!([0, 15, 99].map(leaves_at), [SMALL_BYTES + 1, FEW_ELEMENTS + 1, FEW_BYTES / 100 + 1].map(Some));
+    assert_eq!(
+        [0, 15, 99].map(leaves_at),
+        [SMALL_BYTES + 1, FEW_ELEMENTS + 1, FEW_BYTES / 100 + 1].map(Some)
+    );
 }
 
 #[test]

@@ -27,12 +27,8 @@ pub enum Set {}
 /// A change to a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    Add {
-        member: &'a [u8],
-    },
-    Remove {
-        member: &'a [u8],
-    },
+    Add { member: &'a [u8] },
+    Remove { member: &'a [u8] },
 }
 
 /// A read-only view of a set.
@@ -146,7 +142,8 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
             if let Some((bytes, width)) = integers.narrow(value) {
                 entry.splice(integers.place(index).0, 0, &[&bytes[..width]]);
             } else {
-                let (all, old) = (integers.widened(index, value), entry.inline_value().map_or(0, <[u8]>::len));
+                let (all, old) =
+                    (integers.widened(index, value), entry.inline_value().map_or(0, <[u8]>::len));
                 entry.splice(0, old, &[&all]);
             }
             true

@@ -45,23 +45,13 @@ pub enum Change<'a> {
     /// Sets the counters, creating the stream if needed.
     Counters(Counters),
     /// Sets a group's progress, creating the group if needed.
-    Group {
-        group: &'a [u8],
-        progress: Progress,
-    },
+    Group { group: &'a [u8], progress: Progress },
     /// Removes the group with this name.
     DestroyGroup(&'a [u8]),
     /// Sets a consumer's activity times, creating the consumer if needed.
-    Consumer {
-        group: &'a [u8],
-        name: &'a [u8],
-        activity: Activity,
-    },
+    Consumer { group: &'a [u8], name: &'a [u8], activity: Activity },
     /// Removes a consumer and its pending entries.
-    DeleteConsumer {
-        group: &'a [u8],
-        name: &'a [u8],
-    },
+    DeleteConsumer { group: &'a [u8], name: &'a [u8] },
     /// Marks entries as pending.
     Deliver {
         group: &'a [u8],
@@ -71,10 +61,7 @@ pub enum Change<'a> {
         ids: &'a [RawId],
     },
     /// Removes entries from a group's pending entries.
-    Acknowledge {
-        group: &'a [u8],
-        ids: &'a [RawId],
-    },
+    Acknowledge { group: &'a [u8], ids: &'a [RawId] },
     /// Makes the named group index its pending entries by time. It changes no data, so it is not logged.
     IndexByTime(&'a [u8]),
     /// Sets the settings and counters of idempotent XADD.

@@ -6,7 +6,8 @@
 //! body:   the values, or names and values in turn
 //! ```
 //!
-//! Numbers are LEB128, and texts are [`Packed`]. A deleted entry is removed at once; trimming only moves the start.
+//! Numbers are LEB128, and texts are [`Packed`]. A deleted entry is removed at once; trimming only moves the
+//! start.
 
 use super::Id;
 use crate::object::packed::{self, Head, Packed};

@@ -6,7 +6,7 @@
 mod read;
 mod write;
 
-pub use read::{RdbItem, RdbReader, RdbFileError, read, aux_field};
+pub use read::{RdbFileError, RdbItem, RdbReader, aux_field, read};
 pub use write::RdbWriter;
 
 /// The magic strings. Redis follows its magic with four version digits, and Valkey 9 and later with three.

@@ -1,14 +1,14 @@
 //! Reads an RDB file, all at once or incrementally.
 
 use super::{
-    AUX, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEADER_BYTES, IDLE, MODULE_AUX, REDIS,
-    SIZES, SLOT_INFO, SLOT_IMPORT, VALKEY,
+    AUX, DATABASE, END, EXPIRES, EXPIRES_SECONDS, FREQUENCY, FUNCTIONS, HEADER_BYTES, IDLE, MODULE_AUX,
+    REDIS, SIZES, SLOT_IMPORT, SLOT_INFO, VALKEY,
 };
 use crate::Entry;
 use crate::hash::Hasher;
 use crate::rdb::decode::{self, TargetKey};
 use crate::rdb::input::Input;
-use crate::rdb::{FormatError, Foreign, Origin, crc64, form, skip, stream};
+use crate::rdb::{Foreign, FormatError, Origin, crc64, form, skip, stream};
 use capstan_base::slot::{Slot, SlotRange};
 use capstan_base::time::UnixMs;
 
@@ -69,7 +69,11 @@ pub enum RdbFileError {
 
 /// Reads a file and calls `visit` for each item. Returns the file's length in bytes, because a command log
 /// may follow it. After an error, the caller must discard the items that it has received.
-pub fn read(bytes: &[u8], hasher: &Hasher, mut visit: impl FnMut(RdbItem<'_>)) -> Result<usize, RdbFileError> {
+pub fn read(
+    bytes: &[u8],
+    hasher: &Hasher,
+    mut visit: impl FnMut(RdbItem<'_>),
+) -> Result<usize, RdbFileError> {
     let (mut reading, mut at) = RdbReader::begin(bytes, hasher)?;
     while !reading.has_ended() {
         at += reading.step(&bytes[at..], &mut visit)?;
@@ -90,7 +94,11 @@ impl RdbFileError {
 
     /// Returns whether the input ended within a record, so that reading may succeed with more bytes.
     pub const fn is_truncated(&self) -> bool {
-        matches!(self, Self::Record { fault: FormatError::Truncated, .. } | Self::Key { fault: FormatError::Truncated, .. })
+        matches!(
+            self,
+            Self::Record { fault: FormatError::Truncated, .. }
+                | Self::Key { fault: FormatError::Truncated, .. }
+        )
     }
 }
 
@@ -118,7 +126,11 @@ fn parse_header(bytes: &[u8]) -> Result<(Origin, u16), RdbFileError> {
     let version = digits.iter().try_fold(0, |number: u16, digit| {
         digit.is_ascii_digit().then(|| number * 10 + u16::from(digit - b'0')).ok_or(RdbFileError::NotRdb)
     })?;
-    if Origin::of(version) == Some(magic) { Ok((magic, version)) } else { Err(RdbFileError::Version(version)) }
+    if Origin::of(version) == Some(magic) {
+        Ok((magic, version))
+    } else {
+        Err(RdbFileError::Version(version))
+    }
 }
 
 /// An incremental reader of an RDB file.
@@ -169,7 +181,11 @@ impl<'h> RdbReader<'h> {
         match input.byte().map_err(between)? {
             END => {
                 // A server with checksums disabled writes 0.
-                let sum = if self.version >= CHECKSUM_VERSION_MIN { input.array().map_err(between)? } else { [0; 8] };
+                let sum = if self.version >= CHECKSUM_VERSION_MIN {
+                    input.array().map_err(between)?
+                } else {
+                    [0; 8]
+                };
                 if ![0, crc64::update(self.sum, &[END])].contains(&u64::from_le_bytes(sum)) {
                     return Err(RdbFileError::Checksum);
                 }
@@ -205,7 +221,9 @@ impl<'h> RdbReader<'h> {
                 }
                 visit(RdbItem::Key(entry));
             }
-            Err(FormatError::Foreign(what)) => visit(RdbItem::Foreign { db: self.db, key: &key, what, expires }),
+            Err(FormatError::Foreign(what)) => {
+                visit(RdbItem::Foreign { db: self.db, key: &key, what, expires })
+            }
             Err(fault @ (FormatError::Truncated | FormatError::Corrupt(_) | FormatError::UnknownType(_))) => {
                 return Err(RdbFileError::Key { at, key: key.into(), fault });
             }
@@ -251,8 +269,7 @@ impl<'h> RdbReader<'h> {
             }
             DATABASE => {
                 let db = u8::try_from(input.number()?);
-                self.db =
-                    db.map_err(|_| FormatError::Corrupt("database number out of range"))?;
+                self.db = db.map_err(|_| FormatError::Corrupt("database number out of range"))?;
                 Ok(())
             }
             unknown => Err(FormatError::UnknownType(unknown)),
@@ -261,7 +278,10 @@ impl<'h> RdbReader<'h> {
 }
 
 fn slot(input: &mut Input<'_>) -> Result<Slot, FormatError> {
-    u16::try_from(input.number()?).ok().and_then(Slot::new).ok_or(FormatError::Corrupt("a slot is out of range"))
+    u16::try_from(input.number()?)
+        .ok()
+        .and_then(Slot::new)
+        .ok_or(FormatError::Corrupt("a slot is out of range"))
 }
 
 /// Converts a timestamp. A time before 1970 becomes 0, which is equally in the past.

@@ -28,7 +28,8 @@ pub(in crate::rdb) fn field(entry: &Entry) -> Option<Vec<u8>> {
 
 /// Sets the active times of a stream's consumers from `times`, the field's value.
 pub(in crate::rdb) fn restore(entry: &mut Entry, times: &[u8]) -> Result<(), FormatError> {
-    const MISMATCH: FormatError = FormatError::Corrupt("the active times do not match the consumers of a stream");
+    const MISMATCH: FormatError =
+        FormatError::Corrupt("the active times do not match the consumers of a stream");
     let Some(Object::Stream(stream)) = entry.object_mut() else { return Err(MISMATCH) };
     let groups: Vec<Vec<u8>> = stream.groups().map(|(name, _)| name.to_vec()).collect();
     let (times, rest) = times.as_chunks::<8>();

@@ -100,8 +100,9 @@ fn node(stream: &mut Stream, first: Id, bytes: &[u8], highest: &mut Id) -> Resul
         if count(items)? != 3 + if has_names { 1 + 2 * pairs } else { pairs } {
             return Err(BAD_NODE);
         }
-        allowed =
-            allowed.checked_sub(buffer.len()).ok_or(FormatError::Corrupt("a node of a stream expands too far"))?;
+        allowed = allowed
+            .checked_sub(buffer.len())
+            .ok_or(FormatError::Corrupt("a node of a stream expands too far"))?;
         if flags & DELETED == 0 {
             if std::mem::replace(highest, id) >= id {
                 return Err(FormatError::Corrupt("the IDs of a stream are out of order"));
@@ -119,8 +120,10 @@ fn name<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, FormatError> {
 }
 
 fn group(stream: &mut Stream, form: u8, input: &mut Input<'_>) -> Result<(), FormatError> {
-    const DUPLICATE: FormatError = FormatError::Corrupt("duplicate group, consumer or pending entry in a stream");
-    const NO_OWNER: FormatError = FormatError::Corrupt("the pending entries of a group do not match those of its consumers");
+    const DUPLICATE: FormatError =
+        FormatError::Corrupt("duplicate group, consumer or pending entry in a stream");
+    const NO_OWNER: FormatError =
+        FormatError::Corrupt("the pending entries of a group do not match those of its consumers");
     let (group, last) = (&*name(input)?, id(input)?);
     let read = match form {
         form::STREAM_1 => stream.added_up_to(last),

@@ -111,7 +111,10 @@ fn a_payload_whose_names_would_flood_the_log_is_refused() {
         stream.apply(Change::Group { group, progress: Progress::default() });
         stream.apply(Change::Deliver { group, owner: Some(b"c"), delivery: Delivery::default(), ids: &ids });
         let bytes = payload::write(&Entry::large(0, b"key", Object::Stream(Box::new(stream)), None));
-        assert_eq!(payload::read(&bytes, TargetKey { db: 0, key: b"key", hasher: &hasher }).is_ok(), is_taken);
+        assert_eq!(
+            payload::read(&bytes, TargetKey { db: 0, key: b"key", hasher: &hasher }).is_ok(),
+            is_taken
+        );
     }
 }
 

@@ -89,8 +89,9 @@ mod tests {
     fn discarded_tails_and_frames_after_a_gap_are_ignored() {
         let at = |(epoch, batch)| Position { epoch: ShardEpoch(epoch), batch: BatchNumber(batch) };
         let lineage = Lineage(vec![at((1, 1)), at((3, 6))]);
-        let taken =
-            |frames: [_; 3]| lineage.frames_after(3, frames.map(at).map(Frame::epoch_opened).into_iter()).len();
+        let taken = |frames: [_; 3]| {
+            lineage.frames_after(3, frames.map(at).map(Frame::epoch_opened).into_iter()).len()
+        };
         assert_eq!(taken([(1, 4), (1, 5), (3, 6)]), 3);
         assert_eq!(taken([(1, 4), (1, 5), (1, 6)]), 2);
         assert_eq!(taken([(1, 4), (2, 5), (3, 6)]), 1);

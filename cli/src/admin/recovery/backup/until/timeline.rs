@@ -47,7 +47,17 @@ impl Timeline {
     /// Creates a timeline for a log that is read starting after `batch`.
     pub(super) fn new(until: UnixMs, batch: u64, unknown: BTreeSet<Slot>) -> Self {
         let (spans, stamp, complete, is_over) = Default::default();
-        Self { until, unknown, known_since: batch, changed: batch, spans, stamp, complete, last_empty: 0, is_finished: is_over }
+        Self {
+            until,
+            unknown,
+            known_since: batch,
+            changed: batch,
+            spans,
+            stamp,
+            complete,
+            last_empty: 0,
+            is_finished: is_over,
+        }
     }
 
     /// Records a gap in the log that ends with `batch`.
@@ -114,7 +124,8 @@ pub(super) fn assign_slots(
     timelines: &[&Timeline],
     needed: &BTreeSet<Slot>,
 ) -> Result<Vec<Vec<SlotRange>>, Vec<SlotRange>> {
-    let mut order = Vec::from_iter(timelines.iter().enumerate().filter(|(_, timeline)| timeline.covers_target()));
+    let mut order =
+        Vec::from_iter(timelines.iter().enumerate().filter(|(_, timeline)| timeline.covers_target()));
     order.sort_by_key(|(_, timeline)| Reverse(timeline.stamp.version));
     let (mut shares, mut given) = (vec![Vec::new(); timelines.len()], BTreeSet::new());
     for (place, timeline) in order {

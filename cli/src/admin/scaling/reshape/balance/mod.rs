@@ -67,7 +67,9 @@ pub(super) fn moves(shards: &[ShardLoad], percent: f64) -> Moves {
         }
     }
     let (before, mut moves) = (owner_indexes(shards.iter()), Moves::new());
-    for ((slot, from), (_, to)) in before.into_iter().zip(owner_indexes(buckets.iter().map(|hand| &hand.shard))) {
+    for ((slot, from), (_, to)) in
+        before.into_iter().zip(owner_indexes(buckets.iter().map(|hand| &hand.shard)))
+    {
         if from != to {
             moves.entry((from, to)).or_default().insert(slot);
         }

@@ -1,6 +1,6 @@
 //! Properties of balancing that hold for any loads and weights.
 
-use super::{ShardLoad, Moves, moves};
+use super::{Moves, ShardLoad, moves};
 use capstan_proto::slot::{Slot, SlotRange};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, prop_oneof, proptest};

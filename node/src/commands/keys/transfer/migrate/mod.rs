@@ -25,7 +25,7 @@ mod part;
 #[cfg(test)]
 mod tests;
 
-use crate::clients::answer::{OnDisconnect, DeferredReply};
+use crate::clients::answer::{DeferredReply, OnDisconnect};
 use crate::clients::outgoing::Address;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
@@ -125,7 +125,8 @@ impl MigrateArgs {
     }
 }
 
-/// `MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key ...]`
+/// `MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username
+/// password] [KEYS key ...]`
 pub(super) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let order = MigrateArgs::read(args)?;
     let there: Vec<Key<'_>> = args.keys().filter(|key| ctx.data.read(*key).is_some()).collect();

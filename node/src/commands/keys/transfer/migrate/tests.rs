@@ -62,7 +62,9 @@ async fn serve(
         let line = words.join(" ");
         notes.lock().push(line.clone());
         match act(&line) {
-            MockResponse::Reply(text) => stream.write_all(format!("{text}\r\n").as_bytes()).await.expect("it reads"),
+            MockResponse::Reply(text) => {
+                stream.write_all(format!("{text}\r\n").as_bytes()).await.expect("it reads")
+            }
             MockResponse::Ignore => std::future::pending().await,
             MockResponse::Close => return,
         }
@@ -108,8 +110,9 @@ fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
     let (mut input, mut out) = (Input::default(), Reply::over(Vec::new(), Resp::Two));
     input.free_space()[..line.len()].copy_from_slice(line.as_bytes());
     input.filled(line.len());
-    let step =
-        Scratch::with(|scratch| run(core, &mut session, &mut input, &mut out, scratch, &mut RunSummary::default()));
+    let step = Scratch::with(|scratch| {
+        run(core, &mut session, &mut input, &mut out, scratch, &mut RunSummary::default())
+    });
     match step {
         Step::Drained => Ok(String::from_utf8_lossy(out.bytes()).trim_end().to_owned()),
         step => Err(step),
@@ -169,7 +172,9 @@ async fn keys_rejected_by_the_target_stay_and_the_rest_move() {
 
 #[tokio::test]
 async fn acknowledged_keys_are_deleted_when_the_target_fails_midway() {
-    for (act, name) in [((|| MockResponse::Close) as fn() -> MockResponse, "closes"), (|| MockResponse::Ignore, "is silent")] {
+    for (act, name) in
+        [((|| MockResponse::Close) as fn() -> MockResponse, "closes"), (|| MockResponse::Ignore, "is silent")]
+    {
         let peer = Peer::start(move |line| if line.starts_with("RESTORE b") { act() } else { OK }).await;
         let mut desk = TestNode::new();
         desk.run_line("MSET a 1 b 2 c 3");
@@ -184,7 +189,8 @@ async fn acknowledged_keys_are_deleted_when_the_target_fails_midway() {
 
 #[tokio::test]
 async fn write_waits_for_a_migrating_key_and_read_does_not() {
-    let peer = Peer::start(|line| if line.starts_with("RESTORE b") { MockResponse::Ignore } else { OK }).await;
+    let peer =
+        Peer::start(|line| if line.starts_with("RESTORE b") { MockResponse::Ignore } else { OK }).await;
     let mut desk = TestNode::new();
     desk.run_line("MSET a 1 b 2 c 3");
     assert_eq!(desk.run_line(&format!("MIGRATE 127.0.0.1 {} a 0 60000", peer.port)), "");
