@@ -3,6 +3,8 @@
 //! meta group and exit.
 //!
 //! This file only reads the command line, dispatches the subcommand and sets the exit code.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,5 +1,7 @@
 //! The meta group: the Raft group that alone decides which shard owns each slot, and each shard's primary and
 //! epoch.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 pub mod bootstrap;

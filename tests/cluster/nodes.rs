@@ -35,7 +35,7 @@ impl RedisCli {
 
     /// This build of it, or of valkey-cli.
     pub(crate) fn at(program: PathBuf) -> Self {
-        Self { program, output: tempfile::tempdir().expect("a temporary folder") }
+        Self { program, output: tempfile::tempdir().expect("a temporary directory") }
     }
 
     /// Runs `redis-cli --cluster`, types `yes` whenever it asks, and returns whether it ended well, and what

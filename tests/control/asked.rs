@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_of_the_meta_group_reaches_the_client_in_redis_words() {
-    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
+    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary directory"));
     let [owner, other] = ["owner", "other"].map(|name| Node::start(&metas, dir.path().join(name)));
     metas.give_all_slots(owner.registered().await).await;
     let id = other.registered().await;

@@ -31,7 +31,7 @@ impl Pair {
     /// A primary of all slots under the shortest lease, and its whole replica.
     async fn start() -> Self {
         let metas = Metas::start(3);
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let primary = Node::start(&metas, dir.path().join("a"));
         let replica = Node::start(&metas, dir.path().join("b"));
         metas.set("cluster-node-timeout", &LEASE_TTL_FLOOR_MS.to_string()).await;

@@ -67,7 +67,7 @@ impl Metas {
     pub(crate) fn start(count: u64) -> Self {
         let peer = |id| Peer { id, address: format!("127.0.0.1:{}", free_port()) };
         let peers: Vec<Peer> = (1..=count).map(peer).collect();
-        let dirs = tempfile::tempdir().expect("a temporary folder");
+        let dirs = tempfile::tempdir().expect("a temporary directory");
         let disks = peers.iter().map(|_| HangSwitch::default()).collect();
         let mut metas = Self { running: peers.iter().map(|_| None).collect(), peers, dirs, disks };
         metas.start_all();

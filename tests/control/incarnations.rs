@@ -27,7 +27,7 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
 /// anything, because another incarnation holds the lock now.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_registration_of_an_older_incarnation_changes_nothing() {
-    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
+    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary directory"));
     let directory = dir.path().join("node");
     let first = Node::start(&metas, directory.clone());
     let id = first.registered().await;
@@ -79,7 +79,7 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
 /// This happens after `capstan lost` for a node that was only partitioned.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_node_recorded_as_ended_exits_for_its_next_incarnation() {
-    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
+    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary directory"));
     let directory = dir.path().join("node");
     let cut_off = Node::start(&metas, directory.clone());
     let id = cut_off.registered().await;

@@ -35,7 +35,7 @@ pub(crate) async fn long_lease(metas: &Metas, primary: &Node) {
 }
 
 pub(crate) fn dir() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a temporary folder")
+    tempfile::tempdir().expect("a temporary directory")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

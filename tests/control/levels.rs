@@ -18,7 +18,7 @@ use tonic::{Code, Request, Response, Status};
 /// The first release has no feature levels, so it does not report one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_rises_once_all_support_it_and_older_releases_are_refused() {
-    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary folder"));
+    let (metas, dir) = (Metas::start(1), tempfile::tempdir().expect("a temporary directory"));
     let node = Node::start(&metas, dir.path().join("node"));
     let id = node.registered().await;
     metas.give_all_slots(id).await;

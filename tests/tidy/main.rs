@@ -31,8 +31,8 @@ fn top() -> PathBuf {
 
 /// Every file below `dir`, but for what is built, hidden or downloaded.
 fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(dir).expect("a readable folder");
-    for path in entries.map(|entry| entry.expect("a readable folder").path()) {
+    let entries = std::fs::read_dir(dir).expect("a readable directory");
+    for path in entries.map(|entry| entry.expect("a readable directory").path()) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let skipped = name.starts_with('.') || ["target", "node_modules", "capstan-dev"].contains(&&*name);
         if skipped || path.is_symlink() {

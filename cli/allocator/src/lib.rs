@@ -1,4 +1,6 @@
 //! Makes the store's heap the allocator of a binary that links this crate.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 use capstan_node_store::raw::Heap;

@@ -27,7 +27,7 @@ impl<F: Fn() -> Made + Send + Sync>
 }
 
 fn on_sled() -> Made {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let store = RealDisk.open_store(dir.path()).expect("sled");
     (Some(dir), store)
 }

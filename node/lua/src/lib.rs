@@ -4,6 +4,8 @@
 //! This crate does not depend on the node. A script accesses data through a [`Host`], and its result is
 //! written directly to a [`Reply`](capstan_node_resp::Reply). Each thread has its own interpreter, created on
 //! first use.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 mod api;

@@ -1,4 +1,6 @@
 //! RESP2 and RESP3: parses requests and encodes replies. This crate does no I/O.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]
 
 pub mod args;

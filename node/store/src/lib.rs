@@ -1,6 +1,8 @@
 //! The data store: lanes of slots, tables of entries, and the effects that change them.
 //!
 //! A command accesses the store through [`Data`], which holds the locked lanes of its keys and its database.
+//!
+//! This crate is internal to Capstan and has no stable API.
 #![deny(unsafe_code)]
 
 mod access_table;

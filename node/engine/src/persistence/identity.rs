@@ -113,7 +113,7 @@ pub struct DataDir {
 
 impl std::fmt::Debug for DataDir {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Folder").field("dir", &self.dir).finish_non_exhaustive()
+        f.debug_struct("DataDir").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 

@@ -7,7 +7,7 @@
 //! can cover specific slots.
 //!
 //! This module makes no decisions. Role changes begin and end the node-wide pause (`control/install.rs`,
-//! `control/handover/`, `control/life.rs`), and migrations begin and end pauses of slots
+//! `control/handover/`, `control/incarnation.rs`), and migrations begin and end pauses of slots
 //! (`engine/slot_handoff.rs`).
 
 use capstan_proto::env::{BootInstant, Clock};

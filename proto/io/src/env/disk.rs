@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn exchange_alternates_between_the_file_and_its_spare() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("file");
         for text in ["the longest", "longer", "short"] {
             RealDisk.exchange(&path, text.as_bytes()).expect("room");
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn lock_id_is_stable_until_the_lock_file_is_recreated() {
         use std::os::unix::fs::MetadataExt;
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let first = RealDisk.lock_dir(dir.path()).expect("free");
         assert!(RealDisk.lock_dir(dir.path()).is_err(), "it is held");
         let held = first.inode();

@@ -14,7 +14,7 @@ fn value(seed: usize, length: usize) -> Vec<u8> {
 
 #[test]
 fn values_of_any_size_round_trip_without_unsynced_blob_files() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let sizes = [0, 1, 4095, 4096, 4097, 300_000, 3_000_000];
     {
         let store = open(dir.path());
@@ -40,7 +40,7 @@ fn values_of_any_size_round_trip_without_unsynced_blob_files() {
 
 #[test]
 fn damaged_index_files_are_moved_aside_and_the_store_opens_complete() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     {
         let store = open(dir.path());
         for n in 0..2000u32 {
@@ -65,7 +65,7 @@ fn damaged_index_files_are_moved_aside_and_the_store_opens_complete() {
 
 #[test]
 fn truncated_store_is_refused_or_opens_with_a_prefix() {
-    let whole = tempfile::tempdir().expect("a temporary folder");
+    let whole = tempfile::tempdir().expect("a temporary directory");
     {
         let store = open(whole.path());
         for n in 0..3000u32 {
@@ -78,7 +78,7 @@ fn truncated_store_is_refused_or_opens_with_a_prefix() {
     let bytes = std::fs::read(whole.path().join("db")).expect("readable");
     let mut refused = 0;
     for cut in [1, 37_000, 130_000, 400_001, 740_000, bytes.len() - 1] {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         for entry in std::fs::read_dir(whole.path()).expect("a directory") {
             let path = entry.expect("an entry").path();
             if path.is_file() {
