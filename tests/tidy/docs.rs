@@ -1,10 +1,10 @@
-//! What a program can check in the documents: links, named paths, named tests, and which commands they show.
+//! Checks of the Markdown documents: their links, and the paths, tests and commands that they name.
 
 use super::lex::Source;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Folders whose files are named in documents as `folder/…`.
+/// A code span that starts with one of these directories is checked as a path.
 const DIRS: [&str; 11] = [
     "proto/",
     "meta/",
@@ -19,7 +19,7 @@ const DIRS: [&str; 11] = [
     ".ci/",
 ];
 
-/// Relative links, and paths in back-quotes, that lead nowhere.
+/// Returns the relative links and the paths in code spans whose targets do not exist.
 pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {
     let mut dead = Vec::new();
     let dir = top.join(path).parent().map(Path::to_owned).unwrap_or_default();
@@ -43,7 +43,7 @@ pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {
     dead
 }
 
-/// The lines of a document that stand in no fenced block, with their numbers.
+/// Returns the lines of a document outside fenced blocks, each with its index from 0.
 fn outside_fences(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;
     text.lines().enumerate().filter(move |(_, line)| {
@@ -53,7 +53,7 @@ fn outside_fences(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// The lines of a document's fenced `sh` blocks.
+/// Returns the non-empty lines of a document's fenced `sh` blocks.
 pub(crate) fn commands(text: &str) -> Vec<&str> {
     let mut shell = false;
     let lines = text.lines().filter(|line| {
@@ -67,8 +67,8 @@ pub(crate) fn commands(text: &str) -> Vec<&str> {
     lines.collect()
 }
 
-/// Tests that a document names and that no source has. A test's name is a code span of four or more words in
-/// snake case.
+/// Reports each test that a document names and no source defines, or that the document names no test at all.
+/// A code span of four or more words in snake case counts as a test's name.
 pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<String> {
     let is_test = |code: &&str| {
         code.matches('_').count() >= 3

@@ -1,5 +1,5 @@
-//! Which top-level module may import which: the node's modules in a fixed order, those of the command line
-//! without a cycle.
+//! Checks the imports between top-level modules: the node's modules follow a fixed order of layers, and those
+//! of the command line form no cycle.
 
 use super::lex::Source;
 use super::{none, sources};
@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const LAYERS: &str = "config log view scripting engine persistence replication migration backup services \
                       metrics clients pubsub acl control core notifications eviction expiry commands dispatch connection server";
 
-/// For each top-level module the others that it imports, each with one file that does so.
+/// Maps each top-level module to the modules that it imports, each with one file that has such an import.
 type Imports = BTreeMap<String, BTreeMap<String, String>>;
 
-/// The first name of each path in `a::b` or `{a::b, c::{d, e}}`.
+/// Returns the first segment of each path in `a::b` or `{a::b, c::{d, e}}`.
 fn first_names(path: &str) -> Vec<&str> {
     let is_end = |letter: char| !letter.is_alphanumeric() && letter != '_';
     let name = |at: usize| path[at..].trim_start().split(is_end).next().unwrap_or_default();
@@ -28,7 +28,7 @@ fn first_names(path: &str) -> Vec<&str> {
     names
 }
 
-/// What the files below these roots import from the top of their crate. Tests may import anything.
+/// Collects the imports between the top-level modules below `roots`. Skips tests, which may import anything.
 fn imports(sources: &[Source], roots: &[&str]) -> Imports {
     let (mut all, mut found) = (Imports::new(), Vec::new());
     for source in sources {
@@ -52,7 +52,7 @@ fn imports(sources: &[Source], roots: &[&str]) -> Imports {
     all
 }
 
-/// The imports that lie on a cycle, or lead to one.
+/// Returns the imports that lie on a cycle, or lead to one.
 fn cycles(mut imports: Imports) -> Vec<String> {
     while let Some(leaf) = imports.iter().find(|(_, to)| to.is_empty()).map(|(name, _)| name.clone()) {
         imports.remove(&leaf);

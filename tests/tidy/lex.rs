@@ -1,16 +1,16 @@
-//! As much of Rust's lexer as the house rules need: which bytes are code, where a function ends, where tests
-//! begin.
+//! A minimal Rust lexer for the house rules. It finds which bytes are code, where a function ends, and where
+//! the tests begin.
 //!
-//! Comments and the insides of texts become blanks, lines stay where they are. It does not parse: a macro
-//! that builds unbalanced braces would confuse it, and no such macro compiles.
+//! It replaces comments and literals with spaces, and keeps the line breaks. It matches braces without
+//! parsing, which is enough because braces are balanced in all code that compiles, even in macros.
 
 /// One source file.
 pub(crate) struct Source {
-    /// Its path from the top of the checkout.
+    /// The path relative to the root of the checkout.
     pub(crate) path: String,
-    /// All of it.
+    /// The file's content.
     pub(crate) text: String,
-    /// The same with comments and the insides of texts blanked.
+    /// `text` with comments, strings and character literals replaced by spaces.
     pub(crate) code: String,
 }
 
@@ -20,7 +20,8 @@ impl Source {
         Self { path, text, code }
     }
 
-    /// The part that only tests see: all of a file below a `tests` folder, else what follows `#[cfg(test)]`.
+    /// Returns the test code: the whole of a `tests.rs` or of a file below a `tests` directory, and otherwise
+    /// the text from the first `#[cfg(test)]` on.
     pub(crate) fn tests(&self) -> &str {
         let path = &self.path;
         if path.starts_with("tests/") || path.contains("/tests/") || path.ends_with("/tests.rs") {
@@ -29,7 +30,7 @@ impl Source {
         self.text.find("#[cfg(test)]").map_or("", |at| &self.text[at..])
     }
 
-    /// Name and number of lines of every function with a body.
+    /// Returns the name and the number of lines of every function with a body.
     pub(crate) fn functions(&self) -> Vec<(String, usize)> {
         let bytes = self.code.as_bytes();
         let mut found = Vec::new();
@@ -58,7 +59,7 @@ fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// The brace that opens the body of the function whose name is at `at`; none for a declaration.
+/// Returns the offset of the opening brace of the function whose name is at `at`, or `None` without a body.
 fn body_of(code: &[u8], at: usize) -> Option<usize> {
     let mut depth = 0;
     for (i, byte) in code.iter().enumerate().skip(at) {
@@ -76,7 +77,7 @@ fn body_of(code: &[u8], at: usize) -> Option<usize> {
     None
 }
 
-/// The brace that closes the one at `open`.
+/// Returns the offset of the brace that closes the one at `open`.
 fn closing(code: &[u8], open: usize) -> usize {
     let mut depth = 0;
     for (i, byte) in code.iter().enumerate().skip(open) {
@@ -92,7 +93,7 @@ fn closing(code: &[u8], open: usize) -> usize {
     code.len() - 1
 }
 
-/// Whether these whole words stand in the text, one after the other.
+/// Returns whether `code` contains `words` (one or two) as whole, consecutive words.
 pub(crate) fn has_words(code: &str, words: &[&str]) -> bool {
     let mut all =
         code.split(|c: char| !(c.is_alphanumeric() || c == '_')).filter(|word| !word.is_empty()).peekable();
@@ -104,7 +105,7 @@ pub(crate) fn has_words(code: &str, words: &[&str]) -> bool {
     false
 }
 
-/// Whether `mark` followed by exactly this number stands in the text, not as the end of a word.
+/// Returns whether `text` contains `mark` followed by `number` as a whole word, such as `I1` but not `I12`.
 pub(crate) fn has_number(text: &str, mark: char, number: &str) -> bool {
     text.match_indices(mark).any(|(at, _)| {
         let rest = &text[at + mark.len_utf8()..];
@@ -131,7 +132,7 @@ fn code_of(text: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// Where the token at `at` ends, and how many of its first bytes are code.
+/// Returns the offset at which the token at `at` ends, and how many of its leading bytes are code.
 fn token(bytes: &[u8], at: usize) -> (usize, usize) {
     let rest = &bytes[at..];
     let code = (at + 1, 1);
@@ -154,7 +155,8 @@ fn token(bytes: &[u8], at: usize) -> (usize, usize) {
     }
     match rest[0] {
         b'"' => (at + quoted(rest, b'"'), 0),
-        // A lifetime has no closing quote two or more bytes on; a character has.
+        // A quote starts a character literal if an escape, or one character and a quote, follows it.
+        // Otherwise it starts a lifetime.
         b'\'' if rest.get(1) == Some(&b'\\') => (at + quoted(rest, b'\''), 0),
         b'\'' => {
             let width =
@@ -165,7 +167,7 @@ fn token(bytes: &[u8], at: usize) -> (usize, usize) {
     }
 }
 
-/// The length of a text that starts here, both quotes included.
+/// Returns the length in bytes of the literal at the start of `rest`, including both quotes.
 fn quoted(rest: &[u8], quote: u8) -> usize {
     let mut i = 1;
     while i < rest.len() {
@@ -178,7 +180,7 @@ fn quoted(rest: &[u8], quote: u8) -> usize {
     rest.len()
 }
 
-/// The length of a block comment that starts here; they nest.
+/// Returns the length in bytes of the block comment at the start of `rest`, including nested comments.
 fn comment(rest: &[u8]) -> usize {
     let (mut depth, mut i) = (0, 0);
     while i < rest.len() {
@@ -197,7 +199,7 @@ fn comment(rest: &[u8]) -> usize {
 }
 
 #[test]
-fn comments_texts_and_characters_are_no_code_and_lifetimes_are() {
+fn comments_and_literals_are_blanked_and_lifetimes_are_kept() {
     let text = "let a = \"unsafe\\\"\"; // unsafe\nlet b: &'a str = r#\"unsafe\"#; /* unsafe /* */ unsafe */ let c = '\\'';";
     let code = code_of(text);
     assert!(!code.contains("unsafe"), "{code}");
@@ -206,7 +208,7 @@ fn comments_texts_and_characters_are_no_code_and_lifetimes_are() {
 }
 
 #[test]
-fn a_function_is_as_long_as_from_its_name_to_its_last_brace() {
+fn function_length_runs_from_the_name_to_the_closing_brace() {
     let text =
         "trait T { fn declared(a: [u8; 4]); }\nfn long<const N: usize>(a: [u8; 2]) -> u8 {\n  '{';\n}\n";
     let source = Source::new("a.rs".into(), text.into());
@@ -214,7 +216,7 @@ fn a_function_is_as_long_as_from_its_name_to_its_last_brace() {
 }
 
 #[test]
-fn a_number_counts_only_as_a_whole() {
+fn a_number_matches_only_as_a_whole_word() {
     assert!(has_number("kept (I1).", 'I', "1"));
     assert!(!has_number("kept (I12), HI1", 'I', "1"));
 }

@@ -1,8 +1,8 @@
 //! The house rules that a program can check, as ordinary tests over the files of this checkout.
 //!
-//! What is measured by a ratchet (lengths of files and functions) has its exceptions in
-//! `tests/tidy-exceptions`: a row names today's length exactly, so it can only shrink, and a row that is no
-//! longer needed fails too. Nothing here judges what clippy and the compiler judge already.
+//! The limits on the length of files and functions have their exceptions in `tests/tidy-exceptions`. A row
+//! states the current length exactly, so it can only shrink, and a row that is no longer needed fails too.
+//! These tests do not repeat what clippy and the compiler check.
 
 mod commands;
 mod docs;
@@ -18,18 +18,21 @@ use std::path::{Path, PathBuf};
 const FILE_LINES: usize = 500;
 /// A function has fewer lines than this, its signature included.
 const FUNCTION_LINES: usize = 70;
-/// The one module that may contain `unsafe`, and the one crate root that can therefore only deny it.
+/// The only module that may contain `unsafe`.
 const UNSAFE_MODULE: &str = "node/store/src/raw";
+/// The root of that module's crate, which can only deny `unsafe`, not forbid it.
 const UNSAFE_ROOT: &str = "node/store/src/lib.rs";
 /// The only place that reads clocks and draws random numbers.
 const ENV: &str = "proto/io/src/env/";
+/// The pages of the invariants and rules, which name the tests of each.
+const INVARIANTS_DIR: &str = "docs/internals/invariants/";
 
-/// The top of the checkout.
+/// Returns the root directory of the checkout.
 fn top() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace").to_owned()
 }
 
-/// Every file below `dir`, but for what is built, hidden or downloaded.
+/// Adds every file below `dir` to `found`, except symlinks and built, hidden or downloaded files.
 fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
     let entries = std::fs::read_dir(dir).expect("a readable directory");
     for path in entries.map(|entry| entry.expect("a readable directory").path()) {
@@ -46,7 +49,7 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Path from the top and content of every file with this extension, in order of the paths.
+/// Returns the path in the checkout and the content of every file with this extension, sorted by path.
 fn files(extension: &str) -> Vec<(String, String)> {
     let top = top();
     let mut paths = Vec::new();
@@ -74,7 +77,7 @@ fn none(rule: &str, breaches: impl IntoIterator<Item = String>) {
     assert!(breaches.is_empty(), "{rule}:\n  {}", breaches.join("\n  "));
 }
 
-/// `path:line: what` for every line of the code (comments and texts blanked) that contains one of the words.
+/// Returns `path:line: word` for each of `words` that a line contains outside comments and literals.
 fn lines_with(source: &Source, words: &[&str]) -> Vec<String> {
     let hits = source.code.lines().enumerate().flat_map(|(i, line)| {
         let hit = words.iter().filter(|word| line.contains(**word));
@@ -89,14 +92,11 @@ fn every_source_file_says_in_its_first_line_what_it_is() {
     none("the first line must be a `//!` sentence", silent.map(|s| s.path));
 }
 
-/// `file PATH LINES`, `fn PATH NAME LINES` and `untested NAME`, as written in `tests/tidy-exceptions`.
+/// Reads `tests/tidy-exceptions` into a map from `file PATH` or `fn PATH NAME` to its number of lines.
 fn exceptions() -> BTreeMap<String, usize> {
     let text = std::fs::read_to_string(top().join("tests/tidy-exceptions")).expect("the list of exceptions");
     let rows = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     rows.map(|row| {
-        if row.starts_with("untested ") {
-            return (row.to_owned(), 0);
-        }
         let (what, lines) = row.rsplit_once(' ').expect("`file PATH LINES` or `fn PATH NAME LINES`");
         (what.to_owned(), lines.parse().expect("a number of lines"))
     })
@@ -104,7 +104,7 @@ fn exceptions() -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn files_and_functions_are_short_but_for_a_list_that_only_shrinks() {
+fn files_and_functions_are_short_except_for_a_list_that_only_shrinks() {
     let mut long = BTreeMap::new();
     for source in sources() {
         let lines = source.text.lines().count();
@@ -118,7 +118,7 @@ fn files_and_functions_are_short_but_for_a_list_that_only_shrinks() {
             }
         }
     }
-    let allowed: BTreeMap<_, _> = exceptions().into_iter().filter(|(_, lines)| *lines > 0).collect();
+    let allowed = exceptions();
     let names: BTreeSet<&String> = long.keys().chain(allowed.keys()).collect();
     let breaches = names.into_iter().filter_map(|name| match (long.get(name), allowed.get(name)) {
         (Some(now), None) => {
@@ -133,12 +133,12 @@ fn files_and_functions_are_short_but_for_a_list_that_only_shrinks() {
 }
 
 #[test]
-fn no_module_is_named_after_nothing() {
-    let nothing = ["util", "utils", "common", "helper", "helpers", "manager", "misc"];
+fn no_module_has_a_generic_name() {
+    let generic = ["util", "utils", "common", "helper", "helpers", "manager", "misc"];
     let named = sources().into_iter().filter(|source| {
         let path = Path::new(&source.path).with_extension("");
-        path.components().any(|part| nothing.contains(&&*part.as_os_str().to_string_lossy()))
-            || nothing.iter().any(|name| lex::has_words(&source.code, &["mod", name]))
+        path.components().any(|part| generic.contains(&&*part.as_os_str().to_string_lossy()))
+            || generic.iter().any(|name| lex::has_words(&source.code, &["mod", name]))
     });
     none("name a module after its idea", named.map(|s| s.path));
 }
@@ -174,19 +174,19 @@ fn only_the_env_reads_clocks_and_draws_random_numbers() {
     let outside = sources().into_iter().filter(|source| !source.path.starts_with(ENV));
     let breaches = outside.flat_map(|source| {
         let mut hits = lines_with(&source, &reads);
-        // openraft's seam for chance has that name.
+        // openraft's trait method for random numbers is also called `thread_rng`.
         hits.retain(|hit| !(source.path == "meta/src/raft/types.rs" && hit.ends_with("thread_rng(")));
-        // Generated code is exempt where it is included, not where we write.
+        // Only the module that includes the generated code may allow this lint.
         if source.path != "proto/src/rpc/mod.rs" {
             hits.extend(lines_with(&source, &["clippy::disallowed_methods"]));
         }
         hits
     });
-    none("time and chance are arguments, or come from Env", breaches);
+    none("take times and random numbers as arguments, or from Env", breaches);
 }
 
 #[test]
-fn unsafe_code_incarnations_in_one_module_and_every_other_crate_forbids_it() {
+fn unsafe_code_is_confined_to_one_module_and_every_other_crate_forbids_it() {
     let mut breaches = Vec::new();
     for source in sources() {
         let may = source.path.strip_prefix(UNSAFE_MODULE).is_some_and(|rest| rest.starts_with(['.', '/']));
@@ -238,20 +238,13 @@ fn every_rule_with_a_switch_is_named_in_a_test() {
 }
 
 #[test]
-fn every_invariant_in_force_is_named_in_a_test() {
+fn the_core_invariants_are_named_in_a_test() {
     let tests: String =
         sources().iter().filter(|s| s.path != "tests/tidy/main.rs").map(Source::tests).collect();
-    // Those that the parts built so far can break.
+    // Tests cite these invariants by number. The manual lists the tests of all invariants.
     let untested =
         [1, 2, 3, 4, 12].into_iter().filter(|n: &u32| !lex::has_number(&tests, 'I', &n.to_string()));
-    against_exceptions('I', untested.map(|n| format!("untested I{n}")).collect());
-}
-
-/// Fails unless exactly these `untested` rows of this kind are in the list of exceptions.
-fn against_exceptions(mark: char, untested: BTreeSet<String>) {
-    let rows = exceptions().into_keys();
-    let listed: BTreeSet<String> = rows.filter(|row| row.starts_with(&format!("untested {mark}"))).collect();
-    none("against tests/tidy-exceptions", untested.symmetric_difference(&listed).cloned());
+    none("a test cites each of these invariants", untested.map(|n| format!("I{n}")));
 }
 
 #[test]
@@ -261,22 +254,27 @@ fn links_and_paths_in_the_documents_lead_somewhere() {
 }
 
 #[test]
-fn tests_named_on_the_page_of_invariants_exist() {
-    let page = "docs/internals/invariants.md";
-    let text = std::fs::read_to_string(top().join(page)).expect(page);
-    none(page, docs::missing_tests(&text, &sources()));
+fn tests_named_on_the_pages_of_invariants_exist() {
+    let mut pages = files("md");
+    pages.retain(|(path, _)| path.starts_with(INVARIANTS_DIR));
+    assert!(pages.len() >= 7, "only {} pages found in {INVARIANTS_DIR}", pages.len());
+    let sources = sources();
+    let missing = pages.iter().flat_map(|(path, text)| {
+        docs::missing_tests(text, &sources).into_iter().map(move |breach| format!("{path}: {breach}"))
+    });
+    none("tests named in the manual", missing);
 }
 
 #[test]
-fn the_commands_of_the_readme_are_the_ones_that_the_gate_runs() {
+fn ci_runs_the_commands_of_the_readme() {
     let readme = std::fs::read_to_string(top().join("README.md")).expect("README.md");
-    let gate = std::fs::read_to_string(top().join(".ci/run")).expect(".ci/run");
+    let ci_run = std::fs::read_to_string(top().join(".ci/run")).expect(".ci/run");
     assert!(!docs::commands(&readme).is_empty(), "README.md shows no command");
-    assert!(gate.contains(".ci/readme"), ".ci/run does not run the README's commands");
+    assert!(ci_run.contains(".ci/readme"), ".ci/run does not run the README's commands");
 }
 
 #[test]
-fn scripts_say_what_runs_them_and_stop_at_unset_names() {
+fn shell_scripts_fail_on_unset_variables() {
     let top = top();
     let mut paths = Vec::new();
     for dir in [".ci", "bench", "tests/real-clients", "tests/garbage"] {

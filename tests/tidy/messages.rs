@@ -3,11 +3,11 @@
 use crate::lex::Source;
 
 const LOG_MACROS: [&str; 5] = ["error!(", "warn!(", "info!(", "debug!(", "trace!("];
-/// Debug forms that nobody reads as such: by the end of the file's path and a part of the line.
+/// Exempt uses of the debug format, each as a suffix of the file's path and a substring of the line.
 const NOT_SHOWN: [(&str, &str); 3] =
     [("logging/repeats.rs", "{value:?}"), ("mod.rs", "crc32c"), ("inspect.rs", ".to_lowercase()")];
 
-/// `path:line` of every `?field` in a log line and every `{:?}` in a text, outside tests and assertions.
+/// Returns `path:line` of each `?field` in a log macro and `{:?}` in a string, outside tests and assertions.
 fn debug_forms(source: &Source) -> Vec<String> {
     let (text, code) = (&source.text, &source.code);
     let inline_tests = text.find("mod tests {").unwrap_or(text.len());
@@ -36,7 +36,7 @@ fn debug_forms(source: &Source) -> Vec<String> {
     found
 }
 
-/// Whether a file is compiled into the `capstan` binary.
+/// Returns whether a file is compiled into the `capstan` binary.
 fn is_product(source: &Source) -> bool {
     let path = &source.path;
     let is_tool = ["tests/", "testkit/", "jepsen/", "bench/"].iter().any(|dir| path.starts_with(dir));
