@@ -1,8 +1,8 @@
-//! What the project's test tools share: a RESP client that trusts no server, a cluster client that keeps a
-//! slot map, and the checkers of counters and of serving traces.
+//! Code shared by the project's test tools: a RESP client that validates every reply, a cluster client that
+//! keeps a slot map, and the checkers of counters and of serving traces.
 //!
-//! The program `capstan-jepsen` (`main.rs`) runs workloads under faults with it. Nothing here is linked into
-//! the product.
+//! The program `capstan-jepsen` (`main.rs`) uses this library to run workloads under faults. Nothing here is
+//! linked into the product.
 //!
 //! This crate is internal to Capstan and has no stable API.
 

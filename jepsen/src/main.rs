@@ -1,14 +1,16 @@
-//! `capstan-jepsen`: workloads against a cluster, under faults, and what became of what was acknowledged.
+//! `capstan-jepsen`: runs workloads against a cluster under faults, and checks that acknowledged writes
+//! survive.
 //!
-//! `run`, `soak` and `check` record histories of many workloads under many faults (`trial/`), and judge them
+//! `run`, `soak` and `check` record histories of many workloads under many faults (`trial/`), and check them
 //! (`check/`, `verdict.rs`).
 //!
-//! `increments` counts up keys; `kills` does so while it kills the primaries in turn; both say per shard how
-//! long nothing was acknowledged and per key what was lost. The same program runs against Capstan and against
-//! Redis: only addresses and the list of processes differ. `redis-cluster` starts the latter. `count` is for
-//! watching: it says each second what it has seen.
+//! `increments` increments counters, and `kills` does so while it kills the primaries in turn. Both report
+//! how long each shard acknowledged nothing, and how many increments each key lost. Their load and reports
+//! are in `increments/`.
 //!
-//! `increments/` has the load and the reports of `increments` and `kills`.
+//! The same program runs against Capstan and Redis: only the addresses and the list of processes differ.
+//! `redis-cluster` starts a Redis Cluster. `count` is for watching a cluster, and prints its results every
+//! second.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)] // this program prints its results

@@ -82,7 +82,7 @@ fn what_was_durable_survives_kill_9() {
         let begun = RealClock.boot();
         while durable == 0 || steps < wanted {
             assert!(RealClock.boot().since(begun) < Duration::from_secs(60), "the writer does not write");
-            let line = lines.next().expect("the child lives").expect("readable");
+            let line = lines.next().expect("the child is running").expect("readable");
             if let Some(text) = line.strip_prefix("durable ").or_else(|| line.split("durable ").nth(1)) {
                 durable = text.trim().parse().expect("a number");
                 steps += 1;

@@ -93,7 +93,7 @@ fn find_sources(stock: &Path) -> Result<PathBuf> {
         return Err("lua-src cannot compile Lua: check that a C compiler is installed".into());
     }
     for list in files_in(&stock.join("lib"))?.iter().filter(|path| has_extension(path, "d")) {
-        // A list is a rule in the syntax of make, which escapes three characters in paths.
+        // Each list of files is a make rule, which escapes three characters in paths.
         let rule = fs::read_to_string(list)?.replace("\\ ", "\0").replace("\\#", "#").replace("$$", "$");
         if let Some(directory) = rule.split_whitespace().find_map(|path| path.strip_suffix("/lstring.c")) {
             return Ok(directory.replace('\0', " ").into());

@@ -1,7 +1,8 @@
 //! The contract between the parts of Capstan: the rows of the cluster state, the RPC messages and the gRPC
 //! client.
 //!
-//! Nothing here decides anything. `meta` decides, `node` serves; both speak in the words of this crate.
+//! This crate only defines what the meta server (`meta`) and the data node (`node`) share. It makes no
+//! decisions about the cluster.
 //!
 //! Ids, slots and timing come from `capstan-base`, and `Env` and the handshake from `capstan-io`. Those two
 //! crates are internal: other programs use the re-exports here.

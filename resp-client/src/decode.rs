@@ -91,7 +91,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// A decoder with nothing in it.
+    /// Creates an empty decoder.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self {
@@ -125,23 +125,23 @@ impl Decoder {
         self.buffer.split_to(limit.min(self.buffer.len())).freeze()
     }
 
-    /// The buffer into which a socket may be read.
+    /// Returns the input buffer, so that the caller can read from a socket directly into it.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Appends bytes that arrived.
+    /// Appends received bytes to the input buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Whether a reply has begun and is not complete.
+    /// Returns whether a reply has been received only in part.
     #[must_use]
     pub fn is_inside_a_reply(&self) -> bool {
         !self.buffer.is_empty() || !self.stack.is_empty()
     }
 
-    /// The next complete value, or nothing until more bytes come.
+    /// Returns the next complete value, or `None` if more bytes are needed.
     pub fn decode(&mut self) -> Result<Option<Value>, DecodeError> {
         loop {
             let finished = match self.expect {
@@ -203,7 +203,7 @@ impl Decoder {
         Ok(Some(body))
     }
 
-    /// A value if the line is one by itself; else what it announces is remembered.
+    /// Returns the value if `line` is a complete one. If `line` is a header, records what must follow it.
     fn on_line(&mut self, line: &Bytes) -> Result<Option<Value>, DecodeError> {
         let Some(&kind) = line.first() else { return Err(DecodeError::Malformed("empty line")) };
         if self.dialect == Dialect::Replica && !matches!(kind, b'+' | b'-' | b':' | b'$' | b'*') {
@@ -262,7 +262,7 @@ impl Decoder {
         if missing > 0 && self.stack.len() >= self.limits.depth_max {
             return Err(DecodeError::LimitExceeded("levels of nesting", self.limits.depth_max));
         }
-        // Room for a few only: a header is not to be trusted with memory.
+        // Limit the preallocation, because the length in a header is not trusted.
         let frame = Frame { kind: list, missing, items: Vec::with_capacity(missing.min(16)) };
         if missing == 0 {
             return Ok(close(frame));
@@ -271,7 +271,7 @@ impl Decoder {
         Ok(None)
     }
 
-    /// Puts a finished value where it belongs; gives back the reply when that was the last piece of it.
+    /// Adds a complete value to the aggregate that contains it. Returns the reply if it is now complete.
     fn place(&mut self, value: Value) -> Option<Value> {
         let mut value = Some(value);
         loop {

@@ -1,10 +1,9 @@
-//! RESP2 and RESP3 as a client sees them: one value type, an encoder, and a decoder that can be fed any
-//! bytes.
+//! The client side of RESP2 and RESP3: one value type, an encoder, and a decoder that is safe on any input.
 //!
-//! The decoder goes on where it stopped (it never reads a byte twice), reserves nothing on the word of a
-//! header, and refuses what passes its [`Limits`]. It refuses streamed types (`$?`, `*?`): no supported
-//! server sends them. It does no I/O. It shares no code with the server's codec on purpose, so that a test
-//! can catch a bug in either.
+//! The decoder resumes where it stopped instead of parsing bytes again, does not trust a header's length for
+//! allocation, and rejects replies that exceed its [`Limits`]. It also rejects streamed types (`$?`, `*?`),
+//! which no supported server sends. It does no I/O. It deliberately shares no code with the server's codec,
+//! so that a test can catch a bug in either.
 //!
 //! The import, the consistency checker and the test kit use this crate. It is internal to Capstan and has no
 //! stable API.
@@ -66,7 +65,7 @@ impl PartialEq for Value {
             (V::Null, V::Null) => true,
             (V::Array(a), V::Array(b)) | (V::Set(a), V::Set(b)) | (V::Push(a), V::Push(b)) => a == b,
             (V::Map(a), V::Map(b)) => a == b,
-            // A NaN equals itself here: values are compared as what was sent.
+            // NaN equals NaN here, because values are compared as they were sent.
             (V::Double(a), V::Double(b)) => a == b || (a.is_nan() && b.is_nan()),
             (V::Boolean(a), V::Boolean(b)) => a == b,
             (V::Verbatim(f, a), V::Verbatim(g, b)) => f == g && a == b,
@@ -98,7 +97,7 @@ impl fmt::Debug for Value {
 }
 
 impl Value {
-    /// The bytes of a string of any kind, an error's among them.
+    /// Returns the bytes of any kind of string, including an error, or `None` for other values.
     #[must_use]
     pub fn bytes(&self) -> Option<&Bytes> {
         match self {
@@ -117,19 +116,19 @@ impl Value {
         }
     }
 
-    /// The same as text, with what is not UTF-8 replaced.
+    /// Like [`Value::bytes`], but as text. Invalid UTF-8 is replaced.
     #[must_use]
     pub fn text(&self) -> Option<String> {
         self.bytes().map(|b| String::from_utf8_lossy(b).into_owned())
     }
 
-    /// The text of an error reply.
+    /// Returns the text of an error reply, or `None` for other values.
     #[must_use]
     pub fn error(&self) -> Option<String> {
         if let Self::Error(_) | Self::BulkError(_) = self { self.text() } else { None }
     }
 
-    /// A number, also when it came as text.
+    /// Returns the value as an integer, parsing it if it is a string.
     #[must_use]
     pub fn integer(&self) -> Option<i64> {
         match self {
@@ -138,20 +137,20 @@ impl Value {
         }
     }
 
-    /// The members of an array, a set or a push.
+    /// Returns the elements of an array, a set or a push.
     #[must_use]
     pub fn items(&self) -> Option<&[Value]> {
         if let Self::Array(items) | Self::Set(items) | Self::Push(items) = self { Some(items) } else { None }
     }
 
-    /// Whether this is the status `OK`.
+    /// Returns whether this is the status `OK`.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         matches!(self, Self::Simple(b) if b.as_ref() == b"OK")
     }
 }
 
-/// The value of the line `name:value` of INFO.
+/// Returns the value of the line `name:value` in a reply to INFO.
 #[must_use]
 pub fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
@@ -165,8 +164,8 @@ pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a value as RESP3. Only the kinds that RESP2 has look the same there; [`Value::Null`] is written
-/// `_`.
+/// Appends a value as RESP3. The types that RESP2 also has are encoded as in RESP2, except that
+/// [`Value::Null`] is written as `_`.
 pub fn encode(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Simple(b) => line(b'+', b, out),

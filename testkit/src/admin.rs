@@ -17,7 +17,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// A subcommand that is not started yet.
+    /// Returns the command for a subcommand, without starting it.
     #[must_use]
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
@@ -34,13 +34,13 @@ impl Admin {
         self.command(args).output_in_time().expect("capstan runs")
     }
 
-    /// The same as [`run`] returns it.
+    /// Runs a subcommand, and returns its result as [`run`] does.
     #[must_use]
     pub fn run(&self, args: &[&str]) -> (i32, String, String) {
         run(&mut self.command(args))
     }
 
-    /// What a subcommand prints with `--json`. It must succeed.
+    /// Runs a subcommand with `--json` and returns its output. The test fails unless it succeeds.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
         let (code, out, err) = self.run(&[args, &["--json"]].concat());

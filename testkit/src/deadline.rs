@@ -18,7 +18,7 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Starts the usual deadline for a child.
+    /// Starts the default deadline for a child.
     #[must_use]
     pub fn of(child: &Child) -> Self {
         Self::after(LIMIT, child)
@@ -33,7 +33,7 @@ impl Deadline {
         Self { cancel, watchdog }
     }
 
-    /// Passes on the result of a wait, unless the deadline ended that wait.
+    /// Returns `waited`, or an error if the child was killed at the deadline.
     fn check<T>(self, waited: io::Result<T>) -> io::Result<T> {
         drop(self.cancel);
         match self.watchdog.join() {
@@ -48,7 +48,7 @@ impl Deadline {
 
 /// [`Command::output`] with a deadline.
 pub trait OutputInTime {
-    /// Runs the command without input and collects what it prints.
+    /// Runs the command without input and collects its output.
     fn output_in_time(&mut self) -> io::Result<Output>;
 }
 
@@ -61,7 +61,7 @@ impl OutputInTime for Command {
 
 /// [`Child::wait`] with a deadline.
 pub trait WaitInTime {
-    /// Waits for the process to end.
+    /// Waits for the process to exit.
     fn wait_in_time(&mut self) -> io::Result<ExitStatus>;
 }
 

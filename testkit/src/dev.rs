@@ -31,7 +31,7 @@ impl Shape {
         self.shards * (1 + self.replicas)
     }
 
-    /// A value for `--port` at which all ports of such a cluster are free.
+    /// Returns a value for `--port` at which all ports of a cluster of this shape are free.
     pub fn free_base(self) -> io::Result<u16> {
         free_ports(&Vec::from_iter((0..self.nodes()).chain(META_OFFSET..META_OFFSET + self.meta)))
     }
@@ -50,12 +50,12 @@ pub struct DevCluster {
 }
 
 impl DevCluster {
-    /// Starts one and waits until it is ready; `args` come after the usual ones.
+    /// Starts a cluster and waits until it is ready. `args` follow the default arguments.
     pub fn start(shape: Shape, args: &[&str]) -> io::Result<Self> {
         Self::start_program(capstan_binary()?, shape, args)
     }
 
-    /// The same with another build.
+    /// Like [`DevCluster::start`], with `binary` as the `capstan` executable.
     pub fn start_program(binary: PathBuf, shape: Shape, args: &[&str]) -> io::Result<Self> {
         let (root, base) = (tempfile::tempdir()?, shape.free_base()?);
         let Shape { shards, replicas, meta } = shape;
@@ -69,95 +69,95 @@ impl DevCluster {
         Ok(cluster)
     }
 
-    /// Starts it again on its directory, after [`DevCluster::stop`], and waits until it is ready.
+    /// Restarts the cluster in its directory after [`DevCluster::stop`], and waits until it is ready.
     pub fn restart(&mut self) -> io::Result<()> {
         self.restart_with(&self.args.clone())
     }
 
-    /// The same with these flags instead of those of the first start.
+    /// Like [`DevCluster::restart`], with `args` instead of the flags of the first start.
     pub fn restart_with(&mut self, args: &[String]) -> io::Result<()> {
         self.process = spawn(self.binary(), self.root.path(), args)?;
         self.process.await_output("ready after")
     }
 
-    /// Stops it as Ctrl-C does, and waits until it has exited.
+    /// Stops the cluster as Ctrl-C does, and waits until it has exited.
     pub fn stop(&mut self) -> io::Result<()> {
         self.process.stop(Signal::INT);
         Ok(())
     }
 
-    /// Runs a subcommand against it.
+    /// Runs a subcommand against the cluster.
     pub fn verb(&self, args: &[&str]) -> io::Result<Output> {
         self.verb_command(args).output_in_time()
     }
 
-    /// A subcommand against it that is not started yet.
+    /// Returns the command for a subcommand against the cluster, without starting it.
     #[must_use]
     pub fn verb_command(&self, args: &[&str]) -> Command {
         self.admin.command(args)
     }
 
-    /// The process that serves on each port, as `DIR/pids` has it now.
+    /// Returns the id of the process that serves each port, read from `DIR/pids`.
     #[must_use]
     pub fn serving(&self) -> BTreeMap<u16, u32> {
         pids_by_port(&self.dir().join("pids"))
     }
 
-    /// The process that serves on this port.
+    /// Returns the id of the process that serves `port`.
     #[must_use]
     pub fn pid_at(&self, port: u16) -> Option<u32> {
         self.serving().get(&port).copied()
     }
 
-    /// The supervisor of each data node, as `DIR/supervisors` has it now.
+    /// Returns the process id of each data node's supervisor, read from `DIR/supervisors`.
     #[must_use]
     pub fn supervisors(&self) -> BTreeMap<u16, u32> {
         pids_by_port(&self.dir().join("supervisors"))
     }
 
-    /// What a server has logged: `node-PORT`, `meta-ID`.
+    /// Returns the log of a server, which is named `node-PORT` or `meta-ID`.
     #[must_use]
     pub fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.dir().join(format!("logs/{name}.log"))).unwrap_or_default()
     }
 
-    /// The client ports of the data nodes.
+    /// Returns the client ports of the data nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<SocketAddr> {
         (0..self.shape.nodes()).map(|at| local(self.base + at)).collect()
     }
 
-    /// The peer ports of the data nodes.
+    /// Returns the peer ports of the data nodes.
     #[must_use]
     pub fn peers(&self) -> Vec<SocketAddr> {
         self.nodes().iter().map(|node| local(node.port() + PEER_OFFSET)).collect()
     }
 
-    /// The meta servers.
+    /// Returns the addresses of the meta servers.
     #[must_use]
     pub fn meta(&self) -> Vec<SocketAddr> {
         (0..self.shape.meta).map(|at| local(self.base + META_OFFSET + at)).collect()
     }
 
-    /// The binary that it runs.
+    /// Returns the path of the cluster's `capstan` binary.
     #[must_use]
     pub fn binary(&self) -> &Path {
         &self.admin.binary
     }
 
-    /// The directory of the cluster.
+    /// Returns the directory of the cluster.
     #[must_use]
     pub fn dir(&self) -> PathBuf {
         self.root.path().join("cluster")
     }
 
-    /// The file with the cluster secret that `capstan dev` made.
+    /// Returns the file with the cluster secret that `capstan dev` generated.
     #[must_use]
     pub fn secret_file(&self) -> PathBuf {
         self.dir().join("secret")
     }
 
-    /// What `capstan dev` has printed since its last start.
+    /// Returns the output of `capstan dev` since its last start.
     #[must_use]
     pub fn output(&self) -> String {
         self.process.output()

@@ -48,20 +48,20 @@ impl Block {
     }
 }
 
-/// Binds without listening: a child that another thread starts just now keeps the socket for a moment, and a
-/// listening one would keep the port's owner out.
+/// Binds `port` without listening. A child that another thread is spawning inherits the socket for a moment,
+/// and a listening socket would then keep the real server from binding the port.
 fn bind(port: u16) -> io::Result<()> {
     let socket = tokio::net::TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind(local(port))
 }
 
-/// A free port whose peer port is free too.
+/// Returns a free port whose peer port is free too.
 pub fn free_port() -> io::Result<u16> {
     free_ports(&[0])
 }
 
-/// A base port such that the ports at these offsets, which are below 100, and their peer ports are free.
+/// Returns a base port such that the ports at `offsets` (each below 100) and their peer ports are free.
 pub fn free_ports(offsets: &[u16]) -> io::Result<u16> {
     static RESERVED: parking_lot::Mutex<Vec<Block>> = parking_lot::Mutex::new(Vec::new());
     let mut reserved = RESERVED.lock();
@@ -79,13 +79,13 @@ pub fn free_ports(offsets: &[u16]) -> io::Result<u16> {
     Err(io::Error::other(format!("no block of {BLOCK} ports has the offsets {offsets:?} free")))
 }
 
-/// A port of 127.0.0.1.
+/// Returns the address `127.0.0.1:port`.
 #[must_use]
 pub fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// The port of `HOST:PORT`.
+/// Returns the port of `HOST:PORT`.
 #[must_use]
 pub fn port_of(address: &str) -> u16 {
     address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("HOST:PORT")

@@ -33,12 +33,12 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command as it is.
+    /// Starts `command` unchanged.
     pub fn spawn(command: &mut Command) -> io::Result<Self> {
         Ok(Self { child: command.spawn()?, stop_with: Signal::KILL, log: Default::default() })
     }
 
-    /// Starts a command without input, and appends what it prints to a file.
+    /// Starts `command` without input, and appends its output to the file `log`.
     pub fn logged(command: &mut Command, log: PathBuf) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(&log)?;
         let log = (log, file.metadata()?.len() as usize);
@@ -46,43 +46,42 @@ impl Process {
         Ok(Self { child, stop_with: Signal::KILL, log })
     }
 
-    /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it has printed to its log.
+    /// Returns the output that this process has written to its log.
     #[must_use]
     pub fn output(&self) -> String {
         let all = std::fs::read(&self.log.0).unwrap_or_default();
         String::from_utf8_lossy(all.get(self.log.1..).unwrap_or_default()).into_owned()
     }
 
-    /// Whether it has exited.
+    /// Returns whether the process has exited.
     pub fn has_ended(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Sends it a signal, unless it has exited.
+    /// Sends a signal to the process, unless it has exited.
     pub fn signal(&mut self, which: Signal) {
         if !self.has_ended() {
             signal(self.pid(), which);
         }
     }
 
-    /// Waits until it exits. The test fails if it does not.
+    /// Waits until the process exits. The test fails if it does not exit before the deadline.
     pub fn wait(&mut self) -> ExitStatus {
         self.child.wait_in_time().expect("the process exits")
     }
 
-    /// Sends it a signal, and waits until it exits.
+    /// Sends a signal to the process, and waits until it exits.
     pub fn stop(&mut self, with: Signal) -> ExitStatus {
         self.signal(with);
         self.wait()
     }
 
-    /// Retries until an attempt succeeds. Fails with the process' output if it exits or the time is over.
+    /// Retries until an attempt succeeds. Fails with the process' output if it exits or `limit` elapses.
     pub fn await_ready<T>(
         &mut self,
         limit: Duration,
@@ -94,7 +93,7 @@ impl Process {
             .map_err(|why| io::Error::other(format!("{why}; its output:\n{}", self.output())))
     }
 
-    /// Waits until it has printed a text.
+    /// Waits until the output of the process contains `text`.
     pub fn await_output(&mut self, text: &str) -> io::Result<()> {
         self.await_ready(LIMIT, |process| match process.output().contains(text) {
             true => Ok(()),
@@ -125,32 +124,32 @@ pub fn signal(pid: u32, signal: Signal) {
     try_signal(pid, signal).expect("a process of this test");
 }
 
-/// Sends SIGSTOP, and waits until no thread of the process runs: the signal takes time, and the process goes
-/// on meanwhile.
+/// Sends SIGSTOP, and waits until all threads of the process have stopped. The process keeps running for a
+/// moment after the signal is sent.
 pub fn pause(pid: u32) {
     signal(pid, Signal::STOP);
     until("the process is stopped", || is_stopped(pid));
 }
 
-/// The state letter in a `stat` file of `/proc`.
+/// Returns the state letter in a `stat` file of `/proc`.
 fn state(stat: impl AsRef<Path>) -> Option<char> {
     std::fs::read_to_string(stat).ok()?.rsplit_once(") ")?.1.chars().next()
 }
 
-/// Whether every thread of a process is stopped.
+/// Returns whether every thread of a process is stopped.
 #[must_use]
 pub fn is_stopped(pid: u32) -> bool {
     let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     threads.filter_map(|thread| state(thread.ok()?.path().join("stat"))).all(|state| state == 'T')
 }
 
-/// Whether a process runs. A zombie does not.
+/// Returns whether a process exists and is not a zombie.
 #[must_use]
 pub fn alive(pid: u32) -> bool {
     state(format!("/proc/{pid}/stat")).is_some_and(|state| !matches!(state, 'Z' | 'X'))
 }
 
-/// A process and its descendants, parents first.
+/// Returns the ids of a process and its descendants, parents first.
 #[must_use]
 pub fn process_tree(pid: u32) -> Vec<u32> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
@@ -160,20 +159,20 @@ pub fn process_tree(pid: u32) -> Vec<u32> {
     std::iter::once(pid).chain(children.flat_map(process_tree)).collect()
 }
 
-/// Our binary: `CAPSTAN_BIN`, else the one beside the test executable.
+/// Returns the path of the `capstan` binary: `CAPSTAN_BIN` if set, else the one beside the test executable.
 pub fn capstan_binary() -> io::Result<PathBuf> {
     if let Some(path) = std::env::var_os("CAPSTAN_BIN").filter(|p| !p.is_empty()) {
         return Ok(path.into());
     }
     let exe = std::env::current_exe()?;
-    // A program lies in target/<profile> like capstan itself, a test in target/<profile>/deps.
+    // Programs, including capstan, are in `target/<profile>`, and tests are in `target/<profile>/deps`.
     let mut beside = exe.ancestors().skip(1).take(2).map(|dir| dir.join("capstan"));
     beside.find(|path| path.is_file()).ok_or_else(|| {
         io::Error::other("no capstan binary: build it first (cargo build), or name it in CAPSTAN_BIN")
     })
 }
 
-/// Our binary with these arguments and [`IGNORE_DISK_STALLS`].
+/// Returns a command that runs `capstan` with `args` and [`IGNORE_DISK_STALLS`].
 #[must_use]
 pub fn capstan(args: &[&str]) -> Command {
     let mut command = Command::new(capstan_binary().expect("the capstan binary"));
@@ -181,7 +180,7 @@ pub fn capstan(args: &[&str]) -> Command {
     command
 }
 
-/// A program on the PATH.
+/// Finds `program` on the PATH.
 #[must_use]
 pub fn on_path(program: impl AsRef<OsStr>) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
@@ -222,48 +221,47 @@ impl Server {
         Ok(Self { process, address, dir })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the server listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    /// The directory of its log and data.
+    /// Returns the directory of the server's log and data.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A new connection to it.
+    /// Opens a new connection to the server.
     pub fn connect(&self) -> io::Result<Wire> {
         Wire::connect(self.address)
     }
 
-    /// What it has printed.
+    /// Returns the server's output so far.
     #[must_use]
     pub fn output(&self) -> String {
         self.process.output()
     }
 
-    /// Waits until it exits, and returns whether the exit code is 0.
+    /// Waits until the server exits, and returns whether the exit code is 0.
     pub fn ends_well(&mut self) -> bool {
         self.process.wait().success()
     }
 }
 
-/// A standalone node without automatic dumps, with these additional flags.
+/// Starts a standalone node without automatic dumps. `settings` are additional flags.
 pub fn capstan_node(settings: &[&str]) -> io::Result<Server> {
     capstan_node_in(Path::new("data"), &[&["--save", ""], settings].concat())
 }
 
-/// A standalone node with the default of `save`, on a data directory that may outlive it. If it refuses to
-/// start, the error has its output.
+/// Starts a standalone node with the default `save` setting, in a data directory that may outlive it. If the
+/// node refuses to start, the error contains its output.
 pub fn capstan_node_in(dir: &Path, settings: &[&str]) -> io::Result<Server> {
     Server::start(&capstan_binary()?, |port, own| {
         let (port, dir) = (port.to_string(), own.join(dir).display().to_string());
@@ -272,7 +270,7 @@ pub fn capstan_node_in(dir: &Path, settings: &[&str]) -> io::Result<Server> {
     })
 }
 
-/// Redis without persistence, with these additional flags.
+/// Starts Redis without persistence. `settings` are additional flags.
 pub fn redis_server(program: &Path, settings: &[&str]) -> io::Result<Server> {
     Server::start(program, |port, dir| {
         let (port, dir) = (port.to_string(), dir.display().to_string());

@@ -22,25 +22,25 @@ impl Talk {
         self.0.send(&encode(&line.split(' ').collect::<Vec<_>>())).expect("connected");
     }
 
-    /// The next reply or push as one line, without the lengths of its strings.
+    /// Returns the next reply or push as one line, without the lengths of its strings.
     pub fn hear(&mut self) -> String {
         let text = String::from_utf8_lossy(&self.0.reply().expect("it answers")).into_owned();
         text.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
     }
 
-    /// Both.
+    /// Sends a command, and returns its reply as [`Talk::hear`] does.
     pub fn ask(&mut self, line: &str) -> String {
         self.say(line);
         self.hear()
     }
 }
 
-/// What a node answers on a connection of its own.
+/// Sends a command on a new connection, and returns the reply.
 pub fn ask(port: u16, line: &str) -> String {
     Talk::to(port).ask(line)
 }
 
-/// A key of a slot, whatever is appended to it.
+/// Returns a key in `slot`. It is a hash tag, so it stays in `slot` with any suffix.
 #[must_use]
 pub fn key_in(slot: u16) -> String {
     let mut keys = (0..u32::MAX).map(|n| format!("{{{n}}}"));
@@ -55,13 +55,13 @@ pub struct Routed {
 }
 
 impl Routed {
-    /// A client that knows the node at `HOST:PORT`.
+    /// Creates a client that starts from the node at `seed` (`HOST:PORT`).
     #[must_use]
     pub fn of(seed: &str) -> Self {
         Self { seed: seed.parse().expect("HOST:PORT"), owners: BTreeMap::new(), connections: BTreeMap::new() }
     }
 
-    /// The reply, as [`Wire::tell`] returns it, to a command whose second word is its key.
+    /// Sends a command whose second word is its key, and returns the reply as [`Wire::tell`] does.
     pub fn ask(&mut self, line: &str) -> String {
         let slot = Slot::of_key(line.split(' ').nth(1).expect("a key").as_bytes());
         let mut last = Ok(String::new());

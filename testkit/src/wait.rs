@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Timeout for a condition that is expected to become true, even on a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Polls until there is a value, or the time is over.
+/// Calls `poll` until it returns a value. Returns `None` if `limit` elapses first.
 pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
     let start = RealClock.boot();
     loop {
@@ -17,20 +17,21 @@ pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Opti
         if found.is_some() || waited > limit {
             return found;
         }
-        // The pause grows to 5 ms. It is longer after a costly poll: one that starts a process would take a
-        // core from the servers.
+        // The pause grows to 5 ms. It is longer after a costly poll, because a poll that starts a process
+        // would otherwise take a core from the servers.
         std::thread::park_timeout(
             cost.clamp(waited.min(Duration::from_millis(5)), Duration::from_millis(50)),
         );
     }
 }
 
-/// Polls until a condition holds or the time is over, and returns whether it held.
+/// Polls until a condition holds or `limit` elapses, and returns whether the condition held.
 pub fn wait_until(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
     wait_for(limit, || holds().then_some(())).is_some()
 }
 
-/// Retries until an attempt succeeds or the time is over. The error then has `what` and the last failure.
+/// Retries until an attempt succeeds. If `limit` elapses first, the error contains `what` and the last
+/// failure.
 pub fn try_until<T>(
     limit: Duration,
     what: &str,
@@ -41,7 +42,7 @@ pub fn try_until<T>(
         .ok_or_else(|| io::Error::other(format!("{what} within {limit:?}: {last}")))
 }
 
-/// Polls until there is a value. The test fails if there is none within [`LIMIT`].
+/// Calls `poll` until it returns a value. The test fails if there is none within [`LIMIT`].
 #[track_caller]
 pub fn eventually<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
     let Some(found) = wait_for(LIMIT, poll) else { panic!("never: {what}") };

@@ -20,12 +20,12 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Connects.
+    /// Connects with [`LIMIT`] as the timeout.
     pub fn connect(to: SocketAddr) -> io::Result<Self> {
         Self::with_timeout(to, LIMIT)
     }
 
-    /// The same with another timeout for connecting, reading and writing.
+    /// Connects with `timeout` for connecting, reading and writing.
     pub fn with_timeout(to: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&to, timeout)?;
         stream.set_nodelay(true)?;
@@ -60,12 +60,12 @@ impl Wire {
         Ok(String::from_utf8_lossy(shown).trim_end().to_owned())
     }
 
-    /// The bytes of the next reply.
+    /// Returns the bytes of the next reply.
     pub fn reply(&mut self) -> io::Result<Vec<u8>> {
         Ok(self.next_reply()?.1.to_vec())
     }
 
-    /// The next reply as a value.
+    /// Returns the next reply as a value.
     pub fn value(&mut self) -> io::Result<Value> {
         Ok(self.next_reply()?.0)
     }
@@ -92,19 +92,19 @@ impl Wire {
     }
 }
 
-/// [`Wire::tell`] on a connection of its own.
+/// Calls [`Wire::tell`] on a new connection.
 pub fn tell(to: SocketAddr, line: &str) -> io::Result<String> {
     Wire::connect(to)?.tell(line)
 }
 
-/// A command as an array of bulk strings.
+/// Encodes a command as an array of bulk strings.
 pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_command(args, &mut bytes);
     bytes
 }
 
-/// The inside of an integer or bulk reply as a number.
+/// Parses the content of an integer or bulk reply as a number.
 #[must_use]
 pub fn number(reply: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(reply).ok()?;

@@ -262,7 +262,7 @@ fn a_member_that_lost_its_dir_is_replaced_and_one_is_added_and_removed() {
     let told = wait_until(LIMIT, || group.log(&meta_name(lost)).contains("capstan meta members replace"));
     assert!(
         told,
-        "an empty folder in the place of a member does not say what to do: {}",
+        "a member with an empty directory does not print what to do: {}",
         group.log(&meta_name(lost))
     );
     let operator = Operator::of(&group);

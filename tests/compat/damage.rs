@@ -53,7 +53,7 @@ fn names(dir: &Path, beginning: &str) -> BTreeSet<String> {
     all.filter(|it| it.starts_with(beginning)).collect()
 }
 
-/// The same list as a node's own files, as a dump, and as an append-only folder.
+/// Stores the same list in three forms: a node's own files, a dump, and an append-only directory.
 fn prepare(top: &Path) {
     let (own, appended) = (top.join("own"), top.join("appended/appendonlydir"));
     let push = |node: &Server, part: usize| {
@@ -92,8 +92,8 @@ fn prepare(top: &Path) {
     .expect("written");
 }
 
-/// For a row of the table: which of the three, a folder in it, how the file's name begins, and how many newer
-/// ones there are.
+/// Locates the file that a row of the table describes. Returns which of the three forms has it, its
+/// subdirectory, the prefix of its name, and the number of newer files with that prefix.
 fn place(row: &str) -> (&'static str, &'static str, &'static str, usize) {
     match row {
         "`identity`" => ("own", "", "identity", 0),

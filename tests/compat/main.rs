@@ -60,7 +60,7 @@ macro_rules! scripts {
         fn every_script_is_listed() {
             let listed = [$($file),*];
             let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/scripts");
-            for entry in std::fs::read_dir(dir).expect("the folder of scripts") {
+            for entry in std::fs::read_dir(dir).expect("the directory of scripts") {
                 let name = entry.expect("an entry").file_name().into_string().expect("a name in UTF-8");
                 assert!(listed.contains(&name.as_str()), "{name} is not in the list of compat/main.rs");
             }

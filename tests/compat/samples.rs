@@ -53,7 +53,7 @@ fn check_directory(dir: &Path) {
             }
         }
     }
-    assert!(read > 0, "the folder holds no file");
+    assert!(read > 0, "the directory has no files");
     println!("{read} files read, {compared} values compared");
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn until_shown(at: SocketAddr, lines: &[&str]) {
     assert!(wait_until(LIMIT, || is_so(ask(at, "INFO"))), "{lines:?}\n{}", ask(at, "INFO"));
 }
 
-/// Copies a file or a folder.
+/// Copies a file or a directory.
 pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(utility("cp").arg("-rT").args([from, to]).status().expect("cp runs").success());
 }

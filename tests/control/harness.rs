@@ -337,7 +337,7 @@ impl Node {
         self.running.is_finished()
     }
 
-    /// Returns when it has ended by itself and its folder is free, and why.
+    /// Waits until the node has exited by itself and its directory is unlocked, and returns the reason.
     pub(crate) async fn ended(self) -> Result<(), ControlError> {
         let why =
             tokio::time::timeout(LIMIT, self.running).await.expect("it ends").expect("it does not panic");
@@ -345,12 +345,12 @@ impl Node {
         why
     }
 
-    /// Ends it as a process ends, and waits until its folder is free.
+    /// Stops the node as if its process exited, and waits until its directory is unlocked.
     pub(crate) async fn stop(mut self) {
         self.end().await;
     }
 
-    /// The same for a node that is looked at afterwards.
+    /// Like `stop`, but the node can still be inspected afterwards.
     pub(crate) async fn end(&mut self) {
         self.core.engine.stopping.begin();
         let ended = tokio::time::timeout(LIMIT, &mut self.running).await.expect("it ends");
@@ -362,5 +362,5 @@ impl Node {
 /// What a node was writing when it ended, a process would have finished or not begun.
 async fn is_free(core: &NodeCore) {
     let dir = core.engine.config.text(Key::Dir);
-    until("its folder is free", || DataDir::open(&Env::real(), &dir).is_ok()).await;
+    until("its directory is unlocked", || DataDir::open(&Env::real(), &dir).is_ok()).await;
 }

@@ -89,7 +89,7 @@ async fn hung_disk_is_reported_and_blocks_neither_lease_nor_new_versions() {
     disk.go_on();
     let newest = Arc::clone(&node.core.engine.topology());
     node.stop().await;
-    // The newest state is what the disk gets when it moves again, if the node still lives then.
+    // The newest state is written only if the node is still running when the disk resumes.
     let kept = DataDir::open(&Env::real(), &dir.path().join("node").to_string_lossy());
     let kept = kept.expect("free").cluster_state().expect("whole").expect("written");
     assert!(kept.topology.version <= newest.version);

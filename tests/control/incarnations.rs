@@ -8,7 +8,7 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::NodeRow;
 
-/// The registration of a life, as its process sent it from its folder.
+/// Returns the registration that an incarnation sends from the directory recorded in `row`.
 fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) -> v1::RegisterRequest {
     v1::RegisterRequest {
         node: row.id.0.to_vec().into(),
@@ -32,12 +32,12 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
     let first = Node::start(&metas, directory.clone());
     let id = first.registered().await;
     metas.give_all_slots(id).await;
-    until("the first life serves", || first.serves() && first.owns(0)).await;
+    until("the first incarnation serves", || first.serves() && first.owns(0)).await;
     let old = first.core.engine.topology().nodes[&id].clone();
     first.stop().await;
     let second = Node::start(&metas, directory);
     second.registered().await;
-    until("the second life serves", || second.serves() && second.owns(0)).await;
+    until("the second incarnation serves", || second.serves() && second.owns(0)).await;
     // So that the leader has nothing of its own to write down meanwhile.
     until("the level is raised", || second.core.engine.topology().level == Level::NEWEST).await;
     let is_recorded = || second.core.engine.topology().nodes[&id].holding != Default::default();
@@ -50,11 +50,11 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
     elsewhere.place.machine = "elsewhere".into();
 
     for late in [
-        // The first life's own request, sent again.
+        // A duplicate of the first incarnation's request.
         registration(&old, old.incarnation.token, None),
-        // That of a life between the two, which knew the first and died before it was heard.
+        // From an incarnation between the two, which knew of the first and died before its request arrived.
         registration(&old, SpawnToken([0xaa; 16]), Some(&old.incarnation)),
-        // That of one which never heard of any.
+        // From an incarnation that knows of no earlier one.
         registration(&old, SpawnToken([0xbb; 16]), None),
         registration(&elsewhere, SpawnToken([0xcc; 16]), Some(&old.incarnation)),
     ] {
@@ -62,7 +62,7 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
         assert_eq!(reply.rejected_code, "STALEINCARNATION", "{reply:?}");
         let present =
             reply.current.map(|incarnation| Incarnation::try_from(incarnation).expect("an incarnation"));
-        assert_eq!(present, Some(before.nodes[&id].incarnation), "it is told who lives");
+        assert_eq!(present, Some(before.nodes[&id].incarnation), "the reply names the current one");
         assert!(!metas.dead(id, SpawnToken::from_slice(&late.token).expect("a token")).await.known);
     }
     // Whatever they had done would be seen before this.
@@ -92,7 +92,7 @@ async fn running_node_recorded_as_ended_exits_for_its_next_incarnation() {
     );
     // A supervisor starts the next worker at once.
     let next = Node::start(&metas, directory);
-    until("the next life is registered", || {
+    until("the next incarnation is registered", || {
         next.core
             .engine
             .topology()

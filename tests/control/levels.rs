@@ -75,7 +75,7 @@ impl Raft for Port {
             }
             _ => return Err(Status::unavailable("it stays behind")),
         }
-        // Its folder, and that it is a new one. It has never heard of levels.
+        // A `ServerStatus` with only `store` and `pristine`: this server predates feature levels.
         let body = [&[0x0a_u8, 16][..], &[9; 16], &[0x18, 1]].concat();
         Ok(Response::new(v1::Envelope { version, kind, body: body.into() }))
     }

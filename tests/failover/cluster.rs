@@ -221,8 +221,8 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait_until_served(before, |now| now.primary != before.primary)
     }
 
-    /// The same where the primary's next life may be back in time, and have more on its disk than its replica
-    /// has.
+    /// Waits until the shard is served in a new epoch. The primary may be the same node, if it restarts in
+    /// time and has more on its disk than its replica has.
     fn wait_for_another_epoch(&self, before: &Shard) -> Shard {
         self.wait_until_served(before, |now| now.epoch != before.epoch)
     }

@@ -38,11 +38,11 @@ fn keys(port: u16) -> i64 {
     ask(port, "DBSIZE")[1..].parse().expect("a number")
 }
 
-/// Kills a worker whose next life finds nothing on its disk.
+/// Kills a worker and deletes its data, so that its next incarnation starts empty.
 fn kill_with_its_data(cluster: &Cluster, port: u16) {
     let worker = cluster.worker(port);
     pause(worker);
-    // A young life may not have made the folder yet.
+    // A worker that has just started may not have created the directory yet.
     let _ = std::fs::remove_dir_all(cluster.0.dir().join(format!("node-{port}/data")));
     signal(worker, Signal::KILL);
 }
@@ -66,8 +66,8 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
     let outcome = load.finish();
     assert_eq!((outcome.lost(), outcome.unknown), (0, 0), "{outcome:?}");
     let (wanted, values) = (keys(shard.primary), counters(shard.primary));
-    // It may have every key and still lack increments: then the primary's next life would have more, and lead
-    // again.
+    // The replica may have every key and still lack increments. The primary's next incarnation would then
+    // have more data, and be promoted again.
     let mut last = Talk::to(shard.primary);
     assert_eq!(last.ask("SET key-0 last"), "+OK");
     cluster.wait("the replica has every write", || last.ask("WAIT 1 1000") == ":1");
@@ -86,7 +86,8 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
     let incarnation = cluster.node(replica).incarnation;
     kill_with_its_data(&cluster, replica);
     cluster.wait_for_restart(replica, incarnation);
-    // With the answer the primary knows of that life, too: for a dead replica it would not wait.
+    // Once this is answered, the primary also knows the replica's new incarnation. It would not wait for a
+    // dead replica.
     assert_eq!(ask(shard.primary, "CONFIG SET hold-limit 5000"), "+OK");
     signal(cluster.worker(shard.primary), Signal::TERM);
     let after = cluster.wait_for_another_primary(&shard);

@@ -16,7 +16,8 @@ fn a_primary_killed_under_load_is_replaced_at_once_on_its_exit_report() {
     let (node, worker) = (cluster.node(before.primary), cluster.worker(before.primary));
     let killed = now();
     signal(worker, Signal::KILL);
-    // Its next life wins, if that has read more from its disk by the time that the replica answers.
+    // The worker's next incarnation is promoted if it has loaded more than the replica has, by the time the
+    // replica answers.
     let after = cluster.wait_for_another_epoch(&before);
     cluster.wait("the next worker", || cluster.worker(before.primary) != worker);
     cluster.wait_until_whole();
@@ -70,7 +71,7 @@ fn a_primary_killed_with_its_supervisor_is_proved_dead_by_its_restart() {
     let outcome = load.finish();
     outcome.say_silence("both-killed", &before, killed);
     let proved = |event: &Event| event.evidence.contains("holds the directory lock");
-    assert!(cluster.history().iter().any(proved), "death-needs-proof by the folder's lock");
+    assert!(cluster.history().iter().any(proved), "death-needs-proof by the directory lock");
     cluster.nobody_served_twice();
 }
 

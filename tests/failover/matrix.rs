@@ -219,7 +219,7 @@ impl Matrix {
     }
 }
 
-/// SIGKILL for a worker; returns when its next life is on record.
+/// Kills a worker with SIGKILL, and waits until its next incarnation has registered.
 fn kill(cluster: &Wired, port: u16) {
     let (worker, incarnation) = (cluster.worker(port), cluster.node(port).incarnation);
     signal(worker, Signal::KILL);

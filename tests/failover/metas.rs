@@ -51,7 +51,8 @@ fn a_primary_that_dies_without_a_quorum_is_replaced_when_the_meta_servers_are_ba
     load.wait_for(500);
     let outcome = load.finish();
     outcome.say_silence("no-quorum-then-back", &before, back);
-    // By its supervisor's word or by the next life in its folder, whichever reaches the new leader first.
+    // The proof is the supervisor's report or the next incarnation's directory lock, whichever reaches the
+    // new leader first.
     let proved = |event: &Event| {
         ["supervisor saw", "holds the directory lock"].iter().any(|proof| event.evidence.contains(proof))
     };

@@ -48,8 +48,8 @@ fn a_move_ends_whoever_of_the_two_primaries_is_killed_meanwhile() {
         let begin = || cluster.verb(&["move-slots", "1", "2", "--count", "1500", "--no-wait"]);
         cluster.wait("the slots begin to move", || begin().status.success());
         signal(cluster.worker(before.primary), Signal::KILL);
-        // The slots may have moved by then. Its next life leads again if that has more on disk than its
-        // replica has applied.
+        // The slots may have moved by then. The primary's next incarnation is promoted if it has more on disk
+        // than its replica has applied.
         let leads =
             |shard: &Shard| shard.number == before.number && shard.epoch > before.epoch && shard.serving;
         cluster.wait("the next primary", || cluster.shards().iter().any(leads));

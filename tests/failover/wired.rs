@@ -114,12 +114,12 @@ impl Wired {
         port
     }
 
-    /// Starts a data node that does not run, in its folder.
+    /// Starts a stopped data node in its existing directory.
     pub(crate) fn start_again(&mut self, port: u16) {
         self.start_with(port, &[]);
     }
 
-    /// The same with more flags.
+    /// Like `start_again`, with additional flags.
     pub(crate) fn start_with(&mut self, port: u16, flags: &[&str]) {
         let name = node_name(port);
         let mut command = capstan(&["node", "--port", &port.to_string(), "--bind", "127.0.0.1"]);
@@ -272,7 +272,7 @@ impl Wired {
         let struck = now();
         workers.iter().for_each(|pid| signal(*pid, Signal::KILL));
         metas.iter_mut().for_each(|meta| meta.signal(Signal::KILL));
-        // The last thread of a process lets go of its folder and its ports.
+        // A process releases its directory and its ports only when its last thread exits.
         let threads = |pid| std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         self.wait("the workers have ended", || workers.iter().all(|pid| !alive(*pid) && threads(*pid) <= 1));
         ports.iter().for_each(|port| drop(self.fleet.take_node(*port)));
@@ -293,7 +293,7 @@ impl Wired {
         self.devices.get(&node_name(port))
     }
 
-    /// The folder of a data node.
+    /// Returns the directory of a data node.
     pub(crate) fn dir(&self, port: u16) -> PathBuf {
         self.fleet.path(&node_name(port))
     }

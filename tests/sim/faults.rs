@@ -207,7 +207,7 @@ impl World {
         let death = Death { node, token: incarnation.token, registered: true, exit: None };
         let at = self.cut_off_until.get(machine).copied().unwrap_or(0).max(ms + 1);
         self.later(at, DriverAction::ReportDeath(death));
-        // The same word once more, when the next life may have taken the place of this one.
+        // A duplicate of the report, late enough that the next incarnation may have registered.
         self.later(at + LATE_REPORT_DELAY_MS, DriverAction::ReportDeath(death));
     }
 
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    /// The disk goes from one machine to the other while the first process lives on without knowing.
+    /// Moves a node's disk from machine `from` to machine `to`, while the old process keeps running unaware.
     pub(crate) fn start_spare(&mut self, node: usize, from: &str, to: &str) {
         if self.home(node) != from {
             return;

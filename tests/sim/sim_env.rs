@@ -159,13 +159,13 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// What a process on this machine touches the world through; `life` counts the processes, each of which
-    /// draws other numbers.
+    /// Returns the `Env` of a process on this machine. `incarnation` numbers the processes, so that each gets
+    /// different random numbers.
     pub(crate) fn env(&self, now: &Now, disk: &MemDisk, incarnation: u64, rules: Rules) -> Env {
         self.env_with_files(now, (disk, None), incarnation, rules)
     }
 
-    /// The same with large files, for a data node's log and checkpoints.
+    /// Like `env`, with the large files for a data node's WAL and checkpoints.
     pub(crate) fn env_with_files(
         &self,
         now: &Now,

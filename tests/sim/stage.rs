@@ -157,7 +157,7 @@ impl Stage {
         self.shared.lock().processes.get(machine).map(|process| Arc::clone(&process.core))
     }
 
-    /// The life that runs on a machine, once it is registered.
+    /// Returns the node and incarnation that run on `machine`, or `None` if none has registered.
     pub(crate) fn incarnation(&self, machine: &str) -> Option<ProcessId> {
         self.shared.lock().processes.get(machine)?.incarnation()
     }
@@ -364,7 +364,7 @@ impl Shared {
         }
     }
 
-    /// The process of a node, in the life that the cluster knows.
+    /// Returns the process of the incarnation that the cluster state records for `node`.
     pub(crate) fn process_of(&self, node: NodeId) -> Option<&Process> {
         let row = self.checks.newest()?.nodes.get(&node)?;
         self.processes.values().find(|process| process.incarnation() == Some((node, row.incarnation)))

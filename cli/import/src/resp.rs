@@ -1,4 +1,5 @@
-//! Replies as the import sees them, and which errors it retries. The codec is [`capstan_resp_client`].
+//! Interprets replies for the import, and decides which errors are retried. The codec is
+//! [`capstan_resp_client`].
 
 use bytes::Bytes;
 use capstan_resp_client::{Value, encode_command};

@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, and what to do about it. Pure: `status` and `check` show the same judgement.
+//! Finds a cluster's problems, and the advice for each. Pure. `status` and `check` show the same findings.
 
 use super::finding::Finding;
 use super::in_sync;

@@ -82,7 +82,7 @@ fn rolling_restart_waits_for_another_and_keeps_its_plan_after_a_crash() {
     let (primary, replica) = (members(&topology, 1, "primary")[0], members(&topology, 1, "replica")[0]);
     let incarnation = |all: &Servers, address| node(&all.json(&["nodes"]), address)["incarnation"].clone();
     servers.kill_worker(replica);
-    servers.wait("its next life is well", |all| {
+    servers.wait("its next incarnation is healthy", |all| {
         incarnation(all, replica) == 2 && all.verb(&["status", "--check"]).0 == 0
     });
 

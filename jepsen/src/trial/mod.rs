@@ -72,7 +72,8 @@ impl Interrupt {
     }
 }
 
-/// Runs on the thread that lives longest, because the servers die with it. `dir` is for their files.
+/// Runs one trial and returns its history. `dir` is for the servers' files. Call it on the thread that exits
+/// last, because the servers die with that thread.
 pub(crate) async fn record(
     flags: &Flags,
     seed: u64,

@@ -105,7 +105,7 @@ async fn a_server_that_lost_its_dir_rejoins_only_under_a_new_id() {
     done(&mut asker).await;
     let members = asker.members().await.expect("a group");
     let row = members.members.iter().find(|member| member.id == lost).expect("it is still a member");
-    assert!(!row.reachable, "an empty folder is taken for the lost one");
+    assert!(!row.reachable, "an empty directory is taken for the lost one");
     let server = servers.iter().find(|server| server.config.id == lost).expect("it was there");
     let refused = asker.change(replace(lost, lost, server)).await.expect_err("a number is given once");
     assert!(refused.message().contains("used before"), "{refused}");

@@ -1,7 +1,8 @@
-//! The middle layers of the data node: settings, the log, the view of the cluster, and what consumes the log.
+//! The middle layers of the data node: settings, the replication log, the node's view of the cluster, and the
+//! consumers of the log.
 //!
-//! It knows neither commands nor the meta group. `docs/internals/architecture.md` has the order of the
-//! modules.
+//! This crate depends on neither the commands nor the connection to the meta group.
+//! `docs/internals/architecture.md` describes how the modules are layered.
 //!
 //! This crate is internal to Capstan and has no stable API. To start a node, use `capstan-node`.
 #![forbid(unsafe_code)]

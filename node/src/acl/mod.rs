@@ -1,10 +1,9 @@
-//! ACL users: who may log in, and what each may do. `commands/framework/permit.rs` checks commands against
-//! them.
+//! ACL users: their credentials and permissions. `commands/framework/permit.rs` checks commands against them.
 //!
-//! A standalone node changes its users itself. In a cluster they follow the cluster state
+//! A standalone node manages its own users. In a cluster, users come from the cluster state
 //! (`control/users.rs`), and are trusted only under a lease (`lease.rs`,
-//! docs/internals/decisions/0053-users-are-leased.md). A connection keeps its user, and asks once for each
-//! chunk of commands whether anything has changed.
+//! docs/internals/decisions/0053-users-are-leased.md). A connection caches its user, and checks for changes
+//! once per chunk of commands.
 
 pub mod catalog;
 mod disk;

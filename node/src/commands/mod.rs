@@ -10,8 +10,8 @@
 //! | `import` | loads the files of Redis, by running their commands |
 //!
 //! A command gets a context and its arguments. Reads record no effects; writes change data only through
-//! [`crate::store::Data::apply`] and [`crate::store::edit`]. What needs more than the row (arity, keys,
-//! routing, queueing in MULTI, memory limit) is done by `dispatch` before the function runs.
+//! [`crate::store::Data::apply`] and [`crate::store::edit`]. Before the function runs, `dispatch` handles
+//! arity, key extraction, routing, queueing in MULTI and the memory limit.
 
 pub(crate) mod cluster;
 mod families;

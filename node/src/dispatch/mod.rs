@@ -1,10 +1,10 @@
-//! From bytes that were read to replies that can be sent: the hot path, without any waiting.
+//! The hot path, which turns received bytes into replies and never waits.
 //!
-//! [`run`] takes the complete commands of a read in chunks: `batch` parses them, finds their rows, keys,
-//! slots and hashes, and prefetches what they will touch; `execute` takes them one by one through all checks
-//! and their lanes' locks; `commands/framework/invoke/call.rs` is how each is run, whoever asks for it. What
-//! cannot go on without waiting (a lane held by a long command, a full reply buffer, a command that belongs
-//! off the I/O workers) is handed back to the connection as a [`Step`].
+//! [`run`] processes the complete commands of one read in chunks. `batch` parses the commands, finds their
+//! table rows, keys, slots and hashes, and prefetches the memory that they will access. `execute` then checks
+//! each command and locks its lanes, and `commands/framework/invoke/call.rs` runs it. When dispatch would
+//! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run off the
+//! I/O workers), it returns a [`Step`] to the connection.
 
 mod batch;
 mod execute;

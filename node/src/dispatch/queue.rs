@@ -1,7 +1,7 @@
-//! MULTI's queue: what may enter it, and the lanes that EXEC needs for all of it at once.
+//! MULTI's queue: which commands may be queued, and which lanes EXEC must lock for them.
 //!
-//! The commands of the transaction family (`commands::server::transaction`) open, run and discard the queue;
-//! this file makes sure that EXEC runs with every lane that its commands, and its watched keys, live in.
+//! The transaction commands (`commands::server::transaction`) open, run and discard the queue. This file
+//! ensures that EXEC holds the lanes of all queued commands and all watched keys.
 
 use crate::commands::Flags;
 use crate::commands::framework::invoke::call::Call;

@@ -127,13 +127,13 @@ impl Fleet {
         nodes
     }
 
-    /// Takes a data node out, to stop it or to wait for it.
+    /// Removes a data node from the fleet and returns its process, for the caller to stop or wait for.
     #[track_caller]
     pub fn take_node(&mut self, port: u16) -> Process {
         self.take(&node_name(port))
     }
 
-    /// Returns the client ports of the data nodes that were started and not taken out.
+    /// Returns the client ports of the data nodes that were started and not removed.
     pub fn node_ports(&self) -> impl Iterator<Item = u16> {
         self.running.keys().filter_map(|name| name.strip_prefix("node-")?.parse().ok())
     }

@@ -37,7 +37,8 @@ impl Default for Fleet {
 }
 
 impl Fleet {
-    /// A fleet whose servers have a cluster secret, in the file `secret`. It is the same for all fleets.
+    /// Creates a fleet whose servers use the cluster secret in the file `secret`. All fleets use the same
+    /// secret.
     #[must_use]
     pub fn with_secret() -> Self {
         let mut fleet = Self::default();
@@ -46,13 +47,13 @@ impl Fleet {
         fleet
     }
 
-    /// The directory of all servers.
+    /// Returns the directory that contains the files of all servers.
     #[must_use]
     pub fn root(&self) -> &Path {
         self.root.path()
     }
 
-    /// An entry of that directory.
+    /// Returns the path of an entry in the fleet's directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.root().join(name)
@@ -69,19 +70,19 @@ impl Fleet {
         self.running.entry(name.to_owned()).or_insert(process)
     }
 
-    /// Takes a server out, to stop it or to wait for it.
+    /// Removes a server from the fleet and returns its process, for the caller to stop or wait for.
     #[track_caller]
     pub fn take(&mut self, name: &str) -> Process {
         self.running.remove(name).expect("the server was started")
     }
 
-    /// Subcommands against these meta servers.
+    /// Returns an [`Admin`] that runs subcommands against the given meta servers.
     #[must_use]
     pub fn admin(&self, meta: String) -> Admin {
         Admin { binary: capstan_binary().expect("the capstan binary"), meta, secret: self.secret.clone() }
     }
 
-    /// What all processes of this name have logged.
+    /// Returns the combined log of all processes that have run under this name.
     #[must_use]
     pub fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default()
@@ -91,7 +92,8 @@ impl Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         show_logs_on_failure(self.root());
-        // Orderly stops run side by side, and end before the meta servers do, whose names sort first.
+        // Graceful stops run concurrently. They must finish before the meta servers are dropped, which come
+        // first in the map.
         for process in self.running.values_mut().filter(|process| process.stop_with != Signal::KILL) {
             process.signal(process.stop_with);
         }
@@ -99,7 +101,7 @@ impl Drop for Fleet {
     }
 }
 
-/// The files of a directory that have this extension, in order.
+/// Returns the files in `dir` that have `extension`, sorted by name.
 #[must_use]
 pub fn files_in(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let all = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path());
@@ -109,7 +111,7 @@ pub fn files_in(dir: &Path, extension: &str) -> Vec<PathBuf> {
     files
 }
 
-/// The last lines of each log in a directory.
+/// Returns the last lines of each log in `dir`.
 #[must_use]
 pub fn log_tails(dir: &Path) -> String {
     let tail = |path: PathBuf| {
@@ -120,7 +122,7 @@ pub fn log_tails(dir: &Path) -> String {
     files_in(dir, "log").into_iter().map(tail).collect()
 }
 
-/// Prints them if the test is failing.
+/// Prints the last lines of each log in `dir` if the test is failing.
 #[allow(clippy::print_stderr)]
 pub(crate) fn show_logs_on_failure(dir: &Path) {
     if std::thread::panicking() {

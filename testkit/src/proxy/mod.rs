@@ -1,9 +1,9 @@
-//! Links that a test can cut: a relay in front of a port, which holds back every byte while its link is cut.
+//! Network links that a test can cut. A relay in front of a port withholds all bytes while their link is cut.
 //!
-//! As in a network that drops packets, nothing is closed by a cut: bytes that were sent wait, new connections
-//! open and stay silent, and after the cut all of it arrives. A relay knows whose connection it carries by
-//! asking the kernel which process has the other end; a connection of a process that nobody has named is
-//! never held back.
+//! As in a network that drops packets, a cut closes no connection: sent bytes wait, new connections open but
+//! carry no data, and everything is delivered once the link is restored. A relay finds out which server
+//! opened a connection by asking the kernel which process owns the other end. Connections of processes that
+//! were not passed to [`Cuts::name`] are never withheld.
 //!
 //! The caller gives each server a number, such as its client port, and uses that number in every rule.
 
@@ -68,25 +68,24 @@ impl Cuts {
         self.rules.lock().cut.insert(link);
     }
 
-    /// Mends every link.
+    /// Restores every link.
     pub fn mend(&self) {
         self.cut_only(&[]);
     }
 
-    /// Cuts these links, and in the same moment lets everything else go on.
+    /// Cuts `links`, and atomically restores all other traffic.
     pub fn cut_only(&self, links: &[Link]) {
         let mut rules = self.rules.lock();
         (rules.cut, rules.stop, rules.has_stopped) = (links.iter().copied().collect(), None, false);
         self.changed.notify_all();
     }
 
-    /// Where one data node sends these bytes to another, that direction of their connection stops before
-    /// them.
+    /// Stops one direction of a connection between data nodes just before `bytes` occur in it.
     pub fn stop_before(&self, bytes: &[u8]) {
         self.rules.lock().stop = Some(bytes.to_vec());
     }
 
-    /// Whether one has.
+    /// Returns whether the bytes passed to [`Cuts::stop_before`] have occurred.
     pub fn has_stopped(&self) -> bool {
         self.rules.lock().has_stopped
     }
@@ -96,7 +95,7 @@ impl Cuts {
         self.rules.lock().delay = delay;
     }
 
-    /// How many bytes data nodes have sent each other.
+    /// Returns the number of bytes that data nodes have sent each other.
     pub fn carried(&self) -> usize {
         self.rules.lock().carried
     }
@@ -113,7 +112,7 @@ impl Cuts {
         self.rules.lock().processes.retain(|_, owner| *owner != server);
     }
 
-    /// Sends on what has come, as the rules allow.
+    /// Forwards received bytes, subject to the rules.
     fn send(
         &self,
         carried: &RelayedConnection,
@@ -170,8 +169,8 @@ struct RelayedConnection {
 #[derive(Debug, Clone, Copy)]
 enum Dialler {
     Known(u16),
-    /// No named process had the socket with this inode at that value of `Rules::namings`.
-    /// A process may be named after it has dialled.
+    /// No named process owned the socket with this inode when `Rules::namings` had this value. A process may
+    /// be named after it has dialled.
     Unknown {
         socket: Option<u32>,
         namings: u64,
@@ -229,7 +228,7 @@ pub enum Front {
     Peers(u16),
     /// The client port of this data node. Other data nodes may connect to it too.
     Clients(u16),
-    /// It stands in front of any port of this server. Only [`Link::OneWay`] cuts its connections.
+    /// Any port of this server. Only [`Link::OneWay`] cuts its connections.
     Server(u16),
 }
 
@@ -251,7 +250,7 @@ impl Front {
     }
 }
 
-/// Relays connections to `relay` on to `target`, for as long as the process lives.
+/// Forwards connections from the address `relay` to `target`, until the process exits.
 pub fn relay(cuts: &Arc<Cuts>, front: Front, relay: SocketAddr, target: SocketAddr) -> io::Result<()> {
     let listener = TcpListener::bind(relay)?;
     // Without the kernel's socket diagnostics no cut would take effect.
@@ -309,7 +308,7 @@ fn carry(cuts: &Cuts, carried: &RelayedConnection, near: &TcpStream, target: Soc
     });
 }
 
-/// Carries one direction until its end, which passes the cut as bytes do.
+/// Relays one direction of a connection until it is closed. A cut delays the close as it delays bytes.
 fn pump(
     cuts: &Cuts,
     carried: &RelayedConnection,

@@ -6,8 +6,8 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use std::collections::BTreeMap;
 use std::{fs, io};
 
-/// The inode of the loopback socket with these ports, from the kernel's socket diagnostics. /proc/net/tcp has
-/// it too, but reading that takes long enough to be a fault of its own.
+/// Returns the inode of the loopback socket with these ports, from the kernel's socket diagnostics. Reading
+/// `/proc/net/tcp` instead would be slow enough to act as a network fault.
 pub(super) fn inode((local, remote): (u16, u16)) -> io::Result<u32> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     let loopback = [127, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -40,7 +40,7 @@ pub(super) fn owner(inode: u32, processes: &BTreeMap<u32, u16>) -> Option<u16> {
     processes.iter().find(|(root, _)| has_socket(**root)).map(|(_, server)| *server)
 }
 
-/// Whether a process has the socket with this inode open.
+/// Returns whether process `pid` has the socket with this inode open.
 fn is_open_in(pid: u32, inode: u32) -> bool {
     let socket = format!("socket:[{inode}]");
     let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();

@@ -30,14 +30,15 @@ pub(super) struct Committed {
     table: Mutex<Table>,
 }
 
-/// A life, as its supervisor names it: the node's first byte and the counter.
+/// Returns incarnation number `counter` of `node`. Its token is made of the node's first byte and `counter`.
 pub(super) fn nth_incarnation(node: NodeId, counter: u64) -> Incarnation {
     let mut token = [counter as u8; 16];
     token[0] = node.0[0];
     Incarnation { counter, token: SpawnToken(token) }
 }
 
-/// Where a life runs: the node's own folder, or a copy of it on another machine.
+/// Returns where an incarnation runs: in the node's own directory or, if `copied`, in a copy on another
+/// machine.
 pub(super) fn place(node: NodeId, copied: bool) -> ProcessPlace {
     ProcessPlace {
         machine: if copied { "another" } else { "one" }.into(),

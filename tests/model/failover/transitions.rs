@@ -224,8 +224,8 @@ impl Failover {
         let one = |holds: bool| holds.then_some(SHARD).into_iter().collect::<BTreeSet<_>>();
         // Nobody is spared for being young: that would only hide schedules.
         let (busy, over, young) = (one(leader.pending.is_some()), one(leader.is_over(now)), one(false));
-        // That a next life has no disk is known without one of its few heartbeats: `restarts.rs` is about
-        // that.
+        // The leader learns that a restarted primary has no WAL without using up one of the model's few
+        // heartbeats. `restarts.rs` covers restarts with a WAL.
         let (mut said, primary) = (leader.reports.clone(), &topology.nodes[&topology.shards[&SHARD].primary]);
         if !primary.whole {
             said.insert(primary.id, nothing_new(primary.incarnation, now));
@@ -361,7 +361,7 @@ impl Failover {
     }
 }
 
-/// A heartbeat that only shows a life.
+/// Returns a heartbeat that only shows that `incarnation` is running.
 pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> LastHeartbeat {
     LastHeartbeat {
         incarnation,

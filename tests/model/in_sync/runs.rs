@@ -13,7 +13,8 @@ fn shard(model: &InSync, world: &World) -> ShardRow {
     model.committed.state(world.state).topology().shards[&SHARD].clone()
 }
 
-/// Whether a write of the first primary was acknowledged, and a node in such a life leads in a later epoch.
+/// Returns whether a write of the first primary was acknowledged, and a node whose incarnation number is
+/// `incarnation` is the primary of a later epoch.
 fn has_survived(world: &World, incarnation: u64) -> bool {
     let leads_later = |role| matches!(role, Role::Leads(epoch) if epoch > ShardEpoch(1));
     world.acknowledged.iter().any(|batch| batch.is_write && batch.epoch == 1)

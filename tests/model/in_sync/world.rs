@@ -134,8 +134,9 @@ impl World {
         member(at, self.nodes[at].incarnation)
     }
 
-    /// Whether the primary and every member of the in-sync set hold these batches. One whose life has ended,
-    /// or whose disk has lost something, is asked again if it is promoted.
+    /// Returns whether the primary and every member of the in-sync set hold `batches`. A node whose
+    /// incarnation has ended, or whose disk has lost data, is exempt here and checked again if it is
+    /// promoted.
     pub(super) fn is_kept(&self, topology: &Topology, batches: &[Batch]) -> bool {
         let shard = &topology.shards[&SHARD];
         let primary = Member { node: shard.primary, incarnation: shard.incarnation };

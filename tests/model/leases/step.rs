@@ -119,13 +119,13 @@ impl Leases {
                 table.confirmed(rows.primary, rows.promoted) >= revoked
                     || table.stop(rows.holder(), TTL, now).is_ok()
             }
-            // Proved by the folder's lock (rule `death-needs-proof`), or the old life's lease is over
-            // wherever it leads.
+            // Either the directory lock proves the exit (rule `death-needs-proof`), or any lease that the old
+            // incarnation holds as a primary must have expired.
             Command::Register(_) if first_incarnation_ended => true,
             Command::Register(_) if rows.primary != A => true,
             Command::Register(_) => table.stop(rows.holder(), TTL, now).is_ok(),
-            // A life that is not the registered one is over: that is what its registration waited for (rule
-            // `death-needs-proof`).
+            // An incarnation that is no longer the registered one has stopped serving, because its
+            // successor's registration waited for that (rule `death-needs-proof`).
             Command::Promote { .. } if rows.registered(rows.primary) != rows.promoted => {
                 table.stop_ended(rows.holder());
                 true

@@ -245,7 +245,8 @@ impl World {
         self.leaders.push(Leader { table, rounds: 0, read: None, proposed: None });
     }
 
-    /// A's next life: the same folder after the old process ended, or a copy elsewhere while it still runs.
+    /// Starts A's next incarnation: in the same directory after the old process has exited, or in a copy
+    /// elsewhere while the old process still runs.
     pub(super) fn spawn(&mut self, bounds: &Bounds) {
         self.processes.push(Process::new(A, 2, bounds.node));
     }

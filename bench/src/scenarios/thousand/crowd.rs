@@ -125,7 +125,7 @@ impl Drop for Crowd {
     }
 }
 
-/// The process, from inside: lives until nobody can ask any more.
+/// Runs the crowd's process: starts its nodes, and answers queries until standard input is closed.
 pub(crate) fn live(members: Members) -> io::Result<()> {
     tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(io::stderr).init();
     let metas = std::env::var("CAPSTAN_META").map_err(io::Error::other)?;

@@ -73,7 +73,7 @@ fn slots_leave_a_dead_shard_only_without_their_keys() {
         );
         assert_eq!(arrives, way == MigrationKind::Left);
         scene.shard().replicas.push(OTHER);
-        assert!(plan(&scene.view()).is_empty(), "a replica lives");
+        assert!(plan(&scene.view()).is_empty(), "a replica is running");
     }
 }
 

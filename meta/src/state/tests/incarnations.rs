@@ -138,7 +138,7 @@ fn restarted_primary_without_copies_needs_a_promotion_that_records_the_loss() {
     let last = bench.incarnation(4);
     bench.done(Body::Register(register(4, 40, Some(last))));
     let row = bench.state.topology().shards[&shard(2)].clone();
-    assert_ne!(row.incarnation, bench.incarnation(4), "the shard still belongs to the life that ended");
+    assert_ne!(row.incarnation, bench.incarnation(4), "the shard still names the ended incarnation");
     assert!(!bench.state.topology().nodes[&node(4)].whole);
 
     let mut promote = super::builders::promotion(&bench.state, shard(2), node(4));

@@ -98,9 +98,9 @@ fn a_change_advances_the_grant_version_of_affected_shards_only() {
         place: place(2),
         ..register(2, 22, Some(bench.incarnation(2)))
     }));
-    assert_eq!(touched(&bench), before, "a setting, and the new life of a replica");
+    assert_eq!(touched(&bench), before, "a setting, and a restart of a replica");
     bench.done(Body::Register(register(1, 11, Some(bench.incarnation(1)))));
-    assert_eq!(touched(&bench), [bench.state.version(), before[1]], "the new life of a primary");
+    assert_eq!(touched(&bench), [bench.state.version(), before[1]], "a restart of a primary");
 
     // Moving slots affects both the source and the target shard, whichever command moves them.
     let slot = |n| Slot::new(n).expect("a slot");

@@ -1,7 +1,7 @@
-//! The engine joins the data, its log and this node's view of the cluster, and decides when a reply may
-//! leave.
+//! The engine combines the data, its replication log and this node's view of the cluster, and decides when a
+//! reply may be sent.
 //!
-//! Each part above it has a handle of its own, which holds that part's state and the [`Engine`].
+//! Each subsystem above the engine has its own handle, which holds the subsystem's state and the [`Engine`].
 
 pub mod addresses;
 pub mod flush;

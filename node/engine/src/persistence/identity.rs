@@ -341,7 +341,7 @@ mod tests {
         identity.registered(GroupId([1; 16]), incarnation(1));
         identity.attempt(incarnation(2).token);
         identity.attempt(incarnation(3).token);
-        assert!(!identity.learn(incarnation(9)), "a stranger's life");
+        assert!(!identity.learn(incarnation(9)), "an unknown incarnation");
         assert_eq!(identity.last, Some(incarnation(1)));
         assert!(identity.learn(incarnation(2)));
         assert_eq!(identity.last, Some(incarnation(2)));
@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     fn place_without_a_data_dir_proves_nothing() {
-        let dir = DataDir::open(&env(), "").expect("no folder is fine");
+        let dir = DataDir::open(&env(), "").expect("the directory is optional");
         assert!(!dir.place().proves_end_of(&dir.place()));
     }
 }

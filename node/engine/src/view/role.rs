@@ -334,7 +334,7 @@ mod tests {
         assert_eq!(
             ShardRole::of(&topology, node(1), incarnation(7)),
             ShardRole::Nothing,
-            "an earlier life leads"
+            "an earlier incarnation is the primary"
         );
 
         let mut shard = topology.shards[&led(1).shard].clone();

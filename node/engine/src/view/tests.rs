@@ -316,7 +316,7 @@ fn a_shard_between_two_primaries_counts_as_covered() {
     let mut topology = cluster();
     change(&mut topology, 1, |row| row.dead = true);
     let view = seen_by(2, topology.clone());
-    assert!(view.is_up(), "a whole replica lives");
+    assert!(view.is_up(), "a synced replica is running");
     change(&mut topology, 4, |row| row.whole = false);
     assert!(!seen_by(2, topology.clone()).is_up(), "nobody could be promoted");
     // The primary's next incarnation has registered. It will be promoted, and serves nothing until then.
@@ -328,7 +328,7 @@ fn a_shard_between_two_primaries_counts_as_covered() {
     assert!(seen_by(2, topology.clone()).is_up());
     let next = topology.nodes[&node(1)].incarnation;
     let view = View::new(Arc::new(topology), node(1), Some(next), ViewSource::Live, UnixMs(0));
-    assert_eq!(view.access(slot(100)), Access::Elsewhere, "the shard belongs to the life before");
+    assert_eq!(view.access(slot(100)), Access::Elsewhere, "the shard names the earlier incarnation");
 }
 
 #[test]

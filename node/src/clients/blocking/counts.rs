@@ -18,7 +18,7 @@ pub struct Counts {
     pub clients_with_timeout: u64,
     /// Distinct keys that clients wait for.
     pub keys: u64,
-    /// Those of the keys whose deletion ends a wait.
+    /// Distinct keys whose deletion ends a wait.
     pub keys_on_nokey: u64,
 }
 

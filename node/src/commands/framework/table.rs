@@ -1,8 +1,7 @@
 //! The command table: one static row per command, and the lookup by name.
 //!
-//! Everything that is said about a command in more than one place (arity checks, key extraction, COMMAND
-//! DOCS, ACL categories, metrics) derives from its row. Families are slices of rows, listed once in
-//! `commands/families.rs`.
+//! Arity checks, key extraction, COMMAND DOCS, ACL categories and metrics all derive from a command's row. A
+//! family is a slice of rows, and `commands/families.rs` lists all families.
 
 use super::work::Work;
 use super::{Args, Ctx, DataCtx, Outcome};

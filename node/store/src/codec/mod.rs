@@ -1,30 +1,38 @@
-//! Effects as bytes: what a lane's pending buffer, a batch, a replica's stream and the disk log hold.
+//! The binary encoding of effects, used in a lane's pending buffer, batches, replication and the WAL.
 //!
-//! One entry, little-endian:
+//! The layout of one entry, little-endian:
 //!
 //! ```text
 //! op u8 | flags u8 | slot u16 | key length u32 | value length u32
-//! db u8                         if flags has DB      (else database 0)
-//! expiry u64                    if flags has EXPIRES
-//! number u32                    if op is Write (an offset), HashSet (the field's length), ListPop (a count),
-//!                               ListSet or ListInsert (an index), Put (the type: 1 hash, 2 list, 3 set, 4 sorted set)
-//! score f64                     if op is ZsetSet
+//! db u8         if flags has DB (otherwise database 0)
+//! expiry u64    if flags has EXPIRES
+//! number u32    if op is Write (an offset), HashSet or HashSetExpiring (the field's length),
+//!               ListPop (a count), ListSet or ListInsert (an index), Put or Room (the type)
+//! score f64     if op is ZsetSet
 //! key | value
 //! ```
 //!
-//! The value of HashSet is field and value together; that of ListRemove are indices of four bytes each; that
-//! of Put is described in `store/object/whole.rs`; that of Rename is the other key. Put and Rename are
-//! written only where everybody reads them: [`capstan_base::level::Level::SECOND`]. Clear has neither key nor
-//! value, and is written from [`capstan_base::level::Level::THIRD`] on. Room has the type as its number (0: a
-//! string) and the size as its value, four bytes, and is written from [`capstan_base::level::Level::FOURTH`]
-//! on. Version has no key, and two numbers of four bytes as its value; it is written from
-//! [`capstan_base::level::Level::SIXTH`] on. So are the effects on streams, whose values
-//! `store/object/stream/change.rs` describes, and Room with type 5, a stream. So are those on arrays
-//! (`store/object/array/change.rs`), and Room with type 6. So are HashSetExpiring, which is HashSet with the
-//! field's deadline as its expiry, and HashExpire, whose value is the field.
+//! The types are 1 hash, 2 list, 3 set and 4 sorted set. Room also takes 0 string and, from feature level 6
+//! on, 5 stream and 6 array.
 //!
-//! Refuses what it does not know: an op or a flag from a newer version is an error, never skipped. Lengths
-//! are checked against what is there before anything is allocated (I12).
+//! These ops have a special value, or are written only from a certain [`capstan_base::level::Level`] on:
+//!
+//! | Op | Value | From level |
+//! | --- | --- | --- |
+//! | HashSet | the field followed by its value | |
+//! | ListRemove | indices of four bytes each | |
+//! | Put | see `object/whole.rs` | 2 |
+//! | Rename | the new key | 2 |
+//! | Clear | none, and no key | 3 |
+//! | Room | the size to preallocate, in four bytes | 4 |
+//! | Version | two numbers of four bytes each; there is no key | 6 |
+//! | HashSetExpiring | as for HashSet; the expiry is the field's deadline | 6 |
+//! | HashExpire | the field | 6 |
+//! | stream ops | see `object/stream/change.rs` | 6 |
+//! | array ops | see `object/array/change.rs` | 6 |
+//!
+//! An unknown op or flag, such as one from a newer version, is an error and is never skipped. Lengths are
+//! checked against the available input before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
 use super::object::{EncodedCollection, End, Kind, Room, Score, array, hash, list, set, stream, zset};

@@ -184,7 +184,7 @@ fn incarnations() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
     vec![
         case(
-            "a first registration, after the second life",
+            "a first registration, after the second incarnation",
             |bench| {
                 bench.state = State::default();
                 bench.done(Body::Found { group: GroupId([7; 16]) });
@@ -194,19 +194,19 @@ fn incarnations() -> Vec<Case> {
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
-            "a registration, after the life that followed",
+            "a registration, after the incarnation that followed",
             |bench| Body::Register(register(1, 11, Some(bench.incarnation(1)))),
             |bench| next_incarnation(bench, 1),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
-            "a death, after the next life registered",
+            "a death, after the next incarnation registered",
             |bench| dies(bench, 2),
             |bench| next_incarnation(bench, 2),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
-            "new addresses, after the next life registered",
+            "new addresses, after the next incarnation registered",
             |bench| {
                 let addresses = super::builders::addresses(7777);
                 let what = NodeUpdate::Addresses(addresses);

@@ -174,7 +174,7 @@ impl Shards {
     /// Installs the newest cluster state on a node, as `control/install.rs` does.
     pub(super) async fn install_on(&mut self, byte: u8) {
         let topology = Arc::new(self.topology.clone());
-        let each = self.nodes.get_mut(&byte).expect("it lives");
+        let each = self.nodes.get_mut(&byte).expect("the node is running");
         let duty = ShardRole::of(&topology, node(byte), incarnation(byte));
         let before = std::mem::replace(&mut each.duty, duty);
         let follows = |duty: &ShardRole| match duty {
@@ -289,7 +289,7 @@ impl Shards {
         let world = self.world.clone();
         let old = self.primary(shard);
         let heir = old + 2;
-        let mut dead = self.nodes.remove(&old).expect("it lives");
+        let mut dead = self.nodes.remove(&old).expect("the node is running");
         let core = dead.core.clone();
         let settling = tokio::task::spawn_blocking(move || {
             let gate = world.gate.write();

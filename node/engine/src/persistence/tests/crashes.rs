@@ -299,7 +299,7 @@ fn run(seed: u64, sync_counts: &mut SyncCounts) -> Result<(), String> {
     let mut witness = Witness { data: [(due, Vec::new())].into(), epoch: 1, ..Witness::default() };
     let peer = &Machine::new(seed).start(&[("meta", "127.0.0.1:1"), ("appendonly", "no")]).expect("empty");
     for incarnation in 0..=INCARNATIONS {
-        let broken = |what: String| format!("SEED={seed}, life {incarnation}: {what}");
+        let broken = |what: String| format!("SEED={seed}, incarnation {incarnation}: {what}");
         let (policy, lanes) = (POLICIES[machine.below(3) as usize], (1 << machine.below(4)).to_string());
         machine.files.fail_after(Some(machine.below([6, 60, 200, 200][machine.below(4) as usize])));
         // Setting data aside needs a running runtime, so `aside.rs` tests that under power failures instead.

@@ -1,10 +1,14 @@
-//! One command, whoever asks for it: a client, EXEC for what its client has queued, or a script.
+//! Runs one command, whether it comes from a client, from EXEC or from a script.
 //!
-//! [`admit`] judges what needs no lane. [`call`] runs a command whose lanes are held: it is the only place
-//! that calls a command's function, and so the one where calls, failures and times are counted. In between
-//! `locks` says which lanes a command needs and whether it may touch them. A client's command takes these
-//! three steps; EXEC takes the first two once, for all that it runs. A script's commands are judged by its
-//! own `admit`, in `script/run.rs`, in place of [`admit`]. Both ask `permit.rs` what the user may do.
+//! A client's command takes three steps:
+//!
+//! 1. [`admit`] performs the checks that need no lane.
+//! 2. `locks` determines which lanes the command needs, and whether it may access them.
+//! 3. [`call`] runs the command with its lanes locked. It is the only caller of a command's function, so
+//!    calls, failures and durations are counted there.
+//!
+//! EXEC takes the first two steps once for the whole transaction. A script's commands are checked by the
+//! `admit` in `script/run.rs` instead of [`admit`]. Both check the user's permissions with `permit.rs`.
 
 use super::account::Account;
 use super::{hotkeys, monitor, pubsub, stopwatch, tracking};

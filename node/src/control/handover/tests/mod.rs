@@ -58,7 +58,7 @@ impl Fixture {
             let group = MetaGroup::new(&core.engine.env, &Secret::default(), "127.0.0.1:1");
             Arc::new(group.expect("an address"))
         };
-        let dir = DataDir::open(&core.engine.env, "").expect("no folder");
+        let dir = DataDir::open(&core.engine.env, "").expect("no directory");
         let incarnation = Arc::new(IncarnationContext::new(
             core.control.clone(),
             (node(1), incarnation_of(1)),
