@@ -156,8 +156,8 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
 /// signal twice: directly, and through its supervisor.
 const DUPLICATE_SIGTERM_WINDOW: Duration = Duration::from_secs(1);
 
-/// Completes when the node must stop immediately: on SIGINT, or on a second signal. A first SIGTERM only
-/// starts a graceful stop, in which a primary hands over.
+/// Completes when the node must stop immediately: on SIGINT, or on a second SIGTERM that comes after
+/// `DUPLICATE_SIGTERM_WINDOW`. The first SIGTERM only starts a graceful stop, in which a primary hands over.
 async fn wait_for_stop(mut signals: Signals, core: Arc<NodeCore>) {
     match signals.next().await {
         StopSignal::Interrupt => {}

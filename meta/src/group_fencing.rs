@@ -1,11 +1,11 @@
-//! Fencing between a lost meta group and its replacement (rule `one-meta-group`). Pure.
+//! Fencing between a lost meta group and its replacement (rule `one-meta-group`). This module does no I/O.
 //!
 //! The new group may listen at the lost group's addresses, and the lost group may come back. Each node
 //! therefore names its group in its requests, and no other group answers it.
 //!
-//! Nodes that could not be adopted may still hold leases, so the restore waits until those have expired.
-//! Before the restore, the new group has no shards and grants no leases, so a later leader need not know
-//! about the wait.
+//! Nodes that could not be adopted may still hold leases, so `capstan adopt` restores the cluster state in
+//! the new group only after those have expired. This wait is kept only in memory. That is safe, because the
+//! new group grants no leases before the state is restored, and a new leader starts the wait again.
 
 use crate::state::State;
 use capstan_proto::env::BootInstant;

@@ -32,7 +32,7 @@ pub struct Migration {
     pub target: Option<ShardId>,
     /// The slots, as sorted, disjoint ranges.
     pub slots: Vec<SlotRange>,
-    /// What happens to the keys.
+    /// Whether the keys are copied to the target, were already moved one by one, or stay on the source.
     pub way: MigrationKind,
 }
 

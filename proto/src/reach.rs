@@ -11,7 +11,8 @@ use crate::rpc::v1;
 pub struct Reach {
     /// No heartbeat has arrived for a node timeout. Cleared by the next heartbeat.
     pub unreachable: bool,
-    /// A failover replaced the node as primary without a handover, and the node has not returned since.
+    /// The node was replaced as primary by a failover that had no attempt, such as an automatic one, and has
+    /// not returned since. Not set if the node had already restarted by then.
     pub deposed: bool,
 }
 

@@ -232,7 +232,7 @@ pub(crate) async fn supervise(stage: Stage, env: Env, metas: Vec<String>) -> Res
     let mut supervisors = BTreeMap::new();
     loop {
         for death in stage.take_deaths().await {
-            stage.event(&format!("the end of {} in life {} is told", death.node, death.token));
+            stage.event(&format!("the end of {} in incarnation {} is reported", death.node, death.token));
             let start = || Deaths::start(env.clone(), secret(), metas.clone());
             supervisors.entry(death.node).or_insert_with(start).tell(death).await;
         }

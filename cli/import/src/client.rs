@@ -45,8 +45,8 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
-    /// Waits before the next attempt. Returns `error` instead if it is permanent, or if `timeout` has passed
-    /// since the first failure.
+    /// Waits before the next attempt, except after the first failure. Returns `error` instead if it is
+    /// permanent, or if `timeout` has passed since the first failure.
     pub(crate) async fn wait_or_fail(&mut self, error: Error, timeout: Duration) -> Result<()> {
         let Some(first) = self.first_failure else {
             self.first_failure = Some(now());

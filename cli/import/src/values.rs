@@ -142,8 +142,8 @@ impl Fetcher {
     }
 }
 
-/// Reads a prefix of `keys` from both `sides`, the source and the target: at least one key, and at most one
-/// batch.
+/// Reads the first few of `keys` from both `sides`, the source and the target: at least one key, and at most
+/// the smaller `Fetcher::batch`.
 pub(crate) async fn fetch_pairs<'k>(
     sides: [(&mut Fetcher, &mut Client); 2],
     keys: impl Iterator<Item = &'k Key>,

@@ -1,4 +1,5 @@
-//! Runs the keeper's child servers: starts them, restarts them with backoff, and stops them in order.
+//! Runs the child servers of the keeper (the `capstan dev` or `capstan machine` process): starts them,
+//! restarts them with backoff, and stops them in order.
 //!
 //! Each child has its own session, so Ctrl-C at the terminal reaches only the keeper, which then stops the
 //! children in order. The kernel kills a child when the keeper exits for any reason. The child sets up both

@@ -31,7 +31,7 @@ pub(crate) const META_OFFSET: u16 = 50;
 /// The distance from a data node's client port to its peer port.
 pub(crate) const PEER_OFFSET: u16 = 10_000;
 
-/// The part of a cluster that the keeper's servers make up.
+/// How much of a cluster this process (`capstan dev` or `capstan machine`) runs as its child servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
     /// The whole cluster. When the servers stop, there is no node to fail over to.

@@ -13,7 +13,7 @@ use std::time::Duration;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The facts about this host and its resolver that are needed to find its entry.
+/// The host name and address lookups needed to find this host in the machine list of `capstan machine`.
 struct LocalHost<'a> {
     /// In lower case.
     hostname: String,

@@ -108,7 +108,7 @@ struct PendingReport {
 /// The result of reporting an exit to the meta group.
 enum ReportOutcome {
     Recorded(String),
-    /// No incarnation with that token has registered yet.
+    /// The meta group knows no incarnation with the exited worker's `SpawnToken`. It may still register.
     Unknown(String),
     NoAnswer(String),
     /// No server could be connected to.

@@ -36,7 +36,8 @@ struct FailedAttempts {
     not_before: BootInstant,
 }
 
-/// The sampled positions of all nodes, and the failed attempts of all shards.
+/// Decides when a drained primary may next try a planned failover, from each node's recent log positions and
+/// each shard's failed attempts.
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     samples: BTreeMap<NodeId, PositionSamples>,

@@ -30,7 +30,8 @@ enum Verdict {
 }
 
 impl Controller {
-    /// Rejects `body` if it begins a migration that could overwrite unexplained keys.
+    /// Rejects `body` if it begins a migration that could overwrite keys which the target already has in
+    /// those slots, and which no migration or open slot accounts for.
     pub(crate) async fn check_migration_target(&self, body: &Body) -> Result<(), Rejection> {
         let Body::BeginMigration { request, .. } = body else { return Ok(()) };
         let until = self.env.clock.boot().after(COUNT_TIMEOUT);

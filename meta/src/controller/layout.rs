@@ -25,7 +25,7 @@ const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The backoff after the first try of a step.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// A plan is reported as stalled once it has been blocked for this long.
+/// The work on a `DFLYCLUSTER CONFIG` request is reported as stalled once it has been blocked for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// The value of `role` in the heartbeat of a node without a shard.
 const UNASSIGNED: u32 = 0;
@@ -75,8 +75,9 @@ impl Tries {
 }
 
 impl Controller {
-    /// Checks whether a layout may be proposed. Only heartbeats show whether a node has keys that it would
-    /// stop serving.
+    /// Rejects a layout (the shards and nodes declared by `DFLYCLUSTER CONFIG`) that names unusable nodes, or
+    /// under which a node's keys would no longer be served. `apply` cannot check for such keys, because only
+    /// heartbeats report them.
     pub(crate) async fn check_layout(&self, wanted: &Layout) -> Result<(), Rejection> {
         let until = self.env.clock.boot().after(NEW_NODE_TIMEOUT);
         // A non-leader skips the check, because it cannot propose anyway.

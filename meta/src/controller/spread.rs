@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Status;
 
-/// The longest delay that an unreachable member can cause before it is marked as failed.
+/// The longest wait for all data nodes in shards to report a version. It limits the delay caused by a node
+/// that is down but not yet marked as failed.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);

@@ -198,8 +198,8 @@ pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
                 tracing::info!(
                     "raised the feature level from {before} to {level}: releases that do not support it can no longer join"
                 );
-                // Run the next pass immediately: settings from nodes' configurations may have been waiting
-                // for this level.
+                // Run the next pass immediately: the initial cluster settings are taken from the nodes'
+                // configurations only once the newest feature level is reached.
                 pause = Duration::ZERO;
             }
         }

@@ -244,7 +244,8 @@ fn event(version: Version, time: UnixMs, who: &str, told: EventText) -> Event {
     }
 }
 
-/// Keeps only the last row for each key in a batch. Slot runs have no key, so all are kept, in order.
+/// Drops each row that a later row with the same [`Row::key`] replaces. Rows about slot ranges have no such
+/// key, so all of them are kept, in order.
 fn last_of_each(rows: Vec<Row>) -> Vec<Row> {
     let mut seen = BTreeSet::new();
     let mut kept: Vec<Row> =

@@ -1,5 +1,5 @@
-//! The commands that change the cluster state. Each variant carries the epochs, incarnations or attempts on
-//! which it was decided.
+//! The commands that change the cluster state. A command that is valid only for certain epochs, incarnations
+//! or attempts carries them, so that `apply` can reject it once they have changed.
 //!
 //! Times and random ids are carried in commands, because `apply` has no clock or randomness (I1). A command
 //! that is based on leases or heartbeats names the leader that decided it (rule `decision-names-leader`).
@@ -132,8 +132,8 @@ pub enum Body {
         /// The reason, for the history.
         why: String,
     },
-    /// Begins or ends the drain of a node. A drained node hands over its shard, and is promoted only if it
-    /// has data that no other copy has.
+    /// Begins or ends the drain of a node. A drained primary hands over its shard. An automatic failover
+    /// promotes a drained node only if no other available candidate is as up to date.
     Drain { node: NodeId, what: Draining },
     /// Records in the history an event that a node has reported. Changes no rows.
     Note {

@@ -1,9 +1,10 @@
 //! Strict mode in the cluster state: validates changes to in-sync sets, and decides which nodes may be
 //! promoted (I7, rules `wait-before-proposing`, `acks-per-epoch`, `mode-change-empties-set`).
 //!
-//! Only a shard's primary knows which replicas have all acknowledged writes, so only the primary adds
-//! members. It waits for every replica named in its proposal until the set's revision changes. Therefore
-//! every other change to the set also raises the revision.
+//! Only a shard's primary knows which replicas have every acknowledged write, so only the primary adds
+//! members. Once it has proposed a replica, its replies to writes wait for that replica too, until the set's
+//! revision (its change counter) rises. A proposal for an older revision is rejected. Every change to the set
+//! must therefore raise the revision, whoever makes it.
 
 use super::change::{Change, EventText};
 use super::command::{Consent, Fence, Promote};

@@ -31,7 +31,7 @@ use std::sync::Arc;
 /// A change to the cluster's layout plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LayoutChange {
-    /// Declares the desired layout.
+    /// Declares the shards, nodes and slots that the cluster should have (`DFLYCLUSTER CONFIG`).
     Declare(Layout),
     /// Records the leader's progress on a plan. Ignored if that plan has ended or was replaced.
     Report {
@@ -261,8 +261,8 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
     );
     let mut plan =
         LayoutPlan { number, layout: layout.clone(), shards, leaving, moves, progress: Progress::Running };
-    // If an active plan is being replaced, one of its steps may still commit. So only the leader may mark the
-    // new plan as done.
+    // A command proposed for the previous layout may still commit and change the cluster. So if that layout
+    // was unfinished, do not mark the new one as done here; the meta leader does that later.
     if is_reached(&draft.state.topology, &plan) && !before.layout.as_ref().is_some_and(|it| it.is_active()) {
         plan.progress = Progress::Done;
     }

@@ -98,7 +98,8 @@ pub struct State {
     past: Past,
     credentials: Credentials,
     lowered: Option<LoweredTtl>,
-    /// The latest time carried by any command. It never decreases, although the leaders' wall clocks differ.
+    /// The latest time carried by any accepted command. It never decreases, although the leaders' wall clocks
+    /// differ.
     latest: UnixMs,
     /// The number of shards ever created, which is also the number of the newest shard.
     shards_founded: u32,

@@ -18,8 +18,8 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The maximum total size of all steps. A node's row takes about 250 bytes, so ten thousand typical changes
-/// fit.
+/// The maximum total size of the undo log. A node's row takes about 250 bytes, so ten thousand typical
+/// changes fit.
 const BYTES_MAX: usize = 4 << 20;
 /// The approximate size of a step without its rows.
 const STEP_BYTES: usize = 32;

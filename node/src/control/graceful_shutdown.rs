@@ -88,8 +88,8 @@ pub(crate) async fn hand_over_on_shutdown(incarnation: &IncarnationContext) {
     };
     let took_ms = clock.boot().since(begun).as_millis();
     tracing::info!(why, asked, took_ms, "the handover has ended");
-    // In a rolling restart, a primary hands over just before it is asked to stop, so its clients have not
-    // moved yet either.
+    // Keep redirecting clients if this node has just stopped being a primary. In a rolling restart, that
+    // failover happens before the stop request, so `asked` is false although clients still come here.
     let has_led = asked || incarnation.handing_over.load(Ordering::SeqCst) != 0;
     if has_led && incarnation.core.engine.topology().led_by(incarnation.node).is_none() {
         linger(incarnation).await;

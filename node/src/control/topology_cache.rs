@@ -15,8 +15,9 @@ use tokio::sync::watch;
 
 /// In a cluster of up to this many nodes, each state is written without delay.
 const SMALL_CLUSTER_NODES: usize = 32;
-/// The delay that each node beyond `SMALL_CLUSTER_NODES` adds before a write. A node also adds about 250
-/// bytes, so the disk receives a few KB per second however large the cluster is and however often it changes.
+/// Extra delay before the cache is written, for each node beyond `SMALL_CLUSTER_NODES`. Each node adds about
+/// 250 bytes to the file, so the write rate stays at a few KB per second for any cluster size and change
+/// rate.
 const WAIT_PER_NODE: Duration = Duration::from_millis(100);
 /// This many open slots count as one node. Importing Redis files can open thousands of slots, and closing
 /// each one creates new versions.

@@ -25,7 +25,8 @@ const COUNT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The interval between counts without a state change while there are unexplained keys, which may expire or
 /// be flushed.
 const RECOUNT_WITH_KEYS: Duration = Duration::from_secs(1);
-/// The interval between counts without a state change while there are no unexplained keys.
+/// How often to count the keys in other shards' slots that no migration or open slot explains, if the last
+/// count found none and the cluster state has not changed.
 const RECOUNT_WITHOUT_KEYS: Duration = Duration::from_secs(10);
 /// Maximum number of slot ranges in a heartbeat.
 const SLOT_RANGES_MAX: usize = 64;

@@ -320,8 +320,8 @@ fn task_failed(error: Option<tokio::task::JoinError>) -> NodeError {
     NodeError::Ended(error.map_or_else(|| "a background task returned".to_owned(), |error| error.to_string()))
 }
 
-/// Runs the control path of a cluster node. A standalone node has none: it loads its data and then waits
-/// forever.
+/// In a cluster, runs the tasks that talk to the meta group (the `control` module). On a standalone node,
+/// loads the data and then waits forever.
 async fn control(core: Arc<NodeCore>, config: ControlConfig) -> Result<(), ControlError> {
     match core.engine.mode {
         Mode::Cluster => {

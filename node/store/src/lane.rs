@@ -177,7 +177,8 @@ pub struct Lane {
     pub(super) memory: LaneMemory,
     pub(super) stamper: Stamper,
     pub(super) deadlines: DeadlineIndex,
-    /// Steps of expiry work that the present command owes; see [`super::expiry`].
+    /// How many steps of removing expired keys the current command must perform, in return for the expiring
+    /// data that it has added; see [`super::expiry`].
     pub(super) expiry_debt: usize,
     /// Bytes allocated since the lane last helped to free garbage; see [`super::reclaim`].
     allocated_bytes: usize,
@@ -398,8 +399,8 @@ impl Lane {
         self.log.record(&Effect { slot, db: 0, key: b"", change });
     }
 
-    /// Swaps entries with `other`, to install a completed full sync. All watched keys are invalidated, each
-    /// slot keeps its access, and no table moves in memory.
+    /// Swaps entries with `other`, to install a completed full sync. All watched keys are invalidated. Only
+    /// the contents of each `SlotTable` are swapped, so it keeps its [`Access`] and its address.
     pub(super) fn exchange(&mut self, other: &mut Self) {
         self.watchers.touch_where(|_, _| true);
         self.invalidate_all();

@@ -66,8 +66,8 @@ pub(super) fn part(
         Value::Array(it) => it
             .describe((from.0 as u64, array::INDEX_MAX), max_bytes, |change| each(Change::Array(change)))
             .map(|index| EntryCursor(index as usize)),
-        // A stream is one piece of small effects. A caller that needs to release the lane in between uses the
-        // stream's own `Walk`.
+        // A stream is emitted in a single call, as many small changes, regardless of `max_bytes`. A caller
+        // that needs to unlock the lane in between uses the stream's own `Walk`.
         Value::Stream(stream) => {
             stream.describe(|change| each(Change::Stream(change)));
             None

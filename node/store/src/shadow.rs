@@ -1,14 +1,14 @@
-//! A shadow is a copy of all slots that is built while the old data is still served. It is filled piece by
-//! piece, and swapped in when it is complete (rule `marker-begins-copy`).
+//! A shadow is a copy of all slots that is built while the old data is still served. Its keys arrive in
+//! chunks, called pieces, and it replaces the old data when it is complete (rule `marker-begins-copy`).
 //!
-//! Each piece lists the slots that begin with it. Log effects for a slot that has not begun are ignored,
-//! because its pieces will include them. Later effects are applied. They may build a partial value for a key
-//! whose piece has not arrived yet; that piece then replaces the value.
+//! Each piece lists the slots whose copy starts in that piece. Until a slot's copy has started, its effects
+//! from the log are ignored, because the copied keys will include them. Later effects are applied. They may
+//! build a partial value for a key whose piece has not arrived yet; that piece then replaces the value.
 //!
 //! # Invariants
 //!
-//! * Only the receiver of the stream can access a shadow, so its lanes need no locks.
-//! * A shadow's memory counts towards the node's transient account (`accounts.rs`) until the swap.
+//! * Only the code that receives the copy can access a shadow, so its lanes need no locks.
+//! * Until the swap, a shadow's memory is in `Account::Transient`, which does not count against `maxmemory`.
 //! * Dropping a shadow frees its entries in the background and removes them from that account.
 
 use super::codec::{self, DecodeError};

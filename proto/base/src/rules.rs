@@ -1,4 +1,4 @@
-//! Switches for the safety rules of docs/internals/invariants.md, used by tests that show what breaks without
+//! Switches for the safety rules of docs/internals/invariants/README.md, used by tests that show what breaks without
 //! a rule.
 //!
 //! The switches do not exist in release builds, where every rule is always on.
@@ -12,8 +12,8 @@ pub enum Rule {
     /// Rule `decision-names-leader`: a decision carries the id of the leader that made it, and `apply` checks
     /// that id.
     DecisionsNameTheirLeader = 2,
-    /// Rule `validate-promotion`: `apply` checks a candidate's membership, incarnation, complete copy and
-    /// position against the floor.
+    /// Rule `validate-promotion`: `apply` checks that the candidate is a member of the shard, has not
+    /// restarted, has a complete copy, and has reached the shard's minimum position for promotion (`floor`).
     PromotionIsJudged = 3,
     /// Rule `leader-counts-longer`: the node counts a lease from sending the heartbeat, and the leader from
     /// receiving it, plus 1%.
@@ -61,8 +61,9 @@ pub enum Rule {
     /// Rule `one-meta-group`: a meta group answers only its own nodes. The successor of a lost group waits
     /// for the old leases to expire, and continues with higher epochs.
     LostGroupIsFenced = 20,
-    /// Rule `marker-begins-copy`: a marker in the log records where the copy of a slot began, and each key is
-    /// copied at a single point in the log.
+    /// Rule `marker-begins-copy`: full syncs, checkpoints and migrations copy keys in pieces. Each piece is
+    /// read, and a marker for it is logged, without releasing the lane's lock in between. So the piece
+    /// includes every write before its marker, and none after it.
     MarkerBeginsCopy = 21,
     /// Rule `target-has-all-data`: slots move only once the target's primary, and every replica that could
     /// succeed it, has all their data.

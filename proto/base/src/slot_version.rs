@@ -53,7 +53,8 @@ impl ShardVersions {
         &self.0
     }
 
-    /// Splits `range` into maximal runs of equal version, including slots that have never moved.
+    /// Splits `range` into the longest runs of slots that have the same [`SlotVersion`]. The runs cover all
+    /// of `range`: slots that have never moved have the default value.
     #[must_use]
     pub fn within(&self, range: SlotRange) -> Vec<(SlotRange, SlotVersion)> {
         merged(range.slots().map(|slot| (SlotRange { first: slot, last: slot }, self.of(slot))))

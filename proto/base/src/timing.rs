@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// The interval between the Raft leader's heartbeats.
 pub const RAFT_HEARTBEAT_MS: u64 = 100;
-/// The start of the earliest election window.
+/// The shortest Raft election timeout. Each meta server draws its timeout from a range, its election window,
+/// and the first window starts here.
 pub const ELECTION_BASE_MS: u64 = 400;
 /// The offset between the election windows of different meta servers, which keeps the windows disjoint.
 pub const ELECTION_STEP_MS: u64 = 60;

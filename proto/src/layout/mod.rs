@@ -194,7 +194,7 @@ pub struct LayoutPlan {
     /// The plan's sequence number, starting at 1.
     pub number: u64,
     pub layout: Layout,
-    /// The cluster shard that corresponds to each shard of the layout, in the same order.
+    /// The id and epoch of the actual shard for each entry of `layout.shards()`, in the same order.
     pub shards: Vec<PlannedShard>,
     /// Members of the cluster that the layout does not list.
     pub leaving: Vec<NodeId>,

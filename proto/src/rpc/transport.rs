@@ -134,7 +134,8 @@ async fn with_dial_timeout(opening: impl Future<Output = io::Result<Stream>>) ->
 pub struct Origin {
     /// The remote address of the connection.
     pub from: SocketAddr,
-    /// `None` if the connection has proved the cluster secret.
+    /// The state of a connection that has not proved the cluster secret, and must log in with a token or
+    /// certificate instead. `None` if it has proved the secret.
     pub guest: Option<Arc<Guest>>,
 }
 

@@ -53,8 +53,9 @@ pub struct ProcessPlace {
 }
 
 impl ProcessPlace {
-    /// Returns whether a process that holds the directory lock at `self` proves that the process at `earlier`
-    /// has exited.
+    /// Returns whether the process described by `earlier` must have exited, given that the process described
+    /// by `self` holds its data directory's lock. That is so if both locked the same file, on the same
+    /// machine, in the same boot and PID namespace.
     #[must_use]
     pub fn proves_end_of(&self, earlier: &Self) -> bool {
         !self.machine.is_empty() && !self.boot.is_empty() && self == earlier
@@ -235,7 +236,7 @@ pub enum Row {
     /// A function library was deleted.
     #[serde(skip)]
     LibraryGone(String),
-    /// An ACL user, or the cluster's stage in adopting ACL users.
+    /// An ACL user, or how far the cluster has switched from per-node to cluster-wide ACL users.
     #[serde(skip)]
     User(UserRow),
 }
@@ -266,7 +267,8 @@ pub struct Topology {
     pub staged: BTreeMap<NodeId, Staged>,
     /// The most recently declared layout.
     pub layout: Option<Arc<LayoutPlan>>,
-    /// When each shard last released and acquired each slot.
+    /// For each shard and slot, the sequence numbers of the moves in which the shard last released and
+    /// acquired the slot.
     pub slot_versions: SlotVersions,
     /// The function libraries.
     pub libraries: Libraries,

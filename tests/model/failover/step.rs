@@ -196,7 +196,7 @@ impl Model for Failover {
             }));
         }
         if self.bounds.scenario == Scenario::Deaths && self.bounds.incarnations > 0 {
-            properties.push(Property::sometimes("a next life serves", |_: &Self, world: &World| {
+            properties.push(Property::sometimes("a next incarnation serves", |_: &Self, world: &World| {
                 served_by(world, 2)
             }));
             properties

@@ -67,7 +67,7 @@ fn one_server_at_a_time_while_a_shard_is_promoted_away_and_back() {
 
 #[test]
 fn one_server_at_a_time_while_the_next_incarnation_of_the_primary_registers() {
-    holds("next life", next_incarnation());
+    holds("next incarnation", next_incarnation());
 }
 
 #[test]

@@ -360,7 +360,7 @@ impl Model for Leases {
             world.serves(&model.bounds, 1)
         }));
         if self.bounds.second_incarnation {
-            properties.push(Property::sometimes("the next life serves", |model: &Self, world: &World| {
+            properties.push(Property::sometimes("the next incarnation serves", |model: &Self, world: &World| {
                 world.serves(&model.bounds, 2)
             }));
         }

@@ -116,8 +116,8 @@ pub(super) fn difference(
     if is_equal { of_ttl } else { Some(Kind::Value) }
 }
 
-/// Returns how the first mismatching field of `a` differs in `b`. A payload may still contain fields that
-/// have expired.
+/// Returns how the first mismatching field of `a` differs in `b`. A field that `b` lacks is ignored if it
+/// expires by `now + tolerance`, because DUMP output can include expired fields.
 fn field_difference<'a>(a: hash::View<'a>, b: hash::View<'a>, now: u64, tolerance: u64) -> Option<Kind> {
     a.fields().find_map(|field| {
         let deadline = field.deadline.map(|at| at.0);

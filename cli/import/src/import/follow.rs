@@ -259,7 +259,8 @@ impl Follower {
         }
     }
 
-    /// Catches up, and repeats that until the target has lost no writes.
+    /// Catches up with the source. If the target may have lost writes meanwhile, copies all keys again and
+    /// repeats. Then saves the progress.
     pub(super) async fn complete(&mut self) -> Result<()> {
         self.catch_up().await?;
         while !self.check_target().await? {

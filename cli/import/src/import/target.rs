@@ -200,8 +200,9 @@ impl Target {
         }
     }
 
-    /// Returns the run of each primary, and whether writes may have been lost: that is, whether a primary in
-    /// `known` has restarted, was flushed or no longer serves.
+    /// Returns each primary's current [`Run`] (run id, epoch, slot count and command counts), and whether
+    /// writes may have been lost: a primary in `known` has restarted, been flushed, failed over or stopped
+    /// serving.
     pub(super) async fn runs(&mut self, known: &Runs) -> Result<(Runs, bool)> {
         self.client.refresh().await?;
         let nodes = self.client.layout.serving();

@@ -1,8 +1,8 @@
 //! Detects client writes to the target, so that an import that still runs after clients have switched does
 //! not overwrite their data.
 //!
-//! Only a cutover marks the switch. Without one, the sign is a write command in the target's INFO that the
-//! import did not send.
+//! The import knows of the switch only if it made it itself (`Until::Cutover`). Otherwise it infers the
+//! switch when the target's INFO commandstats counts write commands that the import did not send.
 
 use super::Options;
 use super::state::Runs;

@@ -252,8 +252,8 @@ impl Writer<'_> {
             rules.iter().flat_map(Rule::words).filter(|word| matches!(word.first(), Some(b'+' | b'-')))
         {
             if !self.lacks.contains_key(word) {
-                // An empty hash is invalid, so this changes nothing. The error is about the first rule that
-                // is wrong.
+                // Test `word` without applying it: the rule `#` (an empty password hash) always makes ACL
+                // SETUSER fail. The error names the first bad rule, so it shows whether `word` is unknown.
                 let reply = self.set(name, vec![word.clone(), b"#".to_vec()]).await?;
                 self.lacks.insert(word.clone(), matches!(reply, Reply::Error(why) if why.contains(UNKNOWN)));
             }

@@ -104,7 +104,9 @@ fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let has_said = |other: &NodeRow| view.heartbeats.get(&other.id).is_some_and(|said| said.disk.is_some());
     match (row.holding.log, view.heartbeats.get(&row.id)) {
         (_, Some(LastHeartbeat { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
-        // A new cluster is also below feature level 5 during its first second, even if its nodes keep WALs.
+        // Nothing is known about this member. From feature level 5, which added WALs, assume that it has one.
+        // Below that, assume so only if another member reports one: a new cluster starts at a lower level
+        // even if its nodes keep WALs.
         (DiskLog::Unknown, None) => {
             view.topology.level >= Level::FIFTH || members(view, shard).into_iter().any(has_said)
         }

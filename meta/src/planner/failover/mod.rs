@@ -29,8 +29,8 @@ pub const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for any candidate to answer. After that the old primary may renew its lease if it
 /// returns, and otherwise the candidates are asked again.
 pub const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A primary counts as alive if a heartbeat claimed its shard within this time. Its next heartbeat is
-/// answered with a grant.
+/// A primary is not failed over for an expired lease if, within this time, it sent a heartbeat as the primary
+/// of the shard's current epoch. It is still running, and its next heartbeat can renew the lease.
 const ALIVE_WINDOW: Duration = Duration::from_millis(1250);
 
 /// Returns the next step of an automatic failover of `shard`, if one is due.

@@ -162,8 +162,8 @@ fn parse_failover(failover: &v1::FailoverVerb, who: &str) -> Result<ManualFailov
     })
 }
 
-/// The commands to propose, with the id of the leader that decided on them if they depend on it, or the
-/// reason for rejecting the request.
+/// The commands to propose, or the reason for rejecting the request. The leader id is set only for a
+/// failover, which is based on what that leader knows (rule `decision-names-leader`).
 pub(super) type PreparedProposal = Result<(Option<LeaderId>, FailoverCommands), Rejection>;
 
 /// Validates an admin command and prepares its proposal. A failover depends on the leader's knowledge of the

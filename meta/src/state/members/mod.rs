@@ -57,8 +57,10 @@ pub(super) fn found(state: &State, group: GroupId) -> Result<Change, Rejection> 
 }
 
 impl Register {
-    /// Returns whether this registration names the incarnation in `row` as its predecessor. In a restored
-    /// state it may also name a later incarnation that only the lost group knew (rule `one-meta-group`).
+    /// Returns whether the node's previous incarnation, as named in this registration, is the one in `row`.
+    ///
+    /// After `capstan adopt` has restored the cluster state, a later incarnation is accepted too, because it
+    /// may have registered only with the old meta group (rule `one-meta-group`).
     pub(crate) fn follows(&self, row: &NodeRow, version: Version) -> bool {
         let is_unseen = |last: Incarnation| version.generation > 0 && last.counter > row.incarnation.counter;
         self.last.is_some_and(|last| last == row.incarnation || is_unseen(last))

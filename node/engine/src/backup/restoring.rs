@@ -28,7 +28,7 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// The lane is released after the key that reaches this many bytes.
+/// A restore unlocks the lane once it has written this many bytes. It always finishes the current key.
 const BYTES_PER_LOCK: usize = 64 * 1024;
 
 pub(super) struct Restoring {

@@ -21,7 +21,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The time that a replica has to reach a position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The lane is released after the slot that reaches this many bytes.
+/// Checksumming unlocks the lane once it has covered this many bytes. It always finishes the current slot.
 const BYTES_PER_LOCK: usize = 256 * 1024;
 
 /// While this guard is held, a replica applies no batch, so its data matches its log position.

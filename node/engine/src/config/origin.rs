@@ -8,8 +8,8 @@ use super::{Config, Key, ROWS, Value, lists};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Ferrite's default checkpoint schedule. A Ferrite configuration without an AOF relies on it for
-/// persistence.
+/// The default checkpoint schedule of Ferrite, another server whose configuration files Capstan can read. A
+/// Ferrite configuration without an AOF relies on it for persistence.
 const FERRITE_SAVE: &str = "300 1";
 
 const NO_META_GROUP: &str = "the configuration enables a cluster but names no meta group, so this node runs alone and owns \

@@ -1,5 +1,5 @@
 //! Durations and sizes with units, such as `500ms`, `1h30m` and `16GiB`, for settings and command-line flags.
-//! Pure.
+//! No I/O.
 //!
 //! Units exist only in input and in text for people. Values are stored, replicated and reported as plain
 //! numbers.

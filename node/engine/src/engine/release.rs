@@ -34,8 +34,8 @@ impl ReleaseQueue {
         self.waiting.lock().is_empty()
     }
 
-    /// Releases the replies of `outbox` now if `batch` has passed the gate, and otherwise queues the outbox.
-    /// `is_new` means that it is not yet queued for this or a newer batch.
+    /// Sends the replies of `outbox` now if `Log::reply_gate` allows replies for `batch`, and otherwise
+    /// queues the outbox. `is_new` means that the outbox is not yet queued for this or a newer batch.
     pub(super) fn enlist(&self, core: &Engine, outbox: &Arc<Outbox>, batch: u64, is_new: bool) {
         let up_to;
         {

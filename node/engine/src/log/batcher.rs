@@ -72,8 +72,8 @@ impl Drain {
         }
     }
 
-    /// Seals the batch as a frame, unless it is too long. An empty batch also becomes a frame, because its
-    /// number was already assigned.
+    /// Finishes the batch and returns it encoded as a [`Frame`], unless it is too long. An empty batch is
+    /// encoded too, because its number was already assigned.
     fn finish(&mut self) -> Finished {
         self.begun = false;
         let position = Position { epoch: self.epoch, batch: BatchNumber(self.next) };

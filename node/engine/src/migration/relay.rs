@@ -38,7 +38,7 @@ impl Relay {
         Self { copy, slots, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
     }
 
-    /// Holds a piece until its marker appears in the log.
+    /// Holds copied keys back until the relay reaches the log entry that marks when they were copied.
     pub(crate) fn wait_for(&mut self, taken: SlotPiece) {
         self.waiting = Some(taken);
     }

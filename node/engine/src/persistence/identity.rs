@@ -102,8 +102,8 @@ pub enum DataDirError {
     },
 }
 
-/// A node's data directory, locked until this value is dropped. If the node has no directory, nothing is
-/// stored.
+/// A node's data directory. If it came from [`Self::open`], it stays locked until the last clone is dropped.
+/// If the node has no directory, nothing is stored.
 #[derive(Clone)]
 pub struct DataDir {
     env: Env,

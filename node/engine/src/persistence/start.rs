@@ -25,7 +25,8 @@ use std::sync::{Arc, mpsc};
 /// thread.
 const CHUNK_BYTES: usize = 512 * 1024;
 const QUEUED_CHUNKS_MAX: usize = 32;
-/// Maximum number of apply threads. Each decodes every frame, so more threads would mostly repeat that work.
+/// Maximum number of threads that apply the stored data at startup. Each decodes every batch, so more threads
+/// would mostly repeat that work.
 const THREADS_MAX: usize = 16;
 /// An import advances the log position by this many batches. That is more than a replica can have received
 /// beyond this node's WAL (I6).

@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Echoes per `replica-max-lag`. An idle replica lags by one to two echo intervals, which leaves the rest of
-/// the bound for the network and for applying.
+/// How many times per `replica-max-lag` the primary sends the replica's timestamp back (an echo), from which
+/// the replica measures its lag. An idle replica measures one to two echo intervals, which leaves the rest of
+/// the limit for the network and for applying batches.
 const ECHOES_PER_BOUND: u64 = 4;
 /// The shortest interval between echoes that a replica can request.
 const ECHO_INTERVAL_MS_MIN: u64 = 2;

@@ -21,7 +21,7 @@ const READS_BEFORE_PAUSE: u32 = 16;
 const NO_PAUSE_AFTER_REQUEST: Duration = Duration::from_secs(1);
 /// The length of a pause.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
-/// Replaces `QUICK_READ_GAP` once pauses have begun.
+/// Once the replica sleeps between reads, reads count as quick if they are at most this far apart.
 const PAUSED_READ_GAP: Duration = Duration::from_millis(5);
 
 /// The recent read pattern of a link.

@@ -101,8 +101,8 @@ async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     }
 }
 
-/// Asks the primary that wrote the log up to `last` whether it still leads that epoch. The cluster state is
-/// not enough, because it names a failed primary until that is replaced.
+/// Asks the primary that wrote the log up to `last` whether it is still the primary in that epoch. The
+/// cluster state is not enough, because it lists a failed primary until another node is promoted.
 async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, last): Origin) -> bool {
     // A removed primary may leave before it has received a batch from its successor.
     let successor = core.handed_over.lock().filter(|(position, _)| *position == last);

@@ -144,8 +144,8 @@ impl Rewinding {
         }
     }
 
-    /// Applies the rewind to data and log with all lanes locked. Returns the position from which the replica
-    /// is in sync for the primary's epoch. Blocking.
+    /// Applies the rewind to the data and the log, with all lanes locked. Returns the position that the
+    /// replica must reach to be in sync in the primary's epoch. Blocking.
     pub(super) fn swap(self, lanes: &Lanes, log: &Log) -> Result<Position, LinkError> {
         let mut all = lanes.lock_all();
         let mut apply = |effect: Effect<'_>| all[lanes.of(effect.slot)].apply(&effect);

@@ -23,8 +23,9 @@ pub struct Coverage {
 pub(crate) struct FailedShards(BTreeSet<ShardId>);
 
 impl FailedShards {
-    /// Returns the failed shards of `now`, given that `self` has those of `before`. This relies on a shard's
-    /// row changing whenever a node joins or leaves it.
+    /// Returns the shards that have failed in the topology `now`. `self` must be the result for `before`.
+    /// Only shards that changed or had failed are checked, so a `ShardRow` must change whenever a node joins
+    /// or leaves the shard.
     pub(super) fn after(&self, before: &Topology, now: &Topology) -> Self {
         let written = now.shards.written_since(&before.shards).map(|shard| shard.id);
         let of_nodes = now.nodes.written_since(&before.nodes).filter_map(|node| node.shard);

@@ -1,8 +1,8 @@
 //! The part of the cluster state that affects commands on this node. No I/O.
 //!
-//! In a large cluster most versions concern other shards and leave this part unchanged. They affect no lane
-//! (rule `check-under-lane-lock`), so no lane is locked for them, and they need not be confirmed to the meta
-//! leader immediately.
+//! In a large cluster, most changes to the cluster state concern other shards and leave this part unchanged.
+//! The node installs such a change without locking any lane (rule `check-under-lane-lock`), and need not tell
+//! the meta leader immediately that it has done so.
 
 use super::View;
 use crate::store::Access;

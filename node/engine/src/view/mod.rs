@@ -90,7 +90,7 @@ impl View {
         Self::unknown(me, installed).next(topology, me, incarnation, source, installed)
     }
 
-    /// Like `new`, but reuses this view's results, so the cost depends only on what changed in the topology.
+    /// Like `new`, but faster: it checks for failure only the shards that have changed or had already failed.
     #[must_use]
     pub fn next(
         &self,

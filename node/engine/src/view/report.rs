@@ -168,7 +168,8 @@ impl Report {
         self.urgent.notify_one();
     }
 
-    /// Returns whether the link of migration `id` broke under the leadership `claim`.
+    /// Returns whether the connection of migration `id` broke while this node was the primary of the shard
+    /// and epoch in `claim`.
     #[must_use]
     pub fn is_broken(&self, id: MigrationId, claim: Option<Lead>) -> bool {
         claim.is_some_and(|lead| *self.broken.lock() == Some((id, lead)))

@@ -154,7 +154,8 @@ fn is_diagnostic(spec: &Spec) -> bool {
     )
 }
 
-/// Returns the error for a node that cannot rely on its users. Clients retry after either error code.
+/// Returns the error for a node whose ACL users are missing or may be outdated. The code is LOADING or
+/// CLUSTERDOWN, both of which clients retry.
 #[cold]
 pub(crate) fn untrusted(trust: Trust) -> Error {
     Error::Custom(match trust {

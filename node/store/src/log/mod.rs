@@ -419,8 +419,8 @@ struct Buffer {
 
 type Buffers = [Buffer; 2];
 
-/// The effects of a lane that have not been drained. Its lock is separate from the lane's and is held only
-/// briefly.
+/// The effects of a lane that have not been collected into a batch yet. They have their own lock, separate
+/// from the lane's, which is held only briefly.
 #[derive(Debug)]
 pub struct Recorded {
     tagging: Arc<Tagging>,

@@ -289,7 +289,7 @@ pub trait Places: Copy {
     /// Returns the number of elements.
     fn count(self) -> usize;
 
-    /// Returns the number of places, including empty ones.
+    /// Returns the number of indexes that [`Self::at_place`] accepts, including those that hold no element.
     fn places(self) -> usize;
 
     /// Returns the element at `place`, or `None` if the place is empty.

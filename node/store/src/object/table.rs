@@ -105,7 +105,8 @@ impl<T: Keyed> Table<T> {
         self.entries.find_mut(hash, is)
     }
 
-    /// Returns the number of times that elements have changed buckets.
+    /// Returns a counter that advances whenever the table is rehashed or replaced, which may move its
+    /// elements to other buckets.
     pub(super) const fn moves(&self) -> u32 {
         self.moves
     }
@@ -172,7 +173,8 @@ impl<'a, T: Keyed> Places for &'a Table<T> {
         self.iter().for_each(show);
     }
 
-    /// The tag also differs between processes, because a client may continue its cursor on the next primary.
+    /// The tag changes when the table is rehashed. It also differs between processes, because after a
+    /// failover a client may continue its scan on the new primary, whose table has another order.
     fn layout_tag(self) -> Option<u16> {
         Some(self.hasher.tag(self.moves))
     }

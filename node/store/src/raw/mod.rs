@@ -54,7 +54,8 @@ use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
 
 const _: () = assert!(size_of::<u64>() == HEADER && align_of::<u64>() <= ALIGN);
 
-/// The longest string for which WRITTEN is tracked. Redis reports the same encoding for all longer strings.
+/// The longest string for which an entry records that it was modified in place (the `WRITTEN` flag). OBJECT
+/// ENCODING in Redis reports `raw` for all longer strings, modified or not.
 pub const SHORT_MAX: usize = 44;
 
 /// The size of the inline value of a large collection.

@@ -9,7 +9,8 @@ use crate::object::array::{Array, Change, INDEX_MAX, text_of_double};
 
 const TEXT: u64 = 0;
 const INTEGER: u64 = 1;
-/// Read but never written: a number that is written as a string keeps its exact digits on every server.
+/// The tag of a floating-point element. Capstan reads it, but writes such numbers as strings, so that every
+/// server keeps their exact digits.
 const DOUBLE: u64 = 2;
 const SHORT_TEXT: u64 = 3;
 const SHORT_TEXT_MAX: usize = 7;

@@ -75,7 +75,7 @@ pub struct StreamCursor {
     slot: usize,
     /// How many times the copy of this slot has begun.
     attempts: u32,
-    /// The table's `moves` and `renames` counters when the current attempt began.
+    /// The table's `moves` and `renames` counters when the copy of this slot last started or restarted.
     moves: u32,
     renames: u32,
     stage: Stage,
@@ -145,8 +145,8 @@ pub fn next_piece(
     (!taken.is_empty()).then_some(taken)
 }
 
-/// The work on one slot under one lane lock. The methods return `None` if the piece must end before they
-/// finish.
+/// Copies keys of one slot while its lane is locked. The methods return `None` if they reach the limit on
+/// bytes or steps (`left`) before they finish.
 struct Visit<'a> {
     slot: Slot,
     table: &'a SlotTable,

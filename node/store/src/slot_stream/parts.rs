@@ -34,7 +34,8 @@ pub(super) struct Parts {
     left: usize,
     /// How many times `left` has failed to shrink. Each time makes the parts larger.
     boost: usize,
-    /// The length of a string at its first part. Bytes appended later are in the log.
+    /// The length that a string had when its copy began. Bytes appended later reach the receiver through the
+    /// log.
     length: Option<usize>,
     /// The position within a stream.
     walk: Option<Walk>,

@@ -137,8 +137,8 @@ impl Files for FaultInjectingDisk {
 
     fn write(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.inject_fault(Call::Name, path)?;
-        // A name that is not in the sync log belongs to a recycled file, so none of its contents count as
-        // synced.
+        // A file with no synced length in `SYNC_LOG` is new, or is an old file that was renamed for reuse.
+        // None of its contents count as synced.
         let notes = fs::read_to_string(data_dir_of(path).join(SYNC_LOG)).unwrap_or_default();
         if !path.exists() || !notes.contains(&*path.file_name().unwrap_or_default().to_string_lossy()) {
             record_synced(path, 0)?;

@@ -94,7 +94,8 @@ impl Page {
         self.add(name, help, MetricType::COUNTER, metrics(MetricType::COUNTER, &labels, plain(samples)));
     }
 
-    /// Adds a histogram with one label, whose values must differ.
+    /// Adds a histogram metric with one series for each entry of `samples`. An entry's string is its value
+    /// for `label`, and must be unique.
     pub fn histograms(
         &mut self,
         name: &'static str,

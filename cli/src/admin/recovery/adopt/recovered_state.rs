@@ -60,8 +60,9 @@ impl RecoveredState {
         Ok(recovered)
     }
 
-    /// Applies a promotion that the state lacks but a member's log proves by its later epoch. That member has
-    /// restarted, so the new group then chooses a primary among the members again.
+    /// If a member's log has a later epoch than the shard, the state has missed a promotion: records that
+    /// epoch, with the member as primary. The member must have restarted, or it would have reported the newer
+    /// state, so the new meta group will choose a primary again.
     fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
         let ahead = most_advanced(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
         let Some((node, account)) = ahead else { return };

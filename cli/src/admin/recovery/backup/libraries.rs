@@ -1,7 +1,7 @@
-//! Restores the function libraries of a backup, which are part of its cluster state. Pure.
+//! Builds the request that restores the function libraries in a backup's cluster state. Does no I/O.
 //!
-//! A restore adds them to the cluster's libraries and deletes none, because an older backup has no
-//! information about libraries.
+//! A restore adds them to the cluster's libraries and deletes none, because backups made by older versions do
+//! not record libraries.
 
 use super::manifest::Manifest;
 use crate::admin::view::View;

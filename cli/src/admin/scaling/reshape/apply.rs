@@ -1,9 +1,9 @@
 //! `capstan apply`: plans and runs the steps that make the cluster match a file.
 //!
-//! Shards have no names in the file, so each is matched to the existing shard that has most of its nodes.
-//! Unassigned nodes sync before other copies are removed, and a shard is removed only after its slots have
-//! moved, so no file can lose data. A node that changes shards may leave a shard without a replica; the plan
-//! has a note for that.
+//! Shards have no names in the file, so each is matched to the existing shard with the most nodes in common.
+//! The order of the steps protects the data, whatever the file says: nodes that are in no shard join and sync
+//! before any replica is removed, and a shard is removed only after its slots have moved. Moving a node to
+//! another shard may leave its old shard without a replica; the plan warns of that.
 
 use super::declared::{self, Declared, Safety, Shard};
 use super::keys::Primaries;

@@ -186,7 +186,8 @@ impl FollowerState {
         }
     }
 
-    /// Writes or queues a frame if the follower is streaming. Never waits.
+    /// Writes an encoded batch to the replica's socket or queues it, unless the replica is still catching up
+    /// from the backlog. Never waits.
     pub(super) fn push(&self, frame: &Frame) -> Pushed {
         if !self.streaming.load(SeqCst) {
             return Pushed::NotStreaming;

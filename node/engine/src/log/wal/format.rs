@@ -72,7 +72,7 @@ pub(crate) struct CheckpointTotals {
     pub(crate) pieces: u64,
     /// The total size of all pieces.
     pub(crate) bytes: u64,
-    /// CRC-32C over the checksums of all pieces.
+    /// CRC-32C over the checksums in the headers of the checkpoint's blocks of keys, in file order.
     pub(crate) sum: u32,
 }
 

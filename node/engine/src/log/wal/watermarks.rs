@@ -1,10 +1,12 @@
 //! Tracks how far the WAL is written and fsynced, which batches may therefore be acknowledged, and what to
-//! write or fsync next. Pure.
+//! write or fsync next. No I/O.
 //!
-//! A fsynced batch can always be acknowledged. A batch that is only written can be acknowledged once the sync
-//! mark on disk records that policy, so that the next incarnation knows that a reboot may have lost writes.
-//! Nothing can be acknowledged while the stream waits for its first manifest, unless the WAL was only just
-//! enabled.
+//! A batch can be acknowledged once it is fsynced. Unless `appendfsync` is `always`, writing it is enough,
+//! but only after the file `synced` records that replies do not wait for fsync. That tells the next
+//! incarnation that a reboot may have lost acknowledged writes.
+//!
+//! A new WAL allows no acknowledgement until its first checkpoint is complete. The exception is a WAL that
+//! was enabled at runtime: replies do not wait for it until then.
 
 use super::file_check::NeededFiles;
 use super::format::{FileName, Promise};
@@ -89,7 +91,7 @@ pub(crate) struct WalStream {
     /// Replies up to this batch were sent without waiting for the disk.
     unguarded: u64,
     unsynced_since: Option<BootInstant>,
-    /// Frames to write, each with whether it starts a segment.
+    /// Encoded batches that wait to be written, each with whether it starts a new segment.
     queue: VecDeque<(Frame, bool)>,
     pub(crate) queued: usize,
     /// Bytes that the newest segment still accepts.

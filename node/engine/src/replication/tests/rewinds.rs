@@ -86,7 +86,7 @@ async fn full_sync_is_used_when_a_rewind_is_impossible() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(debug_assertions)]
-async fn without_rewind_diverged_log_a_tail_incarnations_on_in_the_replica() {
+async fn without_rewind_diverged_log_a_tail_survives_in_the_replica() {
     assert!(
         diverge_and_resync(Rules::ALL.without(Rule::TailIsNotContinued), rename, |_| ()).await.1.is_some()
     );

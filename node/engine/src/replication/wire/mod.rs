@@ -92,7 +92,7 @@ pub(crate) enum Answer {
     Copy {
         /// The id of this copy, which its markers and pieces carry.
         copy: u64,
-        /// The position just before the first frame.
+        /// The position just before the first batch that the primary will send.
         from: Position,
         /// The epochs in the log up to `from`.
         starts: Vec<Start>,
@@ -170,7 +170,7 @@ pub(crate) enum Message {
         /// 0 if there is no value to echo, or the primary has no lease.
         clock_ms: u64,
     },
-    /// The interval between echoes that the replica wants, in milliseconds. Requires feature level 6.
+    /// How often the replica wants a [`Self::Echo`], in milliseconds. Requires feature level 6.
     EchoEvery(u64),
     /// Requests an immediate acknowledgement, because something is waiting for it.
     RequestAck,
@@ -319,8 +319,8 @@ impl Message {
     }
 }
 
-/// Returns the maximum body length for a message kind. A piece can exceed its budget by one large value, and
-/// its buffer grows only as its bytes arrive.
+/// Returns the maximum body length for a message kind. Messages that carry copied keys may be as long as the
+/// format allows, because one value can be very large. Their buffer grows only as the bytes arrive.
 const fn length_max(kind: u16) -> usize {
     match kind {
         KIND_PIECE | migration::PART => u32::MAX as usize,

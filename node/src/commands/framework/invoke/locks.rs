@@ -108,8 +108,8 @@ pub(crate) fn may_touch(
     match lane.slot(key.slot).access() {
         access if access.is_served() && core.engine.serving.covers(now.boot) => {
             if lane.is_stale() {
-                // The lease may be based on a newer cluster state than the lane. Locking the lane again
-                // updates it.
+                // Slot access has changed since the lane was locked, and the lease just checked may depend on
+                // that change. Make the caller lock the lane again, which applies it.
                 return Err(Busy { lane: lane.number() }.into());
             }
             if let Some(way) = lane.moving.transfer_of(key.hash, now.boot)

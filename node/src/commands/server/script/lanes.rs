@@ -43,7 +43,8 @@ pub(super) struct Slots<'r, 'c> {
     /// The accessed slots that a planned failover has paused. Their lanes mark them as served until the
     /// script ends.
     paused: Vec<Slot>,
-    /// The guard of the gate, if the script took it rather than `dispatch`.
+    /// Holds the `Gate`, the lock that lets a script take lanes out of order. `None` if the script has not
+    /// needed it, or if `dispatch` took it before the script started.
     gate: Option<GateGuard<'c>>,
 }
 

@@ -200,7 +200,8 @@ pub(crate) fn wall_time(ctx: &Ctx<'_>) -> UnixMs {
 }
 
 impl Run<'_, '_> {
-    /// Records the current time, and hands off the worker if a hand-off is due.
+    /// Records the current time. Once the script has run long, lets another thread take over this thread's
+    /// tokio tasks, and repeats that at growing intervals.
     #[inline]
     pub(super) fn check_handoff(&mut self, now: BootInstant) {
         self.progress.now = now;

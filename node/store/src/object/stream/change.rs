@@ -3,9 +3,12 @@
 //! Each effect states a result that does not depend on the rest of the stream. A copy in progress, which has
 //! only some of the entries and groups, can therefore apply the log as it arrives.
 //!
-//! An effect's value has its members in declaration order. A number is LEB128, an ID takes 16 bytes, a string
-//! follows its length, and an optional member is either 0, or 1 followed by the member. Fields and lists of
-//! IDs take the remaining bytes.
+//! A [`Change`] is encoded as the members of its variant, in declaration order:
+//!
+//! * A number is LEB128, and an ID takes 16 bytes.
+//! * A string is its length followed by its bytes.
+//! * An `Option` is either 0, or 1 followed by the value.
+//! * An entry's fields, or a list of IDs, come last and take the remaining bytes.
 
 use super::node::{push_number, take_number};
 use super::{Activity, Counters, Delivery, Fields, Id, Idempotency, Progress, RawId};

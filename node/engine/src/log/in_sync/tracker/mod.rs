@@ -1,9 +1,11 @@
-//! Decides which replicas a strict primary waits for, and which in-sync set it proposes (I7, rules
-//! `wait-before-proposing`, `acks-per-epoch`). Pure.
+//! Decides which replicas a primary in strict mode waits for, and which in-sync set it proposes. No I/O.
 //!
 //! The primary waits for every replica that is in the set or may join it. It starts waiting for a replica
 //! that has nearly caught up, and proposes it once it has every write that was acknowledged before. It keeps
 //! waiting for a stalled replica until its removal is committed.
+//!
+//! This ensures that every member of the set has every acknowledged write (invariant I7 in
+//! docs/internals/invariants.md; rules `wait-before-proposing` and `acks-per-epoch`).
 
 use crate::log::follower::FollowerStatus;
 use capstan_proto::env::BootInstant;
@@ -132,7 +134,8 @@ impl Tracker {
         self.params = Some(orders);
     }
 
-    /// Records that a replica has acknowledged `batch` on a connection of `epoch` (I5).
+    /// Records that a replica has acknowledged `batch` on a connection of `epoch`. Ignored unless that is the
+    /// primary's own epoch (invariant I5).
     pub fn acked(&mut self, epoch: ShardEpoch, member: Member, batch: u64) {
         if self.params.as_ref().is_some_and(|orders| orders.epoch == epoch)
             && let Some(known) = self.awaited.iter_mut().find(|it| it.member == member)
