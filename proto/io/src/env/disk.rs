@@ -87,6 +87,12 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Creates `dir` if necessary and locks it. Fails with `WouldBlock` if another process holds the lock.
     fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>>;
+
+    /// The former name of [`Self::lock_dir`].
+    #[deprecated(since = "0.3.0", note = "renamed to `lock_dir`")]
+    fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        self.lock_dir(dir)
+    }
     /// Returns the interface for large files. With `None`, a data node does not persist its data.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None

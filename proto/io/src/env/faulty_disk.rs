@@ -59,6 +59,12 @@ impl FaultInjectingDisk {
         Self { control_file: file, hangs_since: Arc::default() }
     }
 
+    /// The former name of [`Self::controlled_by`].
+    #[deprecated(since = "0.3.0", note = "renamed to `controlled_by`")]
+    pub fn told_by(file: PathBuf) -> Self {
+        Self::controlled_by(file)
+    }
+
     fn inject_fault(&self, call: Call, path: &Path) -> io::Result<()> {
         loop {
             let now = RealClock.boot();

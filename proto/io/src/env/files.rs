@@ -58,6 +58,12 @@ pub trait Files: Send + Sync + 'static {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes the entries of `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// The former name of [`Self::sync_dir`].
+    #[deprecated(since = "0.3.0", note = "renamed to `sync_dir`")]
+    fn sync_folder(&self, dir: &Path) -> io::Result<()> {
+        self.sync_dir(dir)
+    }
     /// Returns an id of the current boot and mount, or `None` if it is unknown. While the id stays the same,
     /// unsynced writes in `dir` have not been lost.
     fn boot(&self, dir: &Path) -> Option<String>;

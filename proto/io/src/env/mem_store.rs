@@ -145,6 +145,12 @@ impl MemDisk {
         dirs.locked.retain(|path, _| !path.starts_with(dir));
         dirs.inodes.retain(|path, _| !path.starts_with(dir));
     }
+
+    /// The former name of [`Self::lose_dir`].
+    #[deprecated(since = "0.3.0", note = "renamed to `lose_dir`")]
+    pub fn lose_folder(&self, dir: &Path) {
+        self.lose_dir(dir);
+    }
 }
 
 struct MemLock {
