@@ -97,7 +97,7 @@ impl Host {
     }
 
     /// Requests that the process re-execute the binary at its path.
-    pub(crate) fn renew(&self) {
+    pub(crate) fn request_restart(&self) {
         self.renewed.send_replace(true);
     }
 

@@ -109,7 +109,7 @@ fn a_node_that_stops_answers_what_it_has_executed() {
 #[test]
 fn rename_of_a_large_value_is_one_short_log_entry() {
     let node = logged();
-    node.core.engine.lanes.tagging().raise_level(Level::NEWEST);
+    node.core.engine.lanes.open_batch().raise_level(Level::NEWEST);
     let mut client = node.client();
     let members: String = (0..5000).map(|i| format!(" {i}")).collect();
     assert_eq!(client.ask(&format!("SADD {{t}}a{members}")), Value::Integer(5000));

@@ -23,7 +23,7 @@ async fn level_rises_once_all_support_it_and_older_releases_are_refused() {
     let id = node.registered().await;
     metas.give_all_slots(id).await;
     until("the level is raised", || node.core.engine.topology().level == Level::NEWEST).await;
-    until("the log's writers use it", || node.core.engine.lanes.tagging().level() == Level::NEWEST).await;
+    until("the log's writers use it", || node.core.engine.lanes.open_batch().level() == Level::NEWEST).await;
     until("it serves", || node.serves() && node.owns(0)).await;
 
     let row = node.core.engine.topology().nodes[&id].clone();

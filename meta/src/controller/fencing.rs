@@ -91,7 +91,7 @@ impl Controller {
 
     /// Proposes a command that relies on [`FenceResult::Fenced`]. If the command has no effect, the
     /// incarnation may get grants again.
-    pub(crate) async fn propose_end(
+    pub(crate) async fn propose_fenced(
         &self,
         (node, incarnation): (NodeId, Incarnation),
         leader: LeaderId,

@@ -5,7 +5,7 @@
 //! the stop any more (rule `stop-granting-first`). Its size is bounded by the number of nodes and shards.
 
 use super::drains::Drains;
-use super::pauses::{Pauses, Situation};
+use super::pauses::{Backoffs, Situation};
 use super::restarts::Restarts;
 use crate::lease::{Holder, LeaseTable};
 use crate::planner::reach::Detector;
@@ -95,9 +95,9 @@ pub(super) struct LeaderState {
     pub(super) promotion_times: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
     pub(super) drains: Drains,
-    pub(super) marks: super::loss::Marks,
+    pub(super) marks: super::loss::PositionHistory,
     pub(super) restarts: Restarts,
-    pub(super) pauses: Pauses,
+    pub(super) pauses: Backoffs,
     pub(super) users: super::users::UserLeases,
     /// Commands derived from nodes' reports that the state has rejected or already contains. They are not
     /// proposed again.
@@ -125,7 +125,7 @@ impl LeaderState {
             drains: Drains::default(),
             marks: Default::default(),
             restarts: Restarts::default(),
-            pauses: Pauses::default(),
+            pauses: Backoffs::default(),
             users: Default::default(),
             refused: BTreeMap::new(),
         }

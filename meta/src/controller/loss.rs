@@ -18,9 +18,9 @@ const MARKS_MAX: usize = 64;
 
 /// The marks of each shard's primaries, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Marks(BTreeMap<ShardId, Vec<TimeMark>>);
+pub(super) struct PositionHistory(BTreeMap<ShardId, Vec<TimeMark>>);
 
-impl Marks {
+impl PositionHistory {
     /// Records the position in a primary's heartbeat.
     pub(super) fn record(&mut self, said: &LastHeartbeat, beat: &v1::HeartbeatRequest) {
         if let Some(((shard, _), mark)) = said.claim.zip(mark(said, beat)) {

@@ -35,9 +35,9 @@ impl Situation {
 
 /// At most one pause for each shard.
 #[derive(Debug, Default)]
-pub(super) struct Pauses(BTreeMap<ShardId, (Situation, BootInstant)>);
+pub(super) struct Backoffs(BTreeMap<ShardId, (Situation, BootInstant)>);
 
-impl Pauses {
+impl Backoffs {
     /// Pauses planning for `shard` until `until`, or until its situation changes.
     pub(super) fn begin(&mut self, shard: ShardId, situation: Option<Situation>, until: BootInstant) {
         self.0.extend(situation.map(|situation| (shard, (situation, until))));
@@ -65,7 +65,7 @@ mod tests {
 
     /// Returns whether a one-second pause is still in force after `change`.
     fn holds_after(change: impl FnOnce(&mut Scene)) -> bool {
-        let (mut scene, mut pauses) = (Scene::new(&[REPLICA]), Pauses::default());
+        let (mut scene, mut pauses) = (Scene::new(&[REPLICA]), Backoffs::default());
         pauses.begin(SHARD, Situation::of(&scene.topology, SHARD), scene.now.after(Duration::from_secs(1)));
         change(&mut scene);
         pauses.tidy(&scene.topology, scene.now);

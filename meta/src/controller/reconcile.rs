@@ -128,7 +128,7 @@ impl Controller {
         // Rule `stop-granting-first`: checking the lease and stopping the grants happen under the same lock.
         let stop = |leader: &mut LeaderState, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
-                leader.table.stop_ended(old);
+                leader.table.stop_unconditionally(old);
                 true
             }
             Fence::LeaseOver => leader.table.stop(old, ttl_max, now).is_ok(),
@@ -148,7 +148,7 @@ impl Controller {
                 leader.pauses.begin(old.shard, situation(old.shard), now.after(UNANSWERED_PAUSE));
             }
             Decision::StopGranting(old) => {
-                leader.table.stop_ended(old);
+                leader.table.stop_unconditionally(old);
                 leader.forced.insert(old.shard, old);
             }
             // The candidate's next incarnation is about to register. Choose again after that.

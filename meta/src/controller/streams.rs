@@ -107,7 +107,7 @@ impl Streams {
     }
 
     /// Sends a restart request to the incarnation with this token. Returns whether the request was queued.
-    fn renew(&self, token: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
+    fn request_restart(&self, token: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
         let mut theirs =
             self.open.values().filter(|open| open.incarnation.is_some_and(|(_, own)| own.token == token));
         theirs.any(|open| open.replies.try_send(Ok(renew.clone())).is_ok())
@@ -180,7 +180,7 @@ impl Controller {
     pub(crate) fn renew(&self, token: SpawnToken) -> bool {
         let (ttl_ms, renew) = (self.raft.state().topology().lease_ttl_ms(), token.0.to_vec().into());
         let renew = v1::HeartbeatReply { ask: true, ttl_ms, renew, ..v1::HeartbeatReply::default() };
-        self.streams.lock().renew(token, &renew)
+        self.streams.lock().request_restart(token, &renew)
     }
 
     /// Closes all streams with a redirect to the new leader, after this server has lost leadership.

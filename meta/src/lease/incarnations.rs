@@ -45,7 +45,7 @@ impl LeaseTable {
     /// Ends one stop of an incarnation, whose proposal was settled and applied by version `after`. If the
     /// incarnation is still current and no other stop remains, it may get grants again.
     pub fn resume_incarnation(&mut self, node: NodeId, incarnation: Incarnation, after: Version) {
-        self.floor = self.floor.max(after);
+        self.min_version = self.min_version.max(after);
         if let Some(count) = self.leaving.get_mut(&(node, incarnation)) {
             *count -= 1;
             if *count == 0 {

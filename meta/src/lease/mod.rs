@@ -202,7 +202,7 @@ pub struct LeaseTable {
     /// proposals.
     leaving: BTreeMap<(NodeId, Incarnation), u32>,
     confirmed: BTreeMap<NodeId, (Incarnation, Version)>,
-    floor: Version,
+    min_version: Version,
 }
 
 impl LeaseTable {
@@ -220,7 +220,7 @@ impl LeaseTable {
             stopped: BTreeSet::new(),
             leaving: BTreeMap::new(),
             confirmed: BTreeMap::new(),
-            floor: Version::default(),
+            min_version: Version::default(),
         }
     }
 
@@ -273,15 +273,15 @@ impl LeaseTable {
         now: BootInstant,
     ) -> Vec<Answer> {
         let heartbeats = self.take_round(round);
-        if read.version < self.floor {
+        if read.version < self.min_version {
             return refuse_all(&heartbeats, Refusal::OldState);
         }
-        if read.version > self.floor {
+        if read.version > self.min_version {
             // This visits every node, so do it only when the state has changed, not in each of up to 200
             // rounds per second.
             self.confirmed.retain(|node, _| status_of(*node).is_some());
         }
-        self.floor = read.version;
+        self.min_version = read.version;
         self.tidy(&status_of, now);
         let mut answers = Vec::with_capacity(heartbeats.len());
         for Waiting { heartbeat, received } in heartbeats {
@@ -448,7 +448,7 @@ impl LeaseTable {
 
     /// Stops granting to `holder` without waiting for its lease to expire: for example, if its exit is
     /// proved, or it has confirmed that it stopped serving.
-    pub fn stop_ended(&mut self, holder: Holder) {
+    pub fn stop_unconditionally(&mut self, holder: Holder) {
         self.stopped.insert(holder);
     }
 
@@ -457,13 +457,13 @@ impl LeaseTable {
     /// includes the outcome; no older state is used for grants from now on.
     pub fn resume(&mut self, holder: Holder, after: Version) {
         self.stopped.remove(&holder);
-        self.floor = self.floor.max(after);
+        self.min_version = self.min_version.max(after);
     }
 
     /// Records that an outcome is applied at version `after`, while the holder stays stopped for another
     /// reason.
     pub fn settled_at(&mut self, after: Version) {
-        self.floor = self.floor.max(after);
+        self.min_version = self.min_version.max(after);
     }
 
     /// Returns whether granting to `holder` is stopped.

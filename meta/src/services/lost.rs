@@ -70,7 +70,7 @@ pub(super) async fn declare(
     ];
     let both = command(other, Some(leader), Body::Batch(both));
     let outcome = controller
-        .propose_end((node, incarnation), leader, both)
+        .propose_fenced((node, incarnation), leader, both)
         .await
         .map_err(|error| propose_status(&error))?;
     Ok(reply(&own_outcome(raft, outcome)?, false, raft.state().version()))

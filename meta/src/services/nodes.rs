@@ -131,7 +131,7 @@ impl NodesService {
         };
         let answer = match waited_for {
             Some((incarnation, leader)) => {
-                seated.controller.propose_end((node, incarnation), leader, command).await
+                seated.controller.propose_fenced((node, incarnation), leader, command).await
             }
             None => raft.propose(command).await,
         };

@@ -103,7 +103,7 @@ impl RaftService {
 
     async fn renew(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
         self.require_from_leader(envelope).await?;
-        self.0.renew();
+        self.0.request_restart();
         Ok(wire::envelope(Kind::Renew, bytes::Bytes::new()))
     }
 

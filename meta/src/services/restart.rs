@@ -64,7 +64,7 @@ pub(super) async fn renew(
             members::check_without(raft, id).await?;
             tracing::info!(author = run.author, server = id, "restarting a meta server");
             match member.id == raft.me() {
-                true => host.renew(),
+                true => host.request_restart(),
                 false => raft.renew(&member).await?,
             }
         }

@@ -43,7 +43,7 @@ fn rejection(conflict: &Conflict) -> Rejection {
 
 /// Returns the row that undoes a change to the library `name`, without its code. A few large libraries would
 /// otherwise displace all stored past states.
-pub(super) fn outline(before: &Topology, name: &str) -> Row {
+pub(super) fn undo_row(before: &Topology, name: &str) -> Row {
     let Some(library) = before.libraries.get(name) else { return Row::LibraryGone(name.to_owned()) };
     let named = |function: &Function| Function { description: None, ..function.clone() };
     let functions = library.functions.iter().map(named).collect();

@@ -90,7 +90,7 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
     let attempt = row.last_attempt.next();
     let id = MigrationId { source: *source, attempt };
     let migration = Migration { id, target: *target, slots: SlotRange::of(&named), way: *way };
-    let what = format!("began migration {attempt} of shard {}: {}", row.number, course(&migration, to));
+    let what = format!("began migration {attempt} of shard {}: {}", row.number, describe_slots(&migration, to));
     let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::with_event(Done::MigrationBegun { migration: id }, rows, told))
@@ -108,7 +108,7 @@ fn subject(source: &ShardRow, target: Option<&ShardRow>) -> Subject {
 }
 
 /// Describes the slots and their destination, for the history.
-fn course(migration: &Migration, target: Option<&ShardRow>) -> String {
+fn describe_slots(migration: &Migration, target: Option<&ShardRow>) -> String {
     let slots: Vec<String> = migration.slots.iter().map(ToString::to_string).collect();
     match target {
         Some(target) => format!("slots {} to shard {}", slots.join(","), target.number),
@@ -129,7 +129,7 @@ pub(super) fn end(
     };
     let source = state.shard(id.source)?;
     let target = migration.target.map(|target| state.shard(target)).transpose()?;
-    let (number, attempt, course) = (source.number, id.attempt, course(migration, target));
+    let (number, attempt, course) = (source.number, id.attempt, describe_slots(migration, target));
     let mut rows = vec![Row::MigrationGone(id)];
     let told = match end {
         MigrationOutcome::Aborted { why } => EventText {

@@ -1,6 +1,6 @@
 //! Sends push messages to a client, and records its subscription counts for CLIENT LIST.
 
-use super::blocking::Attempt;
+use super::blocking::ServeFn;
 use super::{Client, Socket};
 use crate::engine::Engine;
 use crate::engine::outbox::Outbox;
@@ -55,7 +55,7 @@ impl Client {
 
     /// Wraps the attempt of a blocked command so that its reply precedes the invalidations that it causes, as
     /// in Redis.
-    pub(crate) fn reply_before_pushes(&self, engine: &Arc<Engine>, attempt: Attempt) -> Attempt {
+    pub(crate) fn reply_before_pushes(&self, engine: &Arc<Engine>, attempt: ServeFn) -> ServeFn {
         let Some(outbox) = self.outbox().cloned() else { return attempt };
         let engine = Arc::downgrade(engine);
         Box::new(move |data, out, key| {

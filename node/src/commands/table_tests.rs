@@ -325,7 +325,7 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         for (example, level) in examples.iter().flat_map(|example| levels.map(|level| (example, level))) {
             let mut desk = prepared();
             let copy = prepared();
-            desk.core.lanes().tagging().raise_level(level);
+            desk.core.lanes().open_batch().raise_level(level);
             assert_eq!(desk.content(), copy.content());
             let reply = desk.run_line(example);
             let recorded = desk.take_effects();

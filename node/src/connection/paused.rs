@@ -13,7 +13,7 @@ impl Connection {
             // Boxed, so that a connection that is never paused does not carry this state.
             return Box::pin(self.wait_for_client_unpause()).await;
         }
-        self.core.engine.hold.changed(&*self.core.engine.env.clock).await;
+        self.core.engine.pauses.changed(&*self.core.engine.env.clock).await;
         Ok(())
     }
 

@@ -110,7 +110,7 @@ fn served(incarnation: &IncarnationContext) -> BTreeMap<NodeId, SessionPhase> {
 async fn linger(incarnation: &IncarnationContext) {
     let (clock, processed) = (&incarnation.core.engine.env.clock, &incarnation.core.engine.stats.processed);
     // Paused commands are answered when the pause ends.
-    incarnation.core.engine.hold.changed(&**clock).await;
+    incarnation.core.engine.pauses.changed(&**clock).await;
     let begun = clock.boot();
     let (mut count, mut quiet_since) = (processed.load(Ordering::Relaxed), begun);
     while clock.boot().since(quiet_since) < QUIET_PERIOD && clock.boot().since(begun) < LINGER_MAX {

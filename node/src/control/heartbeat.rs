@@ -198,7 +198,7 @@ impl<'a> Stream<'a> {
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
         });
         self.sent.record(sequence, incarnation.core.engine.now());
-        let copies = incarnation.report.copies();
+        let copies = incarnation.report.full_syncs();
         if copies != self.full_syncs.0 {
             self.full_syncs = (copies, sequence);
         }

@@ -143,7 +143,7 @@ impl IncarnationContext {
         let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
         self.core.engine.serving.set_lease(epoch, lease.until().unwrap_or_default(), now);
         if lease.until().is_some() {
-            self.core.engine.hold.end(PauseUntil::FirstLease);
+            self.core.engine.pauses.end(PauseUntil::FirstLease);
         }
         done
     }

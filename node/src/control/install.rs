@@ -89,7 +89,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             tracing::error!(%version, "cannot install the cluster state");
             continue;
         }
-        incarnation.core.engine.lanes.tagging().raise_level(topology.level);
+        incarnation.core.engine.lanes.open_batch().raise_level(topology.level);
         incarnation.with_lease(|lease, _| lease.in_force(version));
         incarnation.duty.send_replace(duty);
         slot_handoff::end(&incarnation.core.engine, &topology);
@@ -102,7 +102,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         let unseen = over.filter(|attempt| attempt.id.0 != incarnation.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
             // The attempt ended before its hand-over started, so nothing else would resume its clients.
-            incarnation.core.engine.hold.end(PauseUntil::HandedOver(attempt.id));
+            incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
         }
         incarnation.in_force.send_replace(version);
         if is_new_lead {
@@ -222,11 +222,11 @@ impl Installer {
             }
             Step::Pause(attempt) => {
                 let limit = Duration::from_millis(topology.setting_number(HOLD_LIMIT));
-                core.engine.hold.begin(core.engine.now(), limit, PauseUntil::HandedOver(attempt));
+                core.engine.pauses.begin(core.engine.now(), limit, PauseUntil::HandedOver(attempt));
                 Some(())
             }
             Step::AwaitLease => {
-                core.engine.hold.begin(core.engine.now(), FIRST_LEASE_LIMIT, PauseUntil::FirstLease);
+                core.engine.pauses.begin(core.engine.now(), FIRST_LEASE_LIMIT, PauseUntil::FirstLease);
                 Some(())
             }
             Step::UpdateLanes => self.publish(topology).await,

@@ -303,7 +303,7 @@ fn set_log_wait<'a>(
     if flags.any(|flags| flags.contains(Flags::WRITE)) {
         ran.reply_delay = ran.reply_delay.max(core.disk.throttle_delay());
         if ran.under_lease && !core.disk.has_disk_failed() && !core.engine.log.in_sync().refuses_writes() {
-            ran.batch = ran.batch.max(core.lanes().tagging().newest());
+            ran.batch = ran.batch.max(core.lanes().open_batch().newest());
         }
     } else if !admin {
         take_logged();

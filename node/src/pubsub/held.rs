@@ -87,7 +87,7 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Even
         for lane in lanes {
             with_lane(&core.lanes, lane, |_| ()).await;
         }
-        let batch = core.lanes.tagging().newest();
+        let batch = core.lanes.open_batch().newest();
         for events in events.chunks(EVENTS_PER_YIELD) {
             for event in events {
                 if wait_for_ack(core, batch, event.tenure).await {

@@ -19,7 +19,7 @@ use super::entries::Entries;
 use super::expiry::{Deadline, DeadlineIndex};
 use super::hash::Hasher;
 use super::lanes::memory::{LaneMemory, MemorySum};
-use super::log::Gathered;
+use super::log::LockedEffects;
 use super::moving::Moving;
 use super::raw::Entry;
 use super::reclaim::Reclaimer;
@@ -172,7 +172,7 @@ pub struct Lane {
     pub watchers: Watchers,
     /// The keys that MIGRATE is sending to another server.
     pub moving: Moving,
-    pub(super) log: Gathered,
+    pub(super) log: LockedEffects,
     pub(super) reclaimer: Arc<Reclaimer>,
     pub(super) memory: LaneMemory,
     pub(super) stamper: Stamper,
@@ -213,7 +213,7 @@ impl Lane {
             counters: Arc::new(Counters::new(databases)),
             waiting: Waiting::default(),
             moving: Moving::default(),
-            log: Gathered::default(),
+            log: LockedEffects::default(),
             reclaimer,
             memory: LaneMemory::new(sum),
         }
@@ -266,7 +266,7 @@ impl Lane {
 
     /// Returns the effects recorded since the lane was locked.
     #[inline]
-    pub fn gathered(&mut self) -> &mut Gathered {
+    pub fn gathered(&mut self) -> &mut LockedEffects {
         &mut self.log
     }
 

@@ -8,7 +8,7 @@
 
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
-use super::object::{EncodedCollection, End, Kind, Places, Room, Value, array, hash, list, set, whole, zset};
+use super::object::{EncodedCollection, End, Kind, Places, Preallocation, Value, array, hash, list, set, whole, zset};
 use super::raw::Entry;
 use capstan_base::level::Level;
 
@@ -107,7 +107,7 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
         Kind::Text => return all(entry, each),
         // `Put` cannot carry these types, so an empty value replaces the old one.
         Kind::Stream | Kind::Array => {
-            each(Change::Key(KeyChange::Room(Room::like(entry))));
+            each(Change::Key(KeyChange::Preallocate(Preallocation::like(entry))));
             return all(entry, each);
         }
         Kind::Hash | Kind::List | Kind::Set | Kind::Zset => {}

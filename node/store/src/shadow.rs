@@ -78,7 +78,7 @@ impl Shadow {
             let begins = matches!(
                 effect.change,
                 Change::Text(TextChange::Set { .. })
-                    | Change::Key(KeyChange::Put { .. } | KeyChange::Delete | KeyChange::Room(_))
+                    | Change::Key(KeyChange::Put { .. } | KeyChange::Delete | KeyChange::Preallocate(_))
             );
             self.keys += u64::from(begins);
             self.lane(effect.slot).apply(&effect);

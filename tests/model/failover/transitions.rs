@@ -252,7 +252,7 @@ impl Failover {
         let leader = world.leader();
         let stop = |leader: &mut Leader, old, fence| match fence {
             Fence::ProvenDead | Fence::HandedOver => {
-                leader.table.stop_ended(old);
+                leader.table.stop_unconditionally(old);
                 true
             }
             Fence::LeaseOver => leader.table.stop(old, TTL, now).is_ok(),
@@ -267,7 +267,7 @@ impl Failover {
                 leader.asked.remove(&SHARD);
                 leader.table.resume(old, version);
             }
-            Decision::StopGranting(old) => leader.table.stop_ended(old),
+            Decision::StopGranting(old) => leader.table.stop_unconditionally(old),
             Decision::Promote(promotion) => {
                 if stop(leader, promotion.old, promotion.fence) {
                     leader.pending = Some(proposed(leader.id, &promotion));

@@ -127,7 +127,7 @@ impl Leases {
             // An incarnation that is no longer the registered one has stopped serving, because its
             // successor's registration waited for that (rule `death-needs-proof`).
             Command::Promote { .. } if rows.registered(rows.primary) != rows.promoted => {
-                table.stop_ended(rows.holder());
+                table.stop_unconditionally(rows.holder());
                 true
             }
             Command::Promote { .. } => table.stop(rows.holder(), TTL, now).is_ok(),

@@ -297,7 +297,7 @@ impl Run {
             let Ok(core) = self.core(node) else { return Some(format!("{name} does not run")) };
             if core.engine.topology().version != self.state(|state| state.version) {
                 Some(format!("{name} has an old cluster state"))
-            } else if !core.engine.hold.migrations().is_empty() {
+            } else if !core.engine.pauses.migrations().is_empty() {
                 Some(format!("{name} holds clients"))
             } else if node == self.primary(Side::Source) && !is_able(&core, self.slots.first) {
                 Some(format!("{name} does not serve its slots"))

@@ -18,7 +18,7 @@ use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
 use crate::store::effect::{KeyChange, TextChange};
 use crate::store::log::take_logged;
-use crate::store::object::{Kind, Room};
+use crate::store::object::{Kind, Preallocation};
 use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Effect, SlotTable, codec, rebuild};
@@ -81,7 +81,7 @@ impl Restoring {
                 .then_some(())
                 .ok_or(Refusal::UnexpectedRequest)?;
             let needed = effect.change.level();
-            (needed <= core.engine.lanes.tagging().level()).then_some(()).ok_or(Refusal::Level(needed))?;
+            (needed <= core.engine.lanes.open_batch().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
             let written = written_bytes(effect.change, load.len() - rest.len());
             self.largest_write_bytes = self.largest_write_bytes.max(written);
@@ -176,7 +176,7 @@ impl Restoring {
             (present == ExistingKeys::Replaced).then_some(()).ok_or(Refusal::Written(slot))?;
             lane.apply(&clear);
         }
-        let (level, mut bytes) = (core.engine.lanes.tagging().level(), 0);
+        let (level, mut bytes) = (core.engine.lanes.open_batch().level(), 0);
         let buckets = self.shadow.lane(slot).slot(slot).table().num_buckets();
         while self.bucket < buckets && bytes < BYTES_PER_LOCK {
             if let Some(entry) = self.shadow.remove(slot, self.bucket) {
@@ -214,7 +214,7 @@ fn bytes_of_keys(table: &SlotTable) -> usize {
 /// Estimates the size of the client write that produced `change`. A long string arrives as a `Room` (its full
 /// length) and then in parts, so its length counts instead of the encoded size.
 fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
-    if let Change::Key(KeyChange::Room(Room { kind: Kind::Text, size, .. })) = change {
+    if let Change::Key(KeyChange::Preallocate(Preallocation { kind: Kind::Text, size, .. })) = change {
         size as usize
     } else if let Change::Text(TextChange::Write { offset, bytes }) = change {
         offset as usize + bytes.len()

@@ -93,7 +93,7 @@ pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result
 struct LastStamp {
     at: BootInstant,
     version: Version,
-    grown: u64,
+    total_bytes: u64,
 }
 
 /// Writes stamps while this node is a primary and `log-retention` is set. Runs until the node stops.
@@ -118,7 +118,7 @@ fn stamp(core: &Engine, last: LastStamp) -> Option<LastStamp> {
     // During a planned failover, the log may already have its final batch (rule `commit-ends-attempt`).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
     let version = view.topology().version;
-    let is_idle = (core.log.last_and_total_bytes().1, version) == (last.grown, last.version);
+    let is_idle = (core.log.last_and_total_bytes().1, version) == (last.total_bytes, last.version);
     (!is_idle || clock.boot().since(last.at) >= IDLE_STAMP_INTERVAL).then_some(())?;
     let (slots, is_bare) = complete_slots(view.topology(), shard.id);
     let keys = core.lanes.by_database().iter().map(|database| database.keys).sum();
@@ -135,7 +135,7 @@ fn stamp(core: &Engine, last: LastStamp) -> Option<LastStamp> {
     // No reply should wait for this batch.
     take_logged();
     effects::encode(&effect, &mut bytes);
-    Some(LastStamp { at, version, grown: grown + (FRAME_HEADER_BYTES + bytes.len()) as u64 })
+    Some(LastStamp { at, version, total_bytes: grown + (FRAME_HEADER_BYTES + bytes.len()) as u64 })
 }
 
 /// Returns the `slots` and `is_bare` fields of a stamp. Slots that are open at any shard are excluded,

@@ -46,7 +46,7 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
     while core.engine.log.drain() == Drained::Busy {
         std::thread::yield_now();
     }
-    core.engine.lanes.tagging().schedule();
+    core.engine.lanes.open_batch().schedule();
     let cursor = if lane.slot_at(at).is_some() { (number, at) } else { (number + 1, 0) };
     let done = cursor.0 == core.engine.lanes.count();
     Ok((Reply { done, position: core.engine.log.last(), sums, ..Reply::default() }, cursor))

@@ -70,7 +70,7 @@ impl Gathering {
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);
         let (until, slots) =
             (PauseUntil::Gathered(number), Arc::from([SlotRange { first: slot, last: slot }]));
-        core.hold.begin_slots(core.env.clock.boot(), WAIT_MAX, until, slots);
+        core.pauses.begin_slots(core.env.clock.boot(), WAIT_MAX, until, slots);
         core.gatherings.slots.lock().insert(number, (slot, false));
         core.update_slot_access();
         let (_goes_on, dropped) = oneshot::channel();
@@ -84,7 +84,7 @@ impl Gathering {
             }
             shared.gatherings.slots.lock().remove(&number);
             shared.update_slot_access();
-            shared.hold.end(until);
+            shared.pauses.end(until);
         });
         Self { slot, _keep_alive: _goes_on }
     }

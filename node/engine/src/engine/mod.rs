@@ -75,7 +75,7 @@ pub struct Engine {
     /// Wakes one task after the view has been replaced.
     view_changed: tokio::sync::Notify,
     /// The clients that are paused for a planned failover or a migration.
-    pub hold: SlotPauses,
+    pub pauses: SlotPauses,
     /// Slots that this node is handing to another shard.
     pub slot_handoff: SlotHandoff,
     /// Slots whose keys an external tool is consolidating on one node.
@@ -119,7 +119,7 @@ impl Engine {
         let serving = match mode {
             Mode::Emulated => {
                 lanes.set_access(|_| Access::Mine);
-                lanes.tagging().raise_level(Level::NEWEST);
+                lanes.open_batch().raise_level(Level::NEWEST);
                 Serving::forever()
             }
             Mode::Cluster => Serving::without_lease(),
@@ -145,7 +145,7 @@ impl Engine {
             topology: ArcSwap::default(),
             view: ArcSwap::from_pointee(view),
             view_changed: Default::default(),
-            hold: SlotPauses::default(),
+            pauses: SlotPauses::default(),
             slot_handoff: SlotHandoff::default(),
             gatherings: Gatherings::default(),
             moves: Mutex::default(),

@@ -102,7 +102,7 @@ impl ReleaseQueue {
 /// The batcher task: seals a batch whenever effects were recorded, and releases the replies that waited for
 /// it. Runs until dropped.
 pub async fn run_batcher(core: Arc<Engine>) {
-    let tagging = core.lanes.tagging().clone();
+    let tagging = core.lanes.open_batch().clone();
     loop {
         tagging.scheduled().await;
         // Let other ready tasks add their effects to the same batch.

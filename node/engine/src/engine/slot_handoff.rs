@@ -115,7 +115,7 @@ impl Engine {
     pub(crate) fn pause_clients_of(&self, migration: &Migration) {
         let limit = limit(&self.topology());
         let (now, slots) = (self.env.clock.boot(), Arc::from(&migration.slots[..]));
-        self.hold.begin_slots(now, limit, PauseUntil::Migrated(migration.id), slots);
+        self.pauses.begin_slots(now, limit, PauseUntil::Migrated(migration.id), slots);
     }
 }
 
@@ -138,8 +138,8 @@ pub fn begin(core: &Engine, topology: &Topology, me: NodeId) {
 pub fn end(core: &Engine, topology: &Topology) {
     let over = |id: &MigrationId| !topology.migrations.contains_key(id);
     let mut state = core.slot_handoff.0.lock();
-    for id in core.hold.migrations().into_iter().filter(over) {
-        let Some(since) = core.hold.end(PauseUntil::Migrated(id)) else { continue };
+    for id in core.pauses.migrations().into_iter().filter(over) {
+        let Some(since) = core.pauses.end(PauseUntil::Migrated(id)) else { continue };
         let hold = core.env.clock.boot().since(since);
         tracing::info!(
             migration = topology.migration_name(id),
@@ -191,7 +191,7 @@ pub(crate) fn cancel_pause(core: &Engine, lead: Lead, id: MigrationId) {
     let mut state = core.slot_handoff.0.lock();
     if state.requested.get(&id) == Some(&lead) {
         state.requested.remove(&id);
-        core.hold.end(PauseUntil::Migrated(id));
+        core.pauses.end(PauseUntil::Migrated(id));
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 /// The batcher's state between drains.
-pub(super) struct Drain {
+pub(super) struct BatcherState {
     /// The epoch of the frames being sealed.
     pub(super) epoch: ShardEpoch,
     /// The number of the next frame.
@@ -37,7 +37,7 @@ pub(super) struct Drain {
     targets: Vec<Arc<FollowerState>>,
 }
 
-impl Drain {
+impl BatcherState {
     pub(super) fn new(budget: usize) -> Self {
         Self {
             epoch: ShardEpoch(0),
@@ -106,13 +106,13 @@ impl Log {
         loop {
             self.seal_closed(&mut drain);
             let next = drain.next;
-            if self.lanes.tagging().open() != next {
+            if self.lanes.open_batch().open() != next {
                 // A node-wide change intervened, and has closed more batches.
                 continue;
             }
-            match self.lanes.tagging().close(next) {
+            match self.lanes.open_batch().close(next) {
                 Some(lanes) => self.drain_lanes(&mut drain, lanes),
-                None if self.lanes.tagging().open() != next => {}
+                None if self.lanes.open_batch().open() != next => {}
                 None => return Drained::All,
             }
         }
@@ -121,11 +121,11 @@ impl Log {
     /// Returns the newest sent batch if there is pending work, or `None` if the batcher is idle.
     #[must_use]
     pub fn pending_work(&self) -> Option<u64> {
-        (self.lanes.tagging().has_work() || self.wal.is_blocking_a_worker()).then(|| self.sent.load(SeqCst))
+        (self.lanes.open_batch().has_work() || self.wal.is_blocking_a_worker()).then(|| self.sent.load(SeqCst))
     }
 
     /// Collects the effects that `lanes` have recorded for the batch that was just closed.
-    fn drain_lanes(&self, drain: &mut Drain, mut lanes: LaneBits) {
+    fn drain_lanes(&self, drain: &mut BatcherState, mut lanes: LaneBits) {
         drain.begin();
         while let Some(lane) = lanes.first() {
             lanes.remove(lane);
@@ -136,10 +136,10 @@ impl Log {
     }
 
     /// Seals the batch that was drained, and any batches that a node-wide change has closed.
-    fn seal_closed(&self, drain: &mut Drain) {
+    fn seal_closed(&self, drain: &mut BatcherState) {
         loop {
             let number = drain.next;
-            match self.lanes.tagging().next_closed(number).map(|closed| closed.part) {
+            match self.lanes.open_batch().next_closed(number).map(|closed| closed.part) {
                 Some(Part::Effects(pending)) => {
                     drain.begin();
                     drain.add(pending.entries, &pending.bytes);
@@ -155,7 +155,7 @@ impl Log {
         }
     }
 
-    fn finish(&self, drain: &mut Drain) {
+    fn finish(&self, drain: &mut BatcherState) {
         match drain.finish() {
             Finished::Frame(frame) => self.publish(drain, frame),
             Finished::TooLong(position) => {
@@ -166,7 +166,7 @@ impl Log {
     }
 
     /// Locks every lane, seals all recorded effects, and then runs `change`. Blocking; not for I/O workers.
-    pub(super) fn with_all_sealed(&self, change: impl FnOnce(&mut Drain)) {
+    pub(super) fn with_all_sealed(&self, change: impl FnOnce(&mut BatcherState)) {
         // Lock the lanes first, so that the batcher can run while this waits for them.
         let mut all = self.lanes.lock_all();
         let mut drain = self.drain.lock();
@@ -174,7 +174,7 @@ impl Log {
         change(&mut drain);
         drop((all, drain));
         // The batcher may have found the drain locked meanwhile, and replies may be ready to send.
-        self.lanes.tagging().schedule();
+        self.lanes.open_batch().schedule();
     }
 
     /// Locks every lane and seals all recorded effects. Returns the locks and the end of the log. Blocking;
@@ -182,12 +182,12 @@ impl Log {
     pub(crate) fn lock_all_and_seal(&self) -> (Vec<LaneGuard<'_>>, Position) {
         let mut all = self.lanes.lock_all();
         self.seal_all(&mut self.drain.lock(), &mut all);
-        self.lanes.tagging().schedule();
+        self.lanes.open_batch().schedule();
         (all, self.last())
     }
 
     /// Seals all recorded effects into frames. The caller holds every lane, so no more can be recorded.
-    fn seal_all(&self, drain: &mut Drain, all: &mut [LaneGuard<'_>]) {
+    fn seal_all(&self, drain: &mut BatcherState, all: &mut [LaneGuard<'_>]) {
         self.lanes.close_batch(all);
         self.seal_closed(drain);
         self.resume_numbering(drain);
@@ -195,15 +195,15 @@ impl Log {
 
     /// Continues batch numbering from the end of the ring, which may have advanced or been reset while this
     /// node was a replica. No effects may be recorded concurrently.
-    pub(super) fn resume_numbering(&self, drain: &mut Drain) {
+    pub(super) fn resume_numbering(&self, drain: &mut BatcherState) {
         drain.next = self.shared.lock().ring.last().batch.0 + 1;
-        self.lanes.tagging().set_open(drain.next);
+        self.lanes.open_batch().set_open(drain.next);
         self.sent.store(drain.next - 1, SeqCst);
     }
 
     /// Appends a frame to the ring and the WAL, sends it to the streaming followers, and wakes the sessions
     /// of the others.
-    pub(super) fn publish(&self, drain: &mut Drain, frame: Frame) {
+    pub(super) fn publish(&self, drain: &mut BatcherState, frame: Frame) {
         let (number, mut has_woken) = (frame.number(), false);
         let mut targets = std::mem::take(&mut drain.targets);
         {
@@ -243,7 +243,7 @@ impl Log {
     }
 
     /// Advances the log to `position` without a frame. Any follower before that position needs a full sync.
-    pub(super) fn skip(&self, drain: &mut Drain, position: Position) {
+    pub(super) fn skip(&self, drain: &mut BatcherState, position: Position) {
         let mut shared = self.shared.lock();
         shared.ring.skip_to(position);
         self.wal.restart_stream(position);

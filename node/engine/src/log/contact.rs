@@ -151,7 +151,7 @@ impl Log {
     fn update_contact(&self, now: BootInstant, change: impl FnOnce(&mut ContactState)) {
         if self.contact.update(now, change) {
             // The batcher sends the withheld replies.
-            self.lanes.tagging().schedule();
+            self.lanes.open_batch().schedule();
         }
     }
 }

@@ -30,7 +30,7 @@ pub use ring::{BacklogError, EpochStart, OutOfSequence};
 
 use crate::config::Mode;
 use crate::store::Lanes;
-use batcher::Drain;
+use batcher::BatcherState;
 pub use batcher::Drained;
 use capstan_proto::env::Clock;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch};
@@ -77,7 +77,7 @@ pub struct Log {
     lanes: Arc<Lanes>,
     clock: Arc<dyn Clock>,
     rules: Rules,
-    drain: Mutex<Drain>,
+    drain: Mutex<BatcherState>,
     /// Lock order: `drain` before `shared`.
     shared: Mutex<Shared>,
     /// The newest batch that was handed to every streaming replica.
@@ -102,7 +102,7 @@ impl Log {
             wal: Wal::new(clock.clone()),
             clock,
             rules,
-            drain: Mutex::new(Drain::new(budget)),
+            drain: Mutex::new(BatcherState::new(budget)),
             shared: Mutex::new(Shared {
                 ring: Ring::new(budget),
                 followers: Vec::new(),
@@ -241,10 +241,10 @@ impl Log {
         self.resume_numbering(&mut drain);
         if let Some(position) = ring::opening(epoch, BatchNumber(drain.next), self.rules) {
             self.publish(&mut drain, Frame::epoch_opened(position));
-            self.lanes.tagging().set_open(drain.next);
+            self.lanes.open_batch().set_open(drain.next);
         }
         drop(drain);
-        self.lanes.tagging().schedule();
+        self.lanes.open_batch().schedule();
     }
 
     /// Sets whether a new primary records effects. Each lane sees the change before its next write, so this
@@ -276,14 +276,14 @@ impl Log {
 
     /// Starts or stops recording effects. Resuming after a period without recording leaves a gap in the log,
     /// which forces a full sync of every replica.
-    fn update_recording(&self, drain: &mut Drain, wanted: LogWanted) {
+    fn update_recording(&self, drain: &mut BatcherState, wanted: LogWanted) {
         drain.wanted = wanted;
         self.set_unread(wanted == LogWanted::No && drain.readers == 0);
         let wanted = wanted == LogWanted::Yes || self.wal.is_on() || drain.readers > 0;
         if wanted && drain.has_gap {
             let position = Position { epoch: drain.epoch, batch: BatchNumber(drain.next) };
             self.skip(drain, position);
-            self.lanes.tagging().set_open(drain.next);
+            self.lanes.open_batch().set_open(drain.next);
         }
         drain.has_gap = !wanted;
         self.lanes.set_logging(wanted);

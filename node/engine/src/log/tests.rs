@@ -111,7 +111,7 @@ fn race(lanes: &Lanes, log: &Log, writers: u64, each: u64) -> BTreeMap<Vec<u8>, 
                         done.push((key, Write { began, ended: clock.fetch_add(1, SeqCst), tag }));
                         // Ensure that batches end in the middle of each writer's work, however the threads
                         // are scheduled.
-                        while i % 200 == 199 && log.lanes.tagging().open() == tag && !stop.load(Relaxed) {
+                        while i % 200 == 199 && log.lanes.open_batch().open() == tag && !stop.load(Relaxed) {
                             thread::yield_now();
                         }
                     }
@@ -396,11 +396,11 @@ fn write_after_flushall_is_not_lost_by_a_concurrent_drain() {
     let (lanes, log) = primary(4);
     let first = write(&lanes, b"a", b"1");
     // The drainer increments the batch number, and is preempted before it takes the dirty bits.
-    lanes.tagging().set_open(first + 1);
+    lanes.open_batch().set_open(first + 1);
     lanes.apply_node_wide(NodeWide::FlushAll);
     let last = write(&lanes, b"a", b"2");
     assert_eq!((last - first) % 2, 0, "its bit is among those of the first batch");
-    lanes.tagging().take_late(first);
+    lanes.open_batch().take_late(first);
     let lane = lanes.of(HashSlot::of_key(b"a"));
     assert_eq!(lanes.recorded(lane).take(first, |_| {}), (0, None));
     assert_eq!(log.drain(), Drained::All);

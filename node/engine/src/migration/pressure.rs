@@ -71,7 +71,7 @@ impl Rounds {
     }
 
     /// Returns the current delay per write.
-    pub(super) const fn price(&self) -> Duration {
+    pub(super) const fn write_delay(&self) -> Duration {
         self.price
     }
 }

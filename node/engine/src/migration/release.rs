@@ -79,7 +79,7 @@ pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Optio
     }
     // Request an fsync, because after a restart the node would not know that a migration had left these keys
     // behind.
-    core.log.wal().request_fsync(core.lanes.tagging().newest());
+    core.log.wal().request_fsync(core.lanes.open_batch().newest());
     Some(())
 }
 

@@ -363,7 +363,7 @@ impl Session<'_> {
         let ((first, bytes), last) = (log.backlog(), log.last().batch.0);
         let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
         let is_full = bytes as u64 > self.core.engine.config.size(Key::ReplBacklogSize) / 2;
-        let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.price() };
+        let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.write_delay() };
         if course.price != price {
             course.price = price;
             self.core.pressure.set(self.migration.id, &self.slots, price);

@@ -83,7 +83,7 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
         let source = core.engine.topology().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
         let Err(error) = import(&core, &migration, (lead, source), turn).await;
-        core.engine.hold.end(PauseUntil::Migrated(migration.id));
+        core.engine.pauses.end(PauseUntil::Migrated(migration.id));
         let mut status = ImportProgress { source, ..ImportProgress::default() };
         if matches!(error, TargetError::Refused(Refusal::Full)) {
             (status.is_queued, pause) = (true, pause.min(PERMIT_RETRY_INTERVAL));
@@ -159,7 +159,7 @@ async fn import(
         migration,
         lead,
         request: wish,
-        swept,
+        node_wide_changes: swept,
         slots: SlotSet::of(&migration.slots),
         progress: Mutex::default(),
         progressed: Notify::new(),
@@ -224,7 +224,7 @@ struct Import<'a> {
     lead: Lead,
     request: MigrationRequest,
     /// Each lane's count of node-wide changes when the import began.
-    swept: Vec<u32>,
+    node_wide_changes: Vec<u32>,
     slots: SlotSet,
     progress: Mutex<ReceiveProgress>,
     progressed: Notify,
@@ -325,7 +325,7 @@ impl Import<'_> {
             && serving.tenure(now).epoch == self.lead.epoch
             && lane.slot(slot).access() == Access::Staged
             && !release::is_due(&self.core.engine, self.lead.shard, slot, lane.slot(slot))
-            && self.swept.get(lane.number()) == Some(&lane.node_wide_changes())
+            && self.node_wide_changes.get(lane.number()) == Some(&lane.node_wide_changes())
     }
 
     /// Keeps reporting to the source how many bytes are safely stored.

@@ -124,7 +124,7 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
         state.checkpointing.failure.take_if(|_| state.watermarks.phase == StreamPhase::Active);
     });
     // The batcher releases the replies that waited for the checkpoint.
-    core.engine.lanes.tagging().schedule();
+    core.engine.lanes.open_batch().schedule();
     Ok(manifest)
 }
 
@@ -174,7 +174,7 @@ type Piece = (Option<SlotPiece>, u64, Position);
 fn take(core: &Persistence, lane: &mut Lane, place: &mut StreamCursor, budget: Budget) -> Option<Piece> {
     if lane.gathered().newest() > core.engine.log.last().batch.0 {
         let drained = core.engine.log.drain();
-        core.engine.lanes.tagging().schedule();
+        core.engine.lanes.open_batch().schedule();
         (drained == Drained::All).then_some(())?;
     }
     let level = core.engine.topology().level.max(Level::FIFTH);

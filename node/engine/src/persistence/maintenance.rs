@@ -256,7 +256,7 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
                 // write.
                 journal.change(|state| state.watermarks.withdraw_promise());
                 let said =
-                    journal.until(|journal| (!journal.state.lock().watermarks.owes_promise()).then_some(()));
+                    journal.until(|journal| (!journal.state.lock().watermarks.is_mark_outdated()).then_some(()));
                 let _ = tokio::time::timeout(SHUTDOWN_GRACE, said).await;
             }
             Offload::of(&core.engine.env)

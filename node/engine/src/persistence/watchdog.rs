@@ -59,7 +59,7 @@ pub(super) fn watch(core: &Arc<Engine>) {
 
 /// Runs a replacement batcher until the write that started at `began` returns.
 async fn stand_in(core: Arc<Engine>, began: BootInstant) {
-    let (journal, tagging) = (core.log.wal(), core.lanes.tagging());
+    let (journal, tagging) = (core.log.wal(), core.lanes.open_batch());
     journal.state.lock().replaced_write_since = Some(began);
     tokio::select! {
         biased;

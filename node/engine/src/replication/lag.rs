@@ -84,7 +84,7 @@ impl Replication {
     /// Returns whether echoes can be used to measure lag. Below feature level 6 the primary may run a version
     /// whose echoes overtake batches and whose echo interval is fixed.
     fn trusts_echoes(&self) -> bool {
-        self.engine.lanes.tagging().level() >= Level::SIXTH
+        self.engine.lanes.open_batch().level() >= Level::SIXTH
     }
 
     /// Records an echo. Everything received before it must have been applied to the live data.

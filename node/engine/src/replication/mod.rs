@@ -50,7 +50,7 @@ pub const COPY_WINDOW_BYTES: u64 = 4 << 20;
 /// has it.
 #[must_use]
 pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
-    let is_known = core.lanes.tagging().level() >= capstan_proto::level::Level::FIFTH;
+    let is_known = core.lanes.open_batch().level() >= capstan_proto::level::Level::FIFTH;
     wire::Message::RequestFsync.to_bytes().ok().filter(|_| is_known)
 }
 

@@ -14,13 +14,13 @@ use std::time::Duration;
 /// A read larger than this is worth its wake-up.
 const SMALL_READ_BYTES: usize = 2048;
 /// Reads count as quick if they are at most this far apart, so that a pause would combine several.
-const QUICK_READ_GAP: Duration = PAUSE;
+const QUICK_READ_GAP: Duration = READ_DELAY;
 /// The number of consecutive quick, small reads before the first pause.
 const READS_BEFORE_PAUSE: u32 = 16;
 /// How long pauses are disabled after a request for an acknowledgement.
 const NO_PAUSE_AFTER_REQUEST: Duration = Duration::from_secs(1);
 /// The length of a pause.
-pub(super) const PAUSE: Duration = Duration::from_millis(1);
+pub(super) const READ_DELAY: Duration = Duration::from_millis(1);
 /// Once the replica sleeps between reads, reads count as quick if they are at most this far apart.
 const PAUSED_READ_GAP: Duration = Duration::from_millis(5);
 
@@ -35,7 +35,7 @@ pub(super) struct Moderation {
 impl Moderation {
     /// Records a read of `bytes`, and returns whether to pause before the next one. `asked` is whether an
     /// acknowledgement was requested.
-    pub(super) fn pauses_after(&mut self, now: BootInstant, bytes: usize, asked: bool) -> bool {
+    pub(super) fn sleeps_after(&mut self, now: BootInstant, bytes: usize, asked: bool) -> bool {
         if asked {
             self.asked = Some(now);
         }
@@ -65,7 +65,7 @@ mod tests {
     fn reads(moderation: &mut Moderation, at: &mut u64, count: u32, bytes: usize, apart: u64) -> Vec<bool> {
         let read = |_| {
             *at += apart * US;
-            moderation.pauses_after(BootInstant(*at), bytes, false)
+            moderation.sleeps_after(BootInstant(*at), bytes, false)
         };
         (0..count).map(read).collect()
     }
@@ -90,7 +90,7 @@ mod tests {
     fn ack_request_disables_pauses_for_a_second() {
         let (mut moderation, mut at) = (Moderation::default(), 0);
         assert!(reads(&mut moderation, &mut at, 40, 100, 50).contains(&true));
-        assert!(!moderation.pauses_after(BootInstant(at + US), 100, true));
+        assert!(!moderation.sleeps_after(BootInstant(at + US), 100, true));
         assert!(!reads(&mut moderation, &mut at, 15_000, 100, 60).contains(&true));
         assert!(reads(&mut moderation, &mut at, 2_500, 100, 60).contains(&true));
     }

@@ -309,12 +309,12 @@ impl<'a> Link<'a> {
                     let asked =
                         self.intake.take_ack_request() || self.core.engine.log.in_sync().is_of_strict_shard();
                     let now = self.core.engine.now();
-                    let pauses = self.moderation.pauses_after(now, read, asked);
+                    let pauses = self.moderation.sleeps_after(now, read, asked);
                     if asked || now.since(self.last_ack) >= ACK_INTERVAL {
                         self.acknowledge().await?;
                     }
                     if pauses {
-                        let _ = tokio::time::timeout(moderation::PAUSE, stop_requested(stop)).await;
+                        let _ = tokio::time::timeout(moderation::READ_DELAY, stop_requested(stop)).await;
                     }
                     continue;
                 }
@@ -373,11 +373,11 @@ impl<'a> Link<'a> {
         let ack = self.intake.ack();
         let synced = self.on_disk.1.unwrap_or(0).min(ack.number);
         let mut ack = Message::Ack(ack).to_bytes()?;
-        if synced != self.reported_synced && self.core.engine.lanes.tagging().level() > Level::FOURTH {
+        if synced != self.reported_synced && self.core.engine.lanes.open_batch().level() > Level::FOURTH {
             self.reported_synced = synced;
             ack = [ack, Message::Synced(synced).to_bytes()?].concat().into();
         }
-        if self.core.disk.has_disk_failed() && self.core.engine.lanes.tagging().level() > Level::FOURTH {
+        if self.core.disk.has_disk_failed() && self.core.engine.lanes.open_batch().level() > Level::FOURTH {
             ack = [ack, Message::Applied(self.intake.applied()).to_bytes()?].concat().into();
         }
         let pause_ms = self.core.wanted_echo_interval_ms();

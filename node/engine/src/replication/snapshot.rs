@@ -69,7 +69,7 @@ impl<'a> PieceTaker<'a> {
         let mark = (self.copy, piece);
         let under_hold = self.core.env.rules.on(Rule::MarkerBeginsCopy);
         let of_hold = under_hold.then_some(mark);
-        let level = self.core.lanes.tagging().level();
+        let level = self.core.lanes.open_batch().level();
         let taken = with_lane(&self.core.lanes, lane, |lane| {
             take_marked(lane, place, (self.slots.budget(), level), &self.slots, of_hold)
         });
@@ -97,7 +97,7 @@ impl<'a> PieceTaker<'a> {
             let taken = take_marked(
                 &mut lane,
                 &mut there,
-                (Budget { long: true, ..which.budget() }, lanes.tagging().level()),
+                (Budget { long: true, ..which.budget() }, lanes.open_batch().level()),
                 &which,
                 mark,
             );

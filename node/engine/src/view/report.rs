@@ -109,7 +109,7 @@ impl Report {
     }
 
     /// Returns the number of full syncs recorded.
-    pub fn copies(&self) -> u64 {
+    pub fn full_syncs(&self) -> u64 {
         self.copies[0].load(Ordering::SeqCst)
     }
 
@@ -121,7 +121,7 @@ impl Report {
 
     /// Returns whether the data may be newer than this node's cluster state.
     pub fn copy_may_be_ahead(&self) -> bool {
-        self.copies[1].load(Ordering::SeqCst) < self.copies()
+        self.copies[1].load(Ordering::SeqCst) < self.full_syncs()
     }
 
     /// Records a hand-over, or `None` once the attempt has ended. Reported immediately.

@@ -38,7 +38,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// Tries to serve a waiter from a key of the wanted type, and writes the reply. Returns `false` if the key
 /// has too little to serve it.
-pub type Attempt = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool, Error> + Send + Sync>;
+pub type ServeFn = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool, Error> + Send + Sync>;
 
 /// What a client waits for.
 #[allow(missing_debug_implementations)]
@@ -48,7 +48,7 @@ pub struct Wanted {
     /// The slot of a destination key that is also written, as in BLMOVE.
     pub target: Option<Slot>,
     /// Serves the client once a key has a value of that type.
-    pub attempt: Attempt,
+    pub attempt: ServeFn,
 }
 
 /// An owned copy of a waiter's key, which outlives the command's arguments.

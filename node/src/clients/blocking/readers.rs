@@ -141,7 +141,7 @@ impl KeyPoller {
             let redirection = self.redirection(&mut data, key);
             // The slot is changing its owner or state, so the redirection may be outdated.
             let is_stale = data.locked().all().any(|lane| lane.is_stale());
-            if is_stale || engine.hold.action_for_slot(now, Some(key.slot)) == PauseAction::Wait {
+            if is_stale || engine.pauses.action_for_slot(now, Some(key.slot)) == PauseAction::Wait {
                 return None;
             }
             match redirection {

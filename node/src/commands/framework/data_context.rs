@@ -8,7 +8,7 @@ use super::lookup::CommandTable;
 use super::session::{Session, own_ip};
 use super::{Args, permit};
 use crate::clients::blocking::readers::{self, Reader};
-use crate::clients::blocking::{self, Attempt, Wanted};
+use crate::clients::blocking::{self, ServeFn, Wanted};
 use crate::config::Key as Setting;
 use crate::core::NodeCore;
 use crate::key::Key;
@@ -38,7 +38,7 @@ pub struct DataCtx<'c, 'a> {
 /// How a blocked XREAD or XREADGROUP waits.
 pub(crate) struct StreamWait {
     /// Tries to serve the client from one of its keys.
-    pub(crate) attempt: Attempt,
+    pub(crate) attempt: ServeFn,
     /// Whether serving the client changes the stream.
     pub(crate) writes: bool,
     /// How often to try again even if no entry was added.

@@ -94,7 +94,7 @@ impl KeyUse {
 
 /// Where a command's keys are among its arguments.
 #[derive(Debug, Clone, Copy)]
-pub enum Place {
+pub enum KeyPositions {
     /// Every `step`-th argument from `first` to `last`, inclusive.
     Run {
         first: u16,
@@ -145,7 +145,7 @@ pub enum Advertised {
 /// A group of keys that a command uses in the same way.
 #[derive(Debug, Clone, Copy)]
 pub struct KeySpec {
-    pub place: Place,
+    pub place: KeyPositions,
     /// The broadest use that the command can make of these keys.
     pub usage: KeyUse,
     /// Computes the use for a specific command line, if it depends on the options.
@@ -170,17 +170,17 @@ impl KeySpec {
     #[must_use]
     pub const fn run(first: u16, last: i16, step: u16, usage: KeyUse) -> Self {
         assert!(first > 0 && step > 0, "argument 0 is the name, and the step must be positive");
-        Self::new(Place::Run { first, last, step }, usage)
+        Self::new(KeyPositions::Run { first, last, step }, usage)
     }
 
     /// Specifies the keys that follow the `numkeys` argument at position `count`.
     #[must_use]
     pub const fn counted(count: u16, usage: KeyUse) -> Self {
-        Self::new(Place::Counted { count }, usage)
+        Self::new(KeyPositions::Counted { count }, usage)
     }
 
     #[must_use]
-    pub const fn new(place: Place, usage: KeyUse) -> Self {
+    pub const fn new(place: KeyPositions, usage: KeyUse) -> Self {
         Self { place, usage, exact: None }
     }
 
@@ -195,12 +195,12 @@ impl KeySpec {
     fn find(&self, args: Args<'_>, found: &mut Vec<u32>) -> Option<()> {
         let len = args.len() as i64;
         match self.place {
-            Place::Run { first, last, step } => {
+            KeyPositions::Run { first, last, step } => {
                 let last = if last < 0 { len + i64::from(last) } else { i64::from(last).min(len - 1) };
                 found.extend((i64::from(first)..=last).step_by(usize::from(step)).map(|at| at as u32));
             }
-            Place::Counted { count } | Place::Pairs { count } => {
-                let step = if matches!(self.place, Place::Pairs { .. }) { 2 } else { 1 };
+            KeyPositions::Counted { count } | KeyPositions::Pairs { count } => {
+                let step = if matches!(self.place, KeyPositions::Pairs { .. }) { 2 } else { 1 };
                 let first = i64::from(count) + 1;
                 let keys = args.get(usize::from(count)).and_then(parse_int)?;
                 if keys <= 0 || keys > (len - first) / step {
@@ -208,9 +208,9 @@ impl KeySpec {
                 }
                 found.extend((0..keys).map(|n| (first + n * step) as u32));
             }
-            Place::Searched(search) => found.extend(search(args)),
-            Place::Chosen { find, .. } => found.extend(find(args).map(|at| at as u32)),
-            Place::Hidden => {}
+            KeyPositions::Searched(search) => found.extend(search(args)),
+            KeyPositions::Chosen { find, .. } => found.extend(find(args).map(|at| at as u32)),
+            KeyPositions::Hidden => {}
         }
         Some(())
     }
@@ -261,7 +261,7 @@ impl Keys {
     pub const fn of(specs: &'static [KeySpec]) -> Self {
         let shape = match specs {
             [] => Shape::None,
-            [KeySpec { place: Place::Run { first: 1, last: 1, .. }, .. }] => Shape::First,
+            [KeySpec { place: KeyPositions::Run { first: 1, last: 1, .. }, .. }] => Shape::First,
             _ => Shape::Other,
         };
         Self { shape, specs }
@@ -294,7 +294,7 @@ impl Keys {
     /// describe all its keys.
     #[must_use]
     pub fn are_movable(self) -> bool {
-        self.specs.iter().any(|spec| !matches!(spec.place, Place::Run { .. }))
+        self.specs.iter().any(|spec| !matches!(spec.place, KeyPositions::Run { .. }))
     }
 
     /// Appends the positions of all keys to `found`, or nothing if `numkeys` is invalid. The caller must have
@@ -341,13 +341,13 @@ impl Keys {
     #[must_use]
     pub fn one_run(self) -> (u16, i16, u16) {
         let runs = self.specs.iter().map_while(|spec| match spec.place {
-            Place::Run { first, last, step } => Some((first, last, step)),
-            Place::Chosen { advertised: Advertised::At(at), .. } => Some((at, at as i16, 1)),
-            Place::Counted { .. }
-            | Place::Pairs { .. }
-            | Place::Searched(_)
-            | Place::Chosen { .. }
-            | Place::Hidden => None,
+            KeyPositions::Run { first, last, step } => Some((first, last, step)),
+            KeyPositions::Chosen { advertised: Advertised::At(at), .. } => Some((at, at as i16, 1)),
+            KeyPositions::Counted { .. }
+            | KeyPositions::Pairs { .. }
+            | KeyPositions::Searched(_)
+            | KeyPositions::Chosen { .. }
+            | KeyPositions::Hidden => None,
         });
         runs.reduce(|all, next| (all.0, next.1, all.2)).unwrap_or_default()
     }

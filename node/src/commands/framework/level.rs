@@ -23,7 +23,7 @@ impl DataCtx<'_, '_> {
     /// import is exempt here, and is checked afterwards by [`check_imported`].
     #[inline]
     pub(crate) fn require_level(&self, needed: Level, what: &str) -> Outcome {
-        let level = self.core.lanes().tagging().level();
+        let level = self.core.lanes().open_batch().level();
         if level >= needed || self.is_import() {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use crate::acl::Trust;
 use crate::acl::log::{Reason, Refusal};
 use crate::acl::selector::{Access, Selector};
 use crate::acl::user::User;
-use crate::clients::blocking::Attempt;
+use crate::clients::blocking::ServeFn;
 use crate::clients::{Client, line};
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -213,7 +213,7 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
 
 /// Wraps the `attempt` of a blocked command, so that the command is checked again if the users have changed
 /// while it waited.
-pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: Attempt) -> Attempt {
+pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: ServeFn) -> ServeFn {
     let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());
     let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
     let table = ctx.table;

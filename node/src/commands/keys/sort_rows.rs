@@ -2,7 +2,7 @@
 
 use super::sort;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+    Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 
 /// The ACL categories of SORT. It is `@dangerous` because its patterns can read any key in the database.
@@ -16,8 +16,8 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::LONG),
         keys: Keys::of(&[
             KeySpec::at(1, KeyUse::READS),
-            KeySpec::new(Place::Hidden, KeyUse::READS),
-            KeySpec::new(Place::Searched(sort::destination), KeyUse::REPLACES),
+            KeySpec::new(KeyPositions::Hidden, KeyUse::READS),
+            KeySpec::new(KeyPositions::Searched(sort::destination), KeyUse::REPLACES),
         ]),
         group: Group::Generic,
         complexity: "O(n*log(n)), n = elements of the value",
@@ -41,7 +41,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "sort_ro",
         arity: -2,
         flags: Flags::READONLY.union(Flags::LONG),
-        keys: Keys::of(&[KeySpec::at(1, KeyUse::READS), KeySpec::new(Place::Hidden, KeyUse::READS)]),
+        keys: Keys::of(&[KeySpec::at(1, KeyUse::READS), KeySpec::new(KeyPositions::Hidden, KeyUse::READS)]),
         group: Group::Generic,
         since: "7.0.0",
         complexity: "O(n*log(n)), n = elements of the value",

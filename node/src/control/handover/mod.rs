@@ -97,7 +97,7 @@ async fn hand_over(
             let _ = tokio::time::timeout(NEW_PRIMARY_TIMEOUT, answered).await;
         }
     }
-    let Some(since) = incarnation.core.engine.hold.end(PauseUntil::HandedOver(attempt.id)) else { return };
+    let Some(since) = incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id)) else { return };
     let hold = incarnation.core.engine.now().since(since);
     let promoted = end != AttemptOutcome::Aborted;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
@@ -172,7 +172,7 @@ async fn wait_while_paused(
     can_resume: impl Fn(&IncarnationContext) -> bool,
 ) {
     let core = &incarnation.core;
-    while !can_resume(incarnation) && core.engine.hold.action(core.engine.now()) == PauseAction::Wait {
+    while !can_resume(incarnation) && core.engine.pauses.action(core.engine.now()) == PauseAction::Wait {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -235,7 +235,7 @@ fn write_replies_wait_for_their_batch_and_read_replies_do_not() {
     assert!(second > first);
     assert_eq!(batch_of(&mut bench, "FLUSHALL\n"), second + 1, "a batch of its own");
     assert!(batch_of(&mut bench, "MULTI\nSET a 1\nFLUSHALL\nSET b 1\nEXEC\n") > second + 2);
-    assert_eq!(bench.session.written.batch.0, bench.core.lanes().tagging().open());
+    assert_eq!(bench.session.written.batch.0, bench.core.lanes().open_batch().open());
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn a_read_that_finds_a_key_expired_waits_for_the_deletion_that_it_logged() {
 fn paused_slot_blocks_the_connection_until_the_pause_ends() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\nMULTI\nINCR foo\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
-    bench.core.engine.hold.begin(
+    bench.core.engine.pauses.begin(
         BootInstant(0),
         std::time::Duration::from_nanos(1000),
         PauseUntil::HandedOver(AttemptId(1)),
@@ -262,7 +262,7 @@ fn paused_slot_blocks_the_connection_until_the_pause_ends() {
     let (replies, step, _) = bench.run();
     assert!(matches!(step, Step::Paused) && replies.is_empty(), "{step:?} {replies}");
     assert!(bench.session.multi.is_some(), "the transaction waits as a whole");
-    bench.core.engine.hold.end(PauseUntil::HandedOver(AttemptId(1)));
+    bench.core.engine.pauses.end(PauseUntil::HandedOver(AttemptId(1)));
     bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "*1\r\n:2\r\n+OK\r\n+PONG\r\n", "what was held is executed, once");
 }
@@ -271,7 +271,7 @@ fn paused_slot_blocks_the_connection_until_the_pause_ends() {
 fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
     let mut bench = Bench::new();
     assert_eq!(bench.say("SET foo 1\n"), "+OK\r\n");
-    bench.core.engine.hold.begin(
+    bench.core.engine.pauses.begin(
         BootInstant(0),
         std::time::Duration::from_nanos(1000),
         PauseUntil::HandedOver(AttemptId(1)),
@@ -284,7 +284,7 @@ fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
     // waiting, up to the limit.
     bench.core.lanes().set_access(|_| Access::Mine);
     bench.core.engine.serving.set_until(BootInstant(0));
-    bench.core.engine.hold.begin(
+    bench.core.engine.pauses.begin(
         BootInstant(1000),
         std::time::Duration::from_nanos(1000),
         PauseUntil::HandedOver(AttemptId(1)),
@@ -292,10 +292,10 @@ fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
     bench.arrive(b"GET foo\n");
     assert!(matches!(bench.run().1, Step::Paused));
     // The first lease of a new epoch never arrives.
-    bench.core.engine.hold.begin(BootInstant(1000), std::time::Duration::ZERO, PauseUntil::FirstLease);
+    bench.core.engine.pauses.begin(BootInstant(1000), std::time::Duration::ZERO, PauseUntil::FirstLease);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
     bench.core.engine.serving.set_until(BootInstant(u64::MAX));
-    bench.core.engine.hold.end(PauseUntil::FirstLease);
+    bench.core.engine.pauses.end(PauseUntil::FirstLease);
     assert_eq!(bench.say("GET foo\n"), "$1\r\n1\r\n");
 }
 

@@ -55,14 +55,14 @@ async fn strict_refusal_depends_on_the_lease_only_if_it_reveals_a_key() {
     let (slot, attempt) = (Slot::of_key(b"bar"), AttemptId(1));
     let migration = MigrationId { source: shard(1), attempt };
     for until in [PauseUntil::Migrated(migration), PauseUntil::Gathered(1), PauseUntil::HandedOver(attempt)] {
-        bench.core.engine.hold.begin_slots(
+        bench.core.engine.pauses.begin_slots(
             BootInstant(0),
             Duration::ZERO,
             until,
             [SlotRange { first: slot, last: slot }].into(),
         );
         assert_eq!(ask(&mut bench, "GET {bar}1\n"), (SPLIT.into(), false), "{until:?}");
-        bench.core.engine.hold.end(until);
+        bench.core.engine.pauses.end(until);
     }
 }
 

@@ -105,7 +105,7 @@ fn command_pipelined_after_auth_gets_authenticated_limits() {
 #[test]
 fn paused_clients_resume_when_the_slot_returns() {
     let mut bench = Bench::new();
-    bench.core.engine.hold.begin(
+    bench.core.engine.pauses.begin(
         BootInstant(0),
         Duration::from_secs(1),
         PauseUntil::HandedOver(AttemptId(1)),

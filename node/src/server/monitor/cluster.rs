@@ -34,7 +34,7 @@ pub(super) fn identity(page: &mut Page, core: &NodeCore) {
         ["id", "mode", "shard", "version"],
         [([id, mode.to_owned(), shard.unwrap_or_default(), crate::CAPSTAN_VERSION.to_owned()], true)],
     );
-    page.gauge("capstan_feature_level", "The active feature level", core.lanes().tagging().level().0);
+    page.gauge("capstan_feature_level", "The active feature level", core.lanes().open_batch().level().0);
 }
 
 /// Takes the figures from the text of CLUSTER INFO, so that the two cannot differ.

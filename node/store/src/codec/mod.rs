@@ -35,7 +35,7 @@
 //! checked against the available input before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{EncodedCollection, End, Kind, Room, Score, array, hash, list, set, stream, zset};
+use super::object::{EncodedCollection, End, Kind, Preallocation, Score, array, hash, list, set, stream, zset};
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
@@ -158,7 +158,7 @@ impl<'a> Parts<'a> {
             KeyChange::Put { value, expires } => {
                 Self { expires, ..Self::new(OP_PUT, value.bytes()) }.with_number(value.kind() as u32)
             }
-            KeyChange::Room(Room { kind, size, expires }) => {
+            KeyChange::Preallocate(Preallocation { kind, size, expires }) => {
                 place[..4].copy_from_slice(&size.to_le_bytes());
                 Self { expires, ..Self::new(OP_ROOM, &place[..4]) }.with_number(kind as u32)
             }
@@ -325,8 +325,8 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         OP_ROOM => {
             let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;
             let room =
-                Room { kind, size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?), expires };
-            Change::Key(KeyChange::Room(room.is_bounded().then_some(room).ok_or(refused)?))
+                Preallocation { kind, size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?), expires };
+            Change::Key(KeyChange::Preallocate(room.is_bounded().then_some(room).ok_or(refused)?))
         }
         OP_RENAME => Change::Key(KeyChange::Rename { to: value }),
         OP_CLEAR => Change::Key(KeyChange::Clear),

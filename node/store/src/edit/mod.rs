@@ -44,14 +44,14 @@ pub struct Edit<'d, 'l, T: Collection> {
 
 /// A key that was looked up.
 #[allow(missing_debug_implementations)]
-pub struct Place<'d, 'l> {
+pub struct KeyLookup<'d, 'l> {
     data: &'d mut Data<'l>,
     key: Key<'d>,
     /// The bucket of the key's entry, if it exists.
     bucket: Option<usize>,
 }
 
-impl Place<'_, '_> {
+impl KeyLookup<'_, '_> {
     /// Returns the key's current entry, if it exists.
     #[inline(always)]
     pub fn entry(&mut self) -> Option<&Entry> {
@@ -79,11 +79,11 @@ impl Place<'_, '_> {
 impl<'l> Data<'l> {
     /// Looks up a key for a write, without counting a hit or miss.
     #[inline(always)]
-    pub fn look_up<'d>(&'d mut self, key: Key<'d>) -> Place<'d, 'l> {
+    pub fn look_up<'d>(&'d mut self, key: Key<'d>) -> KeyLookup<'d, 'l> {
         let (db, now, touches) = (self.db, self.now, self.touches);
         let lane = self.lane(key.slot);
         let there = lane.live(db, key, now).filter(|at| lane.use_entry(key.slot, *at, touches).is_some());
-        Place { data: self, key, bucket: there }
+        KeyLookup { data: self, key, bucket: there }
     }
 
     /// Starts an edit of the collection at `key`.
@@ -130,7 +130,7 @@ impl<'l> Data<'l> {
     pub fn put(&mut self, key: Key<'_>, entry: Entry) {
         // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
         self.peek(key);
-        let (db, level) = (self.db, self.lanes.tagging().level());
+        let (db, level) = (self.db, self.lanes.open_batch().level());
         let lane = self.lane(key.slot);
         if lane.log.is_enabled() {
             rebuild::replace(&entry, level, |change| {
@@ -151,7 +151,7 @@ impl<'l> Data<'l> {
 
     /// Moves the value of `from` to the key `to` in database `to_db`.
     pub fn rename(&mut self, from: Key<'_>, (to_db, to): (u8, Key<'_>)) {
-        let (from_db, level) = (self.db, self.lanes.tagging().level());
+        let (from_db, level) = (self.db, self.lanes.open_batch().level());
         self.db = to_db;
         // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
         self.peek(to);

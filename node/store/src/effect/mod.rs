@@ -6,7 +6,7 @@
 
 use super::lane::{Access, DatabaseCount, Lane, SlotTable};
 use super::object::{
-    Array, EncodedCollection, Hash, Kind, List, Room, Set, Stream, Zset, array, hash, list, set, stream, zset,
+    Array, EncodedCollection, Hash, Kind, List, Preallocation, Set, Stream, Zset, array, hash, list, set, stream, zset,
 };
 use super::raw::Entry;
 use super::reclaim::Garbage;
@@ -56,7 +56,7 @@ pub enum KeyChange<'a> {
     },
     /// Replaces the key's value with a blank, preallocated one that later parts of a copy fill in. Used only
     /// where no client can see the key.
-    Room(Room),
+    Preallocate(Preallocation),
     /// Moves the value, if there is one, to another key in the same slot, and overwrites that key.
     Rename {
         /// The destination key.
@@ -132,7 +132,7 @@ impl<'a> Change<'a> {
             Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => Level::SIXTH,
             Self::Stream(_) => Kind::Stream.level(),
             Self::Array(_) => Kind::Array.level(),
-            Self::Key(KeyChange::Room(room)) => room.kind.level(),
+            Self::Key(KeyChange::Preallocate(room)) => room.kind.level(),
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST
             }
@@ -149,7 +149,7 @@ impl<'a> Change<'a> {
             | Self::Zset(zset::Change::Set { .. })
             | Self::Key(KeyChange::Put { .. } | KeyChange::Rename { .. }) => true,
             Self::Key(
-                KeyChange::Room(_)
+                KeyChange::Preallocate(_)
                 | KeyChange::Expire { .. }
                 | KeyChange::Delete
                 | KeyChange::Clear
@@ -211,7 +211,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
             let entry = value.entry((effect.db, effect.key), expires, &lane.hasher);
             places::put(lane, spot, entry);
         }
-        Change::Key(KeyChange::Room(room)) => {
+        Change::Key(KeyChange::Preallocate(room)) => {
             let entry = room.entry((effect.db, effect.key), &lane.hasher);
             places::put(lane, spot, entry);
         }

@@ -23,7 +23,7 @@ use super::effect::NodeWide;
 use super::fairness::WaiterCount;
 use super::hash::Hasher;
 use super::lane::{Access, DatabaseCount, Lane, LaneStats};
-use super::log::{self, Order, Recorded, Tagging};
+use super::log::{self, Order, BatchBuffers, OpenBatch};
 use super::observe::Observers;
 use super::reclaim::Reclaimer;
 use super::usage::Usage;
@@ -68,7 +68,7 @@ struct LaneCell<const PADDING: usize> {
     cleanup: DeferredCleanup,
     lane: Mutex<Lane>,
     /// The effects that the batcher has not drained yet.
-    recorded: Recorded,
+    recorded: BatchBuffers,
     counters: Arc<Counters>,
     access_table: Arc<AccessTable>,
     /// The queue of long commands: its holder is the next to take the lane.
@@ -81,16 +81,16 @@ struct LaneCell<const PADDING: usize> {
     _odd: [u8; PADDING],
 }
 
-type Padded = LaneCell<{ (size_of::<LaneCell<0>>() + 64) % 128 }>;
+type PaddedLane = LaneCell<{ (size_of::<LaneCell<0>>() + 64) % 128 }>;
 
-impl Padded {
-    fn new(lane: Lane, tagging: Arc<Tagging>, access_table: Arc<AccessTable>) -> Self {
+impl PaddedLane {
+    fn new(lane: Lane, tagging: Arc<OpenBatch>, access_table: Arc<AccessTable>) -> Self {
         Self {
             stale: AtomicBool::new(false),
             access_table,
             long: AtomicBool::new(false),
             kept: AtomicBool::new(false),
-            recorded: Recorded::new(lane.number(), tagging),
+            recorded: BatchBuffers::new(lane.number(), tagging),
             cleanup: DeferredCleanup::default(),
             counters: lane.counters().clone(),
             long_queue: Mutex::default(),
@@ -130,14 +130,14 @@ impl Padded {
     }
 }
 
-const _: () = assert!(std::mem::offset_of!(Padded, lane) < 64 && size_of::<Padded>() / 64 % 2 == 1);
+const _: () = assert!(std::mem::offset_of!(PaddedLane, lane) < 64 && size_of::<PaddedLane>() / 64 % 2 == 1);
 
 /// A locked lane. Dropping it releases the lock.
 #[allow(missing_debug_implementations)]
 pub struct LaneGuard<'a> {
     // Declared first, so that the lane is released before the queue.
     lane: MutexGuard<'a, Lane>,
-    padded: &'a Padded,
+    padded: &'a PaddedLane,
     /// The head of the long-command queue, if this is a long command.
     long_queue: Option<MutexGuard<'a, ()>>,
     is_kept: bool,
@@ -185,7 +185,7 @@ impl Drop for LaneGuard<'_> {
 /// The lanes of a node.
 #[allow(missing_debug_implementations)]
 pub struct Lanes {
-    lanes: Box<[Padded]>,
+    lanes: Box<[PaddedLane]>,
     /// The address of each lane's slot tables, which never move. Read without the lock, only for prefetching.
     tables: Box<[usize]>,
     databases: usize,
@@ -193,7 +193,7 @@ pub struct Lanes {
     reclaimer: Arc<Reclaimer>,
     memory: Arc<MemorySum>,
     usage: Arc<Usage>,
-    tagging: Arc<Tagging>,
+    tagging: Arc<OpenBatch>,
     /// The counter values at the last reset of the statistics.
     counted_before: Mutex<LaneStats>,
     access_table: Arc<AccessTable>,
@@ -216,7 +216,7 @@ impl Lanes {
 
     #[doc(hidden)]
     pub fn with_order(lanes: usize, databases: usize, seed: u64, order: Order) -> Self {
-        let tagging = Arc::new(Tagging::new(order));
+        let tagging = Arc::new(OpenBatch::new(order));
         let lanes = lanes.clamp(1, LANES_MAX).next_power_of_two();
         let databases = databases.clamp(1, 256);
         let hasher = Hasher::seeded(seed);
@@ -228,9 +228,9 @@ impl Lanes {
             let (hasher, reclaimer, memory) = (hasher.clone(), reclaimer.clone(), memory.clone());
             let mut lane = Lane::new(number, lanes, databases, hasher, reclaimer, (memory, usage.clone()));
             lane.watchers = Watchers::new(observers.clone(), lane.hasher().clone());
-            Padded::new(lane, tagging.clone(), access_table.clone())
+            PaddedLane::new(lane, tagging.clone(), access_table.clone())
         };
-        let lanes: Box<[Padded]> = (0..lanes).map(padded).collect();
+        let lanes: Box<[PaddedLane]> = (0..lanes).map(padded).collect();
         let tables = lanes.iter().map(|padded| padded.lane.lock().tables_address()).collect();
         let counted_before = Mutex::default();
         Self {
@@ -412,7 +412,7 @@ impl Lanes {
 
     /// Returns the open batch number and the set of lanes with effects in it.
     #[must_use]
-    pub const fn tagging(&self) -> &Arc<Tagging> {
+    pub const fn open_batch(&self) -> &Arc<OpenBatch> {
         &self.tagging
     }
 
@@ -445,7 +445,7 @@ impl Lanes {
     /// Returns the undrained effects of `lane`, without locking the lane.
     #[inline]
     #[must_use]
-    pub const fn recorded(&self, lane: usize) -> &Recorded {
+    pub const fn recorded(&self, lane: usize) -> &BatchBuffers {
         &self.lanes[lane].recorded
     }
 

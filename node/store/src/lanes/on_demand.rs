@@ -5,14 +5,14 @@
 //! releases all lanes that it has locked, and waits without any. The caller ensures that only one script at a
 //! time waits for a lane while holding another.
 
-use super::{LaneGuard, Lanes, PARKED_MAX, Padded};
+use super::{LaneGuard, Lanes, PARKED_MAX, PaddedLane};
 use crate::log;
 use crate::{Data, Locked};
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-impl Padded {
+impl PaddedLane {
     /// Returns whether a worker should stop trying the lock and wait for `Lanes::turn`.
     pub(super) fn is_long(&self) -> bool {
         self.long.load(Ordering::Acquire) || self.kept.load(Ordering::Acquire)
@@ -165,8 +165,8 @@ mod tests {
             lane.log.record(&Effect { slot, db: 0, key, change: Change::DELETE });
         }
         data.log_together();
-        let number = lanes.tagging().open();
-        assert!(lanes.tagging().close(number).is_some());
+        let number = lanes.open_batch().open();
+        assert!(lanes.open_batch().close(number).is_some());
         assert_eq!([0, 1].map(|lane| lanes.recorded(lane).take(number, |_| {}).0), [1, 1]);
     }
 }

@@ -5,7 +5,7 @@
 //! ascending order, which prevents deadlock. A script locks lanes in any order, so a caller that meets one
 //! starts again (`on_demand`).
 
-use super::{LaneGuard, Lanes, Padded};
+use super::{LaneGuard, Lanes, PaddedLane};
 use parking_lot::MutexGuard;
 
 /// After this many attempts that each found another queue busy, the caller waits in all queues without
@@ -53,7 +53,7 @@ impl Lanes {
             }
         }
         drop(waited);
-        let place = |(lane, padded): (usize, &'a Padded)| wanted(lane).then(|| padded.long_queue.lock());
+        let place = |(lane, padded): (usize, &'a PaddedLane)| wanted(lane).then(|| padded.long_queue.lock());
         self.lanes.iter().enumerate().map(place).collect()
     }
 
@@ -64,7 +64,7 @@ impl Lanes {
         wanted: &impl Fn(usize) -> bool,
         mut waited: Option<(usize, MutexGuard<'a, ()>)>,
     ) -> Result<QueueHeads<'a>, usize> {
-        let place = |(lane, padded): (usize, &'a Padded)| match waited.take_if(|(of, _)| *of == lane) {
+        let place = |(lane, padded): (usize, &'a PaddedLane)| match waited.take_if(|(of, _)| *of == lane) {
             Some((_, place)) => Ok(Some(place)),
             None if wanted(lane) => padded.long_queue.try_lock().map(Some).ok_or(lane),
             None => Ok(None),

@@ -147,7 +147,7 @@ pub enum Order {
 
 /// The open batch number and the lanes that have effects in it. Shared by the lanes and the batcher.
 #[derive(Debug)]
-pub struct Tagging {
+pub struct OpenBatch {
     open: AtomicU64,
     newest: AtomicU64,
     dirty: [DirtyLanes; 2],
@@ -159,7 +159,7 @@ pub struct Tagging {
     level: AtomicU32,
 }
 
-impl Tagging {
+impl OpenBatch {
     pub(crate) fn new(order: Order) -> Self {
         Self {
             open: AtomicU64::new(1),
@@ -360,13 +360,13 @@ impl Pending {
 
 /// The effects of a lane since it was locked. Protected by the lane's lock.
 #[derive(Debug, Default)]
-pub struct Gathered {
+pub struct LockedEffects {
     wanted: bool,
     pending: Pending,
     newest: u64,
 }
 
-impl Gathered {
+impl LockedEffects {
     /// Sets whether effects are recorded. Effects that are already buffered stay, because they have been
     /// executed.
     pub fn set_enabled(&mut self, wanted: bool) {
@@ -422,20 +422,20 @@ type Buffers = [Buffer; 2];
 /// The effects of a lane that have not been collected into a batch yet. They have their own lock, separate
 /// from the lane's, which is held only briefly.
 #[derive(Debug)]
-pub struct Recorded {
-    tagging: Arc<Tagging>,
+pub struct BatchBuffers {
+    tagging: Arc<OpenBatch>,
     lane: usize,
     buffers: Mutex<Buffers>,
 }
 
-impl Recorded {
-    pub(super) fn new(lane: usize, tagging: Arc<Tagging>) -> Self {
+impl BatchBuffers {
+    pub(super) fn new(lane: usize, tagging: Arc<OpenBatch>) -> Self {
         Self { tagging, lane, buffers: Mutex::default() }
     }
 
     /// Tags the effects in `gathered`, which must not be empty, and moves them here. Called before the lane
     /// is released, so anyone who sees the changes records after them.
-    pub(super) fn take_over(&self, gathered: &mut Gathered) {
+    pub(super) fn take_over(&self, gathered: &mut LockedEffects) {
         let mut buffers = self.buffers.lock();
         let tag = self.tagging.enter(self.lane);
         let buffer = &mut buffers[parity(tag)];
@@ -489,8 +489,8 @@ impl Recorded {
 /// Closes the open batch while all lanes are held, so that no more effects enter it. The node-wide `record`,
 /// if any, follows under its own batch number.
 pub(super) fn close<'a>(
-    tagging: &Tagging,
-    lanes: impl Iterator<Item = (&'a Recorded, &'a mut Gathered)>,
+    tagging: &OpenBatch,
+    lanes: impl Iterator<Item = (&'a BatchBuffers, &'a mut LockedEffects)>,
     record: Option<NodeWide>,
 ) {
     let (recorded, mut gathered): (Vec<_>, Vec<_>) = lanes.unzip();

@@ -1,12 +1,12 @@
 //! Tags the effects of several lanes with one batch number, by applying the parent module's protocol to all
 //! of them at once.
 
-use super::{Gathered, Recorded, note_logged, parity};
+use super::{LockedEffects, BatchBuffers, note_logged, parity};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 /// Moves the effects of `lanes` into one batch. The lanes must be locked, in ascending order, and each must
 /// have effects.
-pub(crate) fn take_over<'a>(lanes: impl Iterator<Item = (&'a Recorded, &'a mut Gathered)>) {
+pub(crate) fn take_over<'a>(lanes: impl Iterator<Item = (&'a BatchBuffers, &'a mut LockedEffects)>) {
     let mut lanes: Vec<_> = lanes.map(|(lane, gathered)| (lane, lane.buffers.lock(), gathered)).collect();
     let Some(&(first, ..)) = lanes.first() else { return };
     let tagging = &first.tagging;

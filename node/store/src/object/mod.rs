@@ -24,7 +24,7 @@ pub mod zset;
 pub use array::Array;
 pub use hash::Hash;
 pub use list::{End, List};
-pub use reserve::Room;
+pub use reserve::Preallocation;
 pub use score::Score;
 pub use set::{Member, Set};
 pub use stream::Stream;

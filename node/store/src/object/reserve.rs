@@ -17,14 +17,14 @@ const PLACE_BYTES: usize = 32;
 
 /// Describes a value to preallocate: a string of zeros, or an empty collection with reserved capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct Preallocation {
     pub kind: Kind,
     /// The length of a string in bytes, or the number of elements that a collection expects.
     pub size: u32,
     pub expires: Option<UnixMs>,
 }
 
-impl Room {
+impl Preallocation {
     /// From this size on, the allocation is too slow for an I/O worker.
     pub(crate) const LONG_BYTES: usize = 1 << 20;
 

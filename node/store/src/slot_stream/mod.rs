@@ -20,7 +20,7 @@ use super::codec;
 use super::effect::{Change, Effect, KeyChange};
 use super::hash::Hasher;
 use super::lane::{Lane, SlotTable};
-use super::object::{Kind, Room};
+use super::object::{Kind, Preallocation};
 use super::raw::Entry;
 use super::rebuild;
 use capstan_base::level::Level;
@@ -199,11 +199,11 @@ impl<'a> Visit<'a> {
 
     /// Collects the names of long strings. The `Walk` stage finds any that this misses.
     fn survey(&mut self, StreamCursor { bucket, large, .. }: &mut StreamCursor) -> Option<()> {
-        if self.table.bytes() < Room::LONG_BYTES {
+        if self.table.bytes() < Preallocation::LONG_BYTES {
             return Some(());
         }
         self.buckets(bucket, |_, entry| {
-            if entry.value().len() >= Room::LONG_BYTES && large.len() < SURVEYED_MAX {
+            if entry.value().len() >= Preallocation::LONG_BYTES && large.len() < SURVEYED_MAX {
                 large.insert((entry.db(), entry.key().into()));
             }
         })

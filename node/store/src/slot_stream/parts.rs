@@ -11,7 +11,7 @@
 use crate::effect::{Change, Indices, KeyChange};
 use crate::object::list::{self, ChangeCounters, InvalidTail};
 use crate::object::stream::Walk;
-use crate::object::{Array, End, Kind, Object, Room};
+use crate::object::{Array, End, Kind, Object, Preallocation};
 use crate::raw::Entry;
 use crate::rebuild::{self, EntryCursor};
 use capstan_base::level::Level;
@@ -63,7 +63,7 @@ pub(super) enum PartOutcome {
 pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
     match (entry.kind(), level >= Level::FOURTH) {
         (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream | Kind::Array, _) => {
-            Change::Key(KeyChange::Room(Room::like(entry)))
+            Change::Key(KeyChange::Preallocate(Preallocation::like(entry)))
         }
         (Kind::Text, false) => Change::set(b"", entry.expires()),
         (Kind::List, _) | (Kind::Hash | Kind::Set | Kind::Zset, false) => Change::DELETE,

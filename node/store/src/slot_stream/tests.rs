@@ -16,7 +16,7 @@ use std::ops::Range;
 
 /// Returns the next piece, with all slots wanted.
 fn take(lanes: &Lanes, lane: &Lane, place: &mut StreamCursor, budget: Budget) -> Option<SlotPiece> {
-    next_piece(lane, place, (budget, lanes.tagging().level()), |_| true)
+    next_piece(lane, place, (budget, lanes.open_batch().level()), |_| true)
 }
 
 /// The contents and expiry of each key, by database and key.
@@ -176,7 +176,7 @@ proptest! {
     #[test]
     fn a_copy_and_the_log_after_its_markers_equal_the_data_whatever_is_written_meanwhile(writes in writes()) {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
-        source.tagging().raise_level(Level(3 + writes.len() as u32 % 3));
+        source.open_batch().raise_level(Level(3 + writes.len() as u32 % 3));
         apply(&target, b"of old", Change::set(b"gone afterwards", None));
         copy(&source, &target, one_by_one(writes.into_iter().cycle()), Marking::UnderTheLock);
         prop_assert_eq!(contents(&source), contents(&target));
@@ -215,7 +215,7 @@ fn repeatedly_renamed_value_is_not_lost_and_does_not_stall_the_copy() {
         (20_000, Level::SECOND, ATTEMPTS_MAX as usize),
     ] {
         let (source, target) = (filled(150), Lanes::new(8, 1, 9));
-        source.tagging().raise_level(level);
+        source.open_batch().raise_level(level);
         let name = |n: usize| format!("{{1}}name{}", n % 7);
         apply(&source, name(0).as_bytes(), Change::set(&vec![1; len], None));
         let mut n = 0;
@@ -331,7 +331,7 @@ fn change_large(lanes: &Lanes, kind: Kind, n: u64, adds: bool) {
 
 fn with_large(kind: Kind, level: Level, elements: u64) -> Lanes {
     let lanes = Lanes::new(1, 1, 7);
-    lanes.tagging().raise_level(level);
+    lanes.open_batch().raise_level(level);
     (0..elements).for_each(|n| change_large(&lanes, kind, n, true));
     apply(&lanes, LARGE, Change::expire(Some(UnixMs(u64::MAX))));
     lanes.lock(0).gathered().set_enabled(true);
@@ -404,10 +404,10 @@ fn long_string_is_reserved_before_the_log_can_write_into_it() {
     let budget = Budget { bytes: 300, steps: 20, ..Budget::STANDARD };
     let mut pieces = std::iter::from_fn(|| take(&source, &source.lock(0), &mut place, budget));
     let first = pieces.find(|taken| taken.begins.contains(&Slot::of_key(LARGE))).expect("it begins");
-    let room = Room { kind: Kind::Text, size: 2 << 20, expires: Some(UnixMs(u64::MAX)) };
+    let room = Preallocation { kind: Kind::Text, size: 2 << 20, expires: Some(UnixMs(u64::MAX)) };
     assert_eq!(
         codec::decode(&first.effects).expect("an effect").0.change,
-        Change::Key(KeyChange::Room(room))
+        Change::Key(KeyChange::Preallocate(room))
     );
 }
 

@@ -15,7 +15,7 @@ use capstan_proto::ids::{Incarnation, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::renew_request::Process;
 use capstan_proto::rpc::v1::verb::Verb;
-use order::Turn;
+use order::RestartStep;
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +42,8 @@ struct Restarted {
 }
 
 /// The step in progress: the restart of a process, or the failover of a shard.
-struct CurrentTurn {
-    turn: Turn,
+struct CurrentStep {
+    turn: RestartStep,
     name: String,
     /// The software version before the restart.
     before: String,
@@ -116,7 +116,7 @@ struct Restart {
     prior_elapsed: Duration,
     wait: Duration,
     progress: StatusLines,
-    current: Option<CurrentTurn>,
+    current: Option<CurrentStep>,
     done: Vec<Restarted>,
 }
 
@@ -143,7 +143,7 @@ impl Restart {
                 let elapsed = now.since(self.begun) + self.prior_elapsed;
                 let turn = match order::next(&view, &members, elapsed) {
                     // A restarting process is briefly missing, so wait instead of failing.
-                    Err(why) if self.current.is_some() => Turn::Wait(why),
+                    Err(why) if self.current.is_some() => RestartStep::Wait(why),
                     turn => turn?,
                 };
                 self.current.take_if(|current| current.has_crashed(&view, elapsed));
@@ -152,8 +152,8 @@ impl Restart {
                     self.end_of_turn(&view, &members, now);
                 }
                 match turn {
-                    Turn::Done if self.current.is_none() => return Ok(self.done),
-                    Turn::Wait(what) => self.progress.print(&what),
+                    RestartStep::Done if self.current.is_none() => return Ok(self.done),
+                    RestartStep::Wait(what) => self.progress.print(&what),
                     turn => self.request_turn(turn, (&view, &members), now).await?,
                 }
             }
@@ -195,28 +195,28 @@ impl Restart {
     /// current turn if there is none.
     async fn request_turn(
         &mut self,
-        turn: Turn,
+        turn: RestartStep,
         (view, members): (&View, &v1::MembersReply),
         now: BootInstant,
     ) -> Result<(), String> {
-        let current = self.current.get_or_insert_with(|| CurrentTurn::new(turn, view, members, now));
+        let current = self.current.get_or_insert_with(|| CurrentStep::new(turn, view, members, now));
         if current.requested_at.is_some_and(|told| now.since(told) < RESEND_INTERVAL) {
             return Ok(());
         }
         current.requested_at = Some(now);
         let process = match current.turn {
-            Turn::Server(id) => Process::Server(id),
-            Turn::Node(_) => match current.incarnation {
+            RestartStep::Server(id) => Process::Server(id),
+            RestartStep::Node(_) => match current.incarnation {
                 Some(incarnation) => Process::Life(incarnation.token.0.to_vec().into()),
                 None => return Ok(()),
             },
-            Turn::HandOver(shard) => {
+            RestartStep::HandOver(shard) => {
                 if let Err(why) = hand_over(&mut self.client, shard).await {
                     self.progress.print(&format!("{}: {}", current.name, why.why()));
                 }
                 return Ok(());
             }
-            Turn::Wait(_) | Turn::Done => return Ok(()),
+            RestartStep::Wait(_) | RestartStep::Done => return Ok(()),
         };
         let name = current.name.clone();
         match self.renew(Some(process)).await {
@@ -247,36 +247,36 @@ async fn hand_over(client: &mut Client, shard: ShardId) -> Result<(), Ended> {
     change::ask(client, None, Verb::Failover(verb)).await.map(drop)
 }
 
-fn name(view: &View, turn: &Turn) -> String {
+fn name(view: &View, turn: &RestartStep) -> String {
     match turn {
-        Turn::Server(id) => format!("meta server {id}"),
-        Turn::Node(node) => format!("data node {}", view.address(*node)),
-        Turn::HandOver(shard) => {
+        RestartStep::Server(id) => format!("meta server {id}"),
+        RestartStep::Node(node) => format!("data node {}", view.address(*node)),
+        RestartStep::HandOver(shard) => {
             let number = view.topology.shards.get(shard).map_or(0, |shard| shard.number);
             format!("the primary of shard {number}")
         }
-        Turn::Wait(_) | Turn::Done => String::new(),
+        RestartStep::Wait(_) | RestartStep::Done => String::new(),
     }
 }
 
 /// Returns the software version of the process that `turn` restarts.
-fn version(view: &View, members: &v1::MembersReply, turn: &Turn) -> String {
+fn version(view: &View, members: &v1::MembersReply, turn: &RestartStep) -> String {
     let found = match turn {
-        Turn::Server(id) => {
+        RestartStep::Server(id) => {
             members.members.iter().find(|member| member.id == *id).map(|member| member.software.clone())
         }
-        Turn::Node(id) => view.topology.nodes.get(id).map(|row| row.software.clone()),
-        Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => None,
+        RestartStep::Node(id) => view.topology.nodes.get(id).map(|row| row.software.clone()),
+        RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => None,
     };
     found.unwrap_or_default()
 }
 
-impl CurrentTurn {
-    fn new(turn: Turn, view: &View, members: &v1::MembersReply, now: BootInstant) -> Self {
+impl CurrentStep {
+    fn new(turn: RestartStep, view: &View, members: &v1::MembersReply, now: BootInstant) -> Self {
         let (name, before) = (name(view, &turn), version(view, members, &turn));
         let incarnation = match turn {
-            Turn::Node(node) => view.topology.nodes.get(&node).map(|row| row.incarnation),
-            Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => None,
+            RestartStep::Node(node) => view.topology.nodes.get(&node).map(|row| row.incarnation),
+            RestartStep::Server(_) | RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => None,
         };
         Self { turn, name, before, incarnation, began: now, requested_at: None }
     }
@@ -285,28 +285,28 @@ impl CurrentTurn {
     /// another turn.
     fn has_crashed(&self, view: &View, elapsed: Duration) -> bool {
         let mut to_come = order::nodes(view, elapsed).into_iter();
-        to_come.any(|row| self.turn == Turn::Node(row.id) && Some(row.incarnation) != self.incarnation)
+        to_come.any(|row| self.turn == RestartStep::Node(row.id) && Some(row.incarnation) != self.incarnation)
     }
 
     /// Returns whether this turn is over: `next` is a different step, and a restarted data node is running
     /// again.
-    fn is_over(&self, next: &Turn, view: &View) -> bool {
+    fn is_over(&self, next: &RestartStep, view: &View) -> bool {
         let is_back = match self.turn {
-            Turn::Node(node) => view
+            RestartStep::Node(node) => view
                 .topology
                 .nodes
                 .get(&node)
                 .is_none_or(|row| !row.dead && Some(row.incarnation) != self.incarnation),
-            Turn::Server(_) | Turn::HandOver(_) | Turn::Wait(_) | Turn::Done => true,
+            RestartStep::Server(_) | RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => true,
         };
-        is_back && self.turn != *next && !matches!(next, Turn::Wait(_))
+        is_back && self.turn != *next && !matches!(next, RestartStep::Wait(_))
     }
 
     /// Returns the report for this turn, or `None` if it was a failover.
     fn into_report(self, view: &View, members: &v1::MembersReply, now: BootInstant) -> Option<Restarted> {
         let after = version(view, members, &self.turn);
         let took_ms = u64::try_from(now.since(self.began).as_millis()).unwrap_or(u64::MAX);
-        let restarts = !matches!(self.turn, Turn::HandOver(_));
+        let restarts = !matches!(self.turn, RestartStep::HandOver(_));
         restarts.then_some(Restarted { process: self.name, before: self.before, after, took_ms })
     }
 }
@@ -322,11 +322,11 @@ impl Restarted {
 fn planned(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Vec<Planned> {
     let servers = order::servers(members, elapsed).into_iter().map(|member| {
         let role = if member.leader { "leader" } else { "follower" };
-        (Turn::Server(member.id), format!("{role} at {}", member.address))
+        (RestartStep::Server(member.id), format!("{role} at {}", member.address))
     });
     let nodes = order::nodes(view, elapsed).into_iter().map(|node| {
         let shard = view.shard_number(node).map_or_else(String::new, |number| format!(" of shard {number}"));
-        (Turn::Node(node.id), format!("{}{shard}", view.role(node).name()))
+        (RestartStep::Node(node.id), format!("{}{shard}", view.role(node).name()))
     });
     let planned =
         |(turn, part)| Planned { process: name(view, &turn), before: version(view, members, &turn), part };
@@ -347,7 +347,7 @@ mod tests {
     fn worker_crash_does_not_count_as_a_restart() {
         let (mut view, elapsed) = (well(), Duration::from_secs(10));
         let current =
-            CurrentTurn::new(Turn::Node(REPLICA), &view, &v1::MembersReply::default(), BootInstant(0));
+            CurrentStep::new(RestartStep::Node(REPLICA), &view, &v1::MembersReply::default(), BootInstant(0));
         assert!(!current.has_crashed(&view, elapsed));
         node(&mut view, REPLICA).incarnation = incarnation(2);
         for (supervisor_uptime_ms, crashed) in [(60_000, true), (1000, false)] {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The next step of a rolling restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum RestartStep {
     Server(u64),
     /// Fail over this shard, so that its primary restarts as a replica.
     HandOver(ShardId),
@@ -25,7 +25,7 @@ pub(super) enum Turn {
 
 /// Returns the next step, `elapsed` after the rolling restart began. Fails if continuing would leave a shard
 /// unserved.
-pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<Turn, String> {
+pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<RestartStep, String> {
     if let Some(shard) = view.shards().into_iter().find(|shard| lacks_successor(view, shard, elapsed)) {
         return Err(format!(
             "shard {} has no replica that could take over: a restart would leave its slots unserved. Give it one first: \
@@ -34,24 +34,24 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
         ));
     }
     if let Some(why) = meta_wait_reason(members) {
-        return Ok(Turn::Wait(why));
+        return Ok(RestartStep::Wait(why));
     }
     if let Some(server) = servers(members, elapsed).first() {
-        return Ok(Turn::Server(server.id));
+        return Ok(RestartStep::Server(server.id));
     }
     if view.leader_is_new {
-        return Ok(Turn::Wait("the meta leader is new, and not all nodes have found it yet".to_owned()));
+        return Ok(RestartStep::Wait("the meta leader is new, and not all nodes have found it yet".to_owned()));
     }
     if let Some(why) = view.shards().into_iter().find_map(|shard| shard_wait_reason(view, shard)) {
-        return Ok(Turn::Wait(why));
+        return Ok(RestartStep::Wait(why));
     }
     if let Some(node) = view.topology.nodes.values().find(|node| is_between_incarnations(view, node)) {
-        return Ok(Turn::Wait(format!("{} is starting", view.address(node.id))));
+        return Ok(RestartStep::Wait(format!("{} is starting", view.address(node.id))));
     }
-    Ok(nodes(view, elapsed).first().map_or(Turn::Done, |node| match view.topology.led_by(node.id) {
+    Ok(nodes(view, elapsed).first().map_or(RestartStep::Done, |node| match view.topology.led_by(node.id) {
         // A primary without slots has no data, so it needs no failover.
-        Some(shard) if !view.topology.runs_of(shard.id).is_empty() => Turn::HandOver(shard.id),
-        Some(_) | None => Turn::Node(node.id),
+        Some(shard) if !view.topology.runs_of(shard.id).is_empty() => RestartStep::HandOver(shard.id),
+        Some(_) | None => RestartStep::Node(node.id),
     }))
 }
 
@@ -177,30 +177,30 @@ mod tests {
     #[test]
     fn meta_servers_come_first_and_their_leader_last() {
         let turn = |uptimes_ms| next(&old(), &meta(uptimes_ms), ELAPSED);
-        assert_eq!(turn([60_000, 60_000, 0]), Ok(Turn::Server(2)));
-        assert_eq!(turn([60_000, 9000, 0]), Ok(Turn::Server(3)), "one that does not say is older");
-        assert_eq!(turn([60_000, 9000, 9000]), Ok(Turn::Server(1)));
+        assert_eq!(turn([60_000, 60_000, 0]), Ok(RestartStep::Server(2)));
+        assert_eq!(turn([60_000, 9000, 0]), Ok(RestartStep::Server(3)), "one that does not say is older");
+        assert_eq!(turn([60_000, 9000, 9000]), Ok(RestartStep::Server(1)));
         let mut silent = meta([60_000; 3]);
         silent.members[1].reachable = false;
-        assert!(matches!(next(&old(), &silent, ELAPSED), Ok(Turn::Wait(_))));
+        assert!(matches!(next(&old(), &silent, ELAPSED), Ok(RestartStep::Wait(_))));
         let mut behind = meta([60_000; 3]);
         behind.members[2].lag = 1;
-        assert_eq!(next(&old(), &behind, ELAPSED), Ok(Turn::Wait("meta server 3 is catching up".to_owned())));
+        assert_eq!(next(&old(), &behind, ELAPSED), Ok(RestartStep::Wait("meta server 3 is catching up".to_owned())));
         let unheard = View { leader_is_new: true, reports: Default::default(), ..old() };
-        assert!(matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(Turn::Wait(_))), "nobody is done yet");
+        assert!(matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(RestartStep::Wait(_))), "nobody is done yet");
     }
 
     #[test]
     fn primary_fails_over_first_and_restarts_wait_for_full_syncs() {
         let (mut view, fresh) = (old(), meta([1; 3]));
-        assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::Node(REPLICA)));
+        assert_eq!(next(&view, &fresh, ELAPSED), Ok(RestartStep::Node(REPLICA)));
         view.reports.entry(REPLICA).or_default().health.lives_ms = 1000;
         node(&mut view, REPLICA).whole = false;
-        assert!(matches!(next(&view, &fresh, ELAPSED), Ok(Turn::Wait(_))));
+        assert!(matches!(next(&view, &fresh, ELAPSED), Ok(RestartStep::Wait(_))));
         node(&mut view, REPLICA).whole = true;
-        assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::HandOver(SHARD)));
+        assert_eq!(next(&view, &fresh, ELAPSED), Ok(RestartStep::HandOver(SHARD)));
         view.reports.entry(PRIMARY).or_default().health.lives_ms = 1000;
-        assert_eq!(next(&view, &fresh, ELAPSED), Ok(Turn::Done));
+        assert_eq!(next(&view, &fresh, ELAPSED), Ok(RestartStep::Done));
     }
 
     #[test]

@@ -129,7 +129,7 @@ async fn restore(
     recovered: &RecoveredState,
 ) -> Result<(), Ended> {
     let restore = Restore { last: recovered.last.clone(), evidence: recovered.notes.join("; ") };
-    let leases_ms = survey.accounts.values().map(|account| account.leases_ms).max().unwrap_or_default();
+    let leases_ms = survey.reports.values().map(|account| account.leases_ms).max().unwrap_or_default();
     let verb = v1::verb::Verb::Restore(v1::Restoration { leases_ms, ..(&restore).into() });
     let (request, mut progress) = (request_id(None), StatusLines::new(ask.json));
     loop {
@@ -153,7 +153,7 @@ async fn wait_for_nodes(
 ) -> Result<(), Ended> {
     let missed = |view: &View| {
         let generation = |node: &NodeId| view.reports.get(node).map(|report| report.version.generation);
-        survey.accounts.keys().find(|node| generation(node) != Some(view.topology.version.generation))
+        survey.reports.keys().find(|node| generation(node) != Some(view.topology.version.generation))
     };
     let view = poll_until(client, ask, |view| missed(view).is_none()).await?;
     if let Some(name) = missed(&view).map(|node| view.address(*node)) {
@@ -162,7 +162,7 @@ async fn wait_for_nodes(
         return Err(Ended::Failure { code: Code::Unknown, message });
     }
     if !ask.json {
-        let nodes = output::counted(survey.accounts.len() as u64, "data node");
+        let nodes = output::counted(survey.reports.len() as u64, "data node");
         output::line(format!("meta group {group} manages {nodes}: `capstan check` shows what is left to do"));
     }
     Ok(())

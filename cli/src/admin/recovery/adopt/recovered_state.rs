@@ -30,10 +30,10 @@ impl RecoveredState {
             "the newest cluster state is version {}, with {}: {} of {} answered",
             found.version,
             output::counted(found.shards.len() as u64, "shard"),
-            survey.accounts.len(),
+            survey.reports.len(),
             output::counted(found.nodes.len() as u64, "node"),
         )];
-        notes.extend(survey.missed().map(|row| {
+        notes.extend(survey.missing_members().map(|row| {
             format!(
                 "{} is left out: data that only it holds may be lost, and it still belongs to the old meta group",
                 view.address(row.id)
@@ -47,7 +47,7 @@ impl RecoveredState {
             recovered.follow_acquisitions(survey);
         } else {
             for node in survey.unbound_nodes() {
-                let serves = survey.accounts.get(&node).is_some_and(|account| account.has_lease);
+                let serves = survey.reports.get(&node).is_some_and(|account| account.has_lease);
                 let (name, how) = (
                     view.address(node),
                     if serves { "STILL SERVES under the old group" } else { "joins late" },
@@ -154,7 +154,7 @@ impl RecoveredState {
     /// Returns whether the shard is known not to have acted on a newer state than the one found, because its
     /// primary has not restarted.
     fn is_state_current(&self, survey: &Survey, shard: ShardId) -> bool {
-        let primary = self.last.shards.get(&shard).and_then(|shard| survey.accounts.get(&shard.primary));
+        let primary = self.last.shards.get(&shard).and_then(|shard| survey.reports.get(&shard.primary));
         primary.is_some_and(|account| account.is_state_current)
     }
 }
@@ -162,12 +162,12 @@ impl RecoveredState {
 /// Returns the reason not to restore the state, if there is one.
 fn objection(survey: &Survey) -> Option<String> {
     let found = &survey.newest.topology;
-    if found.shards.is_empty() || survey.accounts.is_empty() {
+    if found.shards.is_empty() || survey.reports.is_empty() {
         return Some("no node was found that knows of a shard: name another".to_owned());
     }
     // An adoption that has begun is finished, even if the old group is back.
-    let has_begun = survey.unbound_nodes().len() < survey.accounts.len();
-    survey.accounts.iter().find_map(|(node, account)| {
+    let has_begun = survey.unbound_nodes().len() < survey.reports.len();
+    survey.reports.iter().find_map(|(node, account)| {
         let name = survey.newest.address(*node);
         if account.has_lease && !has_begun {
             return Some(format!("{name} still has a lease: its meta group is running, or was until a moment ago"));
@@ -196,7 +196,7 @@ fn logged_versions(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slo
 
 /// Returns the member with the most advanced log of the shard, and its report.
 fn most_advanced<'a>(survey: &'a Survey, shard: &ShardRow) -> Option<(NodeId, &'a AdoptionReport)> {
-    let responded = members(shard).filter_map(|node| Some((node, survey.accounts.get(&node)?)));
+    let responded = members(shard).filter_map(|node| Some((node, survey.reports.get(&node)?)));
     responded
         .filter(|(_, it)| it.shard == Some(shard.id) && it.position.epoch.0 > 0)
         .max_by_key(|(_, it)| it.position)
@@ -220,7 +220,7 @@ mod tests {
 
     fn survey(second: AdoptionReport) -> Survey {
         let mut survey = Survey::new(GroupId([2; 16]), fixtures::well().topology);
-        survey.accounts.extend([(PRIMARY, account(SHARD, 1, b"a")), (REPLICA, second)]);
+        survey.reports.extend([(PRIMARY, account(SHARD, 1, b"a")), (REPLICA, second)]);
         survey
     }
 
@@ -244,7 +244,7 @@ mod tests {
             topology.set(Row::Shard(shard));
         }
         let (id, slots) =
-            (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.accounts[&REPLICA].filled.clone());
+            (MigrationId { source: SHARD, attempt: AttemptId(1) }, survey.reports[&REPLICA].filled.clone());
         if is_moving {
             topology.set(Row::Migration(Migration {
                 id,
@@ -259,7 +259,7 @@ mod tests {
     /// Records a version of the slot of "a" in the log of `node`.
     fn logs(mut survey: Survey, node: NodeId, released: u32, acquired: u32) -> Survey {
         let slots = SlotRange { first: Slot::of_key(b"a"), last: Slot::of_key(b"a") };
-        survey.accounts.entry(node).or_default().versions = vec![(slots, SlotVersion { released, acquired })];
+        survey.reports.entry(node).or_default().versions = vec![(slots, SlotVersion { released, acquired })];
         survey
     }
 
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn partial_copy_is_kept_unless_the_source_provably_has_the_keys() {
         let mut left_out = two_shards(true);
-        left_out.accounts.remove(&PRIMARY);
+        left_out.reports.remove(&PRIMARY);
         assert_eq!(outcome(&left_out), [(SHARD, None); 2]);
         let mut without_versions = two_shards(true);
         without_versions.newest.topology.level = Level::FIFTH;
@@ -302,7 +302,7 @@ mod tests {
     fn nodes_with_leases_are_adopted_only_to_finish_an_adoption() {
         let mut survey = survey(AdoptionReport { has_lease: true, ..AdoptionReport::default() });
         assert!(RecoveredState::of(&survey).is_err_and(|why| why.contains("still has a lease")));
-        survey.accounts.entry(PRIMARY).or_default().adopter = Some(survey.group);
+        survey.reports.entry(PRIMARY).or_default().adopter = Some(survey.group);
         assert!(RecoveredState::of(&survey).is_ok());
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Survey {
     /// The newest cluster state found so far.
     pub(super) newest: View,
     /// The reports of the nodes in `newest` that have responded.
-    pub(super) accounts: BTreeMap<NodeId, AdoptionReport>,
+    pub(super) reports: BTreeMap<NodeId, AdoptionReport>,
     /// The addresses at which they responded.
     reached_at: BTreeMap<NodeId, Addresses>,
 }
@@ -28,7 +28,7 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn new(group: GroupId, topology: Topology) -> Self {
         let newest = View { topology, ..View::default() };
-        Self { group, newest, accounts: BTreeMap::new(), reached_at: BTreeMap::new() }
+        Self { group, newest, reports: BTreeMap::new(), reached_at: BTreeMap::new() }
     }
 
     pub(super) async fn take(args: &AdoptArgs, group: GroupId, known: Topology) -> Result<Self, Ended> {
@@ -55,8 +55,8 @@ impl Survey {
                 "{name} is not a node of the newest cluster state that was found"
             )));
         }
-        survey.accounts.retain(|node, _| nodes.contains_key(node));
-        let missed = Vec::from_iter(survey.missed().filter_map(|row| failed.get_key_value(&key(row))));
+        survey.reports.retain(|node, _| nodes.contains_key(node));
+        let missed = Vec::from_iter(survey.missing_members().filter_map(|row| failed.get_key_value(&key(row))));
         match missed.first().filter(|_| !survey.is_restored()) {
             None => Ok(survey),
             Some((_, ended)) => {
@@ -92,7 +92,7 @@ impl Survey {
         if let Some(news) = news {
             self.newest.topology = news;
         }
-        self.accounts.insert(peer.greeting.node, account);
+        self.reports.insert(peer.greeting.node, account);
         self.reached_at.insert(peer.greeting.node, at.clone());
         Ok(peer.greeting.node)
     }
@@ -102,17 +102,17 @@ impl Survey {
     }
 
     fn absent(&self) -> impl Iterator<Item = &NodeRow> {
-        self.newest.topology.nodes.values().filter(|row| !self.accounts.contains_key(&row.id))
+        self.newest.topology.nodes.values().filter(|row| !self.reports.contains_key(&row.id))
     }
 
     /// Returns the nodes that have not responded and may hold data.
-    pub(super) fn missed(&self) -> impl Iterator<Item = &NodeRow> {
+    pub(super) fn missing_members(&self) -> impl Iterator<Item = &NodeRow> {
         self.absent().filter(|row| row.shard.is_some() && !is_declared_lost(&self.newest.topology, row))
     }
 
     /// Returns the nodes that have responded but are not bound to the adopting group yet.
     pub(super) fn unbound_nodes(&self) -> Vec<NodeId> {
-        let others = self.accounts.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
+        let others = self.reports.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
         others.map(|(node, _)| *node).collect()
     }
 

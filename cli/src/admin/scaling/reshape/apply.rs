@@ -6,7 +6,7 @@
 //! another shard may leave its old shard without a replica; the plan warns of that.
 
 use super::declared::{self, Declared, Safety, Shard};
-use super::keys::Primaries;
+use super::keys::NodeCredentials;
 use super::plan::{Plan, members};
 use super::step::{Step, is_running};
 use super::{dragonfly, execute, remove};
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
     let idle = format!("the cluster is as {file} says");
-    execute::run((&mut client, &Primaries::default()), &plan, &args.reshape, &idle).await
+    execute::run((&mut client, &NodeCredentials::default()), &plan, &args.reshape, &idle).await
 }
 
 pub(super) fn plan<'v>(

@@ -4,7 +4,7 @@
 //! A step that is refused or rolled back has changed nothing, and is retried with backoff. A failover or an
 //! election during a plan therefore only delays it.
 
-use super::keys::{KeysError, Primaries};
+use super::keys::{KeysError, NodeCredentials};
 use super::plan::Plan;
 use super::show::PlanReport;
 use super::step::{Next, Step, is_same_primary};
@@ -54,7 +54,7 @@ enum StepPoll {
 /// Shows `plan`, asks for confirmation and executes it. `idle` explains to the operator what an empty plan
 /// means.
 pub(super) async fn run(
-    (client, primaries): (&mut Client, &Primaries),
+    (client, primaries): (&mut Client, &NodeCredentials),
     plan: &Plan<'_>,
     args: &ReshapeOptions,
     idle: &str,
@@ -99,7 +99,7 @@ fn with_resume_hint(mut ended: Ended) -> Ended {
 
 async fn run_concurrently(
     client: &mut Client,
-    primaries: &Primaries,
+    primaries: &NodeCredentials,
     mut pending: Vec<Pending<'_>>,
     args: &ReshapeOptions,
 ) -> Result<(), Ended> {
@@ -157,7 +157,7 @@ impl<'c> Pending<'c> {
     async fn advance(
         &mut self,
         client: &mut Client,
-        primaries: &Primaries,
+        primaries: &NodeCredentials,
         view: &View,
     ) -> Result<StepPoll, Ended> {
         let stopped = |why: &str| Ended::refused(format!("stopped at step {}: {why}", self.label));

@@ -49,13 +49,13 @@ type RespReply = Result<Vec<Vec<u8>>, String>;
 
 /// The credentials for connecting to the client ports of data nodes.
 #[derive(Default)]
-pub(super) struct Primaries {
+pub(super) struct NodeCredentials {
     pub(super) password: Option<String>,
     /// The connector for nodes that have a TLS port.
     pub(super) tls: Option<Connector>,
 }
 
-impl Primaries {
+impl NodeCredentials {
     /// Queries the load of each slot from its owner.
     pub(super) async fn loads(&self, view: &View, by: Measure) -> Result<Loads, KeysError> {
         let mut loads = Loads { by, ..Loads::default() };

@@ -1,7 +1,7 @@
 //! `capstan rebalance`: gives each shard its share of the slots, keys or bytes.
 
 use super::execute;
-use super::keys::Primaries;
+use super::keys::NodeCredentials;
 use super::plan::{Loads, Plan};
 use crate::admin::client::connect;
 use crate::admin::names;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub(crate) async fn run(args: RebalanceArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.reshape.ask)?;
     let view = View::fetch(&mut client).await?;
-    let primaries = Primaries { password: args.password.requirepass, tls: client.connector() };
+    let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;
     let plan = plan(&view, &args.weight, loads, args.threshold).map_err(Ended::refused)?;
     let idle =

@@ -5,7 +5,7 @@
 //! that.
 
 use super::execute;
-use super::keys::Primaries;
+use super::keys::NodeCredentials;
 use super::plan::{Plan, members};
 use super::step::{Step, has_running_primary, is_running};
 use crate::admin::client::connect;
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
     }
     let plan = plan(&view, &nodes).map_err(Ended::refused)?;
     let idle = "the named nodes belong to no shard, and can be stopped";
-    execute::run((&mut client, &Primaries::default()), &plan, &args.reshape, idle).await
+    execute::run((&mut client, &NodeCredentials::default()), &plan, &args.reshape, idle).await
 }
 
 pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<'v>, String> {

@@ -8,7 +8,7 @@
 //! * Nodes that were declared lost are replaced with unassigned nodes.
 
 use super::execute;
-use super::keys::{KeysError, Primaries};
+use super::keys::{KeysError, NodeCredentials};
 use super::plan::{Plan, members};
 use super::step::{Duplicates, Step, has_no_copy, has_running_primary, is_lost, is_running, is_same_primary};
 use crate::admin::client::connect;
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     if view.topology.shards.is_empty() {
         return Err(Ended::refused("the cluster has no shard yet: `capstan create` forms one"));
     }
-    let primaries = Primaries { password: args.password.requirepass, tls: client.connector() };
+    let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
     let unknown = |why| Ended::refused(format!("nothing was done, since not all keys can be found: {why}"));
     let found = search(&view, &primaries).await.map_err(unknown)?;
     if !found.is_empty() {
@@ -63,7 +63,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     execute::run((&mut client, &primaries), &plan, &args.reshape, "found nothing that `repair` can fix").await
 }
 
-async fn search(view: &View, primaries: &Primaries) -> Result<KeyCounts, KeysError> {
+async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, KeysError> {
     let topology = &view.topology;
     let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
     let astray: Vec<SlotRange> = Unexplained::all(view).flat_map(|keys| keys.within).collect();
@@ -265,9 +265,9 @@ mod tests {
         view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([8; 20]) });
         view.topology.drained.insert(PRIMARY);
         node(&mut view, PRIMARY).dead = true;
-        search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
+        search(&view, &NodeCredentials::default()).await.expect_err("its replica has the keys");
         node(&mut view, REPLICA).dead = true;
-        search(&view, &Primaries::default()).await.expect("nobody has any");
+        search(&view, &NodeCredentials::default()).await.expect("nobody has any");
     }
 
     #[tokio::test]
@@ -275,7 +275,7 @@ mod tests {
         let (mut view, slot) = (well(), Slot::new(5).expect("a slot"));
         view.topology.open.insert((slot, SHARD), Mark::Migrating { to: ShardId([9; 20]) });
         node(&mut view, PRIMARY).incarnation = incarnation(9);
-        let why = search(&view, &Primaries::default()).await.expect_err("its replica has the keys");
+        let why = search(&view, &NodeCredentials::default()).await.expect_err("its replica has the keys");
         assert!(why.to_string().contains("has restarted"), "{why}");
     }
 }

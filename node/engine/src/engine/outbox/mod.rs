@@ -56,7 +56,7 @@ impl Stamp {
         {
             return self;
         }
-        let seen = core.lanes.tagging().newest();
+        let seen = core.lanes.open_batch().newest();
         if seen > core.log.reply_gate() { Self { batch: self.batch.max(seen), ..self } } else { self }
     }
 

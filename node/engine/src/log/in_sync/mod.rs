@@ -111,7 +111,7 @@ impl Log {
         let cells = &self.in_sync;
         let mut tracker = cells.tracker.lock();
         first(&mut tracker);
-        tracker.review(&self.followers(), self.lanes.tagging().newest().max(self.sent()), self.clock.boot());
+        tracker.review(&self.followers(), self.lanes.open_batch().newest().max(self.sent()), self.clock.boot());
         let (before, gate) = (cells.gate(), tracker.gate());
         // Order the stores so that one limit tightens before the other loosens.
         if tracker.is_short() {
@@ -126,7 +126,7 @@ impl Log {
         drop(tracker);
         if gate > before {
             // The batcher sends the replies that have waited.
-            self.lanes.tagging().schedule();
+            self.lanes.open_batch().schedule();
             self.progress.notify_waiters();
         }
     }
@@ -141,7 +141,7 @@ impl Log {
         let mut tracker = cells.tracker.lock();
         // The acknowledgement can arrive before the batcher has marked the batch as sent. It must count,
         // because an idle replica does not repeat it soon.
-        tracker.acked(epoch, member, batch.min(self.lanes.tagging().newest()));
+        tracker.acked(epoch, member, batch.min(self.lanes.open_batch().newest()));
         let gate = tracker.gate();
         cells.gate.swap(gate, SeqCst) < gate
     }
@@ -166,7 +166,7 @@ mod tests {
         log.open_epoch(epoch);
         log.follow_in_sync(StrictParams::of(&topology, node(1), incarnation(1)));
         let closed = log.sent() + 1;
-        core.engine.lanes.tagging().set_open(closed + 1);
+        core.engine.lanes.open_batch().set_open(closed + 1);
         assert!(log.record_in_sync_ack(epoch, member, closed + 7));
         assert_eq!((log.in_sync().gate(), log.reply_gate()), (closed, closed - 1));
     }

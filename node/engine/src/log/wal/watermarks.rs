@@ -240,7 +240,7 @@ impl Watermarks {
         self.marked_promise.is_some()
     }
 
-    pub(crate) fn owes_promise(&self) -> bool {
+    pub(crate) fn is_mark_outdated(&self) -> bool {
         !self.untouched
             && self
                 .manifest_stream
@@ -249,7 +249,7 @@ impl Watermarks {
 
     /// Returns whether everything is fsynced and the sync mark's promise is current.
     pub(crate) fn is_settled(&self) -> bool {
-        self.current.synced == self.current.last.batch.0 && !self.owes_promise()
+        self.current.synced == self.current.last.batch.0 && !self.is_mark_outdated()
     }
 
     /// Returns whether the next write starts a segment, or `None` if no frame is queued.
@@ -295,7 +295,7 @@ impl Watermarks {
     /// Returns when the next fsync is due, if one is needed.
     pub(super) fn sync_due(&self) -> Option<BootInstant> {
         const AT_ONCE: Option<BootInstant> = Some(BootInstant(0));
-        if self.owes_promise() {
+        if self.is_mark_outdated() {
             return AT_ONCE;
         }
         let since = self.current.unsynced_since?;
@@ -308,7 +308,7 @@ impl Watermarks {
     }
 
     pub(super) fn take_round(&mut self) -> SyncRound {
-        let (stream, up_to, promises) = (self.current.stream, self.current.written, self.owes_promise());
+        let (stream, up_to, promises) = (self.current.stream, self.current.written, self.is_mark_outdated());
         let mark = self
             .manifest_stream
             .map(|(of, batch)| (of, if of == stream { up_to } else { batch }, self.promise()));

@@ -198,7 +198,7 @@ async fn unresponsive_target_replica_releases_permits_and_is_reported() {
     let again = Receiver::start(&shards.core(4).replication, TO, node(2), ShardEpoch(1));
     shards.finish(id, &mut dice).await;
     target.engine.expect_arrival_of(&migration);
-    assert_eq!(target.engine.hold.migrations(), [], "an end mark that comes late holds nobody");
+    assert_eq!(target.engine.pauses.migrations(), [], "an end mark that comes late holds nobody");
     again.stop_and_join().await;
     shards.stop().await;
 }

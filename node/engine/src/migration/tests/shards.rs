@@ -124,7 +124,7 @@ impl Shards {
         let core = Services::bare(env.clone(), config(64 << 20));
         assert_eq!(core.engine.set_id(node(byte)), node(byte), "set once");
         core.replication.prepare(Secret::NONE);
-        core.engine.lanes.tagging().raise_level(Level::FOURTH);
+        core.engine.lanes.open_batch().raise_level(Level::FOURTH);
         let mut tasks = JoinSet::new();
         for listener in peer_port::bind(&core, &Secret::NONE).await.expect("a free port") {
             tasks.spawn(peer_port::run(core.clone(), listener, Secret::NONE));

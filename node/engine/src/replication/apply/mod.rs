@@ -11,7 +11,7 @@ use crate::store::codec::{self, DecodeError};
 use crate::store::effect::{self, KeyChange};
 use crate::store::entries::PrefetchDepth;
 use crate::store::log::take_logged;
-use crate::store::object::Room;
+use crate::store::object::Preallocation;
 use crate::store::{Busy, Change, Effect, Lane, LaneGuard, Lanes};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), ApplyError> {
 async fn make_room(
     lanes: &Lanes,
     (body, at): (&[u8], &mut usize),
-    room: Room,
+    room: Preallocation,
     is_allowed: impl FnOnce(&Lane, Slot) -> bool,
 ) -> Result<Option<u64>, DecodeError> {
     let (effect, after) = codec::decode(body.get(*at..).unwrap_or_default())?;
@@ -121,7 +121,7 @@ enum Stop {
     Busy(Busy),
     /// The next effect allocates a large blank value, which is slow.
     #[error("room has to be made")]
-    Room(Room),
+    Room(Preallocation),
     /// The next entry cannot be decoded.
     #[error(transparent)]
     Entry(#[from] DecodeError),
@@ -203,7 +203,7 @@ fn next_group<'a, 'l>(
         if !is_allowed(lane, item.effect.slot) {
             return Ok(false);
         }
-        if let Change::Key(KeyChange::Room(room)) = item.effect.change
+        if let Change::Key(KeyChange::Preallocate(room)) = item.effect.change
             && room.takes_long()
         {
             return Err(Stop::Room(room));

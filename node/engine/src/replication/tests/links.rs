@@ -241,7 +241,7 @@ async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
     shard.until_synced(1, 2).await;
     let last = shard.core(1).engine.log.last().batch.0;
     until("everything is acknowledged", || shard.core(1).engine.log.count_acked(last) == 1).await;
-    shard.core(2).engine.lanes.tagging().raise_level(capstan_proto::level::Level::SIXTH);
+    shard.core(2).engine.lanes.open_batch().raise_level(capstan_proto::level::Level::SIXTH);
     until("the clock came back", || shard.core(2).replication.lag(shard.core(2).engine.now()).is_some())
         .await;
     let info = crate::replication::facts::ReplicationFacts::collect(&shard.core(2).replication);

@@ -256,7 +256,7 @@ impl Shard {
 
 /// Returns whether all recorded effects are in the log.
 fn is_drained(core: &Services) -> bool {
-    let tagging = core.engine.lanes.tagging();
+    let tagging = core.engine.lanes.open_batch();
     !tagging.has_dirty_lanes() && core.engine.log.last().batch.0 + 1 == tagging.open()
 }
 

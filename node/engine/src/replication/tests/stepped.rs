@@ -38,7 +38,7 @@ pub(crate) fn promote(core: &Services, epoch: u64) {
         ViewSource::Live,
         UnixMs(0),
     )));
-    core.engine.lanes.tagging().raise_level(Level::FIFTH);
+    core.engine.lanes.open_batch().raise_level(Level::FIFTH);
     core.engine.log.open_epoch(ShardEpoch(epoch));
     core.engine.log.begin(LogWanted::Yes);
 }

@@ -125,7 +125,7 @@ pub(crate) fn may_touch(
         // The slot was handed over and its new owner is not ready for clients yet, or the slot is migrating
         // to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
-            if core.engine.hold.action_for_slot(now.boot, Some(key.slot))
+            if core.engine.pauses.action_for_slot(now.boot, Some(key.slot))
                 == slot_pause::PauseAction::Wait =>
         {
             Err(Refused::Wait(WaitReason::Paused))
@@ -186,7 +186,7 @@ pub(crate) fn may_resume(
 /// or the node has no lease.
 #[cold]
 pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
-    match core.engine.hold.action_for_slot(now.boot, slot) {
+    match core.engine.pauses.action_for_slot(now.boot, slot) {
         slot_pause::PauseAction::Wait => Refused::Wait(WaitReason::Paused),
         slot_pause::PauseAction::TimedOut(
             slot_pause::PauseUntil::HandedOver(_)
@@ -216,7 +216,7 @@ pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now
         Locked::One(_) | Locked::Visiting(_) => false,
     };
     let arrives = || {
-        core.engine.hold.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused
+        core.engine.pauses.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused
             && has(Access::Staged)
     };
     if !has(Access::Paused) && !arrives() && core.engine.serving.covers(now.boot) {

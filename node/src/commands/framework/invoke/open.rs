@@ -47,7 +47,7 @@ pub(crate) fn may_run<'k>(
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.engine.view(), session::own_ip(session));
     let (gathered, patience) =
-        (core.engine.hold.gathers(slot), core.engine.hold.action_for_slot(now.boot, Some(slot)));
+        (core.engine.pauses.gathers(slot), core.engine.pauses.action_for_slot(now.boot, Some(slot)));
     if lane.is_stale() {
         // A pause may have ended since the lane was locked, and the slot may now be closed.
         return Err(Busy { lane: lane.number() }.into());

@@ -71,7 +71,7 @@ pub(crate) fn check<'n>(
         // While the migration is being committed, the source may see the commit first and would redirect the
         // client back here.
         Relation::Arriving => {
-            session.asking || core.engine.hold.action_for_slot(core.now(), Some(slot)) == PauseAction::Wait
+            session.asking || core.engine.pauses.action_for_slot(core.now(), Some(slot)) == PauseAction::Wait
         }
         Relation::Importing => session.asking,
         Relation::Foreign => false,

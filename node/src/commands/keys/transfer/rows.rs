@@ -2,7 +2,7 @@
 
 use super::{dump, migrate, restore};
 use crate::commands::framework::table::{
-    Advertised, Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+    Advertised, Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 use crate::commands::framework::work;
 
@@ -52,11 +52,11 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE,
         keys: Keys::of(&[
             KeySpec::new(
-                Place::Chosen { advertised: Advertised::At(3), find: migrate::single_key },
+                KeyPositions::Chosen { advertised: Advertised::At(3), find: migrate::single_key },
                 KeyUse::TAKES,
             ),
             KeySpec::new(
-                Place::Chosen { advertised: Advertised::AllAfter("KEYS"), find: migrate::listed_keys },
+                KeyPositions::Chosen { advertised: Advertised::AllAfter("KEYS"), find: migrate::listed_keys },
                 KeyUse::TAKES,
             ),
         ]),

@@ -5,7 +5,7 @@
 //! from both replies.
 
 use crate::commands::framework::table::{
-    Advertised, Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, Place, Spec,
+    Advertised, Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 use crate::resp::Reply;
 
@@ -38,44 +38,44 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
     out.map(3);
     out.bulk(b"flags");
     let at_most = spec.exact.map(|_| "variable_flags");
-    let may_be_none = matches!(spec.place, Place::Chosen { advertised: Advertised::AllAfter(_), .. })
+    let may_be_none = matches!(spec.place, KeyPositions::Chosen { advertised: Advertised::AllAfter(_), .. })
         .then_some("incomplete");
     key_use(out, spec.usage, at_most.or(may_be_none));
     out.bulk(b"begin_search");
     match spec.place {
-        Place::Run { first: at, .. } | Place::Chosen { advertised: Advertised::At(at), .. } => {
+        KeyPositions::Run { first: at, .. } | KeyPositions::Chosen { advertised: Advertised::At(at), .. } => {
             kind_and_spec(out, "index", &[("index", at.into())]);
         }
-        Place::Chosen { advertised: Advertised::AllAfter(word), .. } => keyword_search(out, word, -2),
-        Place::Chosen { advertised: Advertised::FirstHalf(word, from), .. } => {
+        KeyPositions::Chosen { advertised: Advertised::AllAfter(word), .. } => keyword_search(out, word, -2),
+        KeyPositions::Chosen { advertised: Advertised::FirstHalf(word, from), .. } => {
             keyword_search(out, word, from.into())
         }
-        Place::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
-        Place::Pairs { count } => kind_and_spec(out, "index", &[("index", count.into())]),
-        Place::Chosen { advertised: Advertised::After(word, from), .. } => {
+        KeyPositions::Counted { count } => kind_and_spec(out, "index", &[("index", count.into())]),
+        KeyPositions::Pairs { count } => kind_and_spec(out, "index", &[("index", count.into())]),
+        KeyPositions::Chosen { advertised: Advertised::After(word, from), .. } => {
             keyword_search(out, word, from.into())
         }
-        Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
+        KeyPositions::Searched(_) | KeyPositions::Hidden => kind_and_spec(out, "unknown", &[]),
     }
     out.bulk(b"find_keys");
     match spec.place {
-        Place::Run { first, last, step } => {
+        KeyPositions::Run { first, last, step } => {
             // `lastkey` is relative to the first key, or to the end of the command if negative.
             let last = if last < 0 { last.into() } else { i64::from(last) - i64::from(first) };
             range(out, last, step.into());
         }
-        Place::Chosen { advertised: Advertised::At(_) | Advertised::After(..), .. } => range(out, 0, 1),
-        Place::Chosen { advertised: Advertised::AllAfter(_), .. } => range(out, -1, 1),
-        Place::Chosen { advertised: Advertised::FirstHalf(..), .. } => {
+        KeyPositions::Chosen { advertised: Advertised::At(_) | Advertised::After(..), .. } => range(out, 0, 1),
+        KeyPositions::Chosen { advertised: Advertised::AllAfter(_), .. } => range(out, -1, 1),
+        KeyPositions::Chosen { advertised: Advertised::FirstHalf(..), .. } => {
             kind_and_spec(out, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
         }
-        Place::Counted { .. } => {
+        KeyPositions::Counted { .. } => {
             kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
         }
-        Place::Pairs { .. } => {
+        KeyPositions::Pairs { .. } => {
             kind_and_spec(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 2)]);
         }
-        Place::Searched(_) | Place::Hidden => kind_and_spec(out, "unknown", &[]),
+        KeyPositions::Searched(_) | KeyPositions::Hidden => kind_and_spec(out, "unknown", &[]),
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
 /// Returns the index of the key specification that `arg` belongs to. Key arguments are matched to
 /// specifications in order, counted in `keys_seen`, and any surplus keys belong to the last specification.
 fn key_spec_of(arg: &Arg, keys: Keys, keys_seen: &mut usize) -> Option<usize> {
-    let is_hidden = |spec: &KeySpec| matches!(spec.place, Place::Hidden);
+    let is_hidden = |spec: &KeySpec| matches!(spec.place, KeyPositions::Hidden);
     let specs = keys.specs().iter();
     if arg.kind == ArgKind::Pattern {
         return specs.clone().position(is_hidden);

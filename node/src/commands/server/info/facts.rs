@@ -155,7 +155,7 @@ impl Facts {
             config_file: core.config().file().map(|path| path.display().to_string()).unwrap_or_default(),
             clustered: core.engine.mode == Mode::Cluster,
             is_plain: core.config().is_plain(),
-            feature_level: core.lanes().tagging().level().0,
+            feature_level: core.lanes().open_batch().level().0,
             worker_threads: crate::persistence::watchdog::workers() as u64,
             process: Process::now(),
             clients,

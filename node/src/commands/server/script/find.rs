@@ -92,7 +92,7 @@ pub(super) fn load(ctx: &mut Ctx<'_>, source: &[u8]) -> Result<Sha, Error> {
 fn leave_worker_for(ctx: &mut Ctx<'_>, source: &[u8]) {
     if source.len() > INLINE_SOURCE_BYTES_MAX {
         long::mark_locks_long_held(ctx);
-        long::leave_worker(ctx);
+        long::hand_off_worker_thread(ctx);
     }
 }
 

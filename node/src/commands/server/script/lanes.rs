@@ -251,7 +251,7 @@ impl<'c> Run<'_, 'c> {
             // Each of these waits has its own deadline, after which the check passes or gives an error.
             self.prepare_wait()?;
             let has_waited = match &stop {
-                WaitReason::Paused => long::block_on(core.engine.hold.changed(&*core.engine.env.clock)),
+                WaitReason::Paused => long::block_on(core.engine.pauses.changed(&*core.engine.env.clock)),
                 WaitReason::Moving(way) => long::block_on(way.wait(&*core.engine.env.clock)),
                 // The lane was stale. It will be up to date when it is locked again.
                 WaitReason::Busy(_) | WaitReason::Long => true,

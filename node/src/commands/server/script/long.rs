@@ -250,7 +250,7 @@ impl Run<'_, '_> {
                 Some(Listed { core, script, _in_heartbeats: core.control.busy.begin(name, began) });
             self.publish_held_locks();
         }
-        leave_worker(self.ctx);
+        hand_off_worker_thread(self.ctx);
         let now = core.now();
         self.progress.next_handoff = now.after(now.since(self.progress.began).clamp(INLINE_MAX, REPEAT_MAX));
         self.kill_if_blocking_replica(now);
@@ -326,7 +326,7 @@ pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
 /// thread has accepted it. The pool starts its jobs in order, so once a later job has run, the offer has been
 /// picked up. That thread may still lose the race, and tokio does not report the outcome, so a long script
 /// calls this again at growing intervals.
-pub(super) fn leave_worker(ctx: &mut Ctx<'_>) {
+pub(super) fn hand_off_worker_thread(ctx: &mut Ctx<'_>) {
     ctx.session.scripts.must_yield = true;
     flush::suspend();
     if let Some(runtime) = runtime_with_workers() {

@@ -35,7 +35,7 @@ struct KeyBuffers {
 }
 
 thread_local! {
-    static KEY_ROOM: Cell<KeyBuffers> = Cell::default();
+    static KEY_BUFFERS: Cell<KeyBuffers> = Cell::default();
 }
 
 /// A running script.
@@ -90,7 +90,7 @@ impl<'r, 'c> Run<'r, 'c> {
             slots: Slots::new(args, may_cross),
             progress: Progress::new(kind, now),
             account: Account::of_each(core, now),
-            key_buffers: KEY_ROOM.take(),
+            key_buffers: KEY_BUFFERS.take(),
             ctx,
             args,
             is_read_only,
@@ -125,7 +125,7 @@ impl<'r, 'c> Run<'r, 'c> {
         (ctx.session.db, ctx.session.resp, ctx.within) = (db, resp, within);
         ctx.data.set_db(db);
         if room.keys.capacity() <= REUSED_KEYS_MAX {
-            KEY_ROOM.set(room);
+            KEY_BUFFERS.set(room);
         }
         outcome.map(drop)
     }

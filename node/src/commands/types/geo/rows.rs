@@ -4,7 +4,7 @@ use super::query::{Command, Form, Stores};
 use super::{geoadd, geodist, geohash, geopos, search};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Advertised, Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+    Advertised, Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 use std::ops::Range;
 
@@ -57,7 +57,7 @@ const POLYGON: Arg = Arg::block(
 const BY: Arg = Arg::one_of("by", &[CIRCLE, BOX, POLYGON.since("9.0.0")]);
 
 const fn destination(shown: Advertised, find: fn(Args<'_>) -> Range<usize>) -> KeySpec {
-    KeySpec::new(Place::Chosen { advertised: shown, find }, KeyUse::REPLACES)
+    KeySpec::new(KeyPositions::Chosen { advertised: shown, find }, KeyUse::REPLACES)
 }
 
 pub(crate) static ROWS: &[Spec] = &[

@@ -3,7 +3,7 @@
 use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
 use super::{BASE, claim, delete, pending, read, read_group};
 use crate::commands::framework::table::{
-    Advertised, Arg, ArgKind, Flags, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+    Advertised, Arg, ArgKind, Flags, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 
 const KEY: Arg = Arg::key("key");
@@ -131,7 +131,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -7,
         flags: Flags::WRITE.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::new(
-            Place::Chosen { advertised: Advertised::FirstHalf("STREAMS", 4), find: read::keys },
+            KeyPositions::Chosen { advertised: Advertised::FirstHalf("STREAMS", 4), find: read::keys },
             KeyUse::READS,
         )]),
         complexity: "O(m log n) for each stream, n = entries, m = entries returned",

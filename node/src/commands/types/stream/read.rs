@@ -2,7 +2,7 @@
 
 use super::group::ConsumerRef;
 use super::{ids, int_or, limit, name_at, typed, with_group, write_records};
-use crate::clients::blocking::Attempt;
+use crate::clients::blocking::ServeFn;
 use crate::commands::framework::StreamWait;
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, DataCtx, Outcome};
@@ -83,7 +83,7 @@ impl<'a> Options<'a> {
 
     /// Handles a read that found no entries. Blocks the client if BLOCK is given and blocking is allowed, and
     /// otherwise replies with null.
-    pub(super) fn wait(&self, ctx: &mut DataCtx<'_, '_>, args: Args<'_>, attempt: impl FnOnce() -> Attempt) {
+    pub(super) fn wait(&self, ctx: &mut DataCtx<'_, '_>, args: Args<'_>, attempt: impl FnOnce() -> ServeFn) {
         let Some(block) = self.block.filter(|_| ctx.within.may_wait()) else { return ctx.out.null_array() };
         let interval = |idle: u64| Duration::from_millis(idle.clamp(CLAIM_POLL_MS_MIN, CLAIM_POLL_MS_MAX));
         let wait = StreamWait {

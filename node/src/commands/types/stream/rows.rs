@@ -2,7 +2,7 @@
 
 use super::{BASE, add, delete, idempotent, range, read, trim};
 use crate::commands::framework::table::{
-    Advertised, Arg, Flags, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+    Advertised, Arg, Flags, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 
 const STRATEGY: Arg =
@@ -140,7 +140,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -4,
         flags: Flags::READONLY.union(Flags::BLOCKING),
         keys: Keys::of(&[KeySpec::new(
-            Place::Chosen { advertised: Advertised::FirstHalf("STREAMS", 1), find: read::keys },
+            KeyPositions::Chosen { advertised: Advertised::FirstHalf("STREAMS", 1), find: read::keys },
             KeyUse::READS,
         )]),
         complexity: "O(log n + m) for each stream, n = entries, m = entries returned",

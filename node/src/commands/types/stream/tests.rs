@@ -218,13 +218,13 @@ fn no_stream_is_created_below_feature_level_6() {
     for reply in tries(&mut desk) {
         assert!(reply.starts_with("-TRYAGAIN "), "a new cluster: {reply}");
     }
-    desk.core.lanes().tagging().raise_level(capstan_proto::level::Level::FIFTH);
+    desk.core.lanes().open_batch().raise_level(capstan_proto::level::Level::FIFTH);
     for reply in tries(&mut desk) {
         assert!(reply.starts_with("-ERR "), "{reply}");
         assert!(reply.contains("need feature level 6, but the cluster is at level 5"), "{reply}");
     }
     assert!(desk.content().is_empty());
-    desk.core.lanes().tagging().raise_level(capstan_proto::level::Level::SIXTH);
+    desk.core.lanes().open_batch().raise_level(capstan_proto::level::Level::SIXTH);
     tries(&mut desk);
     assert_eq!(desk.content().len(), 3);
 }

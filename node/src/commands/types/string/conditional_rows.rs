@@ -4,7 +4,7 @@ use super::compare::Comparison;
 use super::{bounded, compare, write};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, Place, Spec,
+    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
 };
 use crate::commands::framework::work::{self, Value};
 
@@ -90,7 +90,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "msetex",
         arity: -4,
         flags: Flags::WRITE.union(Flags::DENYOOM),
-        keys: Keys::of(&[KeySpec::new(Place::Pairs { count: 1 }, KeyUse::REPLACES)]),
+        keys: Keys::of(&[KeySpec::new(KeyPositions::Pairs { count: 1 }, KeyUse::REPLACES)]),
         group: Group::String,
         since: "8.4.0",
         complexity: "O(n), n = keys given",

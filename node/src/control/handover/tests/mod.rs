@@ -184,7 +184,7 @@ async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
 
     let waiting = tokio::spawn({
         let core = core.clone();
-        async move { core.engine.hold.changed(&*core.engine.env.clock).await }
+        async move { core.engine.pauses.changed(&*core.engine.env.clock).await }
     });
     let promoted = ShardRow {
         primary: node(4),
@@ -228,7 +228,7 @@ async fn aborted_attempt_resumes_clients_once_the_lease_is_back() {
         "no lease yet, and no error for it"
     );
     scene.grant();
-    until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
+    until("released", || core.engine.pauses.action(core.engine.now()) == PauseAction::NotPaused).await;
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     assert!(core.engine.report.snapshot().handed_over.is_none() && !follower.has_ended());
     scene.tasks.shutdown().await;
@@ -242,7 +242,7 @@ async fn attempt_that_ends_before_its_handover_starts_resumes_clients() {
     assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.set_phase(ShardPhase::Steady).await;
     scene.tasks.spawn(run(scene.incarnation.clone()));
-    until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
+    until("released", || core.engine.pauses.action(core.engine.now()) == PauseAction::NotPaused).await;
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$-1\r\n");
     scene.tasks.shutdown().await;
 }
@@ -264,7 +264,7 @@ async fn new_attempt_before_the_lease_is_back_keeps_clients_paused() {
         core.engine.report.snapshot().handed_over.is_some_and(|over| over.attempt == next)
     })
     .await;
-    assert_eq!(core.engine.hold.action(core.engine.now()), PauseAction::Wait);
+    assert_eq!(core.engine.pauses.action(core.engine.now()), PauseAction::Wait);
     assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.tasks.shutdown().await;
 }
@@ -296,7 +296,7 @@ async fn lagging_candidate_leaves_the_lease_held_until_the_abort_is_committed() 
     scene.topology.set(Row::Setting { name: HOLD_LIMIT.into(), value: "1".into() });
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     until("the limit has passed", || {
-        core.engine.hold.action(core.engine.now()) == PauseAction::TimedOut(PauseUntil::HandedOver(ATTEMPT))
+        core.engine.pauses.action(core.engine.now()) == PauseAction::TimedOut(PauseUntil::HandedOver(ATTEMPT))
     })
     .await;
     let answer = run_command(&core, &format!("SET {KEY} 2\n")).expect("an answer");
@@ -304,7 +304,7 @@ async fn lagging_candidate_leaves_the_lease_held_until_the_abort_is_committed() 
     assert!(scene.serves() && core.engine.report.snapshot().handed_over.is_none());
     // The pause outlasts the limit, because only the committed state ends it (rule `commit-ends-attempt`).
     scene.set_phase(ShardPhase::Steady).await;
-    until("released", || core.engine.hold.action(core.engine.now()) == PauseAction::NotPaused).await;
+    until("released", || core.engine.pauses.action(core.engine.now()) == PauseAction::NotPaused).await;
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     scene.tasks.shutdown().await;
 }

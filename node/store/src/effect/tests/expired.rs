@@ -11,7 +11,7 @@ use capstan_base::time::UnixMs;
 fn expired(access: Access) -> (Lanes, Key<'static>) {
     let lanes = Lanes::new(1, 1, 0);
     lanes.set_access(|_| access);
-    lanes.tagging().raise_level(Level::NEWEST);
+    lanes.open_batch().raise_level(Level::NEWEST);
     let key = key(&lanes, b"{t}brief");
     seen(&lanes).apply(key, Change::set(b"v", Some(UnixMs(5))));
     (lanes, key)

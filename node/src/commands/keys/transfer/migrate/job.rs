@@ -282,7 +282,7 @@ impl MigrateJob {
                 Ok(done) => return Some((self, Some(done))),
                 Err(ResumeError::Retry) => {
                     let core = self.core.clone();
-                    core.engine.hold.changed(&*core.engine.env.clock).await;
+                    core.engine.pauses.changed(&*core.engine.env.clock).await;
                 }
                 Err(ResumeError::NotServed) => {
                     self.fail(Error::err(NOT_OURS));
