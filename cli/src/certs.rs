@@ -141,7 +141,7 @@ fn contents(args: &CertsArgs, now: UnixMs) -> Result<Vec<(&'static str, String)>
         leaf.is_ca = IsCa::ExplicitNoCa;
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages = purposes;
-        // Python's default context refuses a certificate without it.
+        // Python's default TLS context refuses a certificate without this extension.
         leaf.use_authority_key_identifier_extension = true;
         files.push((cert_file, leaf.signed_by(&key, &issuer).map_err(failed)?.pem()));
         files.push((key_file, key.serialize_pem()));

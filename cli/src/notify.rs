@@ -21,7 +21,8 @@ pub(crate) const LOADING: &str = "loading";
 
 /// The environment variable with the manager's socket.
 pub(crate) const SOCKET: &str = "NOTIFY_SOCKET";
-/// Each loading report extends the start timeout by this much. Reports are sent every second.
+/// How much each report that data is still loading extends the service manager's start timeout. Reports are
+/// sent every second.
 const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Reports that startup is complete.

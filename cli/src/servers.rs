@@ -32,8 +32,8 @@ use tokio::signal::unix::{Signal, SignalKind};
 /// Runtime threads of a meta server, for Raft and its RPCs. Disk I/O uses separate threads.
 const META_THREADS: usize = 2;
 
-/// Starts a new session, and has the kernel kill this process when `parent` exits. The keeper requests this
-/// for each of its children.
+/// Starts a new Unix session, and has the kernel kill this process when `parent` exits. The keeper requests
+/// this for each of its children.
 pub(crate) fn die_with(parent: u32) -> Result<(), Ended> {
     let failed = |why: Errno| Ended::refused(format!("--die-with: {why}"));
     match setsid() {
@@ -75,8 +75,9 @@ pub(crate) fn reexec() -> Ended {
 /// Path of the running binary, valid even if its file was removed.
 const RUNNING_BINARY: &str = "/proc/self/exe";
 
-/// Returns the path of the installed binary, which may have been replaced since this process started. A path
-/// in `argv[0]` is not resolved, because it may go through a symlink that now points to another release.
+/// Returns the path of the installed binary, which may have been replaced since this process started. If
+/// `argv[0]` is a path, it is returned with its symlinks unresolved, because an upgrade may have pointed one
+/// of them at the new release.
 pub(crate) fn program() -> PathBuf {
     let named = std::env::args_os().next().map(PathBuf::from);
     if let Some(named) = named.filter(|path| path.components().count() > 1 && path.exists()) {
@@ -131,8 +132,8 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         Some((_, Ok(trace))) => Some(trace),
         Some((path, Err(why))) => return Ended::usage(format!("--trace-serving {}: {why}", path.display())),
     };
-    // The standard library takes the affinity mask and the CPU quota of cgroup v1 or v2 into account, rounded
-    // down.
+    // The CPU count takes the affinity mask and the CPU quota of cgroup v1 or v2 into account. A fractional
+    // quota is rounded down.
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let worker_threads = workers(config.number(Key::WorkerThreads), cpus);
     tracing::info!(version = capstan_node::CAPSTAN_VERSION, cpus, worker_threads, "starting");
@@ -187,14 +188,16 @@ fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
         }
         Some((file, Err(why))) => return Err(Ended::usage(format!("{}: {why}", file.display()))),
     };
-    // With a TOML file, the `include` flag is left in `flags` and rejected below.
+    // `--include` works only with a redis.conf or without a file. With a TOML file it is left in `flags`, and
+    // rejected below.
     if flags.iter().any(|(name, _)| name == INCLUDE)
         && (contents.format == Format::Redis || contents.name.is_empty())
     {
         let patterns =
             Vec::from_iter(flags.extract_if(.., |(name, _)| name == INCLUDE).map(|(_, pattern)| pattern));
         contents = config_file::with_included(contents, &patterns).map_err(Ended::usage)?;
-        // CONFIG REWRITE must not write directives into capstan.toml.
+        // Forget the default file, capstan.toml, so that CONFIG REWRITE cannot write redis.conf directives
+        // into it.
         file = file.filter(|_| named.is_some());
     }
     let working_dir = std::env::current_dir().unwrap_or_else(|_| ".".into());
@@ -208,8 +211,8 @@ fn settings(args: &NodeArgs, mut flags: Settings) -> Result<Config, Ended> {
     Ok(config)
 }
 
-/// Returns `worker-threads`, or by default one less than the number of CPUs, to leave some for the control
-/// path and the kernel.
+/// Returns the number of worker threads: `setting`, or for 0 one less than `cpus` but at least one. That
+/// leaves a CPU for the control path and the kernel.
 fn workers(setting: i64, cpus: usize) -> usize {
     match usize::try_from(setting) {
         Ok(0) | Err(_) => cpus.saturating_sub(1).max(1),
@@ -219,7 +222,8 @@ fn workers(setting: i64, cpus: usize) -> usize {
 
 /// Runs a meta server until it is stopped.
 pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
-    // The store holds password hashes, and creates its files itself.
+    // Make new files readable only by their owner. The meta store holds password hashes and creates its files
+    // itself, so their mode can be set only through the umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let secret = match secret::read(args.secret_file.as_deref()) {
         Ok(secret) => secret,
@@ -254,8 +258,9 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
             port => Some(Endpoint::start(&env, &metrics_bind, port, monitor).await.map_err(Ended::refused)?),
         };
         let loading = tokio::spawn(report_loading());
-        // The server first polls this when its store is loaded and its port is open. Readiness does not wait
-        // for a quorum, so that the servers of a group can be started one after the other.
+        // The server first polls this future once its store is loaded and its port is open, so readiness is
+        // reported here. It does not wait for a quorum, so that the servers of a group can be started one
+        // after the other.
         let stop = async {
             loading.abort();
             let _ = loading.await;
@@ -348,7 +353,8 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .enable_all()
-        // Not `on_thread_start`: that also runs on blocking threads, which never park.
+        // Worker threads collect replies and write them when they park. `on_thread_start` cannot enable that,
+        // because it also runs on blocking threads, which never park.
         .on_thread_unpark(flush::gather_on_this_thread)
         .on_thread_park(flush::flush_gathered)
         .build()

@@ -65,7 +65,8 @@ impl TlsArgs {
     /// Derives the TLS flags for a meta server or an admin subcommand from a data node's settings.
     pub(crate) fn of_node(config: &Config) -> Self {
         if config.tls_settings(&[]).is_none() {
-            // Certificates that are set only in the environment must not turn TLS on.
+            // Turn TLS off explicitly if certificate files are configured but unused. A meta server or
+            // subcommand would otherwise turn it on when it finds them in the environment.
             let mode = (!config.text(Key::TlsCertFile).is_empty()).then(|| "no".to_owned());
             return Self { tls_cluster: mode, ..Self::default() };
         }
@@ -102,8 +103,9 @@ impl TlsArgs {
     }
 }
 
-/// Returns the `Env` for an admin subcommand. Without flags, it uses the certificates of the dev cluster in
-/// the current directory. TLS is then optional, because that cluster may have been restarted without `--tls`.
+/// Returns the `Env` for an admin subcommand. Without TLS flags or `--secret-file`, it uses the certificates
+/// of the dev cluster in the current directory, if there are any. TLS is then optional, because that cluster
+/// may have been restarted without `--tls`.
 pub(crate) fn for_admin(ask: &crate::args::options::AdminOptions) -> Result<Env, Ended> {
     let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY);
     if ask.secret_file.is_none() && ask.tls.flags().is_empty() && dev.join(certs::SERVER_KEY).exists() {
@@ -112,8 +114,8 @@ pub(crate) fn for_admin(ask: &crate::args::options::AdminOptions) -> Result<Env,
     with_flags(Env::real(), &ask.tls)
 }
 
-/// Returns the `Env` for a subcommand that logs in with a token, and the transports over which the token may
-/// be sent. No client certificate is needed.
+/// Returns the `Env` for a subcommand that logs in with an admin token, and the transports over which the
+/// token may be sent. No client certificate is needed.
 ///
 /// Unlike between servers, the server's name is always verified, because an impostor would receive the token.
 pub(crate) fn for_token(ask: &crate::args::options::AdminOptions) -> Result<(Env, TokenTransport), Ended> {

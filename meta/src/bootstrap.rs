@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How often the other founders are polled.
+/// How often a server that is not in a group yet polls the other servers of `--peers`.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A founding member of a meta group: one entry of `--peers`.
@@ -52,8 +52,9 @@ impl FromStr for Peer {
     }
 }
 
-/// Returns the address of a server that has no `--announce`. This is its own entry in `peers` if the ports
-/// match and either address is a wildcard or a host name, and otherwise `listen`.
+/// Returns the address to announce if `--announce` is not given. This is normally `listen`. It is the
+/// server's own entry in `peers` instead if the two have the same port, and one of them has a wildcard or a
+/// host name rather than a specific IP address.
 pub(crate) fn default_address(listen: &str, id: u64, peers: &[Peer]) -> String {
     let is_exact = |address: &str| address.parse::<SocketAddr>().is_ok_and(|at| !at.ip().is_unspecified());
     let fits = |entry: &&Peer| {
@@ -70,10 +71,10 @@ pub(crate) struct Admission {
     pub(crate) founders: Option<BTreeMap<u64, MetaNode>>,
 }
 
-/// The result of polling the founders once.
+/// The result of polling the servers of `--peers` once, before a meta group is founded.
 #[derive(Debug, PartialEq, Eq)]
 enum FounderPoll {
-    /// All founders are reachable and new.
+    /// All founding servers are reachable, and none has been in a group before.
     Ready(BTreeMap<u64, MetaNode>),
     /// The group cannot be founded yet, for the given reason.
     NotYet(String),

@@ -16,8 +16,8 @@ use capstan_proto::timing::{LEASE_TTL_CEILING_MS, counted_by_leader};
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
-/// Checks that this group may answer a node. Tools and earlier releases name no group, and are always
-/// answered.
+/// Checks that a node belongs to this meta group, which its request names in `obeys`. Tools and earlier
+/// releases name no group, and are always accepted.
 pub(crate) fn check_group(
     state: &State,
     obeys: Option<&v1::Obeyed>,
@@ -35,13 +35,15 @@ pub(crate) fn check_group(
     }
 }
 
-/// Identifies the state that this server was last asked to restore, and records when it was first asked.
+/// The wait for a lost meta group's leases to expire before its cluster state is restored. It records the
+/// group and version of that state, and when the restore was first requested.
 #[derive(Debug, Default)]
 pub(crate) struct RestoreWait(Option<((Option<GroupId>, Version), BootInstant)>);
 
 impl RestoreWait {
-    /// Returns how long a lease of the lost group may still last. `leases_ms` covers leases that nodes know
-    /// to be longer than the group's last TTL (rule `delay-shorter-lease`).
+    /// Returns how long a lease granted by the lost meta group may still last. The lease duration is the one
+    /// in `last`, that group's last state, or `leases_ms` if nodes know of a longer one (rule
+    /// `delay-shorter-lease`).
     pub(crate) fn remaining(
         &mut self,
         last: &Topology,

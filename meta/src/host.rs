@@ -40,7 +40,7 @@ pub(crate) struct Host {
     member: OnceLock<GroupMember>,
     /// Becomes `true` when the server stops, which ends all open streams.
     stopping: watch::Sender<bool>,
-    /// Becomes `true` when the process must re-execute the binary at its path.
+    /// Becomes `true` when the process must restart by re-executing its binary, which may have been upgraded.
     renewed: watch::Sender<bool>,
     started: BootInstant,
 }
@@ -76,8 +76,8 @@ impl Host {
         self.member.get().ok_or_else(waiting)
     }
 
-    /// Like `member`, but also requires the group's id to be known. No request is served before that, so that
-    /// a command is not rejected, and remembered as rejected, merely for arriving too early.
+    /// Like `member`, but also fails until the group's id is known. A command served before that would be
+    /// rejected merely for arriving too early, and its retries would get the same stored rejection.
     pub(crate) fn in_group(&self) -> Result<&GroupMember, Status> {
         let seated = self.member()?;
         match seated.raft.state().group() {
@@ -96,7 +96,7 @@ impl Host {
         self.stopping.send_replace(true);
     }
 
-    /// Requests that the process re-execute the binary at its path.
+    /// Requests that the process restart by re-executing its binary, which may have been upgraded.
     pub(crate) fn request_restart(&self) {
         self.renewed.send_replace(true);
     }
@@ -120,7 +120,8 @@ impl Host {
         self.member_id.subscribe()
     }
 
-    /// Durably takes the member id `id`. Fails if this directory has already been a member under another id.
+    /// Takes `id` as this server's id in the meta group, and saves it to disk. Fails if this data directory
+    /// has already been a member under another id.
     pub(crate) async fn accept_member_id(&self, id: u64) -> io::Result<()> {
         let mut identity = self.identity.lock().await;
         if identity.member_id == Some(id) {
@@ -142,8 +143,9 @@ impl Host {
         Ok(())
     }
 
-    /// Checks that a message is meant for this directory. If the server was invited but restarted before the
-    /// group contacted it, the group's first message makes it join.
+    /// Checks that a Raft message is addressed to this server's id and data directory. If the server was
+    /// invited to a group but restarted before the group contacted it, the group's first message makes it
+    /// join.
     pub(crate) async fn is_for_me(&self, to: MemberIdentity) -> Result<(), Status> {
         let identity = self.identity().await;
         if identity.store != to.store || identity.member_id != Some(to.id) {

@@ -31,7 +31,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
 
-/// The maximum size in bytes of a health or reflection request, which needs no authentication.
+/// The maximum size in bytes of a gRPC health or reflection request. These requests need no authentication.
 const OPEN_MESSAGE_MAX: usize = 4 << 10;
 /// How long calls in progress get to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub struct MetaConfig {
     pub dir: PathBuf,
     /// The founding members of a new group, including this server. Empty for a group of one.
     pub peers: Vec<Peer>,
-    /// Wait to be added to an existing group instead of founding one.
+    /// Whether to wait to be added to an existing group, instead of founding one.
     pub joins: bool,
     /// The cluster secret. Without one, the server may listen only on loopback.
     pub secret: Secret,
@@ -94,8 +94,8 @@ pub enum MetaError {
     /// servers.
     #[error("this meta server cannot continue: {0}")]
     Stopped(String),
-    /// An operator requested a restart through the leader. The process should execute the binary that is now
-    /// at its path.
+    /// An operator asked, through the meta leader, for this server to restart. The process should execute the
+    /// binary that is now at its path.
     #[error("this meta server is restarting")]
     Renewed,
     /// This server was removed from the group, according to another member or to the applied membership.
@@ -301,7 +301,8 @@ async fn run_member(
         MetaRaft::start(&host.env, me, host.log.clone(), Arc::clone(&host.machine), host.links.clone());
     let raft = started.await.map_err(|fatal| MetaError::Stopped(fatal.to_string()))?;
     if let Some(founders) = seat.founders {
-        // If the server restarts before the first log entry is written, it initializes the group again.
+        // If the server restarts before this has written the first log entry, it still has no log and
+        // initializes the group again.
         raft.initialize(founders).await.map_err(MetaError::Stopped)?;
     }
     tracing::info!(number = seat.id, address = host.address, "this server is a member of the meta group");
@@ -351,8 +352,8 @@ async fn run_leader_tasks(raft: MetaRaft) {
     }
 }
 
-/// Proposes the group's identity. Two successive leaders may both try; the second proposal is rejected, which
-/// is harmless.
+/// Founds the meta group by proposing a random group id. Two successive leaders may both try; the second
+/// proposal is rejected, which is harmless.
 async fn found(raft: &MetaRaft) {
     let env = raft.env();
     let (mut group, mut request) = ([0; 16], [0; 16]);

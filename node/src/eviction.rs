@@ -16,16 +16,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The longest time that a worker evicts without a break, regardless of `maxmemory-eviction-tenacity`.
+/// The longest time that a thread evicts without a break, regardless of `maxmemory-eviction-tenacity`.
 const TIME_SLICE_MAX: Duration = Duration::from_millis(20);
-/// How long a writer waits for another evicting thread when memory is far above the limit.
+/// When memory is far above the limit and another thread is already evicting, a write waits this long for its
+/// own turn to evict.
 const WAIT_MAX: Duration = TIME_SLICE_MAX.saturating_mul(2);
 /// Memory is far above the limit when the excess is more than the limit divided by this number.
 const FAR_EXCESS_DIVISOR: usize = 32;
 /// Eviction frees an extra margin of the limit divided by this number, so that the next few writes need no
 /// eviction.
 const MARGIN_DIVISOR: usize = 1024;
-/// The upper bound on that extra margin.
+/// The most bytes that eviction frees beyond what is needed to get below the limit.
 const MARGIN_BYTES_MAX: usize = 8 * 1024;
 /// Memory is returned to the operating system after the background task has freed at least this many bytes,
 /// and at least an eighth of the data.
@@ -48,14 +49,14 @@ fn make_room_within_limit(core: &NodeCore) -> bool {
         return true;
     }
     if !may_evict(core) {
-        // The command will be redirected, paused or refused for the same reason, which is more useful to the
-        // client than OOM.
+        // Whatever prevents eviction, such as a missing lease or a pause, will also redirect, pause or refuse
+        // the command. That is more useful to the client than OOM.
         return true;
     }
     let is_far = used - goal > limit / FAR_EXCESS_DIVISOR;
     let evictor = if is_far { state.evictor.try_lock_for(WAIT_MAX) } else { state.evictor.try_lock() };
     let Some(mut evictor) = evictor else { return true };
-    // The thread that held the evictor may have changed this value.
+    // Read the value again: the thread that held the evictor's lock may have changed it.
     let level = state.timed_out_at_bytes.load(Relaxed);
     let stretch = if level == 0 { time_slice(core.config()) } else { TIME_SLICE_MAX };
     let progress = evict(core, &mut evictor, policy, limit.max(level), stretch);
@@ -109,7 +110,8 @@ fn evict(
     let target = goal - (goal / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
     let mut request = Request { policy, samples, target, wall: clock.wall(), boot: began };
     let progress = loop {
-        // The clock is read again for each key, under its lane's lock, unless the lease has no end.
+        // Called for each key under its lane's lock. It checks the lease against the current time, which
+        // needs no clock read if the lease has no end.
         let may_write = || {
             core.engine.serving.covers(core.engine.serving.now(clock.as_ref()))
                 && !core.pause.is_on(request.boot)
@@ -124,8 +126,8 @@ fn evict(
         }
     };
     let (state, used) = (&core.eviction, core.engine.memory.counted());
-    // Keep the lowest memory use since the value was first set. It can rise again only after eviction has
-    // caught up.
+    // Returns the lower of `used` and the value in `noted`, where 0 means unset. So the recorded level only
+    // falls until it is reset, and writers cannot push it up.
     let lowest =
         |noted: &AtomicUsize| Some(noted.load(Relaxed)).filter(|it| *it != 0).map_or(used, |it| it.min(used));
     match progress {
@@ -139,7 +141,8 @@ fn evict(
     progress
 }
 
-/// Updates the access clock, and applies the memory settings to the store.
+/// Applies the memory and eviction settings to the store, and advances the clock with which it timestamps key
+/// accesses for LRU and LFU.
 pub(crate) fn follow_settings(engine: &Engine) {
     let config = &engine.config;
     let number = |key| u32::try_from(config.size(key)).unwrap_or(u32::MAX);
@@ -194,7 +197,8 @@ fn catch_up(core: &NodeCore) -> bool {
         core.eviction.blocked_at_bytes.store(0, Relaxed);
         return false;
     };
-    // If a command holds the evictor for longer than a time slice, try again at the next tick.
+    // If a command holds the evictor's lock for longer than a time slice, give up until the background task
+    // next wakes.
     let Some(mut evictor) = core.eviction.evictor.try_lock_for(time_slice(core.config())) else {
         return false;
     };

@@ -21,19 +21,20 @@ use std::time::Duration;
 
 /// The interval between sweeps over all lanes.
 const ROUND: Duration = Duration::from_millis(100);
-/// The ratio of the time left to other tasks to the sweep's own time.
+/// The expiry sweep leaves this many times its own running time to the other tasks of its worker thread.
 const OTHERS_SHARE: u32 = 3;
 /// Maximum time that the sweep runs without yielding, however long the other tasks have run.
 const SLICE_MAX: Duration = Duration::from_millis(1);
-/// The number of expiry steps that the sweep performs each time it locks a lane.
+/// How much the background sweep removes each time it locks a lane, in the steps that `Lane::remove_expired`
+/// counts.
 const STEPS_PER_LOCK: usize = 128;
 /// Maximum time that a write spends on removing expired data before it evicts keys.
 const BEFORE_EVICTION: Duration = Duration::from_millis(1);
 /// Maximum time that a write spends on removing expired data before it is refused. If expired data remains
 /// after that, the write is allowed.
 const BEFORE_REFUSAL: Duration = Duration::from_millis(20);
-/// While expired data remains in busy lanes, writes are allowed until memory exceeds the limit by
-/// `limit / BUSY_EXCESS_DIVISOR`.
+/// While expired data cannot be removed because its lanes are busy, writes are allowed until memory exceeds
+/// the limit by `limit / BUSY_EXCESS_DIVISOR`.
 const BUSY_EXCESS_DIVISOR: usize = 32;
 
 /// Returns whether the node may delete expired data now. A primary whose lease has expired must not change
@@ -45,8 +46,8 @@ fn may_expire(core: &NodeCore) -> bool {
         && !core.pause.is_on(clock.boot())
 }
 
-/// Removes expired data in proportion to the expiry times that a command has set, while it still holds its
-/// lanes.
+/// Removes expired data after a write, while the command still holds its lanes. The more expiry times it has
+/// set, the more is removed, so that removal keeps up with writers.
 #[inline]
 pub(crate) fn after_write(core: &NodeCore, data: &mut Data<'_>) {
     data.pay_expiry_debt(|| may_expire(core));
@@ -102,7 +103,8 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
                     lanes.push(number);
                 }
                 if pace.record_work(clock.boot()) {
-                    // Flush queued replies explicitly, because this worker does not go idle during the sweep.
+                    // A worker thread normally sends its buffered replies when it goes idle, which it does
+                    // not during the sweep. So yield, and send them here.
                     tokio::task::yield_now().await;
                     flush::flush_gathered();
                     pace.resume(clock.boot());
@@ -113,12 +115,12 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     }
 }
 
-/// Sweeps a lane under one lock acquisition, and returns whether there is more to do. Skips a lane that a
-/// long command holds.
+/// Removes some expired data from a lane, locking it once, and returns whether more remains. Skips a lane
+/// that a long command holds.
 fn sweep_lane(core: &NodeCore, number: usize) -> bool {
     let now = core.engine.wall_time();
-    // Lock the lane even if nothing is due, because that updates its slots' access, for example after a
-    // promotion.
+    // Lock the lane even if nothing has expired, because locking updates which of its slots this node may
+    // serve, for example after a promotion.
     let lane = match core.lanes().may_have_expired(number, now) {
         true => core.lanes().enter(number).ok(),
         false => core.lanes().try_lock(number),
@@ -129,11 +131,12 @@ fn sweep_lane(core: &NodeCore, number: usize) -> bool {
     may_write && lane.may_have_expired(now)
 }
 
-/// Divides the time of one round between the sweep and the worker's other tasks.
+/// Divides the time of one expiry sweep over all lanes between the sweep and the other tasks of its worker
+/// thread.
 #[derive(Debug)]
 struct Pace {
     round_began: BootInstant,
-    /// The end of the time that has been accounted for.
+    /// When the sweep last recorded its work or resumed.
     last: BootInstant,
     /// The sweep's own time in this round.
     worked: Duration,

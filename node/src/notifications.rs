@@ -12,9 +12,11 @@ use crate::view::serving::Tenure;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the lease and the limit of tracked keys are checked.
+/// How often client-side caching checks that the lease still holds and that `tracking-table-max-keys` is
+/// respected.
 const TICK: Duration = Duration::from_millis(50);
-/// The minimum number of ticks between two sweeps for the keys of departed clients.
+/// The minimum number of `TICK`s between two passes that remove former tracking clients from the tracking
+/// tables.
 const SWEEP_TICKS: u32 = 10;
 /// Maximum number of keys evicted from a lane's tracking table each time the lane is locked.
 const EVICTIONS_PER_LOCK: usize = 64;
@@ -124,8 +126,8 @@ async fn enforce_limit(core: &NodeCore) {
     }
 }
 
-/// Removes departed clients from the tracking tables. Returns `false` if a lane was skipped because a long
-/// command held it.
+/// Removes clients that have disconnected or turned tracking off from the tracking tables. Returns `false` if
+/// a lane was skipped because a long command held it.
 async fn sweep(core: &NodeCore) -> bool {
     if core.lanes().observers().tracked_keys() == 0 {
         return true;

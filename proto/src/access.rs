@@ -77,7 +77,7 @@ impl Kind {
         }
     }
 
-    /// Returns the prefix of an author's name in the history.
+    /// Returns the prefix with which the history names an administrator who logged in this way.
     const fn prefix(self) -> &'static str {
         match self {
             Self::Token => "token:",
@@ -93,7 +93,8 @@ impl Kind {
     }
 }
 
-/// A token name or a certificate name. `Display` formats it as it appears in the history.
+/// An administrator's identity: the name of a token, or the common name of a certificate. `Display` formats
+/// it as it appears in the history.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     kind: Kind,
@@ -183,12 +184,13 @@ pub struct Credential {
     pub hash: Option<TokenHash>,
     /// When the role was granted.
     pub granted: UnixMs,
-    /// The author of the grant.
+    /// The administrator who granted the role.
     pub granted_by: String,
 }
 
 impl Credential {
-    /// Creates a credential for a grant request. The cluster state fills in the time and the author.
+    /// Creates the credential for a request to grant a role. `granted` and `granted_by` are filled in when
+    /// the request is applied.
     #[must_use]
     pub fn asked(identity: Identity, role: Role, hash: Option<TokenHash>) -> Self {
         Self { identity, role, hash, granted: UnixMs::default(), granted_by: String::new() }

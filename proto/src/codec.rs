@@ -7,7 +7,7 @@
 use bincode::config;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The maximum number of bytes that decoding one value may claim.
+/// The maximum number of bytes that bincode may allocate or read while it decodes one value.
 pub const DECODE_LIMIT: usize = 256 << 20;
 
 /// Why a value could not be encoded or decoded.

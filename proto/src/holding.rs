@@ -26,19 +26,20 @@ impl DiskLog {
     }
 }
 
-/// The state of a member's copy. All fields are reset when the node leaves its shard.
+/// What the cluster state records about a shard member's copy of the data. All fields are reset when the node
+/// leaves its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Holding {
-    /// Whether the copy outlives the process.
+    /// Whether the member keeps a WAL, so that its copy outlives its process.
     pub log: DiskLog,
     /// The primary has had no contact with this replica for a node timeout, and has accepted writes that the
     /// replica lacks.
     pub missed_writes: bool,
-    /// The node has restarted in a different directory, which may contain an older copy. Cleared by a
+    /// The node has restarted with a different data directory, which may contain an older copy. Cleared by a
     /// promotion or a sync.
     pub directory_replaced: bool,
-    /// The node was the primary, and its successor was not a connected replica. Data that only this node has
-    /// is therefore more than the tail of a failover, and is never deleted by age (rule
+    /// The node was the primary, and was replaced by a node that may lack more than its last few writes. Data
+    /// that only this node has is therefore never deleted by age once it is set aside (rule
     /// `set-aside-only-copy`). Cleared by a promotion or a sync.
     pub passed_over: bool,
 }
@@ -50,8 +51,8 @@ impl Holding {
         Self { log: self.log, missed_writes: false, directory_replaced: false, passed_over: false }
     }
 
-    /// Returns `None` for the default value, so that below level 6 a row is encoded exactly as in older
-    /// releases.
+    /// Converts to the protobuf message. Returns `None` for the default value, so that below feature level 6
+    /// a row is encoded exactly as in older releases.
     pub(crate) fn to_wire(self) -> Option<v1::Holding> {
         let Self { log, missed_writes, directory_replaced, passed_over } = self;
         let log = match log {

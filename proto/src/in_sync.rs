@@ -61,7 +61,7 @@ pub struct InSyncSet {
     /// Incremented with every change. A proposal names the revision that it replaces, so a stale proposal is
     /// rejected (rule `wait-before-proposing`).
     pub revision: u64,
-    /// Sorted. Empty in an asynchronous shard.
+    /// The replicas in the set, sorted. Empty in an asynchronous shard.
     pub members: Vec<Member>,
 }
 
@@ -90,8 +90,8 @@ pub struct Safety {
 }
 
 impl Safety {
-    /// Returns `None` for the default value, so that below level 6 a row is encoded exactly as in older
-    /// releases.
+    /// Converts to the protobuf message. Returns `None` for the default value, so that below feature level 6
+    /// a row is encoded exactly as in older releases.
     pub(crate) fn to_wire(&self) -> Option<v1::ShardSafety> {
         let strict = self.own.map(|own| own == WriteSafety::Strict);
         (*self != Self::default()).then(|| v1::ShardSafety { strict, in_sync: Some((&self.in_sync).into()) })

@@ -39,11 +39,12 @@ pub struct Migration {
 /// What happens to the keys of migrating slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MigrationKind {
-    /// The target copies the keys while the source keeps serving. Clients are paused only for the final part.
+    /// The target copies the keys while the source keeps serving. Clients are paused only at the end, until
+    /// the slots change owner.
     Copied,
     /// The keys have already been moved one by one. If any key remains, the migration is aborted.
     Emptied,
-    /// The keys stay on the source, which no longer serves them.
+    /// The keys are not moved: they stay on the source, which stops serving them.
     Left,
 }
 

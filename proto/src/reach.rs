@@ -6,19 +6,20 @@
 
 use crate::rpc::v1;
 
-/// The failure marks of one incarnation of a node.
+/// The flags by which clients see one incarnation of a node as failed or replaced, in CLUSTER replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Reach {
     /// No heartbeat has arrived for a node timeout. Cleared by the next heartbeat.
     pub unreachable: bool,
-    /// The node was replaced as primary by a failover that had no attempt, such as an automatic one, and has
-    /// not returned since. Not set if the node had already restarted by then.
+    /// The node was replaced as primary by a failover that was neither planned nor forced, such as an
+    /// automatic one, and has not synced with its successor since. Not set if the node had already restarted
+    /// by then.
     pub deposed: bool,
 }
 
 impl Reach {
-    /// Returns `None` for the default value, so that below level 6 a row is encoded exactly as in older
-    /// releases.
+    /// Converts to the protobuf message. Returns `None` for the default value, so that below feature level 6
+    /// a row is encoded exactly as in older releases.
     pub(crate) fn to_wire(self) -> Option<v1::Reach> {
         (self != Self::default())
             .then_some(v1::Reach { unreachable: self.unreachable, deposed: self.deposed })

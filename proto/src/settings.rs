@@ -45,11 +45,11 @@ pub struct ClusterSetting {
 pub struct Accepted {
     /// The value in its canonical form.
     pub value: String,
-    /// Whether the value was below the floor and has been raised to it.
+    /// Whether the value was below the setting's minimum and has been raised to it.
     pub clamped: bool,
 }
 
-/// The lease TTL, under the name that Redis users know.
+/// The duration of a primary's lease, under the name that Redis uses for its node timeout.
 pub const NODE_TIMEOUT: &str = "cluster-node-timeout";
 /// Whether one slot without an owner stops the whole cluster.
 pub const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -57,7 +57,7 @@ pub const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 pub const READS_WHEN_DOWN: &str = "cluster-allow-reads-when-down";
 /// Whether a primary without a replica gets one from another shard.
 pub const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
-/// How many replicas a shard must keep when one of them migrates.
+/// How many replicas a shard must keep when one of them is moved to a shard that has none.
 pub const MIGRATION_BARRIER: &str = "cluster-migration-barrier";
 /// For how many node timeouts a replica may have been disconnected and still be promoted automatically.
 pub const VALIDITY_FACTOR: &str = "cluster-replica-validity-factor";
@@ -73,7 +73,8 @@ pub const MIN_IN_SYNC: &str = "min-in-sync";
 pub const STALLED_MEMBER_TIMEOUT: &str = "stalled-member-timeout";
 /// How long a planned failover or a migration may pause clients.
 pub const HOLD_LIMIT: &str = "hold-limit";
-/// How many bytes of log a replica may lack and still be promoted immediately.
+/// By how many bytes of replication log a replica may lag and still be promoted without waiting for the
+/// primary to restart.
 pub const FAILOVER_MAX_LOSS: &str = "failover-max-loss";
 /// How long a failover waits for the primary to restart if all replicas lag by more than `failover-max-loss`.
 pub const RESTART_WAIT: &str = "restart-wait";
@@ -87,9 +88,11 @@ pub const LOG_RETENTION_SIZE: &str = "log-retention-size";
 pub const MIGRATION_RATE: &str = "migration-rate";
 /// How many migrations a node may send at a time, and how many it may receive.
 pub const MIGRATIONS_PER_NODE: &str = "migrations-per-node";
-/// A marker that is set while `capstan create` has not yet moved slots from the first shard to the others.
+/// An internal setting that is `yes` while `capstan create` still has to move slots from the first shard to
+/// the others.
 pub const UNFINISHED_CREATE: &str = "unfinished-create";
-/// A marker that is set during a restore. Its value is the time of the backup, in Unix milliseconds.
+/// An internal setting that is set while a backup is being restored. Its value is the time of the backup, in
+/// Unix milliseconds.
 pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
 const DAY_MS: u64 = 86_400_000;
@@ -247,8 +250,8 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
     },
 ];
 
-/// Progress markers of multi-step subcommands. They are committed like settings but are not configuration, so
-/// lists of settings, exported files and restores omit them.
+/// Internal settings that record an unfinished subcommand, such as a restore. They are committed like other
+/// settings but are not configuration, so lists of settings, exported files and restores omit them.
 static PROGRESS_MARKERS: &[ClusterSetting] = &[
     ClusterSetting {
         name: UNFINISHED_CREATE,
@@ -266,7 +269,8 @@ static PROGRESS_MARKERS: &[ClusterSetting] = &[
     },
 ];
 
-/// Returns whether `name` is a progress marker rather than a setting for operators.
+/// Returns whether `name` is an internal setting that records an unfinished subcommand, rather than a setting
+/// for operators.
 #[must_use]
 pub fn is_mark(name: &str) -> bool {
     PROGRESS_MARKERS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
@@ -276,7 +280,7 @@ const _: () =
     assert!(LEASE_TTL_DEFAULT_MS == 5000, "the default of cluster-node-timeout stands in its row as text");
 
 impl ClusterSetting {
-    /// Looks up a setting or progress marker by case-insensitive name.
+    /// Looks up a setting by case-insensitive name, including the internal ones in `PROGRESS_MARKERS`.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
         CLUSTER_SETTINGS.iter().chain(PROGRESS_MARKERS).find(|row| row.name.eq_ignore_ascii_case(name))

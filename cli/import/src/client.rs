@@ -144,7 +144,7 @@ pub(crate) struct Client {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) layout: Layout,
     pub(crate) is_cluster: bool,
-    /// The node that reported the layout, which is asked first for the next one.
+    /// The node whose CLUSTER NODES gave the current `layout`. It is asked first at the next refresh.
     layout_source: String,
     /// Whether the cluster sends its clients to host names (`cluster-preferred-endpoint-type`).
     prefers_host_names: bool,
@@ -152,8 +152,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects, and learns the layout. A wrong address fails at once; transient errors are retried until the
-    /// timeout.
+    /// Connects, and learns which node serves which slots. A wrong address fails at once; transient errors
+    /// are retried until the timeout.
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Self> {
         let seed = &endpoint.address;
         let mut client = Self {
@@ -174,7 +174,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Asks the endpoint's own address for the layout, and for the kind of address that clients should dial.
+    /// Asks the configured address which node serves which slots, and whether clients should connect by host
+    /// name or by IP address.
     async fn discover(&mut self) -> Result<()> {
         let seed = self.endpoint.address.clone();
         let info = self.ask(&seed, 0, &["INFO", "cluster"]).await?.text();
@@ -192,8 +193,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns where to dial `node`. A node keeps its address in the layout and in the state directory,
-    /// whichever route reaches it.
+    /// Returns the addresses at which to connect to `node`: its own and its host name, if any, in the order
+    /// that the cluster prefers. The layout and the state directory always identify the node as `node`.
     pub(crate) fn route(&self, node: &str) -> Route {
         match self.layout.host_names.get(node).cloned() {
             Some(name) if self.prefers_host_names => Route { first: name, second: Some(node.to_owned()) },
@@ -225,7 +226,7 @@ impl Client {
         self.connections.get(&(node.to_owned(), db)).map_or("", |line| line.run_id.as_str())
     }
 
-    /// Learns the layout again, from the first node that answers.
+    /// Fetches the nodes and their slots again, from the first node that answers with a usable CLUSTER NODES.
     pub(crate) async fn refresh(&mut self) -> Result<()> {
         if !self.is_cluster {
             return Ok(());
@@ -307,7 +308,8 @@ impl Client {
             .collect()
     }
 
-    /// Prepares another attempt after an error, or returns the error.
+    /// Prepares a retry after `error`: waits, and refreshes the slot map. Fails if the error is permanent or
+    /// the timeout has passed.
     pub(crate) async fn recover(&mut self, retries: &mut Retries, error: Error) -> Result<()> {
         retries.wait_or_fail(error, self.endpoint.timeout).await?;
         match self.refresh().await {
@@ -391,8 +393,8 @@ impl Client {
         Ok(replies)
     }
 
-    /// Handles a redirect from `node`. For ASK, returns the address to use. For MOVED, makes `node` the
-    /// source of the next layout, because its layout is newer than ours.
+    /// Handles a redirect from `node`. For ASK, returns the address to use. For MOVED, arranges for the slot
+    /// map to be refreshed from `node`, which has a newer one than this client.
     fn redirect(&mut self, reply: &Reply, node: &str) -> Option<String> {
         let Reply::Error(text) = reply else { return None };
         match text.split(' ').collect::<Vec<_>>()[..] {

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const READ_BYTES: usize = 64 << 10;
-/// An array may have any length: memory grows only with the elements that arrive.
+/// The limits for decoding replies. An array may have any length, because memory grows only with the elements
+/// that arrive.
 const LIMITS: Limits = Limits {
     bulk_bytes_max: u32::MAX as usize,
     line_bytes_max: 64 << 10,

@@ -101,7 +101,7 @@ impl Endpoint {
         matches!(tokio::time::timeout(self.timeout.min(CONNECT_TIMEOUT_MAX), ping).await, Ok(Ok(_)))
     }
 
-    /// Connects to a node by `route`, and authenticates.
+    /// Connects to the first address of `route`, or to the second if that fails, and authenticates.
     pub(crate) async fn connect(&self, route: &Route) -> Result<Connection> {
         let mut connection = match (self.dial(&route.first).await, &route.second) {
             (Err(first), Some(second)) => {
@@ -113,7 +113,8 @@ impl Endpoint {
             let mut words: Vec<&[u8]> = vec![b"AUTH"];
             words.extend(self.user.as_deref().map(str::as_bytes));
             words.push(self.password.as_deref().unwrap_or_default());
-            // The reply is not shown: a server that does not know AUTH repeats its arguments.
+            // Keep the reply out of the error message: a server that does not know AUTH repeats its
+            // arguments, including the password.
             let reply = connection.call(&words).await?;
             if let Reply::Error(_) = unless_transient(reply, "AUTH", &connection.reader.label)? {
                 return Err(Error::Refused(format!(

@@ -3,8 +3,8 @@
 use crate::selection::Key;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// XXH3-128 of a kind byte, a database byte and the name. It is stored in the state directory, so it must
-/// never change.
+/// Identifies a key, function library or ACL user: XXH3-128 of a kind byte, a database byte and the name. It
+/// is stored in the import's state directory, so the formula must never change.
 ///
 /// The database must be part of the input and not the seed: XXH3 combines the seed with a short input before
 /// any mixing, so similar names would collide across databases.

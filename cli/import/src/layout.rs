@@ -13,16 +13,17 @@ pub(crate) struct Route {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Sorted. It includes healthy primaries without slots, which have keys while a slot moves to them.
+    /// The addresses of the primaries, sorted. Healthy primaries without slots are included, because they
+    /// have keys while a slot moves to them.
     pub(crate) primaries: Vec<String>,
     /// The config epoch of each of `primaries`.
     epochs: Vec<u64>,
     /// For each slot, an index into `primaries`.
     owners: Vec<Option<u16>>,
-    /// All nodes, including replicas. Any of them can report the next layout.
+    /// All nodes, including replicas. Any of them can be asked for CLUSTER NODES at the next refresh.
     pub(crate) nodes: Vec<String>,
-    /// `HOSTNAME:PORT` of the nodes that are known by an IP address and announce a host name, by that
-    /// address.
+    /// Maps a node's `IP:PORT` to its `HOSTNAME:PORT`, if it announces a host name that no other node shares
+    /// on that port.
     pub(crate) host_names: BTreeMap<String, String>,
 }
 
@@ -41,7 +42,8 @@ impl Layout {
         for row in &rows {
             let [_, address, flags, _, _, _, epoch, link, slots @ ..] = &row[..] else { continue };
             let has = |flag| flags.split(',').any(|it| it == flag);
-            // A primary that has slots and no address must cause an error, or its keys would be left out.
+            // Keep a primary that has slots but no address, so that connecting to it fails. Skipping it would
+            // silently leave its keys out.
             if has("handshake") || (has("noaddr") && slots.is_empty()) {
                 continue;
             }
@@ -59,7 +61,7 @@ impl Layout {
             }
             nodes.push(address);
         }
-        // A name and port that several nodes share may lead to any of them.
+        // Ignore a host name and port that several nodes share, because it may lead to any of them.
         let is_unique = |name: &String| named.iter().filter(|(_, other)| other == name).count() == 1;
         let host_names = named.iter().filter(|(_, name)| is_unique(name)).cloned().collect();
         primaries.sort();
@@ -96,7 +98,8 @@ impl Layout {
     }
 }
 
-/// Parses `FIRST-LAST` or `SLOT_INFO`. Returns `None` for the marker of a migrating or importing slot.
+/// Parses a slot field of CLUSTER NODES: `FIRST-LAST`, or a single slot. Returns `None` for the bracketed
+/// entry of a migrating or importing slot.
 fn range(text: &str) -> Option<(usize, usize)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some((first.parse().ok()?, last.parse().ok()?))

@@ -23,21 +23,21 @@ pub use selection::Selection;
 
 use capstan_proto::env::{BootInstant, Clock, RealClock};
 
-/// Why a job or one of its steps failed. No message contains a password.
+/// Why an import or a comparison, or one of its steps, failed. No message contains a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A server did not answer, or cannot serve at the moment. Another attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// Another attempt would fail in the same way.
+    /// A permanent failure: retrying would fail in the same way.
     #[error("{0}")]
     Refused(String),
 }
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// A long job. As a plain `async fn` it would be compiled in the caller's crate, with that crate's
-/// optimisation level.
+/// The boxed future of an import or a comparison. A plain `async fn` would be compiled in the caller's crate,
+/// with that crate's optimisation level.
 pub type Work<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + 'a>>;
 
 fn now() -> BootInstant {

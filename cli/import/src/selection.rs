@@ -1,4 +1,4 @@
-//! Keys, and which of them a job covers.
+//! Keys, and which of them an import or a comparison covers.
 
 use capstan_node_resp::glob::{self, Case};
 use serde::{Deserialize, Serialize};
@@ -32,12 +32,12 @@ impl std::fmt::Display for Key {
     }
 }
 
-/// The keys that a job covers. The default covers all.
+/// The keys that an import or a comparison covers. The default covers all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
     /// Glob patterns. If there are any, a key must match one.
     pub patterns: Vec<String>,
-    /// Only this database of the source, and the database of the target that it corresponds to.
+    /// If set, only one database is covered: its number at the source, and its number at the target.
     pub database: Option<(u8, u8)>,
 }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 const PIPELINE_BYTES_MAX: usize = 512 << 10;
 /// Maximum keys in one pipeline to a server that refuses MEMORY USAGE.
 const UNMEASURED_KEYS_MAX: usize = 32;
-/// A batch ends with the pipeline that brings it to this many bytes.
+/// One call of `Fetcher::fetch` sends no further pipeline once it has read this many bytes of values.
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_KEYS_MAX: usize = 1024;
 
@@ -33,8 +33,8 @@ pub(crate) struct Fetcher {
     pub(crate) batch: usize,
     /// False once the server has refused MEMORY USAGE.
     can_measure: bool,
-    /// The assumed size of a key that was not measured: that of the largest recent value, halved with each
-    /// pipeline.
+    /// The size in bytes that is assumed for a key when MEMORY USAGE was not used: that of the largest recent
+    /// value, halved with each pipeline.
     assumed_bytes: usize,
 }
 
@@ -51,7 +51,8 @@ fn fitting(sizes: &[usize]) -> usize {
 
 impl Fetcher {
     pub(crate) async fn new(client: &mut Client) -> Result<Self> {
-        // Without a key the command is not redirected, and no key pattern of an ACL applies.
+        // Probe whether the server knows PEXPIRETIME. Without a key the command is not redirected, and no key
+        // pattern of an ACL applies.
         let (node, command) = (client.endpoint.address.clone(), resp::encode(&["PEXPIRETIME"]));
         let reply = client.retry(async |client| client.call(&node, 0, &command).await).await?;
         let is_known = matches!(reply, Reply::Error(why) if why.contains("wrong number of arguments"));
@@ -63,8 +64,8 @@ impl Fetcher {
         })
     }
 
-    /// Reads a prefix of `keys`: at least one key, and at most one batch. A key that does not exist gives
-    /// `None`.
+    /// Reads the values of the first few of `keys`: at least one, and no more once `BATCH_BYTES` have been
+    /// read. A key that does not exist gives `None`.
     pub(crate) async fn fetch(
         &mut self,
         client: &mut Client,
@@ -85,8 +86,8 @@ impl Fetcher {
             }
             self.assumed_bytes = largest.max(self.assumed_bytes / 2);
         }
-        // Keys that were measured and not read are measured again, so a batch of large values asks for few
-        // keys.
+        // Ask for at most twice as many keys next time. If the values are large, few keys are read, and the
+        // sizes of the others would have been requested in vain.
         let base = if dumps.len() < keys.len() { dumps.len() } else { self.batch };
         self.batch = BATCH_KEYS_MAX.min(base * 2);
         Ok(dumps)
@@ -101,7 +102,7 @@ impl Fetcher {
         if !self.can_measure {
             return Ok(None);
         }
-        // A sample of a collection can miss its large elements.
+        // `SAMPLES 0` measures every element, because a sample of a collection can miss its large ones.
         let requests = keys.iter().map(|(db, key)| {
             Request::new(*db, key, resp::encode::<&[u8]>(&[b"MEMORY", b"USAGE", key, b"SAMPLES", b"0"]))
         });
@@ -117,7 +118,8 @@ impl Fetcher {
 
     /// Reads `keys` in one pipeline.
     async fn read(&self, client: &mut Client, keys: &[(u8, &[u8])]) -> Result<Vec<Option<Dump>>> {
-        // Redis evicts before it runs a command, so no command should follow the DUMP of a large value.
+        // Send DUMP last. Its unsent reply counts towards `maxmemory`, so any command after the DUMP of a
+        // large value could make Redis evict keys.
         let commands = [self.expiry_command, "DUMP"];
         let requests = keys.iter().flat_map(|(db, key)| {
             commands.map(|command| Request::new(*db, key, resp::encode(&[command.as_bytes(), key])))

@@ -22,9 +22,9 @@ pub(crate) struct Walk {
     selection: Selection,
     /// The TYPE option of SCAN.
     only_type: Option<&'static str>,
-    /// The layout when the walk started. `None` before the first page.
+    /// The owners of the slots when the scan started, to detect resharding. `None` before the first page.
     layout: Option<Layout>,
-    /// The nodes and databases left to scan. The cursor belongs to the last one.
+    /// The nodes and databases left to scan. The last one is being scanned, and `cursor` belongs to it.
     left: Vec<(String, u8)>,
     cursor: String,
     /// The run id of the process that returned the cursor, which is valid only for that process.
@@ -88,7 +88,8 @@ impl Walk {
 
     async fn start(&mut self, client: &mut Client) -> Result<()> {
         client.refresh().await?;
-        // A server that is loading refuses SCAN, but its INFO only leaves databases out.
+        // Probe each node with SCAN, which fails while it is loading. INFO would succeed, but leave out the
+        // databases that are not loaded yet.
         for node in client.layout.serving() {
             client.ask(&node, 0, &["SCAN", "0", "COUNT", "1"]).await?;
         }

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// level.
 const STARTUP_WAIT: Duration = Duration::from_secs(3);
 
-/// Returns the number of keys on `node` that are not a copy of a shard. An error gives the reason that the
-/// number is not known yet.
+/// Returns the number of keys on `node` that are its own, and not a copy of a shard's data. An error gives
+/// the reason that the number is not known yet.
 pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     let topology = &view.topology;
     let Some(row) = topology.nodes.get(&node) else { return Ok(0) };
@@ -43,12 +43,12 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     else {
         return unknown("has sent no heartbeat since its start");
     };
-    // A node installs its first cluster state only after loading, with or without a WAL, and reads the
-    // version before it counts.
+    // A node applies its first cluster state only after loading, so a heartbeat without a version may have an
+    // incomplete key count. One with a version is safe, because the node reads the version before it counts.
     if report.version == Version::default() {
         return unknown("is still loading its data");
     }
-    // Keys of a shard or of slots that the node has just left are about to be freed.
+    // If the node has just left a shard or lost slots, its count may include keys that it is about to free.
     let is_leaving = report.version < topology.version || row.shard.is_none() && report.synced_with.is_some();
     match report.health.keys {
         1.. if is_leaving => unknown("has not caught up with the cluster state"),
@@ -56,7 +56,8 @@ pub(crate) fn own_keys(view: &View, node: NodeId) -> Result<u64, String> {
     }
 }
 
-/// Waits until the key counts of `nodes` are known, for at most `--timeout`. Returns the view that has them.
+/// Waits until the key counts of `nodes` are known, for at most `--timeout`. Returns the updated `View` that
+/// has them.
 pub(super) async fn wait_for_key_counts(
     client: &mut Client,
     mut view: View,
@@ -100,7 +101,8 @@ pub(super) async fn with_spares(client: &mut Client) -> Result<View, Ended> {
     }
 }
 
-/// Returns, for each running node without a shard that cannot be a spare, the reason.
+/// Returns a message for each running node without a shard that cannot serve as a spare, because it has or
+/// may have keys.
 pub(super) fn unusable_spares(view: &View) -> impl Iterator<Item = String> {
     running_free(view)
         .filter_map(|node| must_be_empty(view, &[node]).err())
@@ -176,7 +178,7 @@ const fn fate(role: Role) -> &'static str {
 }
 
 /// Waits until the key count of `node` is known, and checks that the node may join. The first node of a
-/// cluster needs no `--with-keys`, because no slot has another owner.
+/// cluster needs no `--with-keys`, because its keys cannot be in another shard's slots.
 pub(super) async fn admit(
     client: &mut Client,
     view: View,
@@ -190,7 +192,7 @@ pub(super) async fn admit(
     Ok((view, note))
 }
 
-/// Refuses a shard from which a new replica could never sync.
+/// Fails if no member of `shard` has a copy of its data, because a new replica could then never sync.
 pub(super) fn must_have_copy(view: &View, shard: ShardId) -> Result<(), String> {
     let Some(row) = view.topology.shards.get(&shard).filter(|row| health::has_no_copy(view, row)) else {
         return Ok(());

@@ -18,7 +18,7 @@ use serde::Serialize;
 struct ChangeReport<'a> {
     request_id: String,
     done: bool,
-    /// Whether an earlier attempt with the same request id had already applied the change.
+    /// Whether an earlier request with the same id had already applied the change.
     repeated: bool,
     version: String,
     said: &'a str,

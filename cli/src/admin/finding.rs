@@ -1,7 +1,7 @@
 //! One problem of a cluster, with advice for the operator.
 //!
-//! A finding has a kind and a subject that stay while its words change, so that whoever watches is told of it
-//! once.
+//! A finding's kind and subject stay the same while its description changes, so that continuous monitoring
+//! reports it only once.
 
 use serde::Serialize;
 

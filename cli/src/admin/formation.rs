@@ -1,9 +1,9 @@
-//! Plans how `create` and `machine` form a cluster from nodes that may have keys. Pure.
+//! Plans how `create` and `machine` form a cluster from nodes that may have keys. It does no I/O.
 //!
 //! Empty nodes follow the [`plan`]. If exactly one node has keys, it becomes the primary of the first shard
 //! and takes all slots, so every key is served from the start. Each other shard then gets its slots by an
-//! ordinary migration. Meanwhile the cluster state carries a mark, which distinguishes an interrupted run
-//! from a cluster whose slots an operator has placed. The latter is left alone.
+//! ordinary migration. Until then the setting `unfinished-create` is on. It distinguishes an interrupted
+//! `create`, which is resumed, from a cluster whose slots an operator has assigned, which is left alone.
 
 use super::admission;
 use super::plan::{self, PlannedShard, Step};
@@ -23,7 +23,7 @@ use capstan_proto::topology::{NodeRow, SlotRun};
 pub(crate) enum Refusal {
     /// The number of nodes does not suit the requested layout.
     Count(String),
-    /// A node has keys, or may have.
+    /// A node has keys that prevent it from joining, or it is not known whether it has any.
     Keys(String),
 }
 
@@ -73,8 +73,8 @@ impl Formation {
         Ok(Self { parts, spreads, notes })
     }
 
-    /// Returns the next step. Fails if the cluster does not match the plan, or if a node has keys that the
-    /// plan did not show.
+    /// Returns the next step in forming the cluster. Fails if the cluster does not match the plan, or if the
+    /// next node to join has keys that the plan shown to the operator did not mention.
     pub(crate) fn next(&self, view: &View, fresh: impl FnOnce() -> ShardId) -> Result<Step, String> {
         let is_marked = view.topology.setting_on(UNFINISHED_CREATE);
         let step = match self.spreads {
@@ -98,8 +98,8 @@ impl Formation {
         }
     }
 
-    /// Returns the next migration from the first shard, one at a time. After the last one, returns the step
-    /// that clears the mark.
+    /// Returns the step that starts or awaits the next migration from the first shard to another; they run
+    /// one at a time. After the last one, returns the step that turns the `unfinished-create` setting off.
     fn spread(&self, view: &View) -> Step {
         let topology = &view.topology;
         if let Some(migration) = topology.migrations.values().next() {
@@ -138,7 +138,7 @@ fn with_first<'v>(rows: &[&'v NodeRow], first: Option<NodeId>) -> Vec<&'v NodeRo
     rows
 }
 
-/// Returns a copy of `parts` in which the first part has all slots.
+/// Returns a copy of `parts` in which the first shard has all slots.
 fn widened(parts: &[PlannedShard]) -> Vec<PlannedShard> {
     let mut parts = parts.to_vec();
     if let (Some(first), Some(all)) = (parts.first_mut(), plan::slots(0, 1)) {
@@ -147,8 +147,9 @@ fn widened(parts: &[PlannedShard]) -> Vec<PlannedShard> {
     parts
 }
 
-/// Returns the plan that matches what an earlier run has done, or else the plan for the order given. If a
-/// node had keys in that run, it is now a member of the first shard.
+/// Returns the plan that matches the shards that an earlier `create` has made, or else the plan for `rows` in
+/// the order given. The earlier `create` may have moved a node with keys to the front of `rows`, so each
+/// member of the first shard is also tried there.
 fn resumed_plan(
     view: &View,
     rows: &[&NodeRow],

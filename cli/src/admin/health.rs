@@ -1,4 +1,4 @@
-//! Finds a cluster's problems, and the advice for each. Pure. `status` and `check` show the same findings.
+//! Finds a cluster's problems, and the advice for each, for both `status` and `check`. It does no I/O.
 
 use super::finding::Finding;
 use super::in_sync;
@@ -92,8 +92,8 @@ fn has_loaded(view: &View, row: &NodeRow) -> bool {
         && report.is_some_and(|report| report.disk.as_ref().is_none_or(|disk| !disk.loading))
 }
 
-/// Returns whether the shard has no copy left: every holder was declared lost, or has reported that it has no
-/// data (rule `wait-for-holders`).
+/// Returns whether the shard has no copy left: its primary was declared lost, and each remaining holder has
+/// reported that it has none of the shard's data (rule `wait-for-holders`).
 pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
     disks::has_no_copy(&view.topology, shard, Rules::ALL, |row| {
         has_loaded(view, row) && !has_shard_wal(view, row)

@@ -1,4 +1,4 @@
-//! Strict-mode checks and messages shared by the admin subcommands. Pure.
+//! Strict-mode checks and messages shared by the admin subcommands. They do no I/O.
 
 use super::finding::Finding;
 use super::view::{self, View};
@@ -16,8 +16,8 @@ pub(super) fn is_strict(topology: &Topology, own: Option<WriteSafety>) -> bool {
     own.or_else(|| WriteSafety::named(topology.setting(WRITE_SAFETY)?)) == Some(WriteSafety::Strict)
 }
 
-/// Returns why a shard with the override `own` would refuse writes with `replicas` replicas in sync, or
-/// `None` if it would accept them.
+/// Returns why a shard whose `write-safety` override is `own` would refuse writes with `replicas` replicas in
+/// its in-sync set, or `None` if it would accept them.
 pub(super) fn refusal(topology: &Topology, own: Option<WriteSafety>, replicas: usize) -> Option<String> {
     let (min, has) = (topology.setting_number(MIN_IN_SYNC), counted(replicas as u64, "replica"));
     (is_strict(topology, own) && (replicas as u64) < min)
@@ -97,8 +97,9 @@ pub(super) fn finding(view: &View, shard: &ShardRow) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new("not-in-sync", number, what))
 }
 
-/// Returns advice for a strict shard that has no primary although all its holders are back. Returns `None` if
-/// the in-sync set excludes no node.
+/// Returns advice for a shard that has no primary although all its holders are running. The advice is that
+/// only members of the in-sync set are promoted, so the result is `None` unless the shard is strict and has a
+/// node outside that set.
 pub(super) fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     let members: Vec<String> =
         in_sync::members(&view.topology, shard).map(|row| view.address(row.id)).collect();

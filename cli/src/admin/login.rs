@@ -18,8 +18,8 @@ use tonic::service::Interceptor;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// The environment variable that holds the token. There is no flag for it, because flags are visible in the
-/// process list.
+/// The environment variable that holds the admin token. There is no flag for it, because flags are visible in
+/// the process list.
 const TOKEN_VARIABLE: &str = "CAPSTAN_TOKEN";
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 
@@ -31,7 +31,7 @@ pub(super) enum Login {
     Certificate(Connector),
 }
 
-/// Adds the token, if there is one, to each request.
+/// A gRPC interceptor that adds the admin token, if there is one, to each request.
 #[derive(Clone)]
 pub(super) struct Bearer(Option<AsciiMetadataValue>);
 
@@ -57,8 +57,9 @@ impl Login {
         Ok((env, certificate.map_or(Self::Secret(secret), Self::Certificate)))
     }
 
-    /// Returns the login for a subcommand that uses peer ports, which accept only the cluster secret. A token
-    /// is ignored, because its role could hide ACL users from a backup.
+    /// Returns the login for a subcommand that uses peer ports, which accept only the cluster secret. The
+    /// secret is then used for the meta group too, even if an admin token is given: the token's role might
+    /// not allow reading the ACL users, and a backup would lack them.
     pub(super) fn for_peer_ports(ask: &AdminOptions) -> Result<(Env, Self), Ended> {
         let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
         if !secret.is_set() && token(ask)?.is_some() {
@@ -102,8 +103,8 @@ pub(super) fn needs_secret() -> Ended {
     )
 }
 
-/// Reads the token from `--token-file` or the environment. Errors never include the text that was read, which
-/// may be another secret.
+/// Reads the admin token from `--token-file` or the environment. Errors do not include the text that was
+/// read, because it may be some other secret.
 fn token(ask: &AdminOptions) -> Result<Option<Token>, Ended> {
     let (text, source) = match ask.token_file.as_deref().filter(|path| !path.as_os_str().is_empty()) {
         Some(path) if path.to_str().and_then(Token::from_text).is_some() => {

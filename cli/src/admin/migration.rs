@@ -65,9 +65,9 @@ impl MigrationProgress {
         }
     }
 
-    /// Derives rates and percentage from the target's counters. The copy time of small keys depends on their
-    /// number and that of large keys on their size, so key count and bytes each make up half of the
-    /// percentage.
+    /// Builds the progress, with rates and percentage, from the counters that the migration's target reports.
+    /// Key count and bytes each make up half of the percentage, because the copy time of small keys depends
+    /// on their number, and that of large keys on their size.
     fn from_counters(taken: v1::TakenIn) -> Self {
         let half = |done: u64, all: u64| (done.min(all).saturating_mul(500)).checked_div(all).unwrap_or(0);
         let permille = half(taken.keys, taken.keys_expected) + half(taken.bytes, taken.bytes_expected);
@@ -90,7 +90,8 @@ impl MigrationProgress {
         }
     }
 
-    /// Returns the phase as displayed in text. JSON keeps the values of `phase`, for compatibility.
+    /// Returns the wording of `phase` for text output. JSON output keeps the older wording, for
+    /// compatibility.
     fn phase_text(&self) -> &'static str {
         match self.phase {
             "changes hands" => "is switching owner",

@@ -1,5 +1,5 @@
 //! Resolves the names that operators use for nodes, shards and slots, and replaces ids in messages with such
-//! names. Pure, except for the lookup of a host name that no node announces.
+//! names. Its only I/O is the DNS lookup of a host name that no node announces.
 //!
 //! An ambiguous name is never guessed: it is an error that lists the matches.
 
@@ -15,7 +15,7 @@ use capstan_proto::topology::{NodeRow, SlotRun};
 const PREFIX_MIN: usize = 4;
 /// The number of hex digits in a node id or shard id.
 const ID_DIGITS: usize = 40;
-/// The number of hex digits in a group id or an incarnation's token.
+/// The number of hex digits in a meta group's id, or in the random token that identifies an incarnation.
 const TOKEN_DIGITS: usize = 32;
 /// A number with more digits is treated as an id prefix instead of a shard number.
 const SHARD_DIGITS_MAX: usize = 5;

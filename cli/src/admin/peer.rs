@@ -109,8 +109,8 @@ pub(super) async fn wait_until_stable(client: &mut Client, ask: &AdminOptions) -
     loop {
         let view = View::fetch(client).await?;
         let is_late = RealClock.boot() >= until;
-        // If the state changes constantly, some primary is always behind, possibly on changes that do not
-        // concern it. So this condition is dropped at the timeout.
+        // If the cluster state changes constantly, some primary is always behind, possibly on changes that do
+        // not concern it. So after the timeout, primaries need no longer have the newest version.
         let is_current = |shard: &&ShardRow| {
             view.reports.get(&shard.primary).is_some_and(|report| report.version >= view.topology.version)
         };

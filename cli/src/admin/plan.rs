@@ -1,7 +1,8 @@
-//! Plans a new cluster: assigns nodes and slots to shards, and picks the next request to send. Pure.
+//! Plans a new cluster: assigns nodes and slots to shards, and picks the next request to send. It does no
+//! I/O.
 //!
 //! The plan depends only on the command line, and the next step only on the plan and the current state. An
-//! interrupted subcommand can therefore be run again: existing parts are kept, and a state that contradicts
+//! interrupted subcommand can therefore be run again: existing shards are kept, and a state that contradicts
 //! the plan is refused before anything changes.
 
 use super::view::{self, View, address};
@@ -12,14 +13,14 @@ use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum rounds of swapping replicas to move them off their primary's machine. A round that improves
-/// nothing is the last.
+/// Maximum rounds of swapping replicas between shards to move them off their primary's machine. Swapping
+/// stops earlier if a round improves nothing.
 const SWAP_ROUNDS_MAX: usize = 16;
 
 /// A shard to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlannedShard {
-    /// The first primary, followed by the replicas.
+    /// The shard's nodes: its initial primary, followed by the replicas.
     pub(super) nodes: Vec<NodeId>,
     pub(super) slots: SlotRun,
 }
@@ -116,13 +117,14 @@ fn swap_replicas(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
     changed
 }
 
-/// Returns every pair of replica indexes for two shards with `here` and `there` nodes.
+/// Returns every pair of indexes of one replica from each of two shards, which have `here` and `there` nodes.
+/// Index 0 is the primary, and is skipped.
 fn pairs(here: usize, there: usize) -> impl Iterator<Item = (usize, usize)> {
     (1..here).flat_map(move |one| (1..there).map(move |other| (one, other)))
 }
 
-/// Scores the pairs of a shard's nodes that share a machine. A pair that includes the primary outweighs all
-/// pairs of replicas.
+/// Returns a penalty for the nodes of the shard `part` that share a machine. A replica on the primary's
+/// machine costs more than any number of replicas that share one with each other.
 fn colocation_cost(part: &[usize], machines: &[&str]) -> usize {
     let same = |one: usize, other: usize| usize::from(machines[part[one]] == machines[part[other]]);
     let pairs = (0..part.len()).flat_map(|one| (one + 1..part.len()).map(move |other| (one, other)));

@@ -40,7 +40,7 @@ pub(super) async fn confirm(steps: ConfirmOptions, question: &str) -> Result<(),
 }
 
 /// Like [`confirm`], but also fails if the cluster has changed since `view`, on which the plan is based. The
-/// answer may come hours later.
+/// operator may take hours to answer.
 pub(super) async fn confirm_on(
     client: &mut Client,
     view: &View,
@@ -57,8 +57,8 @@ pub(super) async fn confirm_on(
     )))
 }
 
-/// Returns whether everything that a plan may depend on is unchanged. Migrations and full syncs may have
-/// completed, and new nodes may have registered.
+/// Returns whether everything that a plan may depend on is the same in `now` as in `then`. Completed
+/// migrations, completed full syncs and newly registered nodes do not count as changes.
 fn is_as_planned(then: &Topology, now: &Topology) -> bool {
     let shape = |of: &Topology| {
         let goal = |slot| of.migration_of(slot).map_or(of.owner(slot), |migration| migration.target);

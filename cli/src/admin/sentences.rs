@@ -1,4 +1,4 @@
-//! Formats history events as readable sentences. Pure.
+//! Formats history events as readable sentences. It does no I/O.
 //!
 //! The meta group stores ids, raw numbers and log positions, and JSON output keeps them. Only the text output
 //! is rewritten here.
@@ -71,7 +71,8 @@ pub(super) fn readable(view: &View, stored: &str) -> String {
     rewritten.join(" ")
 }
 
-/// Rewrites `set NAME to VALUE (it was VALUE)`.
+/// Adds units to the values in the history text `set NAME to VALUE (it was VALUE)`. Returns `None` for any
+/// other text.
 fn changed_setting(text: &str) -> Option<String> {
     let (name, values) = text.strip_prefix("set ")?.split_once(" to ")?;
     let (new, old) = values.strip_suffix(')')?.split_once(" (it was ")?;
@@ -83,7 +84,8 @@ fn split_punctuation(word: &str) -> (&str, &str) {
     word.split_at(word.trim_end_matches([',', ';', ':', ')']).len())
 }
 
-/// Rewrites `22797 us`, `7000 ms` and `1048576 bytes`.
+/// Reformats an amount such as `22797 us`, `7000 ms` or `1048576 bytes` in a more readable unit. Returns
+/// `None` if the two words are no such amount.
 fn quantity(number: &str, unit: &str) -> Option<String> {
     let number: u64 = number.parse().ok()?;
     let (unit, punctuation) = split_punctuation(unit);
@@ -96,7 +98,7 @@ fn quantity(number: &str, unit: &str) -> Option<String> {
     Some(amount + punctuation)
 }
 
-/// Rewrites the log position `1:33`, which would read as a time.
+/// Rewrites a log position such as `1:33`, which looks like a time of day, as `batch 33 of epoch 1`.
 fn position(word: &str) -> Option<String> {
     let (word, punctuation) = split_punctuation(word);
     let (epoch, batch) = word.split_once(':')?;

@@ -13,13 +13,14 @@ use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After this many polls, a primary's last report is used even if it is outdated.
+/// Maximum number of polls for current counts of unexplained keys. After that, a primary's last report is
+/// used even if it is outdated.
 const POLLS_MAX: usize = 30;
 
 /// The unexplained keys reported by the primary of one shard.
 pub(crate) struct Unexplained<'v> {
     pub(crate) shard: &'v ShardRow,
-    /// Slot ranges that contain all the keys. Some of their slots may have none.
+    /// Slot ranges that contain all of the shard's unexplained keys. Some slots in them may have no keys.
     pub(crate) within: Vec<SlotRange>,
     report: &'v v1::Unexplained,
 }

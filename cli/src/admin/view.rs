@@ -92,7 +92,7 @@ impl View {
         }
     }
 
-    /// Converts a reply to a view. Rows known only to a later version are skipped.
+    /// Converts a reply to a view. Rows known only to a later release are skipped.
     pub(crate) fn read(reply: v1::StateReply) -> Result<Self, BadMessage> {
         let mut view = Self { levels: Levels::from_reply(&reply), ..Self::default() };
         for row in reply.rows {
@@ -241,8 +241,9 @@ impl Levels {
         Self { reports: reply.reports.clone(), listening: Duration::from_millis(reply.leader_since_ms) }
     }
 
-    /// Returns whether a cluster at `level` is partway through an upgrade. A new cluster goes from the first
-    /// level straight to the newest.
+    /// Returns whether a cluster at feature level `level` is partway through an upgrade: it is at an
+    /// intermediate level, or some node does not support the newest. The first level alone proves nothing,
+    /// because a new cluster starts there and goes straight to the newest.
     pub(crate) fn is_upgrading(&self, level: Level) -> bool {
         let mut heartbeats = self.reports.iter().filter_map(|report| report.last.as_ref());
         level != Level::FIRST && level != Level::NEWEST

@@ -53,7 +53,8 @@ fn with_examples(parent: &str, command: Command) -> Command {
         .mut_subcommands(|command| with_examples(&path, command))
 }
 
-/// Suggests our subcommand for a word known from Redis' tools, where the closest spelling would mislead.
+/// Adds a suggestion to the error for an unknown subcommand that Redis' tools have, such as `reshard`. clap
+/// would suggest the closest spelling, which misleads for these.
 pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
     let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
     let meant: &[&str] = match typed.as_str() {

@@ -1,4 +1,4 @@
-//! A machine in the host list of `capstan machine`: an IP address or a host name. Pure.
+//! A machine in the host list of `capstan machine`: an IP address or a host name.
 
 use capstan_proto::topology::Addresses;
 use std::fmt;
@@ -13,7 +13,7 @@ const NAME_MAX: usize = 253;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Host {
     Ip(IpAddr),
-    /// In lower case.
+    /// A host name, in lower case.
     Name(String),
 }
 

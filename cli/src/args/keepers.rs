@@ -4,7 +4,7 @@ use super::host::Host;
 use clap::Args;
 use std::path::PathBuf;
 
-/// The node settings that `capstan machine` chooses itself, and so does not offer as settings.
+/// The node settings that `capstan machine` chooses itself, and so does not offer as flags for its nodes.
 pub(super) const MANAGED_SETTINGS: &[&str] = &[
     "port",
     "bind",

@@ -123,13 +123,13 @@ impl Command {
 /// A node's settings from the command line, as `(name, value)` pairs.
 pub(crate) type Settings = Vec<(String, String)>;
 
-/// Returns the arguments with which this process starts its worker.
+/// Returns the arguments with which this supervisor starts its worker.
 pub(crate) fn for_worker() -> Vec<OsString> {
     without_die_with(std::env::args_os().skip(1))
 }
 
-/// Removes `--die-with` and appends `--supervised`. A worker's parent is its supervisor, and the worker exits
-/// when the control pipe closes.
+/// Converts a supervisor's arguments to its worker's: removes `--die-with` and appends `--supervised`. The
+/// worker needs no `--die-with`, because it exits when the pipe from its supervisor closes.
 fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut args = args.into_iter();
     let mut kept = Vec::new();

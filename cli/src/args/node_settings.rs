@@ -41,13 +41,14 @@ fn values<'m>(matches: &'m ArgMatches, name: &str) -> impl Iterator<Item = &'m s
     matches.get_many::<String>(name).into_iter().flatten().map(String::as_str)
 }
 
-/// Returns the Redis directives that are not Capstan settings. `supervised` is omitted, because the
-/// supervisor uses that flag.
+/// Returns the names of the Redis directives that are not Capstan settings. `supervised` is omitted, because
+/// `--supervised` is the flag with which a supervisor starts its worker.
 fn foreign_names() -> impl Iterator<Item = &'static str> {
     foreign::all().map(|directive| directive.name).filter(|name| *name != "supervised")
 }
 
-/// Adds a hidden flag for each of `foreign_names`, so that they are handled as in a configuration file.
+/// Adds a hidden flag for each Redis directive that is not a Capstan setting, so that it is handled on the
+/// command line as it is in a configuration file.
 pub(super) fn with_foreign(command: clap::Command) -> clap::Command {
     command.args(foreign_names().map(|name| flag(name).hide(true)))
 }
@@ -65,7 +66,8 @@ pub(super) fn settings_of(matches: &ArgMatches, except: &[&str]) -> Settings {
     for row in flags(except) {
         let mut given: Vec<String> = values(matches, row.name).map(str::to_owned).collect();
         if lists::is_list(row.name) && !given.is_empty() {
-            // Join the values, because `machine` passes a secret setting on in a single environment variable.
+            // Join the values into one, because `capstan machine` passes a secret setting to its nodes in a
+            // single environment variable.
             given = vec![given.join("\n")];
         }
         settings.extend(given.into_iter().map(|value| (row.name.to_owned(), value)));

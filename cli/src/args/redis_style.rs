@@ -1,10 +1,12 @@
-//! Rewrites arguments of `capstan node` from the style of `redis-server` to what clap accepts. Pure.
+//! Rewrites arguments of `capstan node` from the style of `redis-server` to what clap accepts. It does no
+//! I/O.
 
 use capstan_node::config::lists;
 use std::ffi::OsString;
 
-/// Joins the words of a directive into one value (`--save 60 1`), and drops Redis' `--supervised MODE`, which
-/// collides with the supervisor's own flag.
+/// Rewrites `redis-server`-style arguments of `capstan node` for clap. It joins the words of a directive into
+/// one value (`--save 60 1`), and drops Redis' `--supervised MODE`, which collides with Capstan's own
+/// `--supervised`.
 pub(super) fn normalized(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut args = args.into_iter().peekable();
     let mut kept: Vec<OsString> = args.by_ref().take(2).collect();

@@ -1,4 +1,4 @@
-//! Picks the next request that forms the dev cluster, based on the current cluster state. Pure.
+//! Picks the next request that forms the dev cluster, based on the current cluster state. It does no I/O.
 //!
 //! It is level-triggered: it never remembers what was sent, so it can be stopped and restarted at any point.
 //! Request ids come from the layout, so a request that is sent twice is applied once.
@@ -106,8 +106,8 @@ fn replica(view: &View, port: u16, shard: ShardId, request: RequestId) -> Option
     Some(Step::Propose { request, verb: Verb::Join(join), summary: said })
 }
 
-/// Returns a wait for the first replica that is not in sync, is dead, or has sent no heartbeat. Without a
-/// heartbeat, its recorded state may predate a restart.
+/// Returns `Step::AwaitSync` for the first replica that has no complete copy, is dead, or has sent no
+/// heartbeat. Without a heartbeat, the cluster state's record of the replica may predate a restart.
 fn incomplete(view: &View) -> Option<Step> {
     let replicas = view.shards().into_iter().flat_map(|shard| shard.replicas.iter());
     // Do not wait for a replica that cannot read its data.

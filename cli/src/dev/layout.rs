@@ -1,5 +1,5 @@
-//! The layout of a dev cluster: its ports, and the ids of its shards and of the requests that form it. Pure,
-//! except for reading and writing `dev.json`.
+//! The layout of a dev cluster: its ports, and the ids of its shards and of the requests that form it. The
+//! only I/O is reading and writing `dev.json`.
 //!
 //! The ids are generated once and saved before any server starts. An interrupted formation therefore resumes
 //! by sending the same requests, each of which is applied once.
@@ -15,7 +15,7 @@ use std::path::Path;
 
 /// The format version of `dev.json`.
 const FORMAT: u32 = 2;
-/// The older format, which is accepted only for a cluster without replicas.
+/// The older format version of `dev.json`, which is accepted only for a cluster without replicas.
 const FORMAT_WITHOUT_REPLICAS: u32 = 1;
 const DEFAULT_PORT: u16 = 7000;
 const DEFAULT_SHARDS: u16 = 3;

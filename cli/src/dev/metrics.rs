@@ -8,8 +8,8 @@ use crate::output::{self, Ended};
 /// The default distance from a server's port to its metrics port.
 const OFFSET: u16 = 20_000;
 
-/// Returns the metrics ports starting at `asked`, or the default ones. If a default port is unavailable,
-/// metrics are disabled instead of failing the start.
+/// Chooses the metrics ports: those starting at `asked`, or else the default ones. An unavailable port is an
+/// error if it was asked for; if it is a default, metrics are disabled instead.
 pub(super) fn choose(layout: &Layout, asked: Option<u16>) -> Result<MetricsPorts, Ended> {
     let base = layout.port;
     let servers: Vec<u16> = layout.node_ports().chain(layout.meta_servers().map(|(_, port)| port)).collect();

@@ -30,9 +30,10 @@ const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The timeout for one request to the meta group.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// If the cluster has not formed after this long, what it is waiting for is printed once.
+/// If the cluster has not formed after this long, the reason for the wait is printed once.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
-/// The start fails after this many refusals without a successful request in between.
+/// Startup fails after the meta group has refused this many requests to form the cluster, without accepting
+/// one in between.
 const REFUSALS_MAX: u32 = 20;
 
 /// Runs the cluster until a signal stops it.
@@ -40,8 +41,8 @@ pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
         let client = cluster.client()?;
-        // This future first runs, and reads the clock, once the cluster is ready, so the initial promotions
-        // are not reported.
+        // This future is first polled once the cluster is ready, and reads the clock only then. The
+        // promotions during startup are earlier, and so are not reported.
         let report = async { failovers::report(client, cluster.keeper.env.clock.wall().0).await };
         Ok(cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report))
     };
@@ -224,7 +225,7 @@ impl Cluster {
 }
 
 /// Prints the shards that restarted empty since `since_ms` because no copy survived. It reads the history,
-/// because that may have happened before the first poll.
+/// because such a restart may be over before this process first sees the cluster state.
 async fn print_losses(client: &mut Client, since_ms: u64) {
     let request = v1::HistoryRequest { linearizable: true, ..v1::HistoryRequest::default() };
     match client.history(request).await {

@@ -27,15 +27,15 @@ use tokio::sync::{Notify, watch};
 /// Initial delay before a child is restarted. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Maximum restart delay for a data node that refuses to load its data. Each try adds an entry to the
-/// history.
+/// Maximum restart delay for a data node that refuses to load its data. It is long because each restart adds
+/// an entry to the history.
 const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A child that has run this long counts as healthy, which resets its backoff.
 const HEALTHY_UPTIME: Duration = Duration::from_secs(10);
 /// A child that has not exited this long after the stop signal is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Stop timeout for a data node that hands over. It may wait a minute for its replica to sync, and then pause
-/// its clients.
+/// How long a data node may take to stop, before it is killed, if it first fails over to its replica. It may
+/// wait a minute for the replica to sync, and then pause its clients.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(80);
 /// Startup fails if a child exits this many times in a row without ever having been healthy.
 const FAILURES_MAX: u32 = 5;
@@ -59,7 +59,8 @@ impl Kind {
 /// The keeper's lifecycle phase, which determines the servers that should be running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
-    /// A child that fails to start is an error. In later phases it is treated as a transient fault.
+    /// The cluster is still starting. A child that repeatedly fails to start is a fatal error, whereas in
+    /// later phases it is restarted indefinitely.
     Forming,
     Running,
     /// Data nodes exit after handing over to their replicas.
@@ -87,14 +88,14 @@ pub(crate) struct Server {
     /// The name used in messages and for the log file.
     pub(crate) name: String,
     pub(crate) port: u16,
-    /// Its metrics port, if that is on the same address.
+    /// The server's metrics port, or `None` if metrics are off or have their own bind address.
     pub(crate) metrics_port: Option<u16>,
     pub(crate) args: Vec<String>,
-    /// Extra environment variables. Unlike arguments, they are not visible to other users.
+    /// Extra environment variables. Unlike arguments, they are not visible to other users of the host.
     pub(crate) variables: Vec<(String, String)>,
     pub(crate) log: PathBuf,
-    /// Whether this is a data node that has run before. If it refuses to start, the other servers keep
-    /// running.
+    /// Whether this is a data node that has run before. If such a node refuses to start, the keeper retries
+    /// it and keeps the other servers running, instead of failing.
     pub(crate) has_data: bool,
 }
 
@@ -125,8 +126,8 @@ impl ChildProcesses {
         })
     }
 
-    /// Returns the server's process if this process started it before re-executing. Must be called before the
-    /// PID files are rewritten.
+    /// Returns the server's running process if the keeper started it before the keeper re-executed itself.
+    /// Must be called before the PID files are rewritten.
     pub(super) fn inherit(&self, server: &Server) -> Option<Process> {
         let list = self.pid_file(server.kind);
         let process = Process::inherit(list.recorded_pid(server.port)?)?;
@@ -242,8 +243,9 @@ async fn run_once(
 /// Maximum length of a line on a child's stdout.
 const LINE_BYTES_MAX: u64 = 64;
 
-/// Handles the reports on a child's stdout until it closes. `programs` counts the starts of a binary already
-/// seen in that process.
+/// Handles the reports on a child's stdout until it closes. `programs` is the number of times that the child
+/// is already known to have started: 1 if it was inherited, else 0. A second start means that it has
+/// re-executed.
 async fn read_reports(said: Option<pipe::Receiver>, port: u16, mut programs: u64, family: &ChildProcesses) {
     let Some(mut said) = said.map(BufReader::new) else { return };
     let mut line = String::new();

@@ -12,7 +12,7 @@ pub(crate) struct MetricsPorts {
     pub(crate) base: u16,
     /// The metrics port of the server on port `base`, or 0 if metrics are disabled.
     pub(crate) first: u16,
-    /// `metrics-bind`, or empty.
+    /// The `metrics-bind` value to pass to the servers, or empty to pass none.
     pub(crate) bind: String,
 }
 

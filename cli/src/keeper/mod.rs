@@ -101,8 +101,8 @@ impl Keeper {
         form: impl Future<Output = Result<(), String>>,
         report: impl Future<Output = Infallible>,
     ) -> Ended {
-        // Use one thread, because the kernel sends the parent-death signal when the thread that started the
-        // child exits.
+        // Use one thread. The children ask to be killed when their parent exits, and the kernel does that as
+        // soon as the thread that started them exits.
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(why) => return Ended::refused(format!("the runtime cannot be started: {why}")),
@@ -183,8 +183,8 @@ impl Keeper {
     }
 }
 
-/// Checks that all ports are free before any server starts, and lists those in use. A server that finds out
-/// later can only exit.
+/// Checks that all ports are free before any server starts, so that one error can list all that are in use.
+/// Otherwise the affected servers would just exit.
 pub(crate) fn check_ports_free(host: IpAddr, servers: &[Server]) -> Result<(), Ended> {
     let ports = servers.iter().flat_map(|Server { kind, name, port, metrics_port, .. }| {
         let peers = (*kind == Kind::Node).then(|| (port + PEER_OFFSET, format!("the peers of {name}")));

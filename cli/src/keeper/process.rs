@@ -11,8 +11,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The children that a task will wait for. Any other child of PID 1 is an orphan that the kernel has
-/// reparented.
+/// The PIDs of the children that a `Process` waits for. If this process is PID 1, any other child is an
+/// orphan that the kernel has reparented, and `reap_orphans` reaps it.
 static MANAGED_PIDS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
 /// A child process that has not been reaped yet.
@@ -31,8 +31,8 @@ impl Process {
         Ok(Self { pid: Pid::from_child(&child), stdout: said })
     }
 
-    /// Takes over the process `pid` if it is a child of this process. Our end of its stdout pipe was closed
-    /// on exec, so the pipe is reopened through `/proc`.
+    /// Takes over the process `pid` after the keeper has re-executed, if it is the keeper's child. The
+    /// keeper's end of its stdout pipe was closed on exec, so the pipe is reopened through `/proc`.
     pub(super) fn inherit(pid: Pid) -> Option<Self> {
         let said = || pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/1")).ok();
         (parent_of(pid) == Some(getpid())).then(|| {
@@ -41,7 +41,7 @@ impl Process {
         })
     }
 
-    /// Returns a child of this process, which for a supervisor is its worker.
+    /// Returns a child of the process `self.pid`. For a supervisor, that is its worker.
     pub(super) fn child(&self) -> Option<Pid> {
         children_of(self.pid).next()
     }

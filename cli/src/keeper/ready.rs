@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 
 const CLUSTER_INFO: &[u8] = b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nINFO\r\n";
 const INFO_SERVER: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nSERVER\r\n";
-/// A new cluster raises its feature level about a second after its start.
+/// How long to wait for the newest feature level. A new cluster reaches it about a second after its start.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A reply is a few hundred bytes.
+/// Maximum number of bytes to read of an INFO or CLUSTER INFO reply, which normally has a few hundred.
 const REPLY_BYTES_MAX: usize = 16 << 10;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,7 +44,8 @@ async fn poll_until((at, tls): (SocketAddr, Option<&Connector>), question: &[u8]
     loop {
         match tokio::time::timeout(REPLY_TIMEOUT, ask(at, tls, question)).await {
             Ok(Ok(answer)) if contains(&answer, wanted) || needs_login(&answer) => return,
-            // Client certificates may be issued by a different CA than server certificates.
+            // Give up if the node refuses our certificate: it may require client certificates from a
+            // different CA than the one that issued its own.
             Ok(Err(error)) if tls.is_some() && error.kind() == io::ErrorKind::PermissionDenied => return,
             Ok(_) | Err(_) => {}
         }
@@ -52,7 +53,8 @@ async fn poll_until((at, tls): (SocketAddr, Option<&Connector>), question: &[u8]
     }
 }
 
-/// Returns whether the default user has a password, is disabled, or may not run the command.
+/// Returns whether `answer` is NOAUTH or NOPERM: the default ACL user has a password, is disabled, or may not
+/// run the command.
 fn needs_login(answer: &[u8]) -> bool {
     answer.starts_with(b"-NOAUTH") || answer.starts_with(b"-NOPERM")
 }
@@ -81,8 +83,8 @@ async fn ask(at: SocketAddr, tls: Option<&Connector>, question: &[u8]) -> io::Re
     Ok(answer)
 }
 
-/// Returns whether enough of the reply has arrived: an error line, a complete text, or the `cluster_state`
-/// line.
+/// Returns whether enough of an INFO or CLUSTER INFO reply has arrived: an error line, the end of the text,
+/// or the `cluster_state` line.
 fn is_complete(answer: &[u8]) -> bool {
     let error = answer.starts_with(b"-") && answer.ends_with(b"\r\n");
     error

@@ -12,7 +12,7 @@ const QUEUED_BYTES_MAX: usize = 1 << 20;
 /// How long an exiting process waits for queued lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often an idle writer wakes.
+/// How often the log's writer thread wakes while idle, to run its periodic callback.
 const TICK: Duration = Duration::from_secs(5);
 
 /// A bounded queue of log lines.
@@ -55,8 +55,8 @@ impl LineQueue {
         }
     }
 
-    /// Waits up to one tick for lines, and takes them. Also returns the total of lost lines if it has grown
-    /// and the last write succeeded.
+    /// Waits up to `TICK` for queued lines, and takes them. Also returns the total number of lost lines if it
+    /// has grown since it was last reported, and `is_writable` says that the last write succeeded.
     fn next(&self, is_writable: bool) -> (Vec<Vec<u8>>, Option<u64>) {
         let mut state = self.state.lock();
         state.writing = false;

@@ -24,8 +24,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
-/// openraft is off because it logs an ERROR for every try to reach an unreachable peer. The servers log that
-/// once themselves.
+/// The default log filter of servers. openraft is off because it logs an ERROR for every try to reach an
+/// unreachable peer, which the servers log once themselves.
 const SERVER_FILTER: &str = "info,openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,tower=warn";
 const ADMIN_FILTER: &str = "warn,openraft=off";
 
@@ -44,8 +44,8 @@ struct Controls {
 
 static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
-/// Starts logging. In a server, also installs a hook that aborts the process on any panic that is not
-/// contained.
+/// Starts logging. In a server, also installs a panic hook that aborts the process, unless `panics::contain`
+/// will catch the panic.
 pub(crate) fn start(cli: &Cli) {
     let serves = cli.command.is_server();
     let default = if serves { SERVER_FILTER } else { ADMIN_FILTER };
@@ -85,8 +85,8 @@ fn output(format: LogFormat) -> Output {
     }
 }
 
-/// Applies a data node's `log-format` and `loglevel`. Without a `loglevel`, a plain level in `--log` becomes
-/// its value.
+/// Applies a data node's `log-format` and `loglevel` settings to the logger. If `loglevel` is not configured,
+/// it is instead set to match the global level in `--log`.
 pub(crate) fn configure(config: &Config) {
     let Some(controls) = CONTROLS.get() else { return };
     if config.shown(Key::LogFormat) == "json" {
@@ -119,7 +119,8 @@ pub(crate) fn follow_loglevel(core: Arc<NodeCore>) {
     });
 }
 
-/// Sets one of Redis' levels. The directives of `--log` for single modules stay in force.
+/// Sets the log filter to `loglevel`, one of Redis' level names. Levels that `--log` sets for single modules
+/// stay in force, except with `nothing`.
 fn set_level(loglevel: &str) {
     let Some(Controls { directives, set_filter, .. }) = CONTROLS.get() else { return };
     let level = match loglevel {
@@ -162,8 +163,8 @@ pub(crate) fn flush() {
     }
 }
 
-/// Logs the panic and aborts, because the server's state can no longer be trusted. A contained panic is only
-/// logged (I12).
+/// Logs the panic and aborts, because the server's state can no longer be trusted. A panic that
+/// `panics::contain` will catch, from a library that was given bad input, is only logged (I12).
 fn on_panic(panic: &std::panic::PanicHookInfo<'_>) {
     let text = panic.payload_as_str().unwrap_or("no text");
     let place = panic.location().map(ToString::to_string).unwrap_or_default();

@@ -47,7 +47,8 @@ impl Counts {
         count.seen <= BURST
     }
 
-    /// Closes the windows that are over, and returns those in which lines were suppressed.
+    /// Forgets the lines whose rate-limit window has ended, and returns the counts of those that had repeats
+    /// suppressed.
     fn close(&mut self, now: BootInstant) -> Vec<Count> {
         let over = self.0.extract_if(|_, count| now.since(count.since) >= WINDOW);
         over.map(|(_, count)| count).filter(|count| count.seen > BURST).collect()
@@ -59,7 +60,7 @@ impl Repeats {
         Self { clock, counts: Arc::default() }
     }
 
-    /// Logs how many lines were suppressed in the windows that are over.
+    /// Logs how many repeats were suppressed, for each line whose rate-limit window has ended.
     pub(super) fn report(&self) {
         let closed = self.counts.lock().close(self.clock.boot());
         for Count { seen, level, message, .. } in closed {

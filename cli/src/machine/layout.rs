@@ -1,4 +1,4 @@
-//! Decides which servers run on which machine, and the next step in forming the cluster. Pure.
+//! Decides which servers run on which machine, and the next step in forming the cluster. It does no I/O.
 //!
 //! Everything is derived from the sorted list of machines, so the machines agree without communicating. The
 //! shards are the same as `capstan create` would make from these nodes: each machine has the primary of one
@@ -20,7 +20,7 @@ const COPIES: usize = 2;
 /// The machines of a cluster, seen from one of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Layout {
-    /// As [`sorted`] returns them.
+    /// All machines of the cluster, in the order that [`sorted`] gives them.
     pub(super) machines: Vec<Host>,
     pub(super) own: Host,
     pub(super) port: u16,
@@ -94,9 +94,9 @@ impl Layout {
         }
     }
 
-    /// Returns the ports of this machine's nodes that are in a shard, once all are registered and those in a
-    /// shard are in sync. Otherwise returns the reason for waiting. Heartbeats older than `since` are
-    /// ignored, because they may predate this start.
+    /// Returns the ports of this machine's nodes that are in a shard, once all its nodes are registered and
+    /// those in a shard are in sync. Otherwise returns the reason for waiting. `since` is the time since this
+    /// machine started its servers; older heartbeats are from earlier processes, and are ignored.
     pub(super) fn members(&self, view: &View, since: Duration) -> Result<Vec<u16>, String> {
         let is_reporting = |row: &&NodeRow| {
             view.reports.get(&row.id).is_some_and(|report| {

@@ -48,8 +48,8 @@ pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
     }
 }
 
-/// Adds the data nodes' bind address to `settings`, and makes the nodes announce this machine's entry in the
-/// list.
+/// Adds the data nodes' bind address to `settings`, and makes the nodes announce `own`, this machine's entry
+/// in the host list.
 fn add_addresses(settings: &mut Settings, own: &Host, listen: IpAddr) -> Result<(), Ended> {
     let bind = if listen == Ipv6Addr::UNSPECIFIED { "* -::*".to_owned() } else { listen.to_string() };
     settings.push((Key::Bind.row().name.to_owned(), bind));
@@ -135,9 +135,9 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Records the meta server's address. A machine may come back at a new address. But if the host still has
-    /// the old address and would no longer listen on it, this fails: a wrong `--bind` or `--port` is more
-    /// likely than a move.
+    /// Records the meta server's address in the directory. The address may change, because a machine may
+    /// move. But after the cluster has formed, this fails if the host still has the old IP address and the
+    /// server would no longer listen there: a wrong `--bind` or `--port` is then more likely than a move.
     fn record_address(&self) -> Result<(), String> {
         let Keeper { env, dir, .. } = &self.keeper;
         let (file, port) = (dir.join(ADDRESS_FILE), self.layout.meta_port());

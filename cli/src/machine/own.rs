@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The host name and address lookups needed to find this host in the machine list of `capstan machine`.
 struct LocalHost<'a> {
-    /// In lower case.
+    /// This machine's host name, in lower case.
     hostname: String,
     /// The wildcard address to listen on: `::` or `0.0.0.0`.
     wildcard: IpAddr,

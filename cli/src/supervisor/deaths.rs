@@ -1,8 +1,8 @@
 //! Reports worker exits to the meta group (rule `death-needs-proof`), in the background and with retries.
 //!
 //! A report goes to all meta servers in parallel, each on its own connection, because a promotion waits for
-//! it and any of them may be the leader. The token makes a report idempotent, so a lost reply only costs a
-//! retry.
+//! it and any of them may be the leader. A report names the exited worker by its `SpawnToken`, so it is
+//! idempotent, and a lost reply only costs a retry.
 
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BootInstant, Env};
@@ -19,12 +19,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Initial delay between rounds of requests. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How long the registration of an incarnation that exited while registering may still be in flight.
+/// How long to keep reporting the exit of a worker that the meta group does not know. If the worker exited
+/// while registering, its registration may still arrive within this time.
 const LATE_REGISTRATION: Duration = Duration::from_secs(10);
 /// Maximum time that the next worker's start waits for the meta group to confirm the previous worker's exit.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// Maximum number of pending reports. Each incarnation supersedes the earlier ones, so more would add no
-/// information.
+/// Maximum number of worker exits that wait to be reported. Older ones can be dropped, because each
+/// incarnation supersedes the earlier ones.
 const PENDING_REPORTS_MAX: usize = 64;
 
 /// An observed exit of a worker.
@@ -39,9 +40,11 @@ pub(crate) struct Death {
 }
 
 enum ReporterMessage {
-    /// Report this exit. The sender is dropped when the report is finished, which wakes the waiting caller.
+    /// Report this exit. The `oneshot::Sender` is dropped when the report is finished, which wakes the caller
+    /// that waits for it.
     Report(Death, oneshot::Sender<()>),
-    /// A later incarnation has registered, which ends all earlier ones.
+    /// A later incarnation has registered. That proves that all earlier ones have exited, so their reports
+    /// are dropped.
     Superseded,
     /// Another meta group, with these servers, has adopted the node.
     SetServers(Vec<String>),
@@ -61,9 +64,9 @@ impl Deaths {
         Self { orders, task: tokio::spawn(teller.run(received)) }
     }
 
-    /// Queues a report, and waits up to `HEAD_START` for the meta group to confirm it. Spawning the next
-    /// worker blocks this process until the child runs, which on a busy machine or a hung disk would delay
-    /// the failover.
+    /// Queues the report of a worker's exit, and waits up to `HEAD_START` for the meta group to confirm it.
+    /// The wait lets the report go out before the next worker is spawned. Spawning blocks this process, and
+    /// on a busy machine or a hung disk would delay the report, and with it the failover.
     pub(crate) async fn tell(&self, death: Death) {
         let (settled, known) = oneshot::channel();
         self.send(ReporterMessage::Report(death, settled));
@@ -108,7 +111,8 @@ struct PendingReport {
 /// The result of reporting an exit to the meta group.
 enum ReportOutcome {
     Recorded(String),
-    /// The meta group knows no incarnation with the exited worker's `SpawnToken`. It may still register.
+    /// The meta group knows no incarnation with the exited worker's `SpawnToken`. The worker's registration
+    /// may still be in flight.
     Unknown(String),
     NoAnswer(String),
     /// No server could be connected to.
@@ -189,7 +193,8 @@ impl ReporterTask {
         }
     }
 
-    /// Sends the report to all servers in parallel, and returns the first answer on behalf of the group.
+    /// Sends the report of `death` to all meta servers in parallel, and returns the first answer that is not
+    /// a redirect or an error.
     async fn ask(&self, death: &Death) -> ReportOutcome {
         let mut asked = JoinSet::new();
         for server in &self.servers {

@@ -1,4 +1,5 @@
-//! Decides, after a worker's exit, whether to report it and whether and when to start another worker. Pure.
+//! Decides, after a worker's exit, whether to report it and whether and when to start another worker. It does
+//! no I/O.
 //!
 //! A worker that exits on its own is restarted regardless of its exit code, unless it reported that it was
 //! asked to stop, or it refused to start. A refusal (the directory is in use, or the node is running
@@ -13,7 +14,8 @@ use std::time::Duration;
 
 /// A worker that has run at least this long resets the restart backoff.
 const HEALTHY_UPTIME: Duration = Duration::from_secs(10);
-/// Restart delay after the second early exit. It doubles up to `BACKOFF_MAX`. The first restart is immediate.
+/// Restart delay after a worker's second exit in quick succession; the first restart is immediate. The delay
+/// doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
@@ -40,14 +42,15 @@ impl std::fmt::Display for ExitKind {
 pub(crate) enum StopRequest {
     /// SIGINT: stop without a failover. This is how a whole cluster is stopped.
     Stop,
-    /// SIGTERM: hand over first.
+    /// SIGTERM or SIGHUP: stop gracefully. A primary first fails over to a replica.
     HandOver,
 }
 
 /// Everything that a worker has reported to its supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct WorkerReports {
-    /// The worker's node id. Once it is reported, the incarnation may have registered.
+    /// The worker's node id, once it has reported it. From then on, the worker may have registered with the
+    /// meta group.
     pub(super) node: Option<NodeId>,
     pub(super) registered: bool,
     pub(super) ending: bool,

@@ -35,9 +35,11 @@ use worker::{Event, Worker};
 
 /// How long an exiting supervisor waits for the meta group to confirm the worker's exit.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Replaces `FINAL_REPORT_TIMEOUT` after SIGINT.
+/// How long a supervisor that is exiting after SIGINT waits for the meta group to confirm the worker's exit.
+/// It is shorter than the usual `FINAL_REPORT_TIMEOUT`.
 const SIGINT_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for reading the `adoption` file, which the worker has just accessed.
+/// Timeout for reading the `adoption` file, which names the servers of the meta group that has adopted the
+/// node. The worker has just accessed the file, so the read should be fast.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether to print reports, such as worker PIDs, to stdout for a parent like `capstan dev`.
@@ -153,7 +155,8 @@ impl Supervisor {
                         StopRequest::Stop => Signal::INT,
                         StopRequest::HandOver => Signal::TERM,
                     });
-                    // SIGINT overrides an earlier SIGTERM, but SIGTERM after SIGINT comes too late.
+                    // Remember which stop was requested. SIGINT overrides an earlier SIGTERM, but not the
+                    // reverse, because the worker is then already stopping without a handover.
                     told = if told.is_none() || signal == StopRequest::Stop { Some(signal) } else { told };
                 }
                 event = worker.event() => match event? {
@@ -206,8 +209,9 @@ impl Supervisor {
         }
     }
 
-    /// Reads the meta servers from the data directory's `adoption` file. It has a timeout, so that a hung
-    /// disk cannot hide the worker's exit.
+    /// Reads the servers of the meta group that has adopted this node from the data directory's `adoption`
+    /// file. The read has a timeout, so that a hung disk cannot keep the supervisor from noticing the
+    /// worker's exit.
     async fn adopting_servers(&self) -> Option<String> {
         let (env, dir, meta) = (self.env.clone(), self.dir.clone(), self.meta.clone());
         let reading = tokio::task::spawn_blocking(move || adoption::servers(&env, &dir, &meta));

@@ -40,8 +40,9 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Starts this program as a worker with `args`, and sends it its token and the supervisor's start time.
-    /// Must be called from the main thread, which lasts as long as the process.
+    /// Starts this program as a worker with `args`, and sends it `token`, which identifies its incarnation,
+    /// and the supervisor's start time. Must be called from the main thread, which lasts as long as the
+    /// process.
     pub(super) fn start(args: &[OsString], token: SpawnToken, began: BootInstant) -> io::Result<Self> {
         let (mut ours, theirs) = StdUnixStream::pair()?;
         writeln!(ours, "{token} {}", began.0)?;
@@ -89,7 +90,8 @@ impl Worker {
                             Err(_) => self.open = false,
                         }
                     }
-                    // The next call to `wait` returns the same status.
+                    // Return any remaining report first. The exit is not lost, because the next `wait`
+                    // returns the same status.
                     return Ok(self.next_report().map_or(Event::Exited(how), Event::Reported));
                 }
             }

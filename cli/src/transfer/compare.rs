@@ -1,4 +1,4 @@
-//! `capstan compare`.
+//! `capstan compare`: compares the keys of two servers or clusters, and prints the differences.
 
 use crate::args::transfer::CompareArgs;
 use crate::output::{self, Code, Ended, counted};

@@ -15,7 +15,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Maximum size of a password file. A larger file is assumed to be the wrong file.
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
-/// Runtime threads for the replication links and node connections, which run alongside the main task.
+/// The number of worker threads for `import` and `compare`. They run the replication links and node
+/// connections alongside the main task.
 const WORKERS: usize = 2;
 
 /// Runs a subcommand to completion.

@@ -1,4 +1,4 @@
-//! Limits how often a drained primary is asked to hand over. Pure.
+//! Limits how often a drained primary is asked to hand over. It does no I/O.
 //!
 //! Each attempt pauses the shard's clients, and if the candidate cannot catch up, it pauses them for the
 //! whole `hold-limit` in vain. An attempt therefore begins only when the candidate has reached a recent
@@ -12,12 +12,13 @@ use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often a node's position is sampled. A candidate is close enough if it has reached the primary's
-/// position of one to two intervals ago.
+/// How often a node's log position is sampled. A drained primary fails over only to a replica that has
+/// reached the primary's position of one to two intervals ago.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The backoff after the first failed attempt.
+/// The backoff after the first failed attempt to fail over a drained primary.
 const BACKOFF_MIN: Duration = Duration::from_secs(2);
-/// The longest backoff. At three events per attempt, the history then still covers weeks.
+/// The longest backoff between attempts to fail over a drained primary. Each attempt adds three events to the
+/// history, which at this rate still covers weeks.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// The last two sampled positions of a node, and the time of the latest sample.
@@ -28,7 +29,8 @@ struct PositionSamples {
     at: BootInstant,
 }
 
-/// The failed attempts in one epoch of a shard.
+/// The failed attempts at a planned failover in one epoch of a shard, and the earliest time of the next
+/// attempt.
 #[derive(Debug, Clone, Copy)]
 struct FailedAttempts {
     epoch: ShardEpoch,
@@ -62,7 +64,8 @@ impl Drains {
         self.tries.insert(shard.id, tries);
     }
 
-    /// Returns whether a planned failover may begin now, to a candidate at position `candidate`.
+    /// Returns whether a planned failover may begin now: the replica's position, `candidate`, has reached a
+    /// recent position of the primary, and the backoff after any failed attempt is over.
     pub(super) fn may_begin(&self, shard: &ShardRow, candidate: Position, now: BootInstant) -> bool {
         let waits = self.tries.get(&shard.id).filter(|tries| tries.epoch == shard.epoch);
         let before = self.samples.get(&shard.primary).map(|marks| marks.before).unwrap_or_default();

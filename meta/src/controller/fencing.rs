@@ -24,9 +24,11 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// `stop-granting-first` and `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FenceResult {
-    /// The incarnation holds no lease, and gets none until [`Controller::propose_end`] has settled.
+    /// The incarnation holds no lease, and gets none until the outcome of [`Controller::propose_end`] is
+    /// known.
     Fenced {
-        /// The leader id that owns the lease table (rule `decision-names-leader`).
+        /// The meta leader that checked the lease. The proposal must carry this id (rule
+        /// `decision-names-leader`).
         leader: LeaderId,
         /// Why the lease is known to have expired, for the history.
         evidence: String,
@@ -89,8 +91,8 @@ impl Controller {
         })
     }
 
-    /// Proposes a command that relies on [`FenceResult::Fenced`]. If the command has no effect, the
-    /// incarnation may get grants again.
+    /// Proposes a command that replaces an incarnation or declares it dead, after [`FenceResult::Fenced`]
+    /// stopped its grants. If the command has no effect, the incarnation may get grants again.
     pub(crate) async fn propose_fenced(
         &self,
         (node, incarnation): (NodeId, Incarnation),
@@ -112,12 +114,13 @@ impl Controller {
                 if controller.raft.leader_now().0.is_some_and(|now| now != leader) {
                     return;
                 }
-                // An error reveals nothing about the first proposal, so retry until there is an outcome.
+                // A failed retry does not show whether the first proposal was committed, so retry until there
+                // is an outcome.
                 open = controller.raft.propose(command.clone()).await.is_err();
             }
             if let Some(controller) = me.upgrade() {
-                // The outcome has been applied, so the current state includes it (rule
-                // `stop-granting-first`).
+                // The proposal's outcome has been applied, so the current version includes it. Grants may
+                // resume from that version on (rule `stop-granting-first`).
                 let version = controller.raft.state().version();
                 controller.with_leader(leader, |leader_state, _| {
                     leader_state.table.resume_incarnation(node, incarnation, version)

@@ -16,11 +16,11 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-/// How long to wait for the target to count its keys.
+/// How long to wait for a migration's target to report its unexplained keys.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The result of checking the target's last heartbeat.
+/// The result of checking whether a migration's target has keys in the slots that are to move.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Empty,
@@ -56,7 +56,8 @@ fn verdict(state: &State, leader: &LeaderState, request: &MigrationRequest) -> V
     let target =
         request.target.filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::SIXTH);
     let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return Verdict::Empty };
-    // The keys of an open slot are not counted, and the slot may be closed before this move is committed.
+    // A node's report of unexplained keys omits open slots, and an open slot may be closed before this
+    // migration is committed. Its keys could then be overwritten, so refuse.
     let is_moved = |slot| request.slots.iter().any(|run| run.has(slot));
     if let Some(&(slot, _)) = topology.open.keys().find(|(slot, at)| *at == target.id && is_moved(*slot)) {
         return Verdict::Refused(Rejection::SlotOpen { slot });

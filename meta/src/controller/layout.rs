@@ -22,7 +22,7 @@ use tokio::sync::broadcast::error::RecvError;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for newly started nodes to register and report that they are empty.
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The backoff after the first try of a step.
+/// The backoff after the first try of a step in a layout's plan.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The work on a `DFLYCLUSTER CONFIG` request is reported as stalled once it has been blocked for this long.
@@ -34,7 +34,8 @@ const UNASSIGNED: u32 = 0;
 #[derive(Default)]
 struct Tries {
     plan: u64,
-    /// For each [`Step::what`], the number of tries and the earliest time of the next one.
+    /// For each step, identified by its description ([`Step::what`]), the number of tries and the earliest
+    /// time of the next one.
     steps: BTreeMap<String, (u32, BootInstant)>,
     /// The steps whose last try was rejected, with the reason.
     refused: BTreeMap<String, String>,
@@ -192,16 +193,16 @@ impl Controller {
     }
 }
 
-/// Describes a migration whose target reports that it is stalled, if there is one. Nodes recognise the text
-/// by its prefix.
+/// Describes a migration whose target reports that it is stalled, if there is one. Data nodes recognise this
+/// text by its first words, so those must not change.
 fn stalled_migration(topology: &Topology, leader: &LeaderState, plan: &LayoutPlan) -> Option<String> {
     topology.migrations.values().find_map(|migration| {
         let report = leader.reports.get(&topology.shards.get(&migration.target?)?.primary)?;
         let id = Some(v1::MigrationId::from(&migration.id));
         let taken = report.last.taken_in.iter().find(|taken| taken.id == id && !taken.trouble.is_empty())?;
         let subject = format!("migration {} is stalled", topology.migration_name(migration.id));
-        // Keep the existing text: the target's numbers change with every retry, and each new text would cost
-        // a commit.
+        // Keep the text that the plan already has: the figures in the target's report change with every
+        // retry, and each new text would cost a commit.
         if let Progress::Stalled(why) = &plan.progress
             && why.starts_with(&subject)
         {
@@ -242,7 +243,8 @@ fn own_keys(state: &State, leader: &LeaderState, row: &NodeRow) -> Result<u64, &
     let last = last.filter(|last| last.incarnation == Some((&row.incarnation).into()));
     let last = last.ok_or("has sent no heartbeat yet: send the configuration again")?;
     let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
-    // A node installs its first cluster state after loading.
+    // A node gets its first cluster state only after loading its data, so the default version means that it
+    // is still loading.
     if version == Version::default() {
         return Err("is still loading its data: send the configuration again");
     }

@@ -1,8 +1,10 @@
 //! The state that belongs to one leader id: leases, the nodes' reports, pending position requests, and
 //! unsettled proposals.
 //!
-//! It decides when granting to a stopped holder may resume: only when no decision of this leader relies on
-//! the stop any more (rule `stop-granting-first`). Its size is bounded by the number of nodes and shards.
+//! It decides when granting leases to a primary that was being replaced may resume: only when no decision of
+//! this leader relies on
+//! granting being stopped (rule `stop-granting-first`). Its size is bounded by the number of nodes and
+//! shards.
 
 use super::drains::Drains;
 use super::pauses::{Backoffs, Situation};
@@ -20,7 +22,8 @@ use capstan_proto::topology::{ShardPhase, Topology};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The maximum number of rejected reports remembered per node.
+/// The maximum number of commands per node that `LeaderState::refused` remembers, so as not to propose them
+/// again.
 const REFUSED_MAX: usize = 8;
 
 /// The maximum number of aborted migrations remembered.
@@ -31,7 +34,8 @@ const UNDONE_MAX: usize = 256;
 pub(super) struct Pending {
     pub(super) command: Command,
     pub(super) old: Holder,
-    /// The shard's situation when the promotion was decided.
+    /// The shard's epoch and failover status when the promotion was decided. If it is rejected, the planner
+    /// backs off only while these are unchanged.
     pub(super) situation: Option<Situation>,
 }
 
@@ -71,8 +75,8 @@ pub(super) struct PlanningSnapshot<'a> {
 /// The controller's state under one leader id.
 pub(super) struct LeaderState {
     pub(super) table: LeaseTable,
-    /// Whether a linearizable read has succeeded under this leader id, so that the cluster state includes
-    /// everything that earlier leaders committed.
+    /// Whether a linearizable read has succeeded since this leader was elected. If so, its cluster state
+    /// includes everything that earlier leaders committed.
     pub(super) ready: bool,
     pub(super) reports: BTreeMap<NodeId, Report>,
     pub(super) heartbeats: BTreeMap<NodeId, LastHeartbeat>,
@@ -87,7 +91,8 @@ pub(super) struct LeaderState {
     pub(super) undone: VecDeque<(MigrationId, Rejection)>,
     /// Each shard's current epoch, and when this leader first saw it.
     pub(super) epoch_seen: BTreeMap<ShardId, (ShardEpoch, BootInstant)>,
-    /// Holders that a forced failover has stopped (rule `stop-granting-first`).
+    /// For each shard with a forced failover, the old primary whose lease is no longer renewed (rule
+    /// `stop-granting-first`).
     pub(super) forced: BTreeMap<ShardId, Holder>,
     pub(super) pending: BTreeMap<ShardId, Pending>,
     /// When each pending promotion was first proposed.
@@ -99,8 +104,8 @@ pub(super) struct LeaderState {
     pub(super) restarts: Restarts,
     pub(super) pauses: Backoffs,
     pub(super) users: super::users::UserLeases,
-    /// Commands derived from nodes' reports that the state has rejected or already contains. They are not
-    /// proposed again.
+    /// For each node, the commands derived from its heartbeats that the state machine has rejected or already
+    /// applied. They are not proposed again.
     pub(super) refused: BTreeMap<NodeId, Vec<Body>>,
 }
 
@@ -131,8 +136,9 @@ impl LeaderState {
         }
     }
 
-    /// Resumes granting to `holder` after one reason for stopping it is settled, unless another remains (rule
-    /// `stop-granting-first`).
+    /// Resumes granting leases to the primary `holder`, unless a pending promotion, a query of the replicas'
+    /// positions or a forced failover still needs it stopped (rule `stop-granting-first`). `after` is the
+    /// oldest version that later grants may be based on.
     pub(super) fn resume(&mut self, holder: Holder, after: Version) {
         let pending = self.pending.get(&holder.shard).is_some_and(|pending| pending.old == holder);
         let asked = self.asked.get(&holder.shard).is_some_and(|asked| asked.old == holder);
@@ -153,7 +159,8 @@ impl LeaderState {
         let (over, next_end) = self.expired_shards(state.topology(), ttl_max, now);
         let (young, next_grown) = self.young_shards(state.topology(), now);
         let next = [next_end, next_grown].into_iter().flatten().min();
-        // Skip shards that have an unsettled proposal or a recently rejected one.
+        // Skip shards whose proposed promotion has no known outcome yet, and shards that are backing off
+        // after a failed decision.
         let busy = self.pending.keys().chain(self.pauses.shards()).copied().collect();
         PlanningSnapshot { state, now, ttl_max, next, busy, expired: over, young }
     }
@@ -206,8 +213,9 @@ impl LeaderState {
         (young.iter().map(|(shard, _)| *shard).collect(), young.iter().map(|(_, until)| *until).min())
     }
 
-    /// Returns whether `body` begins a planned failover that must be delayed. A primary that is about to stop
-    /// gets no second chance, so its handover is never delayed.
+    /// Returns whether `body` begins a planned failover that must be delayed, because the candidate lags or
+    /// an attempt has failed recently. A primary that is about to stop gets no second chance, so its handover
+    /// is never delayed.
     pub(super) fn must_delay_failover(&self, topology: &Topology, body: &Body, now: BootInstant) -> bool {
         let Body::BeginPlanned { shard, candidate, .. } = body else { return false };
         let Some(shard) = topology.shards.get(shard) else { return false };
@@ -218,8 +226,8 @@ impl LeaderState {
         !self.drains.may_begin(shard, position, now)
     }
 
-    /// Records that the state has rejected or already contains a node's report, so that it is not proposed
-    /// again.
+    /// Records that `body`, a command derived from the heartbeats of `node`, was rejected or is already
+    /// applied, so that it is not proposed again.
     pub(super) fn refuse(&mut self, node: NodeId, body: Body) {
         let refused = self.refused.entry(node).or_default();
         if refused.len() >= REFUSED_MAX {
@@ -245,7 +253,7 @@ impl LeaderState {
         };
         self.asked.retain(|_, asked| holds(&asked.old));
         self.epoch_seen.retain(|id, _| topology.shards.contains_key(id));
-        // A new leader cannot know how old an epoch is, so it treats every epoch as new.
+        // A new leader cannot know how old an epoch is, so it treats every epoch as having just begun.
         let is_rash = self.epoch_seen.is_empty() && self.table.rules.is_broken(Break::NoGracePeriod);
         for shard in topology.shards.values() {
             let known = self
@@ -309,8 +317,8 @@ impl LeaderState {
         self.undone.push_back((id, why));
     }
 
-    /// Tracks the failover attempts in progress, and resumes granting to holders whose forced failover has
-    /// ended.
+    /// Tracks the failover attempts in progress. If a forced failover has ended without replacing the
+    /// primary, resumes granting leases to that primary.
     fn follow_attempts(
         &mut self,
         topology: &Topology,

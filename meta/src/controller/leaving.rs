@@ -11,7 +11,8 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
 
 impl Controller {
-    /// Rejects `body` if it would remove a needed copy from a shard that is not being served.
+    /// Rejects `body` if it removes a replica whose copy may be needed, from a shard whose primary is down or
+    /// unreachable.
     pub(crate) fn check_leaving(&self, body: &Body) -> Result<(), Rejection> {
         if leaver(body).is_none() {
             return Ok(());
@@ -45,8 +46,8 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
     let Some((row, shard)) = row.and_then(|row| Some((row, view.topology.shards.get(&row.shard?)?))) else {
         return Ok(());
     };
-    // An in-sync replica has its own link to the primary. For any other replica, only the primary's
-    // heartbeats show whether it is up.
+    // An in-sync replica has its own link to the primary, so the shard counts as served until the primary
+    // exits or its lease expires. For any other replica, the primary's heartbeats must also be arriving.
     let is_in_sync = row.whole && !row.dead && view.current_heartbeat(row.id).is_some();
     let is_unserved =
         failover::fence(view, shard).is_some() || !is_in_sync && !failover::is_primary_reachable(view, shard);

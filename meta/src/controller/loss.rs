@@ -12,11 +12,12 @@ use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
 
-/// The maximum number of marks per shard. When it is reached, every other mark of the older half is dropped,
-/// so older marks are further apart.
+/// The maximum number of timestamped log positions kept per shard. When it is reached, every second one of
+/// the older half is dropped, so older ones are further apart.
 const MARKS_MAX: usize = 64;
 
-/// The marks of each shard's primaries, oldest first.
+/// For each shard, the log positions that its primaries have reported, with their times, oldest first. They
+/// show which writes a promotion may lose.
 #[derive(Debug, Default)]
 pub(super) struct PositionHistory(BTreeMap<ShardId, Vec<TimeMark>>);
 

@@ -1,4 +1,5 @@
-//! Tracks when this server first saw that the lease TTL was lowered (rule `delay-shorter-lease`). Pure.
+//! Tracks when this server first saw that the lease TTL was lowered (rule `delay-shorter-lease`). It does no
+//! I/O.
 //!
 //! The cluster state records until when the old TTL applies, by the wall clock of the server that lowered it.
 //! A single wrong clock can put that time years ahead, and until then every new leader would wait for the old
@@ -11,22 +12,24 @@ use capstan_proto::ids::Version;
 use capstan_proto::timing::counted_by_leader;
 use std::time::Duration;
 
-/// A lowered TTL, and the version at which the TTL was last set.
+/// A reduction of the lease TTL, and the version at which the TTL was last set.
 type Lowering = (LoweredTtl, Version);
 
-/// The most recently observed lowering, and when it was first seen.
+/// The latest reduction of the lease TTL that this server has seen, and when it first saw it.
 #[derive(Debug, Default)]
 pub(super) struct Lowered(Option<(Lowering, BootInstant)>);
 
 impl Lowered {
-    /// Records the lowering that the cluster state currently has.
+    /// Records the reduction of the lease TTL that the cluster state currently has. If it is a new one, `now`
+    /// becomes the time at which it was first seen.
     pub(super) fn observe(&mut self, lowered: Option<Lowering>, now: BootInstant) {
         if self.0.map(|(seen, _)| seen) != lowered {
             self.0 = lowered.map(|lowered| (lowered, now));
         }
     }
 
-    /// Returns whether every lease of the old length has expired, regardless of wall clocks.
+    /// Returns whether every lease granted before the TTL reduction `lowered` has expired. This is timed from
+    /// when this server first saw the reduction, so it does not depend on wall clocks.
     pub(super) fn is_over(&self, lowered: Option<Lowering>, now: BootInstant) -> bool {
         self.0.is_some_and(|(seen, since)| {
             let old = Duration::from_millis(seen.0.ttl_ms);

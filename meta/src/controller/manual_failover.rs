@@ -12,7 +12,8 @@ use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::ShardRow;
 use std::time::Duration;
 
-/// How long a request waits for a replica to write its first checkpoint.
+/// How long a failover request waits for the replica to write its first checkpoint, without which it cannot
+/// be chosen.
 const FIRST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -45,8 +46,8 @@ pub(crate) struct FailoverCommands {
 }
 
 impl Controller {
-    /// Waits briefly for a candidate that is shown as in sync but has not yet written its copy to disk. This
-    /// delays the request instead of pausing clients.
+    /// Waits briefly if the replica to promote is shown as in sync but has not yet written its copy to disk.
+    /// Waiting before the failover begins delays only the request, and pauses no clients.
     pub(crate) async fn wait_for_candidate(&self, request: &ManualFailover) {
         let is_early = |leader: &mut LeaderState, now| {
             let state = self.raft.state();
@@ -154,8 +155,8 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
     if incarnation == shard.incarnation {
         return Err(Rejection::AlreadyPrimary { node: candidate, incarnation, shard: shard.id });
     }
-    // The primary's later incarnation proves that the promoted one has exited, so there is nothing to wait
-    // for.
+    // The candidate is the restarted primary. Its new incarnation proves that the old one has exited, so it
+    // can be promoted without waiting for a lease.
     Ok(Body::Promote(Promote {
         shard: shard.id,
         candidate,

@@ -57,9 +57,9 @@ use streams::{HeartbeatReplies, Heartbeats, Streams};
 use tokio::sync::Notify;
 use tonic::Status;
 
-/// How far this server's wall clock may be ahead of the clock that timestamped a lowered TTL (rule
-/// `delay-shorter-lease`). The only cost of this generous bound is a longer grace period after an election
-/// within an hour of such a change.
+/// How far this server's wall clock is assumed to be ahead, at most, of the clock that timestamped a
+/// reduction of the lease TTL (rule `delay-shorter-lease`). The bound is generous. Its only cost is that a
+/// leader elected within an hour of the reduction waits for the old TTL before a failover.
 const WALL_CLOCK_ERROR_MS: u64 = 3_600_000;
 
 /// The leader's side of a meta server. It is idle on followers.
@@ -113,8 +113,8 @@ impl Controller {
                     () = leadership_lost(&self.raft, &mut leader, mine) => {}
                 }
                 tracing::info!(term = mine.term, "this server is no longer the meta leader");
-                // Redirect the nodes to the next leader. Keep the leader state, in case the same leader id
-                // regains its quorum.
+                // Redirect the nodes to the next leader. Keep the `LeaderState`, in case this server regains
+                // its quorum in the same term.
                 self.close_streams();
             } else if leader.changed().await.is_err() {
                 return;
@@ -122,8 +122,8 @@ impl Controller {
         }
     }
 
-    /// Prepares the leader state. A new leader id starts with an empty lease table (rule `new-leader-waits`),
-    /// and the same id keeps its state.
+    /// Prepares the `LeaderState` for leading under `mine`. A new leader id starts with an empty lease table
+    /// (rule `new-leader-waits`). If the id is unchanged, the existing state is kept.
     fn begin(&self, mine: LeaderId) {
         let mut guard = self.leader_state.lock();
         match guard.as_mut().filter(|state| state.table.leader() == mine) {
@@ -158,8 +158,8 @@ impl Controller {
         Duration::from_millis(state.lease_ttl_max_ms(wall))
     }
 
-    /// Records whether the TTL was lowered. Every server must call this regularly, because any of them may
-    /// become the next leader.
+    /// Records when this server first sees that the lease TTL was lowered, to time the expiry of the longer
+    /// leases. Every server must call this regularly, because any of them may become the next leader.
     pub(crate) fn observe_ttl(&self, state: &State) {
         self.lowered.lock().observe(state.lowered_ttl(), self.env.clock.boot());
     }
@@ -198,8 +198,8 @@ impl Controller {
         self.with_leader(mine, |leader, now| all_reports(leader, &self.raft.state(), now))
     }
 
-    /// Calls `work` with the state of rolling restarts. Fails with a redirect if this server is not the
-    /// leader.
+    /// Calls `work` with the lock that allows one rolling restart at a time. Fails with a redirect if this
+    /// server is not the leader.
     pub(crate) fn restarts<T>(
         &self,
         work: impl FnOnce(&mut Restarts, BootInstant) -> T,

@@ -16,7 +16,8 @@ pub(super) fn of(heartbeats: &BTreeMap<NodeId, LastHeartbeat>) -> Vec<(NodeId, u
     heartbeats.iter().map(|(node, said)| (*node, said.position.unwrap_or_default().batch.0)).collect()
 }
 
-/// Returns the subset of `all` to send in reply to the heartbeat with number `sequence`.
+/// Returns the replication offsets to send in reply to the heartbeat with number `sequence`. Successive
+/// replies cycle through `all`, a limited number at a time.
 pub(super) fn share(all: &[(NodeId, u64)], sequence: u64) -> Vec<v1::Offset> {
     let turn = sequence.checked_rem(all.len().div_ceil(OFFSETS_PER_REPLY) as u64).unwrap_or_default();
     let part = all.chunks(OFFSETS_PER_REPLY).nth(turn as usize).unwrap_or_default();

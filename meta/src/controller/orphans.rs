@@ -21,8 +21,8 @@ impl Controller {
                     heartbeats: &leader.heartbeats,
                     now,
                 });
-                // Do nothing during a rolling restart, whose nodes will return, or while a declared layout is
-                // placing replicas itself.
+                // Do nothing during a rolling restart, whose stopped nodes will return, or while the plan of
+                // a declared layout is assigning replicas itself.
                 due.filter(|_| !leader.restarts.is_under_way(now) && self.active_plan().is_none())
             });
             let Some(what) = due.flatten() else { continue };

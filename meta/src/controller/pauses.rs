@@ -1,9 +1,9 @@
 //! Shards that the planner skips for a short time, so that a failed decision is not repeated in a tight loop.
-//! Pure.
+//! This module does no I/O.
 //!
-//! A pause applies only to the situation in which the decision failed, and ends when that situation changes.
-//! A proposal that merely lost a race against an operator's failover therefore does not delay that failover,
-//! for which clients are already paused.
+//! A shard is skipped only while it is in the `Situation` in which the decision failed. A proposal that
+//! merely lost a race against an operator's failover therefore does not delay that failover, for which
+//! clients are already paused.
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, ShardEpoch, ShardId};
@@ -33,24 +33,26 @@ impl Situation {
     }
 }
 
-/// At most one pause for each shard.
+/// The shards that the planner skips after a failed decision, each until a deadline or until its `Situation`
+/// changes.
 #[derive(Debug, Default)]
 pub(super) struct Backoffs(BTreeMap<ShardId, (Situation, BootInstant)>);
 
 impl Backoffs {
-    /// Pauses planning for `shard` until `until`, or until its situation changes.
+    /// Makes the planner skip `shard` until the deadline `until`, or until its `Situation` differs from
+    /// `situation`.
     pub(super) fn begin(&mut self, shard: ShardId, situation: Option<Situation>, until: BootInstant) {
         self.0.extend(situation.map(|situation| (shard, (situation, until))));
     }
 
-    /// Removes the pauses that have ended.
+    /// Stops skipping the shards whose deadline has passed or whose `Situation` has changed.
     pub(super) fn tidy(&mut self, topology: &Topology, now: BootInstant) {
         self.0.retain(|shard, (situation, until)| {
             *until > now && Situation::of(topology, *shard) == Some(*situation)
         });
     }
 
-    /// Returns the paused shards.
+    /// Returns the shards that the planner must skip.
     pub(super) fn shards(&self) -> impl Iterator<Item = &ShardId> {
         self.0.keys()
     }

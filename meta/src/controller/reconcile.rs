@@ -1,8 +1,9 @@
 //! The leader's reconcile loop, which fences, rechecks, proposes and settles the planner's decisions (rule
 //! `stop-granting-first`).
 //!
-//! A proposal is settled when it is committed or rejected. While a promotion's outcome is unknown, its holder
-//! stays stopped, and the command is proposed again under the same request id until the outcome is known or
+//! A proposal is settled when it is committed or rejected. While a promotion's outcome is unknown, the old
+//! primary's lease
+//! is not renewed, and the command is proposed again under the same request id until the outcome is known or
 //! the leader id changes.
 //!
 //! The loop wakes on every change of the cluster state, on heartbeats with news for the planner, and at
@@ -24,16 +25,16 @@ use tokio::sync::broadcast::error::RecvError;
 const TICK: Duration = Duration::from_millis(100);
 /// The shortest sleep, so that waking slightly before a deadline does not cause a busy loop.
 const TICK_MIN: Duration = Duration::from_millis(1);
-/// The minimum interval between planner passes, per node in the cluster. A pass costs about a microsecond per
-/// node, under the lock that heartbeats need. The interval is 4 ms for a thousand nodes, and too short for a
-/// timer below 250.
+/// The minimum interval between planner passes, per node in the cluster. It leaves time for heartbeats, which
+/// need the lock that a pass holds for about a microsecond per node. With a thousand nodes the interval is 4
+/// ms; below 250 nodes it is under `TICK_MIN`, and is ignored.
 const PASS_INTERVAL_PER_NODE: Duration = Duration::from_micros(4);
 /// How long the planner skips a shard after a promotion or planned failover was rejected or aborted.
 const REJECTED_PAUSE: Duration = Duration::from_secs(1);
-/// How long the planner skips a shard whose candidates did not answer, so that a primary that has returned
-/// can get its lease.
+/// How long the planner skips a shard whose failover candidates did not report their positions, so that a
+/// primary that has returned can renew its lease.
 const UNANSWERED_PAUSE: Duration = Duration::from_millis(200);
-/// The delay before retrying after the end of a migration was rejected.
+/// The delay before proposing the end of a migration again, after the state machine has rejected it.
 const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of commands in one Raft log entry.
 const BATCH_COMMANDS_MAX: usize = 256;
@@ -151,7 +152,8 @@ impl Controller {
                 leader.table.stop_unconditionally(old);
                 leader.forced.insert(old.shard, old);
             }
-            // The candidate's next incarnation is about to register. Choose again after that.
+            // The candidate's incarnation is about to be replaced or declared dead. A later pass chooses
+            // again.
             Decision::Promote(promotion)
                 if leader.table.is_leaving(promotion.candidate, promotion.incarnation) => {}
             Decision::Promote(promotion) => {
@@ -181,7 +183,7 @@ impl Controller {
                 {
                     return;
                 }
-                // An earlier leader has already recorded this note.
+                // The history already has this event, recorded by an earlier leader.
                 if let Body::Note { shard, what, .. } = &body
                     && state.is_noted(*shard, node, *what)
                 {
@@ -210,7 +212,7 @@ impl Controller {
         };
         match self.raft.propose(command).await {
             Ok(Outcome::Done { done: Done::Batch(outcomes), .. }) => Some(outcomes),
-            // A single command, or a batch that was rejected as a whole: the outcome applies to every
+            // A single command, or a `Body::Batch` that was rejected as a whole: the outcome applies to every
             // command.
             Ok(outcome) => Some(vec![outcome; count]),
             Err(error) => {
@@ -222,8 +224,8 @@ impl Controller {
 
     async fn promote(&self, mine: LeaderId, chunk: &[(ShardId, Command)]) {
         let commands = chunk.iter().map(|(_, command)| command.clone()).collect();
-        // If the entry was not written or its outcome is unknown, the holders stay stopped and the commands
-        // are proposed again.
+        // If the Raft entry was not written or its outcome is unknown, the old primaries still get no grants,
+        // and the next pass proposes the commands again.
         let Some(outcomes) = self.propose(mine, commands).await else { return };
         for ((shard, _), outcome) in chunk.iter().zip(outcomes) {
             self.settle(mine, *shard, &outcome);
@@ -240,7 +242,8 @@ impl Controller {
             let Some(pending) = leader.pending.remove(&shard) else { return };
             let proposed = leader.proposed.remove(&shard).unwrap_or(now);
             leader.asked.remove(&shard);
-            // This version includes the outcome, so no older state is used for grants from now on.
+            // The current version includes the promotion's outcome. From now on, no grant may be based on an
+            // older one.
             leader.resume(pending.old, self.raft.state().version());
             match outcome {
                 Outcome::Done { version, done } => {
@@ -270,8 +273,8 @@ impl Controller {
                     (About::Attempt(shard, _), Outcome::Done { done, .. }) => {
                         let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
                         tracing::info!("a planned failover of shard {} {step}", self.named(shard));
-                        // Pause the shard, so that the next decision sees the ended attempt and a repeated
-                        // request has to wait briefly.
+                        // Make the planner skip the shard briefly, so that its next decision sees that the
+                        // attempt has ended and a repeated request is not retried in a tight loop.
                         if matches!(done, Done::AttemptEnded) {
                             let situation = Situation::of(self.raft.state().topology(), *shard);
                             leader.pauses.begin(*shard, situation, now.after(REJECTED_PAUSE));
@@ -307,7 +310,7 @@ impl Controller {
     }
 }
 
-/// Returns whether two commands report the same fact. The evidence of notes is ignored.
+/// Returns whether two commands report the same fact. Two `Body::Note`s may differ in their evidence.
 fn is_same_report(known: &Body, body: &Body) -> bool {
     match (known, body) {
         (Body::Note { shard, node, what, .. }, Body::Note { shard: s, node: n, what: w, .. }) => {
@@ -326,8 +329,8 @@ fn counted(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> Migr
     )
 }
 
-/// If `body` notes a new primary's first command, replaces its evidence with the timeline of the failover as
-/// this leader saw it.
+/// If `body` is the history note that a new primary has served its first command, replaces its evidence with
+/// the timeline of the failover as this leader saw it.
 fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {

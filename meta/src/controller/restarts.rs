@@ -1,4 +1,4 @@
-//! The lock that allows only one rolling restart at a time. Pure.
+//! The lock that allows only one rolling restart at a time. It does no I/O.
 //!
 //! A rolling restart checks that the cluster is healthy, and then restarts one process. Two concurrent runs
 //! could stop both copies of a shard. Each run therefore acquires the lock before its health check, and may
@@ -10,11 +10,11 @@
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
-/// The lock expires if it is not renewed for this long; a run renews it five times a second. By then, the
-/// last process that the run restarted is seen as down.
+/// The lock of a rolling restart expires if it is not renewed for this long; `capstan rolling-restart` renews
+/// it five times a second. This is long enough for the last process that it restarted to be seen as down.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One run of `capstan rolling-restart`.
+/// One invocation of `capstan rolling-restart`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Run {
     /// A random id.
@@ -22,12 +22,14 @@ pub(crate) struct Run {
     pub(crate) author: String,
 }
 
-/// The run that last held the restart lock, and when it last renewed it.
+/// The lock that allows one rolling restart at a time: the invocation that last held it, and when that
+/// invocation last renewed it.
 #[derive(Debug, Default)]
 pub(crate) struct Restarts(Option<(Run, BootInstant)>);
 
 impl Restarts {
-    /// Acquires or renews the lock for `run`. The error is the other run that holds it.
+    /// Acquires or renews the lock for the rolling restart `run`. The error is the other rolling restart that
+    /// holds it.
     pub(crate) fn acquire(&mut self, run: &Run, now: BootInstant) -> Result<(), Run> {
         if let Some((other, _)) = self.0.as_ref().filter(|(has, _)| has != run && self.is_under_way(now)) {
             return Err(other.clone());

@@ -25,7 +25,8 @@ impl Controller {
                 return;
             };
             let Some(round) = started else { continue };
-            // This read must start after every heartbeat of the round has arrived (docs/internals/leases.md).
+            // Have a quorum confirm that this server still leads. The read must start after all heartbeats
+            // that it will answer have arrived (docs/internals/leases.md).
             let confirmed = self.raft.read_index().await.is_ok();
             self.finish_round(mine, round, confirmed);
             pause.await;
@@ -34,8 +35,9 @@ impl Controller {
 
     fn finish_round(&self, mine: LeaderId, round: RoundId, confirmed: bool) {
         let answered = self.with_leader(mine, |leader, now| {
-            // Read the state after the confirmation and under the lock, so that it reflects every known stop
-            // and outcome (rule `stop-granting-first`).
+            // Read the cluster state after the quorum's confirmation and under the lock, so that it includes
+            // the outcome of every proposal for which granting was stopped and has resumed (rule
+            // `stop-granting-first`).
             let state = self.raft.state();
             let topology = state.topology();
             let read = Read { version: state.version(), ttl: Duration::from_millis(topology.lease_ttl_ms()) };
@@ -47,8 +49,8 @@ impl Controller {
             };
             for answer in &mut answers {
                 if let Verdict::Granted(grant) = &mut answer.verdict {
-                    // Rule `grant-waits-for-version`: the holder needs the last change to its own shard, but
-                    // not later changes to other shards.
+                    // Rule `grant-waits-for-version`: the primary must have seen the last change to its own
+                    // shard before it uses the grant, but not later changes to other shards.
                     grant.version = state.grant_version(grant.holder.shard);
                 }
                 note_first_grant(leader, &answer.verdict, now);
@@ -62,8 +64,8 @@ impl Controller {
         let mut streams = self.streams.lock();
         for answer in answers {
             match answer.verdict {
-                // The node would take a reply as a sign of a working leader. After this error it tries the
-                // next server, which may know a newer leader.
+                // Close the stream, because the node would take a reply as a sign of a working leader. After
+                // the error it tries the next server, which may know a newer leader.
                 Verdict::Refused(why @ Refusal::NoQuorum) => {
                     streams.close(answer.stream, Some(Status::unavailable(why.to_string())));
                 }

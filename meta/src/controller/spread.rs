@@ -12,11 +12,12 @@ use tonic::Status;
 /// The longest wait for all data nodes in shards to report a version. It limits the delay caused by a node
 /// that is down but not yet marked as failed.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
+/// The initial delay between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Returns the live members whose last heartbeat reports a version older than `version`.
+/// Returns the shard members that are not marked as failed and have not yet reported `version` or a later
+/// one.
 fn behind(leader: &LeaderState, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
     let reached = |node: &NodeRow| {
         let reported = leader.reports.get(&node.id).and_then(|report| report.last.version);
@@ -27,8 +28,9 @@ fn behind(leader: &LeaderState, topology: &Topology, version: Version) -> BTreeS
 }
 
 impl Controller {
-    /// Waits until every live member has `version`, for at most [`WAIT_TIMEOUT`]. Fails if this server loses
-    /// leadership; the sender then retries with the next leader, under the same request id.
+    /// Waits, for at most [`WAIT_TIMEOUT`], until every shard member that is not marked as failed has
+    /// `version`. Fails if this server loses leadership; the client then retries with the next leader, under
+    /// the same request id.
     pub(crate) async fn until_spread(&self, version: Version) -> Result<(), Status> {
         let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
         loop {

@@ -30,13 +30,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-/// The maximum number of streams: one per node, plus some for unregistered senders.
+/// The maximum number of heartbeat streams: one per node, plus some for unregistered senders.
 const STREAMS_MAX: usize = NODES_MAX + 256;
 /// The maximum number of replies queued for one node.
 const REPLIES_MAX: usize = 8;
-/// A stream is closed after this long without a heartbeat. A running node sends at least two per second.
+/// A heartbeat stream is closed after this long without a heartbeat. A running node sends at least two per
+/// second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The maximum length of a text in a heartbeat, in bytes. Some of its lists have the same limit.
+/// The maximum length of a string in a heartbeat, in bytes. It also limits the number of entries in some of
+/// the heartbeat's lists.
 const TEXT_MAX: usize = 512;
 
 type Reply = Result<v1::HeartbeatReply, Status>;
@@ -96,8 +98,8 @@ impl Streams {
         }
     }
 
-    /// Sends a heartbeat request to the streams of `nodes`. A full stream is skipped: it has replies queued,
-    /// so its node is sending heartbeats anyway.
+    /// Sends `ask`, a request for an immediate heartbeat, on the streams of `nodes`. A stream whose queue is
+    /// full is skipped: the queued replies show that its node is sending heartbeats anyway.
     fn ask(&mut self, nodes: &BTreeSet<NodeId>, ask: &v1::HeartbeatReply) {
         for open in self.open.values() {
             if open.incarnation.is_some_and(|(node, _)| nodes.contains(&node)) {
@@ -106,7 +108,8 @@ impl Streams {
         }
     }
 
-    /// Sends a restart request to the incarnation with this token. Returns whether the request was queued.
+    /// Sends the restart request `renew` to the incarnation whose spawn token is `token`. Returns whether the
+    /// request was queued.
     fn request_restart(&self, token: SpawnToken, renew: &v1::HeartbeatReply) -> bool {
         let mut theirs =
             self.open.values().filter(|open| open.incarnation.is_some_and(|(_, own)| own.token == token));
@@ -175,8 +178,8 @@ impl Controller {
         }
     }
 
-    /// Asks the incarnation with this token to hand over and exit, and its supervisor to re-execute its
-    /// binary. Returns whether the request could be sent.
+    /// Asks the incarnation whose spawn token is `token` to hand over and exit, and its supervisor to
+    /// re-execute its binary. Returns whether the request could be sent.
     pub(crate) fn renew(&self, token: SpawnToken) -> bool {
         let (ttl_ms, renew) = (self.raft.state().topology().lease_ttl_ms(), token.0.to_vec().into());
         let renew = v1::HeartbeatReply { ask: true, ttl_ms, renew, ..v1::HeartbeatReply::default() };
@@ -212,8 +215,8 @@ impl Controller {
             return Err(not_leader());
         }
         if let Some(why) = self.raft.level().refuses(Level::announced(beat.last.level)) {
-            // The node is too old to hold a lease or be promoted. Reply with the reason, and keep the
-            // heartbeat only for status output.
+            // The node's software does not support the cluster's feature level, so it must not hold a lease
+            // or be promoted. Reply with the reason, and keep the heartbeat only for status output.
             let (sequence, refused_why) = (beat.last.sequence, why.clone());
             let report = Report { last: beat.last, refused: why };
             self.with_leader(mine, |leader, _| leader.reports.insert(sender.0, report));
@@ -411,8 +414,8 @@ fn taken_in(report: &v1::TakenIn) -> Result<ImportReport, BadMessage> {
     })
 }
 
-/// Returns whether a heartbeat should wake the planner: it has news, or comes from a shard whose candidates
-/// were asked for their positions.
+/// Returns whether a heartbeat should wake the planner: it differs from the node's previous one in a way that
+/// matters, or a failover of the node's shard is waiting for the members' positions.
 fn is_awaited(leader: &LeaderState, (node, shard): (NodeId, Option<ShardId>), said: &LastHeartbeat) -> bool {
     shard.is_some_and(|shard| leader.asked.contains_key(&shard))
         || leader.heartbeats.get(&node).is_none_or(|old| differs(old, said))

@@ -1,8 +1,10 @@
 //! Waits until no node can execute a command under outdated ACL users
 //! (docs/internals/decisions/0053-users-are-leased.md).
 //!
-//! The reply to a heartbeat carries the version that the leader read after the heartbeat arrived. A node
-//! trusts the users of that version for one TTL from when it sent the heartbeat. A node that does not confirm
+//! The reply to a heartbeat carries the version of the cluster state that the leader read after the heartbeat
+//! arrived. A node
+//! trusts the ACL users of that version for one lease TTL from when it sent the heartbeat. A node that does
+//! not confirm
 //! a change has therefore stopped trusting the older users one TTL after its last heartbeat before the
 //! change.
 
@@ -17,14 +19,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Status;
 
-/// How long the first change of the default user waits for all nodes.
+/// How long the first change of the `default` ACL user waits for all nodes to confirm that the cluster uses
+/// cluster-wide ACL users.
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial pause between polls. It doubles up to [`PAUSE_MAX`].
+/// The initial delay between polls. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// For each incarnation, registered or not, the arrival time of its last heartbeat and the version of the
-/// users that it reported.
+/// Tracks which nodes may still apply outdated ACL users. For each incarnation, registered or not, it records
+/// when its last heartbeat arrived, and which version of the ACL users that heartbeat reported.
 #[derive(Debug, Default)]
 pub(super) struct UserLeases {
     last_heartbeat: BTreeMap<(NodeId, Incarnation), (BootInstant, Version)>,
@@ -48,7 +51,7 @@ impl UserLeases {
         }
     }
 
-    /// Returns the registered nodes that have not reported `version` or a later one.
+    /// Returns the registered nodes that have not reported having the ACL users of `version` or a later one.
     fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
         let has = |incarnation| {
             self.last_heartbeat.get(&incarnation).is_some_and(|(_, reported)| *reported >= version)
@@ -56,8 +59,8 @@ impl UserLeases {
         topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
     }
 
-    /// Returns the nodes that may still trust users older than `version`, which this leader applied at time
-    /// `applied`.
+    /// Returns the nodes that may still apply ACL users older than `version`. `applied` is the time at which
+    /// this leader applied `version`.
     fn trusting(
         &self,
         topology: &Topology,
@@ -78,8 +81,9 @@ impl UserLeases {
 }
 
 impl Controller {
-    /// Waits until every node either has the users of `version` or refuses commands. Fails if this server
-    /// loses leadership; the sender then retries with the next leader, under the same request id.
+    /// Waits until every node either has the ACL users of `version`, or refuses commands because its older
+    /// ones have expired. Fails if this server loses leadership; the client then retries with the next
+    /// leader, under the same request id.
     pub(crate) async fn until_users_apply(&self, version: Version) -> Result<(), Status> {
         let mut applied = None;
         let awaited = |leader: &LeaderState, now: BootInstant| {
@@ -91,7 +95,8 @@ impl Controller {
             let change = (version, *applied.get_or_insert(now));
             let mut nodes = leader.users.trusting(topology, change, ttl_max, now);
             if !leader.table.grace_left(ttl_max, now).is_zero() {
-                // During the grace period, any node may still trust a reply from an earlier leader.
+                // For one lease duration after an election, any node may still use old ACL users that an
+                // earlier leader confirmed. Wait for all nodes that have not reported the new ones.
                 let behind = leader.users.behind(topology, version).into_iter();
                 nodes.extend(behind.filter(|node| topology.nodes.get(node).is_some_and(|row| !row.dead)));
             }
@@ -100,9 +105,9 @@ impl Controller {
         self.until_none(Duration::MAX, awaited).await.map(drop)
     }
 
-    /// Waits until every registered node has stored this version of the users. A node that does not know that
-    /// the cluster uses ACL users keeps serving when it is cut off, so waiting for a TTL would not restrict
-    /// its default user.
+    /// Waits until every registered node has stored the ACL users of `version`, and rejects the change after
+    /// a timeout. Waiting for one lease would not be enough: a node that has never learnt of cluster-wide ACL
+    /// users keeps serving with its own `default` user while it is cut off.
     pub(crate) async fn until_all_know_of_users(
         &self,
         version: Version,

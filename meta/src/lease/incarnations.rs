@@ -24,7 +24,7 @@ impl LeaseTable {
         self.left(|holder| holder.node == node && holder.incarnation == incarnation, ttl_max, now)
     }
 
-    /// Stops granting to an incarnation in every role, including roles that it takes later (rule
+    /// Stops granting to an incarnation for any shard and epoch, even if it is promoted later (rule
     /// `stop-granting-first`). If it may still hold a lease, returns the remaining time instead. Each
     /// successful call must be matched by a call to [`LeaseTable::resume_incarnation`].
     pub fn stop_incarnation(
@@ -42,8 +42,8 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Ends one stop of an incarnation, whose proposal was settled and applied by version `after`. If the
-    /// incarnation is still current and no other stop remains, it may get grants again.
+    /// Undoes one call of `stop_incarnation`, once the outcome of its proposal has been applied at version
+    /// `after`. If the incarnation is still current and no other such call remains, it may get grants again.
     pub fn resume_incarnation(&mut self, node: NodeId, incarnation: Incarnation, after: Version) {
         self.min_version = self.min_version.max(after);
         if let Some(count) = self.leaving.get_mut(&(node, incarnation)) {

@@ -36,8 +36,8 @@ pub const WAITING_PER_STREAM: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// The id of a round, which is one quorum-confirmed read by the meta leader. The table assigns these in
-/// order.
+/// The id of a round, in which the meta leader has a quorum confirm its leadership and then answers the
+/// waiting heartbeats. Ids are assigned in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoundId(u64);
 
@@ -124,13 +124,15 @@ pub enum Refusal {
     /// leader's.
     #[error("the shard is in epoch {0}")]
     OtherEpoch(ShardEpoch),
-    /// A promotion of the shard is under way (rule `stop-granting-first`).
+    /// Granting has stopped, because the shard is failing over or this incarnation is about to be replaced or
+    /// declared dead (rule `stop-granting-first`).
     #[error("a promotion of this shard is under way")]
     Stopped,
-    /// The round took so long that the lease would already have expired.
+    /// The quorum took so long to confirm the leader that the lease would already have expired.
     #[error("the quorum was too slow to confirm the leader")]
     Late,
-    /// The round read an older state than one that this table has already acted on.
+    /// The cluster state that was read for this heartbeat is older than one that the lease table has already
+    /// acted on.
     #[error("the leader read a stale state")]
     OldState,
     /// No quorum confirmed the leader.
@@ -158,7 +160,7 @@ pub struct Answer {
     pub verdict: Verdict,
 }
 
-/// The result of a confirmed round's read: the version of the applied state, and its lease TTL.
+/// The version and the lease TTL of the cluster state, as read after a quorum has confirmed the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Read {
     /// The version that was applied when the state was read.
@@ -179,15 +181,15 @@ struct Round {
     heartbeats: Vec<Waiting>,
 }
 
-/// The leases that one leader has granted in one term.
+/// The leases that one meta leader has granted in one term.
 ///
 /// # Invariants
 /// * A grant is recorded in `leases` before it is sent: [`LeaseTable::round_confirmed`] both records and
 ///   returns it.
-/// * No grant is issued to a holder in `stopped`, not even by a round that began before the stop (rule
-///   `stop-granting-first`).
-/// * No grant is computed from a state older than `floor`, so a stopped holder stays stopped until a state
-///   shows the outcome.
+/// * No grant is issued to a primary in `stopped`, not even for a heartbeat that arrived before the stop
+///   (rule `stop-granting-first`).
+/// * No grant is computed from a cluster state older than the version in `floor`. So a primary that was
+///   stopped for a proposal gets no grant from a state that lacks the proposal's outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LeaseTable {
     leader: LeaderId,
@@ -198,8 +200,8 @@ pub struct LeaseTable {
     rounds: u64,
     leases: BTreeMap<Holder, BootInstant>,
     stopped: BTreeSet<Holder>,
-    /// Incarnations that are about to be replaced or declared dead, each with its number of unsettled
-    /// proposals.
+    /// Incarnations that are about to be replaced or declared dead, each with the number of such proposals
+    /// whose outcome is not yet known.
     leaving: BTreeMap<(NodeId, Incarnation), u32>,
     confirmed: BTreeMap<NodeId, (Incarnation, Version)>,
     min_version: Version,
@@ -231,8 +233,8 @@ impl LeaseTable {
         self.leader
     }
 
-    /// Queues a heartbeat that was received at `now`. A duplicate keeps the first arrival time, which is safe
-    /// because the node sent it before then.
+    /// Queues a heartbeat that was received at `now`. A duplicate keeps the first arrival time. Counting the
+    /// lease from that time is safe, because the node had already sent the heartbeat by then.
     pub fn arrived(&mut self, heartbeat: Heartbeat, now: BootInstant) {
         let stream = heartbeat.stream;
         let key = (stream, heartbeat.sequence);
@@ -249,9 +251,9 @@ impl LeaseTable {
         self.waiting.retain(|key, _| key.0 != stream);
     }
 
-    /// Starts a round for all queued heartbeats. Returns `None` if there are none, or if a round is already
-    /// running. The caller must start the quorum-confirmed read *after* this call, so that the read starts
-    /// after every heartbeat has arrived.
+    /// Starts a round: takes all queued heartbeats, to be answered together once a quorum has confirmed the
+    /// leader. Returns `None` if there are none, or if a round is already running. The caller must ask the
+    /// quorum *after* this call, so that the confirmation is newer than every heartbeat.
     pub fn start_round(&mut self) -> Option<RoundId> {
         if self.running.is_some() || self.waiting.is_empty() {
             return None;
@@ -263,8 +265,8 @@ impl LeaseTable {
         Some(id)
     }
 
-    /// Answers all heartbeats of a round that a quorum has confirmed. `read` and `status_of` must reflect the
-    /// applied state as read after the confirmation.
+    /// Answers the heartbeats that `start_round` took, after a quorum has confirmed the leader. `read` and
+    /// `status_of` must reflect the cluster state as read after that confirmation.
     pub fn round_confirmed(
         &mut self,
         round: RoundId,
@@ -278,7 +280,7 @@ impl LeaseTable {
         }
         if read.version > self.min_version {
             // This visits every node, so do it only when the state has changed, not in each of up to 200
-            // rounds per second.
+            // calls per second.
             self.confirmed.retain(|node, _| status_of(*node).is_some());
         }
         self.min_version = read.version;
@@ -292,12 +294,13 @@ impl LeaseTable {
         answers
     }
 
-    /// Refuses all heartbeats of a round that no quorum confirmed.
+    /// Refuses the heartbeats that `start_round` took, because no quorum confirmed the leader.
     pub fn round_failed(&mut self, round: RoundId) -> Vec<Answer> {
         refuse_all(&self.take_round(round), Refusal::NoQuorum)
     }
 
-    /// Discards the running round without answering its heartbeats, so that the next round can start.
+    /// Discards the heartbeats that `start_round` took without answering them, so that it can be called
+    /// again.
     pub fn abandon_round(&mut self) {
         self.running = None;
     }
@@ -349,8 +352,8 @@ impl LeaseTable {
         if epoch != holder.epoch {
             return Err(Refusal::OtherEpoch(epoch));
         }
-        // Rule `stop-granting-first` also applies to a whole incarnation: one that is about to be replaced
-        // gets no grant, even in a role that it takes meanwhile.
+        // An incarnation that is about to be replaced or declared dead gets no grant for any shard or epoch,
+        // even if it is promoted meanwhile (rule `stop-granting-first`).
         if self.stopped.contains(&holder) || self.is_leaving(holder.node, holder.incarnation) {
             return Err(Refusal::Stopped);
         }
@@ -367,7 +370,8 @@ impl LeaseTable {
         }
     }
 
-    /// Removes expired leases, and stops that the state has made obsolete.
+    /// Removes expired leases, and the entries of `stopped` and `leaving` for primaries and incarnations that
+    /// have since been replaced.
     fn tidy(&mut self, status_of: &impl Fn(NodeId) -> Option<NodeStatus>, now: BootInstant) {
         self.leases.retain(|_, until| *until > now);
         let leads = |holder: &Holder| {
@@ -409,8 +413,8 @@ impl LeaseTable {
         left.max(self.grace_left(ttl_max, now))
     }
 
-    /// Returns, for each shard, when the last lease granted by this leader expires. The grace period is not
-    /// included.
+    /// Returns, for each shard, when the last lease granted by this leader expires. Leases that earlier
+    /// leaders may have granted are not included.
     #[must_use]
     pub fn held(&self) -> BTreeMap<ShardId, BootInstant> {
         let mut held = BTreeMap::new();
@@ -446,8 +450,8 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Stops granting to `holder` without waiting for its lease to expire: for example, if its exit is
-    /// proved, or it has confirmed that it stopped serving.
+    /// Stops granting to `holder` immediately. Unlike `stop`, it does not require the lease to have expired:
+    /// it is used, for example, when the primary's exit is proved or the primary has handed over.
     pub fn stop_unconditionally(&mut self, holder: Holder) {
         self.stopped.insert(holder);
     }
@@ -460,8 +464,8 @@ impl LeaseTable {
         self.min_version = self.min_version.max(after);
     }
 
-    /// Records that an outcome is applied at version `after`, while the holder stays stopped for another
-    /// reason.
+    /// Records that a proposal's outcome is applied at version `after`, so that no grant is based on an older
+    /// state. Unlike `resume`, it leaves granting stopped.
     pub fn settled_at(&mut self, after: Version) {
         self.min_version = self.min_version.max(after);
     }
@@ -472,8 +476,8 @@ impl LeaseTable {
         self.stopped.contains(holder)
     }
 
-    /// Returns the version that an incarnation has confirmed, meaning that every affected lane has been
-    /// locked since (rule `check-under-lane-lock`).
+    /// Returns the latest version that an incarnation has reported to be in force in all its lanes, so that
+    /// none of its commands still runs under an older one (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self, node: NodeId, incarnation: Incarnation) -> Version {
         let known = self.confirmed.get(&node).filter(|(reporter, _)| *reporter == incarnation);

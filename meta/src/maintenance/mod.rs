@@ -1,4 +1,5 @@
-//! The leader's periodic maintenance: raising the feature level, evicting unused nodes, and adopting settings
+//! The leader's periodic maintenance: raising the feature level, evicting unused nodes, and taking initial
+//! settings
 //! from nodes' configurations.
 //!
 //! The level is raised once every process supports the next one:
@@ -32,10 +33,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A data node that has been unreachable for this long is no longer waited for, unless it may hold data.
+/// A data node that has been unreachable for this long no longer prevents raising the feature level, unless
+/// it may hold data. If it has no shard, it may also be evicted.
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
-/// A longer gap between two passes means that the process or its machine was paused.
+/// A longer gap between two passes of the maintenance loop means that the process or its machine was
+/// suspended, and may have missed heartbeats.
 const PASS_GAP_MAX: Duration = Duration::from_secs(5);
 /// The number of rows in the node table that are kept free for new nodes.
 const SPARE_NODE_ROWS: usize = 64;
@@ -74,7 +77,8 @@ impl Census<'_> {
         self.standings(level).into_iter().filter_map(behind).collect()
     }
 
-    /// Describes the abandoned nodes that raising the level to `level` does not wait for.
+    /// Describes, for the history, the nodes that raising the feature level to `level` ignores, because they
+    /// have long been unreachable and have no copy of a shard.
     fn left_behind(&self, level: Level) -> String {
         let standings = self.standings(level).into_iter();
         let gone = standings.filter(|(_, stands)| matches!(stands, LevelSupport::Gone));
@@ -111,8 +115,8 @@ impl Census<'_> {
         self.topology.nodes.values().map(|row| (row, stands(row))).collect()
     }
 
-    /// Returns as many nodes to evict as are needed to free the spare rows: exited nodes first, and then the
-    /// longest unreachable.
+    /// Returns the nodes without a shard to evict so that `SPARE_NODE_ROWS` rows of the node table are free:
+    /// exited nodes first, and then those that have been unreachable longest.
     fn evictable(&self) -> Vec<(NodeId, Incarnation, String)> {
         let over = (self.topology.nodes.len() + SPARE_NODE_ROWS).saturating_sub(NODES_MAX);
         let heard = self.last_heartbeats();
@@ -143,12 +147,12 @@ enum LevelSupport {
     Supported,
     /// The node has been unreachable for [`ABANDONED_AFTER`] and has no copy of a shard.
     Gone,
-    /// The node holds the level back, for the given reason.
+    /// The node prevents raising the feature level, for the given reason.
     Behind(String),
 }
 
-/// Measures how long this server has been receiving heartbeats without interruption: as the leader under one
-/// id, and without being paused.
+/// Measures how long this server has been receiving heartbeats without interruption: as the leader in one
+/// term, and without its process being suspended.
 #[derive(Debug, Clone, Copy)]
 struct ListeningTimer {
     leader: Option<LeaderId>,
@@ -157,8 +161,9 @@ struct ListeningTimer {
 }
 
 impl ListeningTimer {
-    /// Returns the uninterrupted time so far. Call this in every pass *after* reading the nodes' reports, so
-    /// that a pause before that read counts as a gap in which heartbeats may have been missed.
+    /// Returns for how long heartbeats have been received without interruption. Call this in every
+    /// maintenance pass *after* reading the nodes' reports, so that a suspension of the process before that
+    /// read counts as an interruption.
     fn listening(&mut self, leader: Option<LeaderId>, now: BootInstant) -> Duration {
         if self.leader != leader || now.since(self.last_pass) > PASS_GAP_MAX {
             self.since = now;
@@ -241,8 +246,8 @@ fn batch(raft: &MetaRaft, mine: LeaderId, bodies: Vec<Body>) -> Option<Body> {
     (!commands.is_empty()).then_some(Body::Batch(commands))
 }
 
-/// Builds a command. It is based on heartbeats, so it names the leader that received them, even if another
-/// one leads by now (rule `decision-names-leader`).
+/// Builds a maintenance command. It is based on the heartbeats that leader `mine` received, so it carries
+/// that id, and is rejected if the leader has changed by now (rule `decision-names-leader`).
 fn command(raft: &MetaRaft, mine: LeaderId, body: Body) -> Command {
     let env = raft.env();
     let mut request = [0; 16];

@@ -13,11 +13,13 @@ use capstan_proto::topology::NodeRow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A new cluster reaches its feature level within this time.
+/// How long a request waits for the feature level that it needs. A new cluster reaches the newest level
+/// within this time.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(4);
 const LEVEL_POLL: Duration = Duration::from_millis(50);
 
-/// Returns one command for each reported setting that has never been set.
+/// Returns a command for each cluster-wide setting that has never been set, and for which a node reports a
+/// non-default value in its own configuration.
 pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
     let topology = state.topology();
     let mut wanted = BTreeMap::new();
@@ -37,7 +39,8 @@ pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
         }
     }
     let command = |(name, (node, value)): (&str, (NodeId, &String))| {
-        // Below feature level 6, a reset left no row, so only the history records it.
+        // Below feature level 6, resetting a setting to its default removed its row, so only the history
+        // shows that it was ever set.
         let change = format!("set {name} to ");
         let was_reset = state.history().iter().any(|event| event.what.starts_with(&change));
         Body::InitSetting {
@@ -60,7 +63,7 @@ pub(crate) async fn await_level_of(raft: &MetaRaft, name: &str) -> Result<(), Re
 /// Waits until the cluster has reached feature level `needs`, for at most [`LEVEL_TIMEOUT`].
 pub(crate) async fn await_level(raft: &MetaRaft, needs: Level) -> Result<(), Rejection> {
     let reached = async {
-        // A server that is not the leader redirects the request.
+        // Stop waiting if this server is not the leader: the request will be redirected anyway.
         while raft.level() < needs && raft.leads().is_some() {
             tokio::time::sleep(LEVEL_POLL).await;
         }

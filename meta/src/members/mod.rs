@@ -91,7 +91,8 @@ async fn set_voters(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status
     step(raft, ChangeMembers::ReplaceAllVoters(wanted), false).await
 }
 
-/// Completes a change of the voters whose leader was lost between its two steps.
+/// Completes a change of the voters that was left in Raft's joint configuration, because the leader was lost
+/// between its two steps.
 pub(crate) async fn finish(raft: &MetaRaft) -> Result<(), Status> {
     set_voters(raft, raft.voters().wanted).await
 }
@@ -151,15 +152,16 @@ async fn invite_learner(
     // Adding a learner does not change the quorum.
     step(raft, ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
     if let Err(refused) = may_join() {
-        // An earlier proposal to raise the level had an unknown outcome, and has now been committed.
+        // Check again, because an earlier proposal to raise the feature level, whose outcome was unknown, may
+        // have been committed meanwhile.
         step(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await?;
         return Err(refused);
     }
     Ok(id)
 }
 
-/// Returns an id that no member has ever had. `offered`, the id from an earlier invitation to this server, is
-/// reused if no other server has taken it.
+/// Returns a server id that no member has ever had: `wanted` if given, and an error if that was used before.
+/// Otherwise `offered`, the id from an earlier invitation to this server, is preferred if it is still unused.
 fn free_number(raft: &MetaRaft, wanted: Option<u64>, offered: u64) -> Result<u64, Status> {
     let ever = raft.machine().used_ids();
     if let Some(wanted) = wanted {
@@ -234,8 +236,8 @@ pub(crate) fn member(raft: &MetaRaft, id: u64) -> Result<MemberRow, Status> {
     row.ok_or_else(|| refuse(format!("there is no meta server {id}: see `capstan meta members`")))
 }
 
-/// Checks that the other voters can form a quorum while server `id` is down. A group of one or two never can,
-/// so there it only requires all other voters to be reachable.
+/// Checks that the other voters can form a quorum while server `id` is down. In a group of one or two they
+/// never can, so there it only requires all other voters to be reachable.
 pub(crate) async fn check_without(raft: &MetaRaft, id: u64) -> Result<(), Status> {
     let (voters, others): (Vec<_>, Vec<_>) =
         (raft.members().into_iter().filter(|row| row.voter)).partition(|row| row.id.0 == id);
@@ -259,8 +261,8 @@ fn is_local(address: &str) -> bool {
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
-/// Records a member's new address. The server there must have the member's directory: with any other, it
-/// would have forgotten its votes.
+/// Records a member's new address. The server at that address must have the member's data directory: with any
+/// other, it would have forgotten its Raft votes.
 async fn relocate(raft: &MetaRaft, id: u64, address: &str) -> Result<(), Status> {
     let member = member(raft, id)?;
     if member.node.address == address {
@@ -340,8 +342,8 @@ async fn step(raft: &MetaRaft, change: ChangeMembers<u64, MetaNode>, retain: boo
     }
 }
 
-/// Queries the status of each member in `rows`. The status is `None` if the member does not answer, or has a
-/// different directory.
+/// Queries the status of each member in `rows`. The status is `None` if the member does not answer, or if the
+/// server at its address has a different data directory.
 async fn ask_all(raft: &MetaRaft, rows: Vec<MemberRow>) -> Vec<(MemberRow, Option<v1::ServerStatus>)> {
     let asked: Vec<_> = rows
         .into_iter()
@@ -380,7 +382,8 @@ pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
     let member = |(row, status): (MemberRow, Option<v1::ServerStatus>)| {
         let reachable = status.is_some();
         let status = status.unwrap_or_default();
-        // An entry counts for a quorum only when the leader has the follower's acknowledgement.
+        // Count a follower's lag from what it has acknowledged to the leader, because only those entries
+        // count towards a quorum.
         let acknowledged =
             if raft.leads().is_some() && row.id != raft.me() { row.matched.unwrap_or(0) } else { last };
         v1::Member {

@@ -20,12 +20,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::Status;
 
-/// The pause between two searches.
+/// The delay between two searches for meta servers that have moved to other addresses.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may take to answer the request to record an address.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The flags of this server that the search needs.
+/// The command-line settings needed to find meta servers that have moved to other addresses.
 pub(crate) struct Config {
     /// This server's number in `peers`.
     pub(crate) id: u64,
@@ -35,7 +35,9 @@ pub(crate) struct Config {
     pub(crate) secret: Secret,
 }
 
-/// Runs until every member answers at its recorded address. Does nothing if `--peers` agrees with the record.
+/// Finds meta servers that have moved to the addresses in `--peers`, and has this server's new address
+/// recorded. It runs until every member answers at its recorded address, and does nothing if `--peers`
+/// matches those addresses.
 pub(crate) async fn run(raft: MetaRaft, config: Config) {
     while raft.members().is_empty() {
         tokio::time::sleep(SEARCH_INTERVAL).await;
@@ -89,8 +91,8 @@ fn disagrees(raft: &MetaRaft, config: &Config) -> bool {
     })
 }
 
-/// If `listed` has the same directory as another server in `present`, returns the announced addresses of
-/// both.
+/// Detects a copied data directory: if `listed` has the same directory id as a server in `present` with
+/// another address, returns the addresses of both.
 fn duplicate<'a>(
     present: &'a [v1::ServerStatus],
     listed: &'a v1::ServerStatus,
@@ -99,8 +101,9 @@ fn duplicate<'a>(
     Some((&other.address, &listed.address))
 }
 
-/// Finds missing members among the servers that answer at the addresses of `--peers`. The ids in that list
-/// are ignored, because `capstan machine` derives them from the order of the addresses.
+/// Adds to `found` the new address of each `missing` member that answers at an address of `--peers`. Members
+/// are recognised by their data directory, not by the ids in `--peers`, because `capstan machine` derives
+/// those from the order of the addresses.
 fn note_found(listed: &[(&str, v1::ServerStatus)], missing: &[MemberRow], found: &mut BTreeMap<u64, String>) {
     for (address, status) in listed {
         let Some(row) = missing.iter().find(|row| row.node.store.0[..] == status.store[..]) else { continue };

@@ -1,4 +1,4 @@
-//! A meta server's metrics of the cluster, from the cluster state and the nodes' heartbeats. Pure.
+//! A meta server's metrics of the cluster, from the cluster state and the nodes' heartbeats. It does no I/O.
 //!
 //! Failover counts come from shard epochs and their times from the history, so all servers agree, even after
 //! a restart.

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// The server is not ready while a disk write has been pending for this long.
 const DISK_STALL: Duration = Duration::from_secs(1);
 
-/// The source of a meta server's metrics. It exists before the server, so that the port answers while the
-/// store loads.
+/// The source of a meta server's metrics. It is created before the server, so that the metrics port answers
+/// while the server loads its Raft store.
 #[derive(Debug, Clone, Default)]
 pub struct Monitor(Arc<OnceLock<Weak<Host>>>);
 

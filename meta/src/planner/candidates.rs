@@ -101,7 +101,8 @@ pub fn why_ineligible(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Optio
     if view.current_heartbeat(row.id).is_some_and(LastHeartbeat::has_failed_disk) {
         return Some("its disk has failed");
     }
-    // The floor need not be checked: a replica that follows the primary catches up during the attempt.
+    // The shard's floor need not be checked: a replica that is synced with the primary catches up during the
+    // planned failover.
     view.current_heartbeat(row.id)?.disk?.needs_checkpoint.then_some(WRITING_CHECKPOINT)
 }
 
@@ -116,8 +117,9 @@ pub fn why_unavailable(view: &View<'_>, row: &NodeRow) -> Option<&'static str> {
     }
 }
 
-/// Returns the node to promote in a forced failover that names none. This is the best in-sync replica, or
-/// else the available member with the highest position. On a tie, a replica wins over a restarted primary.
+/// Returns the node to promote in a forced failover whose request names no candidate. This is the best
+/// in-sync replica, or else the available member with the highest position. On a tie, a replica wins over a
+/// restarted primary.
 #[must_use]
 pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     let there = |row: &&NodeRow| why_unavailable(view, row).is_none();
@@ -127,8 +129,8 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
         view.topology.nodes.get(&shard.primary).filter(|row| row.incarnation != shard.incarnation);
     let restarted = restarted.filter(there).and_then(|row| reported_position(view, row.id));
     let most = restarted.into_iter().chain(replica).max_by_key(|candidate| candidate.position);
-    // Replicas do not catch up during a forced attempt, and a running checkpoint is no reason to choose a
-    // replica with less data.
+    // Unlike a planned failover, a forced one does not let the replica catch up, so check the floor. Also
+    // accept a replica that is still writing its first checkpoint, rather than choose one with less data.
     let fit = replicas(view, shard)
         .filter(|row| matches!(why_ineligible(view, shard, row), None | Some(WRITING_CHECKPOINT)));
     let best = highest(fit.filter_map(|row| reported_position(view, row.id)))

@@ -1,4 +1,5 @@
-//! Computes the next steps towards a declared layout. Pure and level-triggered, so a new leader continues
+//! Computes the next steps towards a declared layout. It does no I/O and works from the current state alone,
+//! so a new leader continues
 //! where the previous one stopped.
 //!
 //! Every step is a command that an operator could issue, and no step can lose a key. Slots are copied,
@@ -14,7 +15,7 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::collections::BTreeSet;
 
-/// A command to propose.
+/// One step towards the declared layout: a command to propose to the meta group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     /// A description of the step, which is the same for every retry.
@@ -27,13 +28,13 @@ pub(crate) struct Step {
 pub(crate) struct NextSteps {
     /// The steps to propose now. They are independent of each other.
     pub(crate) steps: Vec<Step>,
-    /// The cluster differs from the layout.
+    /// Whether the cluster still differs from the layout.
     pub(crate) is_unfinished: bool,
     /// A problem that blocks progress and may need an operator.
     pub(crate) trouble: Option<String>,
 }
 
-/// The leader's knowledge that is not part of the `View`.
+/// What the meta leader knows for planning a layout, beyond the planner's `View`.
 pub(crate) struct LayoutFacts<'a> {
     /// Whether a node is known to hold no key.
     pub(crate) is_empty: &'a dyn Fn(&NodeRow) -> bool,
@@ -48,8 +49,8 @@ enum Wait {
     Trouble(String),
 }
 
-/// A step and the shards that it involves, or `Ok(None)` if the cluster already matches the layout in this
-/// respect.
+/// The result of checking one part of the layout: the step that is needed and the shards that it involves,
+/// `Ok(None)` if the cluster already matches, or the reason that the step must wait.
 type StepResult = Result<Option<(Step, Vec<ShardId>)>, Wait>;
 
 struct LayoutPass<'a> {
@@ -115,7 +116,8 @@ impl LayoutPass<'_> {
         (node.dead || (self.facts.is_empty)(node)).then_some(()).ok_or_else(|| self.trouble(node.id, why))
     }
 
-    /// Succeeds if `node` may discard its data.
+    /// Succeeds if `node` can be taken out of its shard, or put into another, without losing data that is
+    /// still needed.
     fn require_spare(&self, node: &NodeRow) -> Result<(), Wait> {
         let topology = self.view.topology;
         let Some(shard) = node.shard.and_then(|id| topology.shards.get(&id)) else {
@@ -179,7 +181,8 @@ impl LayoutPass<'_> {
         }
         let is_able = topology.nodes.get(&wanted.primary).is_some_and(|row| !row.is_failed())
             && !topology.drained.contains(&wanted.primary);
-        // Two shards would deadlock if the current primary of each were the declared primary of the other.
+        // Detects a declared primary that is still the primary of another shard that stays. Waiting for it
+        // could deadlock, because that shard may in turn be waiting for this shard's primary.
         let is_blocked =
             topology.led_by(wanted.primary).is_some_and(|other| self.staying.contains(&other.id))
                 && wanted.nodes().all(|node| node != shard.primary);
@@ -261,7 +264,8 @@ impl LayoutPass<'_> {
             return Ok(None);
         };
         self.require_spare(row)?;
-        // Proposed as a CLUSTER FORGET, which must name a running node as its receiver.
+        // The removal is proposed as if a client had sent CLUSTER FORGET. Such a request must name the
+        // running node that received it, and any one will do.
         let asked = nodes.values().find(|row| !row.dead).ok_or(Wait::Turn)?;
         let body = Body::Asked { node: asked.id, ask: ClusterRequest::Forget { node } };
         Ok(Some((Step { what: format!("removing {node} from its shard"), body }, vec![shard])))

@@ -1,7 +1,7 @@
 //! The planner: decides what the meta leader should propose next, from the applied state, the lease table and
 //! the nodes' heartbeats.
 //!
-//! The planner is pure. It returns decisions, and `controller` stops granting leases, checks again and
+//! The planner does no I/O. It returns decisions, and `controller` stops granting leases, checks again and
 //! proposes them (rule `stop-granting-first`). It is also level-triggered: each call examines the whole
 //! state, so nothing depends on having seen an event. The caller lists shards with an unsettled proposal in
 //! `busy`, so that no decision is made twice.
@@ -57,8 +57,8 @@ pub struct LastHeartbeat {
     pub claim: Option<(ShardId, ShardEpoch)>,
     /// The position of the newest batch in the node's log.
     pub position: Option<Position>,
-    /// Set once the node has paused its clients for this attempt and executes no more commands. The position
-    /// is the end of its log (rule `commit-ends-attempt`).
+    /// Set once the node has paused its clients for this attempt at a planned failover, and executes no more
+    /// commands. The position is the end of its log (rule `commit-ends-attempt`).
     pub handed_over: Option<(AttemptId, Position)>,
     /// Set if the node has a complete copy, taken from the primary of this shard and epoch (rule
     /// `validate-promotion`).
@@ -83,14 +83,15 @@ pub struct LastHeartbeat {
     pub imports: Vec<ImportReport>,
     /// The state of the node's WAL, or `None` if it keeps no WAL.
     pub disk: Option<disks::Disk>,
-    /// While the node's writers wait for its disk, the replicas that have already fsynced those writes.
+    /// While the node's writes are waiting for its own disk, the replicas that have already fsynced those
+    /// writes. They are candidates to replace a primary with a stalled disk.
     pub outrun_by: Vec<NodeId>,
     /// The replicas that are disconnected from this primary and have missed writes (rule `wait-for-holders`).
     pub disconnected: Vec<NodeId>,
     /// The in-sync set that the node proposes as the primary of this epoch (rule `wait-before-proposing`).
     pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
-    /// The node's progress when it was last a primary. This is the only field that is carried over to later
-    /// heartbeats and incarnations.
+    /// The log progress that the node last reported as a primary. It is the only field that is kept when a
+    /// later heartbeat, even from another incarnation, replaces this one.
     pub reached: Option<disks::PrimaryProgress>,
 }
 
@@ -116,7 +117,7 @@ pub struct PositionQuery {
 /// The planner's input: everything that a decision is based on.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The applied state, read after this leader was confirmed.
+    /// The applied cluster state, read after a quorum confirmed this leader.
     pub topology: &'a Topology,
     /// The last heartbeat of each node.
     pub heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
@@ -147,13 +148,15 @@ impl View<'_> {
     }
 }
 
-/// Returns the shard's lease holder: the incarnation that the row names as primary.
+/// Returns the shard's lease holder: the incarnation that `shard` records as its primary, with the current
+/// epoch.
 #[must_use]
 pub const fn holder(shard: &ShardRow) -> Holder {
     Holder { node: shard.primary, incarnation: shard.incarnation, shard: shard.id, epoch: shard.epoch }
 }
 
-/// A promotion to be proposed, once granting to `old` has stopped (rule `stop-granting-first`).
+/// A promotion to be proposed, once the meta leader has stopped renewing the lease of the old primary, `old`
+/// (rule `stop-granting-first`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
     /// The old primary, to which `fence` refers.
@@ -188,8 +191,8 @@ pub enum Decision {
         fence: Fence,
         candidates: Vec<NodeId>,
     },
-    /// Resume granting leases without proposing anything, because no candidate answered or the primary is
-    /// back.
+    /// Resume granting leases to the primary and abandon the failover, because no candidate reported its
+    /// position or the primary is back.
     ResumeGranting(Holder),
     /// Stop granting leases to a primary that is still running, because a forced failover waits for its lease
     /// to expire.

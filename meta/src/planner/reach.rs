@@ -21,8 +21,8 @@ pub(crate) struct Detector {
 }
 
 impl Detector {
-    /// Returns the marks that should change now. Call this several times per half node timeout, because a
-    /// longer gap counts as a stall of the leader.
+    /// Returns the decisions that mark nodes as unreachable or as reachable again. Call this several times
+    /// per half node timeout, because a longer gap between calls counts as a stall of the leader.
     pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Decision> {
         let (topology, now) = (view.topology, view.now);
         let timeout = Duration::from_millis(topology.lease_ttl_ms());

@@ -41,15 +41,17 @@ fn address_update(row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
     (row.addresses != said.addresses).then(|| update(row, NodeUpdate::Addresses(said.addresses.clone())))
 }
 
-/// Records whether a member keeps a WAL. This is proposed before [`sync_update`], so that the state lists a
-/// node as a holder before it records its copy as complete (rule `wait-for-holders`).
+/// Returns the update that records whether a member keeps a WAL, if that has changed. It is proposed before
+/// [`sync_update`], so that the cluster state lists a node as a holder before it records the node's copy as
+/// complete (rule `wait-for-holders`).
 fn wal_update(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
     let (shard, kept) = (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, said.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
 }
 
-/// Records which in-sync replicas have missed writes, as reported by their primary. Restarted replicas are
-/// skipped, because their promotion waits for the primary's disk anyway.
+/// Returns the updates that record which in-sync replicas have missed writes, as reported by their primary
+/// `row`. Restarted replicas are skipped: a failover to one of them waits in any case for the old primary to
+/// report what is on its disk.
 fn missed_writes(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Vec<Body> {
     let led = view.topology.led_by(row.id).filter(|shard| said.claim == Some((shard.id, shard.epoch)));
     let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };

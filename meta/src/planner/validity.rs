@@ -11,18 +11,21 @@ use capstan_proto::settings::VALIDITY_FACTOR;
 use capstan_proto::topology::{ShardRow, Topology};
 use std::time::Duration;
 
-/// The default of `repl-ping-replica-period`, which Redis adds to the limit.
+/// The default of `repl-ping-replica-period`. Redis adds it to the time for which a replica may have been
+/// disconnected and still be promoted.
 const PING_PERIOD: Duration = Duration::from_secs(10);
 
-/// Returns how long a replica may have been disconnected, or `None` (no limit) if the factor is 0.
+/// Returns how long a replica may have been disconnected and still be promoted automatically, or `None` (no
+/// limit) if `cluster-replica-validity-factor` is 0.
 #[must_use]
 pub fn limit(topology: &Topology) -> Option<Duration> {
     let factor = Some(topology.setting_number(VALIDITY_FACTOR)).filter(|factor| *factor != 0)?;
     Some(Duration::from_millis(topology.lease_ttl_ms().saturating_mul(factor)) + PING_PERIOD)
 }
 
-/// Returns whether `best` is too stale, and must wait for the primary or an operator. Once the primary has
-/// restarted without more data, or is declared lost, a stale copy is accepted as the best that is left.
+/// Returns whether `best` was disconnected for too long to be promoted automatically, so that the failover
+/// must wait for the primary or an operator. Once the primary has restarted without more data, or is declared
+/// lost, a stale copy is accepted as the best that is left.
 pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     limit(view.topology).is_some_and(|limit| missed_writes_for(view, shard, best) > limit)

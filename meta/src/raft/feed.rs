@@ -14,7 +14,8 @@ use tokio::sync::broadcast;
 const WINDOW_CHANGES: usize = 4096;
 /// The maximum total number of rows in the kept changes.
 const WINDOW_ROWS: usize = 64 * 1024;
-/// A library or a user counts as one extra row for every `ROW_BYTES` bytes of its size.
+/// When kept changes are counted against `WINDOW_ROWS`, a function library or an ACL user counts as one extra
+/// row for every `ROW_BYTES` bytes of its size.
 const ROW_BYTES: usize = 256;
 /// The maximum number of changes by which a live watcher may lag.
 const LIVE_CHANGES: usize = 1024;
@@ -73,7 +74,10 @@ pub struct Follow {
     pub live: broadcast::Receiver<Change>,
 }
 
-/// *Invariants:* `window` holds every change after `since`, in order; `rows` is their weight.
+/// The recent changes of the cluster state, and the channel that sends new ones to watchers.
+///
+/// *Invariants:* `window` holds every change after `since`, in order; `rows` is the sum of their
+/// `Change::weight`.
 pub(super) struct Feed {
     since: Version,
     window: VecDeque<Change>,

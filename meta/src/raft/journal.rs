@@ -72,7 +72,7 @@ impl Writer {
     }
 }
 
-/// The only way to write to the store after it is opened.
+/// The handle through which all writes to the meta server's store go, once the store is open.
 #[derive(Clone)]
 pub(super) enum Journal {
     Thread(Writer),
@@ -103,8 +103,8 @@ impl Journal {
     /// Returns the current write counters. They are always zero for a store that does not block.
     pub(super) fn progress(&self) -> WriteProgress {
         let Self::Thread(Writer { count, .. }) = self else { return WriteProgress::default() };
-        // Read this counter first, so that a write that completes in between is counted as pending, never the
-        // reverse.
+        // Read `ended` before `begun`. A write that completes in between is then counted as pending, and no
+        // write is counted as completed without being counted as begun.
         let ended = count.ended.load(Ordering::Relaxed);
         WriteProgress { pending: count.begun.load(Ordering::Relaxed).saturating_sub(ended), completed: ended }
     }

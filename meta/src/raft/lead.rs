@@ -1,7 +1,8 @@
 //! Tracks the leader of the meta group, as far as this server can know it.
 //!
 //! An openraft leader stays in state `Leader` forever when it is partitioned from its quorum. Here a leader
-//! no longer counts as one when its last quorum acknowledgement is older than an election window, because the
+//! no longer counts as one when its last quorum acknowledgement is older than the longest election timeout,
+//! because the
 //! others may have elected a new leader by then. Code must use this module, and never act on openraft's
 //! `Leader` state alone.
 
@@ -17,13 +18,14 @@ use tokio::sync::watch;
 
 /// A leader no longer counts as one if no quorum has acknowledged it for this long.
 pub const QUORUM_WINDOW: Duration = Duration::from_millis(ELECTION_MAX_MS);
-/// How often to re-evaluate leadership. openraft publishes no metrics while nothing changes.
+/// How often to re-evaluate whether this server still counts as the leader. Polling is needed because
+/// openraft publishes no metrics while nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The leadership information from openraft's latest metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Observation {
-    /// The leader of the newest committed vote.
+    /// The leader that openraft reports, or `None` if it knows of none.
     leader: Option<LeaderId>,
     /// When a quorum last acknowledged this server, if it is the leader.
     acked: Option<BootInstant>,
@@ -54,13 +56,14 @@ impl LeaderTracker {
         Self { me, clock, seen: Arc::default(), published: watch::channel(None).0, since: Arc::default() }
     }
 
-    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server leads
-    /// without a quorum's acknowledgement within [`QUORUM_WINDOW`].
+    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server is the
+    /// leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
     pub(crate) fn watch(&self) -> watch::Receiver<Option<LeaderId>> {
         self.published.subscribe()
     }
 
-    /// Returns the leader by the same rule as `watch`, evaluated at this instant.
+    /// Returns the current leader, evaluated at this instant. It is `None` if no leader is known, or if this
+    /// server is the leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
     pub(crate) fn now(&self) -> Option<LeaderId> {
         let seen = *self.seen.lock();
         effective_leader(self.me, seen, self.clock.boot())
@@ -95,7 +98,7 @@ impl LeaderTracker {
         }
     }
 
-    /// Follows openraft's metrics until openraft stops.
+    /// Keeps this tracker up to date from openraft's metrics, until openraft stops.
     pub(crate) async fn run(self, raft: Raft) {
         let mut metrics = raft.metrics();
         drop(raft);
@@ -128,9 +131,9 @@ impl LeaderTracker {
     }
 }
 
-/// Updates the observation, but only from new metrics. The metrics contain the *age* of the last quorum
-/// acknowledgement, so rereading old metrics would keep the acknowledgement looking recent for as long as
-/// openraft is blocked on a stalled disk.
+/// Returns the observation from the new metrics `word`, or `seen` unchanged if there are none. Old metrics
+/// must not be read again: they contain the *age* of the last quorum acknowledgement, which would keep
+/// looking recent for as long as openraft is blocked on a stalled disk.
 fn update_observation(
     me: MetaId,
     seen: Observation,

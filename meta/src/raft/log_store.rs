@@ -1,7 +1,7 @@
 //! Stores the Raft log, the vote and the snapshot in a [`Store`], and implements openraft's log storage
 //! traits.
 //!
-//! After startup all reads are served from memory, so no async worker waits for a disk read. Snapshots keep
+//! After startup all reads are served from memory, so no worker thread waits for a disk read. Snapshots keep
 //! the log short enough for that. Every record has a version byte. An unreadable record or a gap in the log
 //! makes startup fail.
 //!
@@ -81,7 +81,7 @@ pub struct LogStore {
     mirror: Arc<Mutex<Mirror>>,
 }
 
-/// The records other than the log that were read when the store was opened.
+/// The stored records, other than the log and the vote, that `LogStore::open` passes on to its caller.
 pub(crate) struct LoadedRecords {
     pub(crate) identity: Option<Identity>,
     pub(crate) snapshot: Option<Vec<u8>>,
@@ -255,15 +255,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // Only a hint, which lets the next start apply these entries at once. If it is lost, the leader sends
-        // the commit index again.
+        // The stored commit index is only a hint, which lets a restarted server apply the committed entries
+        // without waiting for the leader. It needs no flush: if it is lost, the leader sends it again.
         let Some(committed) = committed else { return Ok(()) };
         self.mirror.lock().committed = Some(committed);
         self.save(COMMITTED, &committed, Until::Visible).await.map_err(|error| write_failed(&error))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        // The hint is written separately from the log, so it may name entries that were lost in a crash.
+        // The commit index is stored separately from the log, so it may name entries that were lost in a
+        // crash. Cap it at the last entry.
         let mirror = self.mirror.lock();
         let last = mirror.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(mirror.purged);
         Ok(mirror.committed.min(last))

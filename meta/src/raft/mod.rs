@@ -75,8 +75,8 @@ const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 60_000;
 /// How often to check the size of the Raft log and whether the disk is stalled.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a leader waits for a successor during a handover: two election windows, plus time for the
-/// successor to catch up.
+/// How long a meta leader waits for another server to take over its leadership: twice the longest election
+/// timeout, plus time for the successor to catch up.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 1500);
 
 const _: () = assert!(
@@ -104,7 +104,7 @@ pub enum ReadError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRow {
     pub id: MetaId,
-    /// The member's address and the token of its data directory.
+    /// The member's address and the token that identifies its data directory.
     pub node: MetaNode,
     /// `true` for a voter, `false` for a learner.
     pub voter: bool,
@@ -136,7 +136,7 @@ struct Shared {
     lead: LeaderTracker,
     links: Links,
     proposals: Proposals,
-    /// See [`MetaRaft::lock_level`].
+    /// Serializes raising the feature level with joins; see [`MetaRaft::lock_level`].
     level_lock: tokio::sync::Mutex<()>,
     /// How long the disk has been stalled, in milliseconds.
     stall_ms: AtomicU64,
@@ -171,7 +171,8 @@ impl MetaRaft {
         let factory = Factory { links: links.clone(), me };
         machine.inject_bugs(env.rules);
         let state_machine = StateMachine::new(Arc::clone(&machine), &log);
-        // openraft draws its election timeout in the first poll of `new`, on this thread.
+        // openraft picks its random election timeout when `Raft::new` is first polled, on this thread, so
+        // seed its generator now.
         types::seed_rng(env.random.u64());
         let raft = Raft::new(me.id, Arc::new(config(me.id)), factory, log.clone(), state_machine).await?;
         let lead = LeaderTracker::new(MetaId(me.id), Arc::clone(&env.clock));
@@ -206,13 +207,13 @@ impl MetaRaft {
         self.submit(command).await.map(|proposed| proposed.outcome)
     }
 
-    /// Like [`MetaRaft::propose`], but also reports whether the outcome is the remembered one of an earlier
-    /// try.
+    /// Like [`MetaRaft::propose`], but also reports whether the command had already been applied, so that the
+    /// outcome is the one remembered from that earlier proposal.
     pub async fn submit(&self, command: Command) -> Result<Proposed, ProposeError> {
         let not_leader = |_| ProposeError::NotLeader { leader: self.leader_address() };
         self.leads().ok_or(()).map_err(not_leader)?;
         // Convert the command to the format of the current feature level. A command that has no such format
-        // is rejected here, and the rejection is not remembered.
+        // is rejected here. It never enters the Raft log, so a retry is evaluated afresh.
         let command = match command.for_log(self.level()) {
             Ok(command) => command,
             Err(why) => return Ok(Proposed { outcome: Outcome::Rejected(why), repeated: false }),
@@ -238,8 +239,8 @@ impl MetaRaft {
         }
     }
 
-    /// Returns the state applied on this server. This is cheap, but hold the result only briefly: the next
-    /// change must copy a state that is still held.
+    /// Returns the state applied on this server. This is cheap, but drop the result soon: while it is held,
+    /// applying the next change has to copy the state.
     #[must_use]
     pub fn state(&self) -> Arc<State> {
         self.shared.machine.state()
@@ -251,8 +252,8 @@ impl MetaRaft {
         self.shared.machine.level()
     }
 
-    /// Takes the lock that serializes raising the feature level with joins on this server, so that neither is
-    /// decided on a stale view of the other.
+    /// Takes the lock that keeps this server from raising the feature level while it handles a server's
+    /// request to join. Each of the two decisions depends on the result of the other.
     pub(crate) async fn lock_level(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.shared.level_lock.lock().await
     }
@@ -269,8 +270,8 @@ impl MetaRaft {
         self.follow(Some(self.state().version())).live
     }
 
-    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server leads
-    /// without a quorum's acknowledgement within [`QUORUM_WINDOW`].
+    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server is the
+    /// leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
     #[must_use]
     pub fn leader(&self) -> watch::Receiver<Option<LeaderId>> {
         self.shared.lead.watch()
@@ -315,7 +316,8 @@ impl MetaRaft {
         membership.nodes().map(row).collect()
     }
 
-    /// Returns the target voters of the newest membership, and whether that membership is still joint.
+    /// Returns the voters that the newest membership in the Raft log aims at, and whether the change to them
+    /// is still in progress (joint consensus).
     pub(crate) fn voters(&self) -> Voters {
         let metrics = self.metrics();
         let configs = metrics.membership_config.membership().get_joint_config();
@@ -372,7 +374,8 @@ impl MetaRaft {
         }
     }
 
-    /// Stops Raft. A leader first hands over, so that the group is not left without a leader.
+    /// Stops Raft. A leader first tries to transfer its leadership, so that the group is not left without a
+    /// leader.
     pub(crate) async fn stop(&self) {
         if self.leads().is_some()
             && tokio::time::timeout(HAND_OVER_TIMEOUT, self.hand_over(None)).await.is_err()
@@ -414,12 +417,13 @@ impl MetaRaft {
         if metrics.wait_for(level).await.is_err() {
             return;
         }
-        // A leader refuses to grant votes for one Raft lease after its own election.
+        // For one election timeout after its own election (openraft's leader lease), a leader refuses to vote
+        // for another server. Wait until that has passed.
         let (_, lease) = election_window_ms(self.shared.me.id);
         tokio::time::sleep(Duration::from_millis(lease).saturating_sub(self.shared.lead.age())).await;
-        // With 3 voters, the successor and this server form a quorum, and a leader does not protect its own
-        // lease. A larger group needs a third vote, and followers grant it only after their lease for this
-        // leader has expired.
+        // With 3 voters, the successor's vote and this server's form a quorum. A larger group needs a third
+        // vote, and followers grant it only once they have had no Raft heartbeat for an election timeout. So
+        // stop the heartbeats and wait that long.
         if count + 1 > 3 {
             self.shared.raft.runtime_config().heartbeat(false);
             tokio::time::sleep(Duration::from_millis(ELECTION_MAX_MS)).await;

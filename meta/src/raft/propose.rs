@@ -82,7 +82,8 @@ struct QueuedCommand {
     command: Command,
     /// The command's encoded size.
     bytes: usize,
-    /// `QUEUED` until the writer sets `WRITTEN` or the sender sets `ABANDONED`, whichever happens first.
+    /// Decides the race between writing the command and giving up on it. It is `QUEUED` until the writer task
+    /// sets `WRITTEN` or the proposer sets `ABANDONED`, whichever happens first.
     stage: Arc<AtomicU8>,
     answer: oneshot::Sender<Answer>,
 }
@@ -91,7 +92,8 @@ fn claim(stage: &AtomicU8, to: u8) -> bool {
     stage.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
 }
 
-/// The sending end of the queue.
+/// The handle for proposing commands: the sending end of the queue of commands that wait to be written to the
+/// Raft log.
 #[derive(Clone)]
 pub(super) struct Proposals {
     queue: mpsc::Sender<QueuedCommand>,
@@ -171,8 +173,8 @@ fn gather(
 
 /// Returns the encoded size of `command`, or an error if it is too large for the log.
 fn size(command: &Command) -> Result<usize, ProposeError> {
-    // Encoding plain data does not fail, and `Command::for_log` has already rejected commands that have no
-    // log format.
+    // An encoding error counts as too large, but cannot occur: a command is plain data, and
+    // `Command::for_log` has already rejected commands that have no log format.
     let bytes = codec::encode(0, command).map_or(usize::MAX, |bytes| bytes.len());
     match bytes <= COMMAND_BYTES_MAX {
         true => Ok(bytes),
@@ -217,7 +219,7 @@ async fn submit(
                     Ok(Err(_)) => {
                         Err(ProposeError::Unknown("the leader stopped before it was confirmed".to_owned()))
                     }
-                    // The senders have already timed out on their own.
+                    // The proposers wait no longer than `PROPOSE_TIMEOUT` either, so none is left to answer.
                     Err(_) => return,
                 };
                 match result {

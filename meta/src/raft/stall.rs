@@ -1,4 +1,4 @@
-//! Detects a stalled disk. Pure.
+//! Detects a stalled disk from the journal's write counters. It does no I/O.
 //!
 //! A stalled disk returns no error. It is recognized by its lack of progress: writes are pending, and none
 //! has completed since the previous poll.
@@ -7,7 +7,7 @@ use super::journal::WriteProgress;
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
-/// The disk's progress as of the previous poll.
+/// Detects a stalled disk, by remembering its progress as of the previous poll.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StallDetector {
     completed: u64,

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Cursor};
 use std::sync::Arc;
 
-/// The version byte of a snapshot's image and of its record in the store.
+/// The version byte of an encoded snapshot (`Image`), and of the `Record` that holds it in the store.
 const FORMAT: u8 = 1;
 
 /// The contents of a snapshot, as sent to followers and kept in the store.
@@ -38,7 +38,7 @@ struct Image {
     checksum: u32,
 }
 
-/// The record in the store: an encoded `Image` and its metadata.
+/// The stored form of a snapshot: an encoded `Image` and its metadata.
 #[derive(Serialize, Deserialize)]
 struct Record {
     meta: SnapshotMeta,
@@ -96,8 +96,8 @@ impl Machine {
         Ok(Arc::new(Self { inner: Mutex::new(inner), saving: tokio::sync::Mutex::default() }))
     }
 
-    /// Passes `rules` to `apply` if they inject a bug that affects it. Rules that a simulation merely
-    /// disables are not passed on.
+    /// For simulations: makes the state machine apply commands under `rules`, if they inject one of the two
+    /// bugs that affect it. If `rules` merely disable safety rules, the state machine keeps all its checks.
     pub(super) fn inject_bugs(&self, rules: Rules) {
         if rules.is_broken(Break::StaleReplicaPromoted) || rules.is_broken(Break::OldEpochAcknowledgement) {
             self.inner.lock().switches.rules = rules;
@@ -171,8 +171,8 @@ impl Inner {
                 let applied =
                     Arc::make_mut(&mut self.state).apply_with(self.switches, index, leader, &command);
                 let version = self.state.version();
-                // A new version is published even without changed rows, because a grant waits until the node
-                // has reached that version (rule `grant-waits-for-version`).
+                // Publish a new version even if no row changed. A node's grant waits until the node has
+                // reached a certain version, so the node must learn of it (rule `grant-waits-for-version`).
                 if version != before || !applied.rows.is_empty() {
                     self.feed.publish(Change::new(version, applied.rows));
                 }
@@ -213,8 +213,8 @@ impl StateMachine {
     }
 }
 
-/// Runs `work` on a blocking thread if the journal uses threads, and otherwise inline. Encoding or decoding a
-/// large state takes milliseconds.
+/// Runs `work`, which encodes or decodes a snapshot and can take milliseconds. It runs on a blocking thread
+/// if the journal has a writer thread, and otherwise inline.
 async fn run_blocking<T: Send + 'static>(
     journal: &Journal,
     work: impl FnOnce() -> T + Send + 'static,
@@ -251,8 +251,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let kept = CachedSnapshot { meta: meta.clone(), image: Arc::new(image) };
         let image = kept.image.to_vec();
         let _saving = self.machine.saving.lock().await;
-        // A newer snapshot may have been installed meanwhile. It must not be replaced, because the log before
-        // it is gone.
+        // A newer snapshot may have been installed meanwhile. This older one must not replace it, because the
+        // log entries between the two are gone.
         if self.machine.snapshot_is_older_than(&kept) {
             save(&self.journal, &kept).await.map_err(failed)?;
             self.machine.inner.lock().snapshot = Some(kept);

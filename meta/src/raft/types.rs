@@ -24,19 +24,12 @@ openraft::declare_raft_types!(
         AsyncRuntime = MetaRuntime
 );
 
-/// openraft's handle with our types.
 pub type Raft = openraft::Raft<TypeConfig>;
-/// openraft's log position with our types.
 pub(super) type LogId = openraft::LogId<u64>;
-/// openraft's entry with our types.
 pub(super) type Entry = openraft::Entry<TypeConfig>;
-/// openraft's vote with our types.
 pub(super) type Vote = openraft::Vote<u64>;
-/// openraft's storage error with our types.
 pub(super) type StorageError = openraft::StorageError<u64>;
-/// openraft's snapshot description with our types.
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, MetaNode>;
-/// openraft's applied membership with our types.
 pub(super) type StoredMembership = openraft::StoredMembership<u64, MetaNode>;
 
 /// A random token that identifies a meta server's data directory. A server that lost its directory gets a new
@@ -91,7 +84,7 @@ pub enum Reply {
         outcome: Outcome,
         /// The command had already been applied under the same request id.
         repeated: bool,
-        /// The `repeated` flag of each command in a batch.
+        /// For a `Body::Batch`, whether each of its commands had already been applied.
         members_repeated: Vec<bool>,
     },
 }
@@ -105,7 +98,8 @@ thread_local! {
 }
 
 /// Seeds the random numbers that openraft draws on this thread. openraft draws only once, for its election
-/// timeout at startup. The servers' election windows are disjoint, so the default seed is harmless too.
+/// timeout at startup. Even a thread that was never seeded does no harm, because the range of that timeout
+/// depends on the id of the server.
 pub(super) fn seed_rng(seed: u64) {
     CHANCE.with_borrow_mut(|chance| *chance = Some(SmallRng::seed_from_u64(seed)));
 }

@@ -2,7 +2,8 @@
 //! on its kind.
 //!
 //! The bodies of Raft messages are a version byte followed by bincode. They name the sender and the receiver
-//! by id and store token, so an empty server never answers a message meant for the member whose data
+//! by member id and by the token of the data directory, so an empty server never answers a message meant for
+//! the member whose data
 //! directory was lost. Status and invitation messages are protobuf, because servers of different releases
 //! must understand them before they are in one group.
 

@@ -15,7 +15,8 @@ use capstan_proto::rpc::v1;
 use std::time::Duration;
 use tonic::Status;
 
-/// A node counts as alive if its last heartbeat is newer than this. Spans several heartbeat intervals.
+/// `capstan lost` is refused for a node whose last heartbeat is newer than this. It spans several heartbeat
+/// intervals.
 const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
 
 /// Declares `node` lost, or returns a rejection that explains why that is not possible yet.
@@ -38,7 +39,8 @@ pub(super) async fn declare(
     let incarnation = row.incarnation;
     let drain = Body::Drain { node, what: Draining::Begins };
     if row.dead {
-        // The node is already dead, but a promotion may still be waiting for its disk.
+        // The node is already recorded as dead, but a promotion may still be waiting for the copy on its
+        // disk. So it must still be recorded as lost.
         let leader =
             raft.leads().ok_or_else(|| Status::unavailable("this server is no longer the meta leader"))?;
         let lost = command(other, Some(leader), Body::Dead { node, token: incarnation.token });

@@ -58,9 +58,9 @@ fn read(request: v1::RegisterRequest) -> Result<ParsedRegistration, Status> {
     Ok(ParsedRegistration { register, reads, group, adopted: request.adopted })
 }
 
-/// Returns the node's current row if the registration must wait for that incarnation's lease to expire. A
-/// registration that does not follow the current incarnation is rejected anyway, so it must not stop that
-/// incarnation's lease.
+/// Returns the node's current row if the registration must wait for the current incarnation's lease to
+/// expire. Waiting stops the renewal of that lease. So a registration that does not name the current
+/// incarnation as its predecessor, and will be rejected anyway, returns `None`.
 fn to_wait_for<'a>(
     register: &Register,
     present: Option<&'a NodeRow>,
@@ -90,8 +90,8 @@ impl NodesService {
         let raft = &seated.raft;
         raft.read_index().await.map_err(read_status)?;
         let state = raft.state();
-        // A node that may still be adopted gets a retryable error, because a rejected node exits and could
-        // then not be adopted.
+        // A node of another meta group that this group may still adopt gets a retryable error here. A final
+        // rejection would make the node exit, and it could then not be adopted.
         if state.is_fresh() || adopted || state.topology().nodes.contains_key(&register.node) {
             let obeys = group.map(|group| v1::Obeyed { group: group.0.to_vec().into(), adopted });
             group_fencing::check_group(&state, obeys.as_ref(), self.0.env.rules)

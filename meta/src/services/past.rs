@@ -1,4 +1,4 @@
-//! Answers queries for a past cluster state, selected by version, log index or time. Pure.
+//! Answers queries for a past cluster state, selected by version, log index or time. It does no I/O.
 
 use super::admin::event;
 use crate::state::{NotKept, State};

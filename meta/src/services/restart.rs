@@ -9,9 +9,9 @@ use capstan_proto::rpc::v1::{self, renew_request::Process};
 use capstan_proto::topology::{NodeRow, Topology};
 use tonic::Status;
 
-/// Returns why an operator may not restart this incarnation now, or `None` if it is safe. Without a WAL, the
-/// restart could destroy the last copy of a shard. The CLI fails a primary over first, but other gRPC clients
-/// may not.
+/// Returns why a caller with the `Operator` role may not restart the node with this incarnation now, or
+/// `None` if it is safe. Without a WAL, the restart could destroy the last copy of a shard. The CLI fails a
+/// primary over first, but other gRPC clients might not.
 fn why_needed(topology: &Topology, incarnation: &[u8]) -> Option<String> {
     let node = topology.nodes.values().find(|node| node.incarnation.token.0[..] == *incarnation)?;
     let shard = topology.shards.get(&node.shard?).filter(|shard| !topology.runs_of(shard.id).is_empty())?;
@@ -36,7 +36,8 @@ pub(super) async fn renew(
         return Ok(v1::RenewReply { not_now });
     }
     let run = Run { number: request.run, author: request.author };
-    // The CLI of an earlier release sends no run number, and does not reserve the run beforehand.
+    // A request without a process reserves the rolling restart for its sender. The CLI of an earlier release
+    // makes no such request and sends the run number 0, so reserve it here for that CLI too.
     if (request.process.is_none() || run.number == 0)
         && let Err(other) = controller.restarts(|restarts, now| restarts.acquire(&run, now))?
     {
@@ -53,7 +54,8 @@ pub(super) async fn renew(
                 .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             tracing::info!(author = run.author, "restarting a data node");
             if !controller.renew(incarnation) {
-                // Fail now. A deferred request could reach the node long after the caller's checks.
+                // Fail now instead of queueing the restart, which could reach the node long after the caller
+                // checked that it was safe.
                 return Ok(v1::RenewReply {
                     not_now: "the node is not connected to the meta leader".to_owned(),
                 });

@@ -23,7 +23,8 @@ pub(super) async fn settled(
     let Outcome::Done { done: Done::MigrationBegun { migration }, .. } = outcome else { return Ok(outcome) };
     let late = |_| Status::unknown(format!("migration {migration} is still under way: ask for its outcome"));
     tokio::time::timeout(MIGRATION_TIMEOUT, wait_for_end(seated, migration)).await.map_err(late)?;
-    // A leader that aborted the migration itself knows why. Otherwise the slots' owners show how it ended.
+    // If this leader aborted the migration, it knows why. Otherwise the current owners of the slots show
+    // whether the migration completed.
     let state = seated.raft.state();
     Ok(match seated.controller.why_undone(migration) {
         Some(why) => Outcome::Rejected(why),

@@ -9,7 +9,9 @@ use crate::state::{Body, Command, Outcome};
 use capstan_proto::users::{DEFAULT_USER, UserChange};
 use tonic::Status;
 
-/// Before the first change of the default user, tells every node that the cluster uses ACL users.
+/// Before the first change of the default ACL user, commits an empty change that announces the use of ACL
+/// users, and waits until every node has stored it. A node unaware of them would keep serving its
+/// unrestricted default user when cut off.
 pub(super) async fn prepare(
     seated: &GroupMember,
     judged: PreparedProposal,
@@ -35,7 +37,7 @@ pub(super) async fn prepare(
 pub(super) enum Propagation {
     NoNodes,
     LiveMembers,
-    /// Every node, except those that are refusing commands.
+    /// Every node, except those that refuse all client commands because their ACL users may be out of date.
     AllNodes,
 }
 

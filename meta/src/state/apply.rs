@@ -24,7 +24,7 @@ use capstan_proto::topology::Row;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// The maximum number of commands in one batch.
+/// The maximum number of commands in one `Body::Batch`.
 pub const BATCH_MAX: usize = 1024;
 /// The maximum length of an author's name, in bytes.
 const AUTHOR_MAX: usize = 256;
@@ -151,7 +151,8 @@ impl State {
             Body::Access(change) => access::judge(self, change, command),
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),
-            // A decoded message never contains a batch or another message.
+            // `body` is a command inside a `Body::Batch` or a decoded `Body::Message`, and neither may be
+            // nested further.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         }
     }
@@ -224,8 +225,9 @@ fn validate_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
 }
 
 fn digest_of(body: &Body) -> Digest {
-    // Encoding cannot fail, because a body is plain data without maps or floats. If it did, different bodies
-    // would get the same digest, which errs on the side of repeating a reply rather than a change.
+    // Encoding cannot fail, because a body is plain data without maps or floats. If it did fail, different
+    // bodies would get the same digest. A reused request id would then get the earlier reply, and no change
+    // would be applied twice.
     let bytes = codec::encode(0, body).unwrap_or_default();
     let mut digest = [0; 16];
     digest.copy_from_slice(&Sha256::digest(&bytes)[..16]);

@@ -20,13 +20,16 @@ pub(super) struct Change {
     pub(super) rows: Vec<Row>,
     /// The event to add to the history, if any.
     pub(super) event: Option<EventText>,
-    /// A previous lease duration that stays in force alongside the new one (rule `delay-shorter-lease`).
+    /// If the command lowers the lease duration, the old duration, for which existing leases may still run
+    /// (rule `delay-shorter-lease`).
     pub(super) lowered: Option<LoweredTtl>,
     /// The number of shards that the command creates.
     pub(super) shards_created: u32,
-    /// A note about a shard, to remember as recorded in the history.
+    /// The event that a node reported about a shard, if the command records one. It is remembered, so that a
+    /// repeated report is not added to the history again.
     pub(super) noted: Option<(ShardId, NodeEvent)>,
-    /// The new generation, if the command begins one (rule `one-meta-group`).
+    /// The new generation of the cluster state's version, if the command restores a lost meta group (rule
+    /// `one-meta-group`).
     pub(super) generation: Option<u64>,
     /// The new set of admin credentials, if it changes.
     pub(super) credentials: Option<Credentials>,
@@ -42,14 +45,15 @@ pub(super) struct EventText {
     pub(super) subject: Subject,
 }
 
-/// A lease duration that was lowered. Leases of the old duration may run for one more old duration (rule
-/// `delay-shorter-lease`).
+/// The record that the lease duration was lowered. Leases granted before the change may still run for up to
+/// the old duration (rule `delay-shorter-lease`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoweredTtl {
     /// The old lease duration.
     pub ttl_ms: u64,
-    /// The time until which old leases may run, by the proposers' wall clocks. A leader that saw the change
-    /// counts on its own clock, so it needs this only for changes from before its term.
+    /// The time until which leases of the old duration may run, by the wall clocks of the commands'
+    /// proposers. A leader uses this only for a change from before its term. It times a change that it saw on
+    /// its own clock.
     pub until: UnixMs,
 }
 

@@ -29,12 +29,12 @@ use serde::{Deserialize, Serialize};
 /// One request to change the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Makes the command idempotent: a repeated id gets the same answer and is not applied again. A new try
-    /// after a *final* answer needs a new id.
+    /// Makes the command idempotent: a repeated id gets the same answer and is not applied again. So trying
+    /// again after a *final* answer, such as a rejection, needs a new id.
     pub request: RequestId,
-    /// The author shown in the history: a user, a node, or `planner`.
+    /// The author shown in the history: an administrator, a node, or `planner`.
     pub author: String,
-    /// The proposer's wall clock.
+    /// The time of the proposal, on the proposer's wall clock.
     pub at: UnixMs,
     /// The id of the leader that made the decision, if it was based on leases or heartbeats (rule
     /// `decision-names-leader`).
@@ -52,8 +52,7 @@ pub enum Body {
     },
     /// Registers a new incarnation of a node (rule `death-needs-proof`).
     Register(Register),
-    /// Records that the incarnation with this spawn token has exited, or was declared lost (rule
-    /// `death-needs-proof`).
+    /// Records that a node's incarnation has exited, or was declared lost (rule `death-needs-proof`).
     Dead {
         node: NodeId,
         /// Identifies the incarnation. No other incarnation of the node is affected.
@@ -114,8 +113,8 @@ pub enum Body {
         /// The new value. An empty string resets the setting to its default.
         value: String,
     },
-    /// Several commands in one log entry. Each is validated separately, under its own request id. Batches
-    /// cannot be nested.
+    /// Several commands in one Raft log entry. Each is validated separately, under its own request id. A
+    /// `Batch` cannot contain another.
     Batch(Vec<Command>),
     /// Like [`Body::BeginPlanned`], but an operator consents to losing the writes that the candidate lacks.
     /// The promotion still waits until the primary has stopped serving (I4).
@@ -144,8 +143,8 @@ pub enum Body {
         /// Details added by the leader.
         evidence: String,
     },
-    /// A command encoded as protobuf, which allows new fields. The variants below, and all future ones,
-    /// appear in the log only in this form.
+    /// A command encoded as protobuf, which allows new fields. The variants marked `#[serde(skip)]`, and all
+    /// future ones, appear in the log only in this form.
     Message(Message),
     /// Raises the feature level, after every server has reported that it can read the new level.
     #[serde(skip)]
@@ -164,7 +163,8 @@ pub enum Body {
         /// The evidence, for the history.
         why: String,
     },
-    /// Like [`Body::Dead`], but from a supervisor that also reports the exit status.
+    /// Records that a node's incarnation has exited, like [`Body::Dead`], and adds the exit status that its
+    /// supervisor reported.
     #[serde(skip)]
     Exited {
         node: NodeId,
@@ -173,7 +173,7 @@ pub enum Body {
         /// Its exit code or signal, for the history.
         exit: Exit,
     },
-    /// Adopts a cluster-wide setting from a node's configuration, unless the cluster has set it before.
+    /// Sets a cluster-wide setting from a node's configuration, unless the cluster has set it before.
     #[serde(skip)]
     InitSetting {
         /// The node whose configuration contains the setting.
@@ -183,8 +183,8 @@ pub enum Body {
         /// The value. An empty string records an earlier reset to the default.
         value: String,
     },
-    /// Moves a replica to a primary that has no reachable one. Must name its leader (rule
-    /// `decision-names-leader`).
+    /// Moves a replica to a primary that has no reachable replica. The command must name the meta leader that
+    /// decided it (rule `decision-names-leader`).
     #[serde(skip)]
     MoveReplica(ReplicaMove),
     /// A CLUSTER subcommand that a client sent to a node.
@@ -241,24 +241,24 @@ pub enum NodeEvent {
     },
 }
 
-/// Registers a new incarnation of a node. It is a compare-and-set on the last incarnation, and idempotent by
-/// token (rule `death-needs-proof`).
+/// Registers a new incarnation of a node. It succeeds only if `last` is the node's current incarnation, and
+/// repeating it with the same `token` changes nothing (rule `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Register {
     pub node: NodeId,
     /// Identifies the new incarnation.
     pub token: SpawnToken,
-    /// The last incarnation that *the new incarnation itself* knows of, or `None` if it is the first. It must
-    /// come from the node's request. If the service filled it in from the current state, a delayed request of
-    /// an earlier incarnation could replace the current one.
+    /// The node's previous incarnation as *the registering process itself* knows it, or `None` if it is the
+    /// first. It must come from the node's request. If the meta server filled it in from the current state, a
+    /// delayed request of an earlier incarnation could replace the current one.
     pub last: Option<Incarnation>,
     /// The host and data directory of the new incarnation, which holds that directory's lock.
     pub place: ProcessPlace,
     pub addresses: Addresses,
-    /// `capstan_version` of the process.
+    /// The software version of the process (`capstan_version`).
     pub software: String,
-    /// The leader's statement that the lease of incarnation `last` has expired and will not be renewed. Valid
-    /// only in a command that names its leader (rule `decision-names-leader`).
+    /// The meta leader's statement that the lease of the node's previous incarnation has expired and will not
+    /// be renewed. Valid only in a command that names that leader (rule `decision-names-leader`).
     pub lease_over: Option<LeaseOver>,
 }
 
@@ -304,7 +304,7 @@ pub enum NodeUpdate {
         shard: ShardId,
         /// The epoch in which the node is the primary.
         epoch: ShardEpoch,
-        /// The new members, and the revision that they replace.
+        /// The new members, and the revision of the set that they replace.
         set: capstan_proto::in_sync::InSyncSet,
     },
 }
@@ -338,30 +338,32 @@ pub struct Promote {
     pub fence: Fence,
     /// The planned failover that this promotion completes, if any (rule `commit-ends-attempt`).
     pub attempt: Option<AttemptId>,
-    /// The justification, if any, for waiving the checks on the candidate's copy, the floor or the in-sync
-    /// set.
+    /// The justification, if any, for promoting a candidate that is not in sync, is below the floor, or is
+    /// not in the in-sync set.
     pub consent: Consent,
     /// The reason, for the history.
     pub why: String,
-    /// The last heartbeat, the source of the fence, and the candidates' positions, for the history.
+    /// For the history: the old primary's last heartbeat, how it is known to have stopped serving, and the
+    /// candidates' positions.
     pub evidence: String,
 }
 
-/// The proof that the primary's promoted incarnation will execute no more commands (I4).
+/// The proof that the old primary will execute no more commands, which every promotion needs (I4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fence {
-    /// `Dead` is committed for the incarnation, or a later incarnation has registered (rule
+    /// The old primary's exit is committed, or a later incarnation of its node has registered (rule
     /// `death-needs-proof`). `apply` verifies this.
     ProvenDead,
-    /// The lease has expired by the leader's count, and the leader no longer renews it (rule
-    /// `stop-granting-first`).
+    /// The old primary's lease has expired on the meta leader's clock, and the leader no longer renews it
+    /// (rule `stop-granting-first`).
     LeaseOver,
     /// The primary has confirmed that it paused its clients for the attempt that the command names (rule
     /// `commit-ends-attempt`). `apply` verifies that the attempt is in progress.
     HandedOver,
 }
 
-/// A justification for waiving checks of rule `validate-promotion`. Nothing waives the fence (I4).
+/// A justification for waiving checks on the candidate of a promotion (rule `validate-promotion`). The proof
+/// that the old primary has stopped is never waived (I4).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consent {
     /// No check is waived. The candidate must be in sync, and at or above the floor.

@@ -19,7 +19,8 @@ use capstan_proto::reach::Reach;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 
-/// Validates a promotion with the checks that no leader can skip (rule `validate-promotion`).
+/// Validates a promotion and returns its change. These checks run when the command is applied, so they hold
+/// whatever the meta leader decided (rule `validate-promotion`).
 pub(super) fn promote(
     state: &State,
     promote: &Promote,
@@ -60,8 +61,8 @@ pub(super) fn promote(
         epoch,
         config_epoch,
         replicas,
-        // Any attempt in progress ends, because the node that paused its clients is not the primary of the
-        // new epoch (rule `commit-ends-attempt`).
+        // End any attempt of a planned failover, because it concerned the primary of the old epoch (rule
+        // `commit-ends-attempt`).
         phase: ShardPhase::Steady,
         safety: in_sync::after_promotion(&state.topology, shard, promote, switches.rules),
         ..shard.clone()
@@ -84,9 +85,9 @@ pub(super) fn promote(
     ))
 }
 
-/// Returns the old primary's updated row, if it changes. The row records that the node was replaced without a
-/// handover, or that its successor may lack more than the tail of an asynchronous failover (rule
-/// `set-aside-only-copy`).
+/// Returns the old primary's updated row, if it changes. The row records whether the node was replaced by an
+/// automatic failover. It also records whether the successor may lack more than the last few writes, so that
+/// the node sets its keys aside before replacing them (rule `set-aside-only-copy`).
 fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
@@ -144,7 +145,7 @@ fn validate_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<
     }
 }
 
-/// Checks that the candidate is in sync and at or above the floor, unless the consent waives that (rule
+/// Checks that the candidate is in sync and at or above the floor, unless `promote.consent` waives that (rule
 /// `validate-promotion`).
 fn validate_copy(
     state: &State,

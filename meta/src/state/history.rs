@@ -14,17 +14,18 @@ pub(super) const WHY_MAX: usize = 512;
 /// The maximum length in bytes of an event's `evidence`.
 pub(super) const EVIDENCE_MAX: usize = 2048;
 
-/// The maximum total size of all events, regardless of `history-length`. Writing a larger snapshot would
-/// block the Raft log's writer thread for about as long as an election takes. Ten thousand typical events
-/// take half of it.
+/// The maximum total size in bytes of the history's events, regardless of `history-length`. The history is
+/// part of each Raft snapshot, and writing a larger one would block the Raft log's writer thread for about as
+/// long as an election takes. Ten thousand typical events take half of this size.
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
-/// One accepted change.
+/// An entry of the history: one accepted change of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The generation and log index of the event's command. The commands of a batch share one version.
+    /// The generation and log index of the event's command. The commands of a `Body::Batch` share one
+    /// version.
     pub version: Version,
-    /// The proposer's wall clock.
+    /// The time of the proposal, on the proposer's wall clock.
     pub time: UnixMs,
     /// The author of the change.
     pub who: String,

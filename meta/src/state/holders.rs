@@ -60,9 +60,9 @@ pub fn has_no_copy(
         && holders(topology, shard).into_iter().all(has_none)
 }
 
-/// Checks whether a replica may leave a shard that is not being served. A holder may leave only if another
-/// replica is up to date and can take over, or if the shard has no slots. The leader supplies reachability
-/// through `is_in_touch`.
+/// Checks whether replica `node` may leave a shard that is not being served. If it may have a copy of the
+/// data, it may leave only if the shard has no slots, or if another replica is up to date, may be promoted,
+/// and is reachable according to `is_in_touch`.
 pub(crate) fn may_leave_unserved(
     topology: &Topology,
     shard: &ShardRow,
@@ -91,9 +91,9 @@ pub(crate) fn may_leave_unserved(
 }
 
 impl State {
-    /// Returns whether to trust the report of a complete copy from a node that has seen version `seen`. A
-    /// node that was removed from its shard and added again, and has seen neither change, will still drop its
-    /// copy when it learns of the removal.
+    /// Returns whether to trust the report of a complete copy from `node`, which has seen the cluster state
+    /// up to version `seen`. A node with an outdated version may have been removed from its shard and added
+    /// again without knowing it, and would drop its copy on learning of the removal.
     #[must_use]
     pub fn believes_copy(&self, node: NodeId, seen: Version) -> bool {
         let joined = self.topology.nodes.get(&node).filter(|row| !row.whole).and_then(|row| row.shard);

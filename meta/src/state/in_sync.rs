@@ -18,8 +18,8 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
 
-/// Returns the current rows of the primary and the members of the in-sync set, even if they have restarted
-/// since.
+/// Returns the current rows of the primary and of the members of the in-sync set, including members that have
+/// restarted since they joined the set.
 pub fn members<'a>(topology: &'a Topology, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> {
     let replicas = shard.safety.in_sync.members.iter().map(|member| &member.node);
     [&shard.primary].into_iter().chain(replicas).filter_map(|id| topology.nodes.get(id))
@@ -36,8 +36,8 @@ pub fn may_succeed(topology: &Topology, shard: &ShardRow, node: NodeId, rules: R
         || members(topology, shard).all(|row| holders::is_declared_lost(topology, row))
 }
 
-/// Checks a promotion against the in-sync set (I7). A handover is exempt, because its candidate has
-/// acknowledged the primary's entire log.
+/// Checks that, in strict mode, the candidate of a promotion belongs to the in-sync set (I7). An operator's
+/// consent waives this. So does a handover, because its candidate has acknowledged the primary's entire log.
 pub(super) fn validate_promotion(
     topology: &Topology,
     shard: &ShardRow,
@@ -146,9 +146,9 @@ fn why_left(topology: &Topology, member: &Member) -> &'static str {
     }
 }
 
-/// Returns the row of a shard that changes its mode: the in-sync set is emptied, which invalidates earlier
-/// proposals (rule `mode-change-empties-set`). So a shard that has just become strict promotes no replica
-/// until its primary has added one.
+/// Returns the row of a shard that switches between asynchronous and strict mode. Its in-sync set is emptied,
+/// which invalidates earlier proposals (rule `mode-change-empties-set`). So a shard that has just become
+/// strict promotes no replica automatically until its primary has added one to the set.
 fn switched(shard: &ShardRow, rules: Rules) -> ShardRow {
     let in_sync = match rules.on(Rule::SwitchEmptiesTheSet) {
         true => shard.safety.in_sync.replaced_by([]),

@@ -33,8 +33,8 @@ pub enum InvariantViolation {
     /// A member of an in-sync set is not a replica of the shard (I7).
     #[error("the in-sync set of shard {0} names a node that is not its replica")]
     InvalidInSyncSet(ShardId),
-    /// An attempt's number was never allocated, or its candidate is not a replica (rule
-    /// `commit-ends-attempt`).
+    /// A shard's planned failover has an attempt number that was never allocated, or a candidate that is not
+    /// a replica (rule `commit-ends-attempt`).
     #[error("shard {0} is in an attempt that does not fit it")]
     InvalidAttempt(ShardId),
     /// Two shards have the same config epoch, or one exceeds the highest allocated (rule `shard-epoch-only`).
@@ -43,10 +43,10 @@ pub enum InvariantViolation {
     /// A shard's number is duplicated or was never allocated.
     #[error("the number of shard {0} is not its own")]
     NumberShared(ShardId),
-    /// A shard has epoch 0, or its row is stored under another id.
+    /// A shard has epoch 0, or its row is stored under another shard's id.
     #[error("shard {0} was never founded properly")]
     ShardUnfounded(ShardId),
-    /// A node's row is stored under another id.
+    /// A node's row is stored under another node's id.
     #[error("node {0} stands under another id")]
     NodeMisplaced(NodeId),
     /// A setting is unknown or has an invalid value.
@@ -71,7 +71,7 @@ pub enum InvariantViolation {
     /// An open slot refers to a shard that does not exist.
     #[error("slot {0} is open at or to a shard that does not exist")]
     InvalidOpenSlot(Slot),
-    /// Slots or an epoch are staged for a node that already has a shard or does not exist.
+    /// Slots or a config epoch are staged for a node that already has a shard or does not exist.
     #[error("node {0} brings something along and has a shard, or does not exist")]
     InvalidStaged(NodeId),
     /// The group's identity, a shard or a node disappeared when it was not allowed to.
@@ -86,7 +86,7 @@ pub enum InvariantViolation {
     WentBack(&'static str),
 }
 
-/// Checks that `after` may follow `before` by one log entry.
+/// Checks that the state `after` is well formed, and that one log entry could have led to it from `before`.
 pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
     well_formed(after)?;
     let (old, new) = (&before.topology, &after.topology);
@@ -102,8 +102,8 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
     for (id, was) in old.shards.iter() {
         match new.shards.get(id) {
             Some(now) => check_shard(was, now)?,
-            // A shard without slots and replicas is removed when its primary leaves. The check below ensures
-            // that no slot is lost.
+            // A shard without slots and replicas is removed when its primary leaves. That it had no slots is
+            // verified by the check of slot owners at the end of this function.
             None if was.replicas.is_empty() && new.level >= Level::THIRD => {}
             None => return Err(InvariantViolation::Vanished(format!("shard {id}"))),
         }
@@ -162,7 +162,8 @@ fn check_moving_slots(topology: &Topology) -> Result<(), InvariantViolation> {
     }
 }
 
-/// Checks one shard against I3 and the rules `shard-epoch-only` and `commit-ends-attempt`.
+/// Checks a shard's change from `was` to `now`: its epoch grows if and only if its primary changes (I3), and
+/// neither its config epoch nor its last attempt decreases (rules `shard-epoch-only`, `commit-ends-attempt`).
 fn check_shard(was: &ShardRow, now: &ShardRow) -> Result<(), InvariantViolation> {
     let same_primary = (was.primary, was.incarnation) == (now.primary, now.incarnation);
     if now.epoch < was.epoch || (now.epoch == was.epoch) != same_primary {

@@ -42,8 +42,9 @@ pub enum LayoutChange {
 }
 
 impl State {
-    /// Returns whether `layout` is the current plan's layout, so that declaring it changes nothing. Returns
-    /// `false` if the plan was stopped, or if it finished and the cluster has since been reset.
+    /// Returns whether `layout` is already declared, so that declaring it again changes nothing. Returns
+    /// `false` if its plan was stopped, or if the plan finished and no slot has an owner any more, as after a
+    /// reset of the cluster.
     #[must_use]
     pub fn has_layout(&self, layout: &Layout) -> bool {
         let plan = self.topology.layout.as_deref();
@@ -60,7 +61,8 @@ pub(crate) fn stalled(why: &str) -> Progress {
     Progress::Stalled(clip(why, WHY_MAX))
 }
 
-/// Builds the rejection of a layout. Clients receive this exact text.
+/// Builds the rejection of a layout, with the text that the client of `DFLYCLUSTER CONFIG` receives
+/// unchanged.
 pub(crate) fn refusal(why: &str) -> Rejection {
     let text = format!("Invalid cluster configuration: {why}");
     Rejection::InWords { code: "BADLAYOUT".to_owned(), redis: Some(text.clone()), text }
@@ -95,8 +97,8 @@ fn report(state: &State, number: u64, progress: &Progress) -> Change {
     Change::with_event(Done::Updated, vec![row], told)
 }
 
-/// Extends `change` to stop the active plan if an operator begins or cancels a migration. Otherwise the plan
-/// would undo the operator's change.
+/// Extends `change`, which begins or ends a migration, so that it also stops the active layout plan if it
+/// comes from an operator. Otherwise the plan would undo the operator's change.
 pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -> Change {
     if let Some(plan) = state.topology.layout.as_deref().filter(|plan| is_operator && plan.is_active()) {
         change.rows.extend(report(state, plan.number, &Progress::Stopped).rows);
@@ -107,8 +109,9 @@ pub(super) fn stopped_by(state: &State, is_operator: bool, mut change: Change) -
     change
 }
 
-/// Names the active plan as the reason in the history when the leader removes a node with the CLUSTER FORGET
-/// command.
+/// If the meta leader itself proposed `change`, names the active layout plan as its reason in the history.
+/// The leader proposes a plan's removals as CLUSTER FORGET commands, which would otherwise be recorded as
+/// such.
 pub(super) fn explained(state: &State, is_leader: bool, mut change: Change) -> Change {
     let plan = state.topology.layout.as_deref().filter(|plan| is_leader && plan.is_active());
     if let Some((plan, told)) = plan.zip(change.event.as_mut()) {
@@ -177,8 +180,8 @@ pub(crate) fn must_be_empty<'t>(topology: &'t Topology, layout: &Layout) -> Vec<
     nodes
 }
 
-/// A working copy of the state with the rows produced so far, against which the next part of the commit is
-/// validated.
+/// A working copy of the state while a layout is declared, with the rows produced so far. Each part of the
+/// declaration is validated against the result of the earlier parts.
 struct Draft {
     state: State,
     rows: Vec<Row>,
@@ -195,8 +198,8 @@ impl Draft {
         change.rows.into_iter().for_each(|row| self.put(row));
     }
 
-    /// Adds the unassigned nodes of `wanted` to `shard`, creating it if necessary. If the declared primary is
-    /// still in another shard, the new shard is created later.
+    /// Adds the nodes of `wanted` that have no shard yet to `shard`, creating it if necessary. If the
+    /// declared primary of a new shard is still in another shard, the planner creates the new shard later.
     fn join(&mut self, wanted: &LayoutShard, shard: ShardId) -> Result<(), Rejection> {
         for node in wanted.nodes() {
             let (topology, row) = (&self.state.topology, self.state.node(node)?);
@@ -277,7 +280,8 @@ fn declare(state: &State, layout: &Layout, request: RequestId, rules: Rules) -> 
 /// request id.
 fn planned_shards(topology: &Topology, layout: &Layout, request: RequestId) -> Vec<PlannedShard> {
     let planned = |(id, at): (Option<ShardId>, u32)| match id.and_then(|id| topology.shards.get(&id)) {
-        // A failover that is already in progress counts as preceding the layout.
+        // Count a failover that is already in progress as if it had finished before the layout was declared.
+        // The plan would not restore the declared primary after a later one.
         Some(row) if row.phase.planned().is_some() => PlannedShard { id: row.id, epoch: row.epoch.next() },
         Some(row) => PlannedShard { id: row.id, epoch: row.epoch },
         None => {
@@ -289,8 +293,8 @@ fn planned_shards(topology: &Topology, layout: &Layout, request: RequestId) -> V
     matched(topology, layout).into_iter().zip(0..).map(planned).collect()
 }
 
-/// Returns the nodes that `layout` does not list, among the current members and the nodes of the unfinished
-/// previous plan.
+/// Returns the nodes to remove: those that `layout` does not list, but that belong to a shard now or are
+/// listed by a previous plan that is unfinished.
 fn leaving(topology: &Topology, layout: &Layout) -> Vec<NodeId> {
     let members = topology.nodes.values().filter(|row| row.shard.is_some()).map(|row| row.id);
     let unfinished = topology.layout.iter().filter(|plan| plan.is_active());
@@ -302,8 +306,9 @@ fn leaving(topology: &Topology, layout: &Layout) -> Vec<NodeId> {
     nodes.into_iter().collect()
 }
 
-/// Returns the slots that change shard, or a rejection if any cannot move. A declared migration is listed
-/// even if its slots have already arrived, because its sender waits to see it finish.
+/// Returns the slots that must move between shards to reach `layout`, or a rejection if any cannot move. A
+/// migration that the layout declares explicitly is listed even if its slots have already arrived, because
+/// the client that declared it waits to see it finish.
 fn moves(
     topology: &Topology,
     layout: &Layout,

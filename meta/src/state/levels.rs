@@ -33,9 +33,9 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Chang
     Ok(Change::with_event(Done::Updated, vec![Row::Level(level)], told))
 }
 
-/// Returns the form in which `outcome` is remembered, or `None` if it is not remembered. From feature level 2
-/// on, a rejection is stored as its code and text, so that new reasons can be added. A `ForeignLeader`
-/// rejection is then not remembered, so that its sender can retry.
+/// Returns the form in which `outcome` is stored for retries of its request, or `None` if it is not stored.
+/// From feature level 2 on, a rejection is stored as its code and text, so that new reasons can be added. A
+/// `ForeignLeader` rejection is then not stored, so that its sender can retry with the same request id.
 pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
     match outcome {
         Outcome::Done { .. } => Some(outcome.clone()),
@@ -45,14 +45,14 @@ pub(super) fn remembered(level: Level, outcome: &Outcome) -> Option<Outcome> {
     }
 }
 
-/// Returns the history's size limit in bytes. The first release limits only the number of events, and all
-/// servers must drop the same events (I1).
+/// Returns the history's size limit in bytes. Below feature level 2 there is none: a server may run the first
+/// release, which limits only the number of events, and all servers must drop the same events (I1).
 pub(super) fn history_bytes_max(level: Level) -> usize {
     if level < Level::SECOND { usize::MAX } else { BYTES_MAX }
 }
 
-/// Builds the rejection of an undecodable message. Such a message is never written to or read from a log;
-/// this only keeps `apply` total.
+/// Builds the rejection of a protobuf command that cannot be decoded. Such a command is never written to or
+/// read from a log; this exists only so that `apply` has a result for every input.
 pub(super) fn unreadable(bad: BadMessage) -> Rejection {
     Rejection::BadField {
         field: "the command".to_owned(),
@@ -92,8 +92,8 @@ impl Body {
             body => match Message::of(&body) {
                 // The command uses the first release's format.
                 None => Ok(body),
-                // `Raise` is necessarily written before its level is in force. It is proposed only when every
-                // process can read it.
+                // `Raise` is exempt, because it is necessarily written before the level that it raises to is
+                // in force. It is proposed only when every process can read it.
                 Some(message) if message.needs() > level && !matches!(body, Self::Raise { .. }) => {
                     Err(Rejection::LevelTooLow { needs: message.needs(), level })
                 }

@@ -41,8 +41,8 @@ fn rejection(conflict: &Conflict) -> Rejection {
     Rejection::InWords { code: code.to_owned(), redis: Some(text.clone()), text }
 }
 
-/// Returns the row that undoes a change to the library `name`, without its code. A few large libraries would
-/// otherwise displace all stored past states.
+/// Returns the row for the undo log that reverses a change to the function library `name`. The row omits the
+/// library's code, because a few large libraries would otherwise fill the undo log.
 pub(super) fn undo_row(before: &Topology, name: &str) -> Row {
     let Some(library) = before.libraries.get(name) else { return Row::LibraryGone(name.to_owned()) };
     let named = |function: &Function| Function { description: None, ..function.clone() };

@@ -38,7 +38,8 @@ impl TryFrom<(Level, Vec<u8>)> for Message {
 }
 
 impl Message {
-    /// Encodes `body`, or returns `None` if it has only the first release's format.
+    /// Encodes `body` as protobuf, or returns `None` if this kind of command is only written in the first
+    /// release's bincode format.
     pub(super) fn of(body: &Body) -> Option<Self> {
         let (needs, deed) = to_protobuf(body)?;
         Some(Self { needs, deed: v1::Deed { deed: Some(deed) }.encode_to_vec() })

@@ -43,10 +43,11 @@ pub enum MigrationOutcome {
     Completed {
         /// The epoch in which the source stopped serving the slots (rule `owner-stops-first`).
         source: ShardEpoch,
-        /// The epoch in which the target has the slots' data, or `None` if there is no target.
+        /// The epoch of the target shard in which its primary reported having the slots' data, or `None` if
+        /// there is no target.
         target: Option<ShardEpoch>,
-        /// The position from which the target's log has all the data. No member below it may be promoted
-        /// (rule `target-has-all-data`).
+        /// The position from which the target's log has all the migrated data. A member whose log ends before
+        /// it may not be promoted (rule `target-has-all-data`).
         floor: Option<Position>,
         /// The evidence, for the history.
         evidence: String,
@@ -179,14 +180,15 @@ fn versions(versions: &SlotVersions, migration: &Migration, end: &MigrationOutco
         (MigrationOutcome::Aborted { .. }, MigrationKind::Copied, Some(target)) => {
             SlotVersions::release(target, slots, number)
         }
-        // No release: keys that were left behind, or moved one by one, exist nowhere else.
+        // Record no release, so that no node frees keys. Keys that stay at the source, or were moved one by
+        // one before an abort, exist nowhere else.
         (MigrationOutcome::Completed { .. }, MigrationKind::Left, _)
         | (MigrationOutcome::Aborted { .. }, MigrationKind::Emptied | MigrationKind::Left, _)
         | (_, _, None) => Vec::new(),
     }
 }
 
-/// Returns the prefix of the history event for a completed migration.
+/// Returns the text with which the history event of a completed migration begins.
 pub(super) fn ended(source: &ShardRow, attempt: AttemptId) -> String {
     format!("ended migration {attempt} of shard {}: ", source.number)
 }
@@ -212,8 +214,9 @@ fn arrived(
     let owner = migration.target;
     let given = migration.slots.iter().map(|run| SlotRun { first: run.first, last: run.last, owner });
     let mut rows: Vec<Row> = given.map(Row::Slots).collect();
-    // A slot stays open at a third shard, because that shard still has keys in it. Releases below feature
-    // level 6 close it everywhere.
+    // Close the slots' MIGRATING and IMPORTING marks at the source and the target. A mark at a third shard
+    // stays, because that shard still has keys in the slot. Below feature level 6 all marks are closed, as
+    // older releases do.
     let closes =
         |shard| state.topology.level < Level::SIXTH || shard == migration.id.source || Some(shard) == owner;
     let marks =
@@ -226,7 +229,8 @@ fn arrived(
     rows
 }
 
-/// Returns the rows that close every slot that is open at, to or from the removed shard `gone`.
+/// Returns the rows that clear the MIGRATING and IMPORTING marks that the removed shard `gone` has, or that
+/// name it.
 pub(super) fn marks_to(state: &State, gone: ShardId) -> impl Iterator<Item = Row> {
     let leads = move |mark: &Mark| match mark {
         Mark::Migrating { to: shard } | Mark::Importing { from: shard } => *shard == gone,

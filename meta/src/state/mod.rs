@@ -78,8 +78,8 @@ use touched::GrantVersions;
 
 /// The maximum number of data nodes registered with one meta group.
 pub const NODES_MAX: usize = 2000;
-/// The directory id recorded for an incarnation that was declared lost (from feature level 5 on). No
-/// promotion waits for its data.
+/// The value that replaces the id of a node's data directory when the node is declared lost (from feature
+/// level 5 on). No promotion waits for the data of such a node.
 pub(crate) const DIR_LOST: (u64, u64) = (0, u64::MAX);
 /// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: usize = 1000;
@@ -169,21 +169,21 @@ impl State {
         &self.history
     }
 
-    /// Returns whether this note from `node` is already in the history.
+    /// Returns whether the event `what`, reported by `node`, is already recorded in the history.
     #[must_use]
     pub fn is_noted(&self, shard: ShardId, node: NodeId, what: NodeEvent) -> bool {
         notes::is_noted(self, shard, node, what)
     }
 
-    /// Returns the outcome of a request, if it is still remembered. A batch has no outcome of its own, so
-    /// look up its members.
+    /// Returns the outcome of a request, if it is still remembered. A `Body::Batch` has no outcome of its
+    /// own, so look up the commands in it.
     #[must_use]
     pub fn outcome_of(&self, request: &RequestId) -> Option<&Outcome> {
         self.requests.find(request).map(|finished| &finished.outcome)
     }
 
-    /// Returns the most recently lowered lease duration, and the version at which the duration was last set
-    /// (rule `delay-shorter-lease`).
+    /// If the lease duration was ever lowered, returns the previous, longer duration, and the version at
+    /// which the duration was last set (rule `delay-shorter-lease`).
     #[must_use]
     pub fn lowered_ttl(&self) -> Option<(LoweredTtl, Version)> {
         Some((self.lowered?, self.touched.ttl()))

@@ -16,8 +16,9 @@ use capstan_proto::level::Level;
 use capstan_proto::topology::ShardRow;
 use std::collections::BTreeMap;
 
-/// For each shard, the last epoch whose first command was recorded, and the last attempt whose pause was
-/// recorded.
+/// Records which events reported by nodes are already in the history. For each shard: the last epoch for
+/// which the primary's first served command was recorded, and the last attempt for which the pause of clients
+/// was recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Notes(pub(super) BTreeMap<ShardId, (ShardEpoch, AttemptId)>);
 
@@ -39,7 +40,7 @@ impl Notes {
     }
 }
 
-/// Adds a note to the history unless it is already there. Changes no rows.
+/// Adds the event `what`, reported by `node`, to the history unless it is already there. Changes no rows.
 pub(super) fn note(
     state: &State,
     shard: ShardId,
@@ -67,7 +68,7 @@ pub(super) fn note(
     Ok(Change { noted, ..Change::with_event(Done::Noted, Vec::new(), told) })
 }
 
-/// Returns whether the note has already been recorded.
+/// Returns whether the event `what`, reported by `node`, has already been recorded in the history.
 pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: NodeEvent) -> bool {
     let Ok(row) = state.shard(shard) else { return false };
     if state.topology.level >= Level::SECOND {
@@ -77,8 +78,9 @@ pub(super) fn is_noted(state: &State, shard: ShardId, node: NodeId, what: NodeEv
     state.history.iter().rev().any(|event| event.subject.shard == Some(shard) && event.what == text)
 }
 
-/// Returns whether this is the unrecorded pause of a migration whose end is in the history. Migrations can
-/// end in any order, so a later attempt may have been recorded first.
+/// Returns whether `what` reports the pause of a migration whose end is in the history but whose pause is
+/// not. `Notes` alone would miss this case: it keeps only the highest recorded attempt, and migrations can
+/// end in any order.
 fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: NodeEvent) -> bool {
     let NodeEvent::Held { attempt, .. } = what else { return false };
     let (ended, held) = (super::migrations::ended(shard, attempt), text(shard, node, what));
@@ -87,8 +89,8 @@ fn was_overtaken(state: &State, shard: &ShardRow, node: NodeId, what: NodeEvent)
         && told.find(|what| **what == held || what.starts_with(&ended)).is_some_and(|what| *what != held)
 }
 
-/// Returns the text of a note. Do not change the wording: below feature level 2 it identifies duplicates, and
-/// every release that reads a log must get the same result (I1).
+/// Returns the history text for an event that a node reported. Do not change the wording: below feature level
+/// 2 it identifies duplicates, and every release that reads a log must get the same result (I1).
 fn text(shard: &ShardRow, node: NodeId, what: NodeEvent) -> String {
     let number = shard.number;
     match what {

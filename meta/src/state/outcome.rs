@@ -36,7 +36,7 @@ pub enum Outcome {
 /// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// The group has its identity.
+    /// The meta group is founded, and has its id.
     Founded { group: GroupId },
     /// The incarnation is registered.
     Registered { incarnation: Incarnation },
@@ -72,14 +72,14 @@ pub enum Done {
     SettingStored {
         /// The stored value, in canonical form.
         value: String,
-        /// The requested value, if it had to be clamped.
+        /// The requested value, if it was out of bounds and the nearest allowed value was stored instead.
         clamped_from: Option<String>,
     },
-    /// The outcome of each command in the batch, in order.
+    /// The outcome of each command in a `Body::Batch`, in order.
     Batch(Vec<Outcome>),
     /// The node's drain has begun or ended.
     Drained,
-    /// The note is in the history.
+    /// The event that a node reported is in the history.
     Noted,
     /// A migration has begun. Its slots have not changed owner yet.
     #[serde(skip)]

@@ -21,18 +21,18 @@ use std::sync::Arc;
 /// The maximum total size of the undo log. A node's row takes about 250 bytes, so ten thousand typical
 /// changes fit.
 const BYTES_MAX: usize = 4 << 20;
-/// The approximate size of a step without its rows.
+/// The approximate size in bytes of an `UndoStep` without its rows.
 const STEP_BYTES: usize = 32;
 
-/// Why a version cannot be shown.
+/// Why the cluster state cannot be shown as it was at a requested version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotKept {
-    /// The requested version is older than this one, the oldest that is kept.
+    /// The requested version is too old. Contains the oldest version that is kept.
     #[error(
         "the oldest version that is kept is {0}: the past reaches back as far as the history (`history-length`), and not before feature level 4"
     )]
     Before(Version),
-    /// The requested version is newer than this one, the latest.
+    /// The requested version does not exist yet. Contains the latest version.
     #[error("the cluster has only reached version {0}: see `capstan history`")]
     After(Version),
     /// The undo log cannot be decoded.
@@ -44,12 +44,15 @@ pub enum NotKept {
 #[derive(Debug, PartialEq, Eq)]
 struct UndoStep {
     from: Version,
-    /// Equal to `from` if an earlier command of the same batch also changed rows.
+    /// The version before the command. Equal to `from` if an earlier command of the same `Body::Batch` also
+    /// changed rows.
     to: Version,
     /// An encoded [`v1::Rows`].
     rows: Bytes,
 }
 
+/// The undo log of the topology, from which its past versions are rebuilt.
+///
 /// *Invariants:* `steps` is ordered oldest first and has no gap up to the current version; `bytes` is their
 /// total size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -110,7 +113,8 @@ impl State {
     /// the last change up to then.
     pub fn topology_at(&self, version: Version) -> Result<Topology, NotKept> {
         let oldest = self.past.steps.front().map_or(self.version(), |step| step.to);
-        // Not every event changes the topology.
+        // Not every event changes the topology, so the newest event may have a later version than the
+        // topology.
         let newest = self
             .history
             .iter()
@@ -172,7 +176,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Level(_) => vec![Row::Level(before.level)],
         Row::Library(library) => vec![super::libraries::undo_row(before, &library.name)],
         Row::LibraryGone(name) => vec![super::libraries::undo_row(before, name)],
-        // The undo log stores no password hashes, so a past topology shows the current users.
+        // The undo log stores no password hashes, so a past topology shows the current ACL users.
         Row::User(_) => vec![Row::User(capstan_proto::users::UserRow::Stage(before.users.stage()))],
         Row::Migration(row) => vec![migration(row.id)],
         Row::MigrationGone(id) => vec![migration(*id)],
@@ -185,7 +189,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
     }
 }
 
-/// Returns the owners of the slots in `within`, as the fewest possible runs.
+/// Returns the owners of the slots in `within`, as the fewest possible ranges of consecutive slots.
 fn owners(topology: &Topology, within: &SlotRun) -> Vec<SlotRun> {
     let mut runs: Vec<SlotRun> = Vec::new();
     for slot in (within.first.number()..=within.last.number()).filter_map(Slot::new) {

@@ -35,7 +35,7 @@ pub(super) fn begin(
 }
 
 /// Begins a forced failover (rule `commit-ends-attempt`). The operator consents only to losing the writes
-/// that the candidate lacks; the fence is still required (I4).
+/// that the candidate lacks. The promotion still needs proof that the old primary has stopped (I4).
 pub(super) fn begin_forced(
     state: &State,
     shard: ShardId,
@@ -109,9 +109,9 @@ pub(super) fn end(state: &State, shard: ShardId, attempt: AttemptId, why: &str) 
     }
 }
 
-/// If the restarted node is the candidate of an attempt, returns that attempt and the shard's row with the
-/// attempt aborted. The candidate was chosen for the data of its previous incarnation, which the new one may
-/// lack.
+/// If the restarted node is the candidate of a planned failover, returns that failover's attempt and the
+/// shard's row with the attempt aborted. The candidate was chosen for the data of its previous incarnation,
+/// which the new one may lack.
 pub(super) fn end_of_candidate(state: &State, next_incarnation: &NodeRow) -> Option<(AttemptId, ShardRow)> {
     let shard = state.topology.shards.get(&next_incarnation.shard?)?;
     let (attempt, candidate) = shard.phase.planned()?;

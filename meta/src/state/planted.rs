@@ -17,7 +17,8 @@ pub struct Switches {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Bug {
-    /// `Promote` does not compare the shard epoch and counts on from the one in the command (breaks I3).
+    /// `Promote` is accepted whatever shard epoch it expects, and the new epoch is the expected one plus one
+    /// (breaks I3).
     StaleEpochAccepted = 1,
     /// `AddSlots` does not check whether a slot has an owner (breaks I2).
     OwnedSlotTaken = 2,

@@ -31,13 +31,13 @@ pub enum Rejection {
     /// The request id was already used for a different command.
     #[error("this request id was used for another command before: use a new id")]
     RequestIdReused,
-    /// The batch is empty, has too many commands, or contains another batch.
+    /// A `Body::Batch` is empty, has too many commands, or contains another `Body::Batch`.
     #[error("a batch holds 1 to {most} commands and no other batch: send it in parts")]
     BadBatch {
-        /// The maximum number of commands in a batch.
+        /// The maximum number of commands in a `Body::Batch`.
         most: u32,
     },
-    /// The command came before `Found`, which must be the first.
+    /// The meta group has not been founded yet: `Body::Found` must be its first command.
     #[error("the meta group has no identity yet: wait until its founding is committed, then send it again")]
     NotFounded,
     /// The meta group has already been founded.
@@ -89,7 +89,7 @@ pub enum Rejection {
         "node {node} may still be running as incarnation {current}: its exit is not confirmed, so wait until its lease has expired and register again"
     )]
     MustWait { node: NodeId, current: Incarnation },
-    /// The node names an earlier incarnation, but is unknown to this meta group.
+    /// A registering node names an earlier incarnation of itself, but this meta group does not know the node.
     #[error(
         "node {node} names an earlier incarnation {given} that this meta group does not know: does the directory belong to another cluster?"
     )]
@@ -212,7 +212,8 @@ pub enum Rejection {
         "the primary {primary} of shard {shard} is unavailable and cannot hand over: wait for the failover, or force it (`capstan failover --force`)"
     )]
     PrimaryAway { shard: ShardId, primary: NodeId },
-    /// An earlier rejection, in the text form in which it is stored.
+    /// A rejection given as its code and message. Rejections are stored in this form, and those that have no
+    /// variant of their own are created in it.
     #[error("{text}")]
     #[serde(skip)]
     InWords {
@@ -232,7 +233,8 @@ pub enum Rejection {
         /// The cluster's current feature level.
         level: Level,
     },
-    /// The primary is running a long command, so a planned failover would pause its clients in vain.
+    /// The primary is running a long command. It could not hand over in time, so a planned failover would
+    /// pause its clients in vain.
     #[error(
         "the primary {primary} of shard {shard} has been in one command for {ms} ms, and hands over when that is done: try again (`capstan nodes` names the command)"
     )]
@@ -243,8 +245,8 @@ pub enum Rejection {
         /// How long the command has been running, in milliseconds.
         ms: u64,
     },
-    /// A replica migration was rejected because the state has changed since the decision. Contains the
-    /// reason.
+    /// The move of a replica to another shard was rejected, because the state has changed since it was
+    /// decided. Contains the reason.
     #[error("the replica stays where it is, since {0}: read the state and decide again")]
     #[serde(skip)]
     ReplicaStays(String),
@@ -252,7 +254,7 @@ pub enum Rejection {
     #[error("node {node} is not a primary: send this to one (`capstan nodes`)")]
     #[serde(skip)]
     NotPrimary { node: NodeId },
-    /// A node that has not joined yet has already claimed the slot.
+    /// The slot is already staged for a node that has not joined a shard yet.
     #[error("Slot {slot} is already busy: node {node} has claimed it and will own it when it joins")]
     #[serde(skip)]
     SlotStaged { slot: Slot, node: NodeId },
@@ -298,7 +300,8 @@ pub enum Rejection {
     #[error("migration {migration} was undone: {why}")]
     #[serde(skip)]
     Undone { migration: MigrationId, why: String },
-    /// Neither of the two nodes that are to meet belongs to the cluster.
+    /// CLUSTER MEET names two nodes of which neither belongs to a shard, although the cluster already has
+    /// shards.
     #[error(
         "neither node {asked} nor node {peer} belongs to the cluster of this meta group: let each meet a member of it"
     )]

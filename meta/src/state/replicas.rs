@@ -17,7 +17,8 @@ use capstan_proto::rpc::v1;
 use capstan_proto::settings::{MIGRATION_BARRIER, MIN_REPLICAS_TO_WRITE, REPLICA_MIGRATION};
 use capstan_proto::topology::{NodeRow, ShardPhase, ShardRow, Topology};
 
-/// A command that moves a replica to another shard. Incarnations are identified by their tokens.
+/// A command that moves a replica to another shard. The lists of replicas identify each one by the
+/// `SpawnToken` of its incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaMove {
     /// The replica to move.
@@ -127,9 +128,9 @@ pub(crate) fn can_spare(
         && !topology.drained.contains(&shard.primary)
 }
 
-/// Returns how many replicas `shard` must keep: the migration barrier or the number that writes need,
-/// whichever is higher. Always at least one, since a shard that gave away its last replica would be the next
-/// to need one.
+/// Returns how many replicas `shard` must keep when it gives one away: `cluster-migration-barrier` or the
+/// number that writes need, whichever is higher. Always at least one, since a shard that gave away its last
+/// replica would be the next to need one.
 fn replicas_to_keep(topology: &Topology, shard: &ShardRow) -> u64 {
     let for_writes = topology.setting_number(MIN_REPLICAS_TO_WRITE).max(topology.min_in_sync(shard));
     topology.setting_number(MIGRATION_BARRIER).max(for_writes).max(1)

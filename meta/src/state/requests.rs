@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The number of outcomes that are kept.
+/// The number of finished requests whose outcomes are kept, to answer retries.
 pub const REQUESTS_KEPT: u32 = 10_000;
 
 /// The first half of the SHA-256 of a command's body. Detects a request id that is reused for a different
@@ -28,8 +28,8 @@ pub(super) struct FinishedRequest {
 
 /// The most recent finished requests.
 ///
-/// *Invariants:* `index` maps the id of each entry of `ring` to `first + position`, and has no other entries;
-/// `ring` is no longer than `capacity`, which is not 0.
+/// *Invariants:* `index` maps the id of each entry of `ring` to `first` plus the entry's offset in `ring`,
+/// and has no other entries; `ring` is no longer than `capacity`, which is not 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Kept", into = "Kept")]
 pub(super) struct Requests {

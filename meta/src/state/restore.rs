@@ -18,8 +18,9 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
 
-/// How far epochs and attempt ids jump in a restore. It exceeds any plausible number of unobserved promotions
-/// (one a second for eleven days), and is round so that the old value stays recognizable.
+/// How far epochs and attempt ids jump when the state of a lost meta group is restored. It exceeds any
+/// plausible number of promotions that the lost group made after that state (one a second for eleven days),
+/// and is round so that the old value stays recognizable.
 pub(crate) const EPOCH_JUMP: u64 = 1_000_000;
 
 /// A command that restores the state of a lost meta group.
@@ -32,8 +33,8 @@ pub struct Restore {
 }
 
 impl State {
-    /// Returns whether a restore would overwrite nothing. Nodes without a shard may be registered, and are
-    /// kept.
+    /// Returns whether this meta group has never had a shard or a restore, so that restoring a lost group's
+    /// state would overwrite nothing. Nodes without a shard may be registered, and a restore keeps them.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.shards_founded == 0 && self.version().generation == 0
@@ -79,7 +80,8 @@ fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
             config_epoch: ConfigEpoch(beyond(shard.config_epoch.0)),
             last_attempt: AttemptId(beyond(shard.last_attempt.0)),
             phase: ShardPhase::Steady,
-            // A member may have left the in-sync set unobserved. The primary proposes the members again.
+            // Empty the in-sync set, because the lost group may have removed a member after this state. The
+            // primary proposes the members again.
             safety: Safety { in_sync: InSyncSet::default(), ..shard.safety },
             ..shard.clone()
         }));

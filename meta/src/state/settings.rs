@@ -57,8 +57,9 @@ pub(super) fn set_setting(
         evidence: String::new(),
         subject: Subject::default(),
     };
-    // An empty value removes the row. From level 6 on, a reset keeps the row, so that no node's configuration
-    // can override the reset.
+    // A setting at its default is normally stored as an empty value, which removes its row. From feature
+    // level 6 on, a reset keeps the row: without one the setting would count as never set, and a node's
+    // configuration could override the reset.
     let keeps_default = state.topology.level >= Level::SIXTH && !is_mark(setting.name);
     let is_kept = accepted.value != setting.default || keeps_default;
     let kept = if is_kept { accepted.value.clone() } else { String::new() };
@@ -100,7 +101,8 @@ pub(super) fn init_setting(
 /// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl` is not lower (rule
 /// `delay-shorter-lease`).
 ///
-/// If an earlier lowering is still in force, the result has the longer duration and the later end of the two.
+/// If the duration was lowered before and that older duration is still in force, the result has the longer
+/// duration and the later end of the two.
 fn lowered_ttl(state: &State, new_ttl: &str, now: UnixMs) -> Option<LoweredTtl> {
     let ttl_ms = state.topology.lease_ttl_ms();
     if new_ttl.parse::<u64>().is_ok_and(|fresh| fresh >= ttl_ms) {

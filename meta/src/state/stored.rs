@@ -175,7 +175,7 @@ fn done_to_wire(done: &Done) -> Option<Wire> {
         Done::EpochBumped { epoch, higher } => {
             Wire::EpochBumped(v1::BumpedEpoch { epoch: epoch.0, higher: *higher })
         }
-        // Only the commands in a batch are recorded, not the batch itself.
+        // Outcomes are stored only for the commands in a `Body::Batch`, not for the batch itself.
         Done::Batch(_) => return None,
     })
 }

@@ -24,6 +24,9 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// For each shard, the version of the last change to what its primary may serve. A primary must have reached
+/// that version to use a grant.
+///
 /// *Invariant:* neither what a shard's primary may serve nor the lease duration has changed after the version
 /// recorded for it.
 #[derive(Debug, Clone, Default)]
@@ -33,8 +36,8 @@ pub(super) struct GrantVersions {
     shards: BTreeMap<ShardId, Version>,
 }
 
-/// Always equal: the contents depend on where the replay of the log began, so they may differ between equal
-/// states.
+/// Any two values are equal, so that comparing states ignores this table. Its contents depend on where the
+/// replay of the log began, so they may differ between equal states.
 impl PartialEq for GrantVersions {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -91,7 +94,8 @@ pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Library(_)
         | Row::LibraryGone(_)
         | Row::User(_)
-        // The owner keeps the slots until they move, and must confirm that first.
+        // A migration row changes nothing that a primary may serve: the owner keeps the slots until they
+        // move, and they move only after it has confirmed that it stopped serving them.
         | Row::Migration(_)
         | Row::MigrationGone(_)
         | Row::Staged { .. } => Vec::new(),

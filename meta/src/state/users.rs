@@ -11,7 +11,8 @@ use capstan_proto::users::{Conflict, OUTDATED, UserChange, UserRow};
 
 pub(super) fn judge(state: &State, change: &UserChange) -> Result<Change, Rejection> {
     let before = &state.topology.users;
-    // A deletion raises the version, so a user that is created again gets another serial.
+    // A new ACL user's serial number is derived from the state's version. A deletion raises the version, so a
+    // user that is deleted and created again gets a different serial.
     let version = state.version();
     let serial = (version.generation << 48).wrapping_add(version.index).max(1);
     let rows = before.judge(change, serial).map_err(|conflict| rejection(&conflict))?;

@@ -1,15 +1,16 @@
-//! The commands and categories that rules can name. The command table fills it, so rules cover every row.
+//! The commands and categories that ACL rules can name. They are taken from the command table, so rules cover
+//! every command.
 
 use std::collections::BTreeMap;
 
 /// One row of the command table.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// `get`, or `client|kill`.
+    /// The command's name, such as `get`, or `client|kill` for a subcommand.
     pub name: String,
     /// Its categories, each with a leading `@`.
     pub categories: Vec<&'static str>,
-    /// The number of its subcommands, which follow it.
+    /// The number of the command's subcommands, whose entries directly follow this one in the `Catalog`.
     pub subcommands: usize,
 }
 

@@ -13,7 +13,7 @@ use capstan_proto::users::{self, Stage, Users};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The name of the file with the cluster's users.
+/// The name of the file in the data directory that holds the cluster's ACL users.
 const USERS_FILE: &str = "users";
 
 impl Acl {
@@ -48,8 +48,9 @@ impl Acl {
         }
     }
 
-    /// Installs the configured users, and then any cluster users saved by an earlier run, which take
-    /// precedence. Runs before the first client is accepted. An error explains why the node cannot start.
+    /// Installs the ACL users from the configuration, and then any cluster-wide users that the node saved
+    /// before it restarted, which take precedence. Runs before the first client is accepted. An error
+    /// explains why the node cannot start.
     pub fn start(&self) -> Result<(), String> {
         let (config, lines) = (&self.engine.config, self.engine.config.text(Key::User));
         let configured = match self.file() {
@@ -61,7 +62,7 @@ impl Acl {
         };
         if !configured.is_empty() {
             self.change(|table| table.with_users(table.add_default_user(configured.clone(), &self.catalog)));
-            // This is the only place that sets `configured`.
+            // This cannot fail, because no other code sets `configured`.
             let _ = self.configured.set(configured);
         }
         if !config.listens_on_loopback_only() && self.table().default.accepts(None) {
@@ -94,9 +95,9 @@ impl Acl {
         }
     }
 
-    /// Checks the saved users against the rest of the data directory, before the data is loaded. `cached`
-    /// holds the users of the cached cluster state, and `is_new` means that the node has never belonged to a
-    /// cluster.
+    /// Checks the saved ACL users against the rest of the data directory, before the data is loaded. Drops
+    /// them if the node has never belonged to a cluster (`is_new`). If they are missing although `cached`,
+    /// from the saved cluster state, shows that the cluster has users, refuses clients until they arrive.
     pub(crate) fn check_saved(&self, cached: &Users, is_new: bool) -> io::Result<()> {
         let table = self.table();
         let has_kept = table.is_unknown || table.cluster.stage() != Stage::Unused;
@@ -120,7 +121,7 @@ impl Acl {
         Ok(())
     }
 
-    /// Writes the cluster's users into the data directory.
+    /// Writes the cluster's ACL users into the data directory.
     pub(crate) fn save(&self, users: &Users, version: Version) -> io::Result<()> {
         let Some(path) = self.saved_path() else { return Ok(()) };
         self.engine.env.disk.replace(&path, &users::encode(users, version))

@@ -18,7 +18,7 @@ impl Head {
     }
 }
 
-/// What remains to be compared once the heads match.
+/// What remains to be compared once the first eight bytes of a key fit the pattern.
 #[derive(Debug, Clone, Copy)]
 enum Rest {
     Nothing,
@@ -30,7 +30,7 @@ enum Rest {
 #[derive(Debug, Clone)]
 pub(super) struct KeyPattern {
     text: Vec<u8>,
-    /// The pattern's leading literal bytes. `mask` selects the bits that they occupy.
+    /// The pattern's leading literal bytes, at most eight. `mask` selects the bits that they occupy.
     head: Head,
     mask: u64,
     rest: Rest,

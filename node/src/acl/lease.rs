@@ -8,21 +8,22 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use std::collections::VecDeque;
 
-/// Maximum number of confirmations that wait for their version to come into force.
+/// The maximum number of the meta leader's confirmations that are kept until this node has installed the ACL
+/// users of their version.
 const PENDING_MAX: usize = 16;
 
-/// The lease on the users.
+/// Tracks until when the meta leader has confirmed this node's copy of the ACL users.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// The version of the cluster state whose users are in force.
+    /// The version of the cluster state whose ACL users are in force.
     pub(super) in_force: Version,
-    /// The users are trusted before this instant.
+    /// The ACL users are trusted before this instant.
     pub(super) until: BootInstant,
     pending: VecDeque<(Version, BootInstant)>,
 }
 
 impl Lease {
-    /// Records the meta leader's confirmation that the users of `version` may be trusted until `until`.
+    /// Records the meta leader's confirmation that the ACL users of `version` may be trusted until `until`.
     pub(super) fn confirm(&mut self, version: Version, until: BootInstant) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
@@ -31,8 +32,8 @@ impl Lease {
         self.advance_to(self.in_force);
     }
 
-    /// Records that the users of `version` are now in force, and applies the confirmations that waited for
-    /// it.
+    /// Records that the ACL users of `version` are now in force, and applies the meta leader's confirmations
+    /// for versions up to that one.
     pub(super) fn advance_to(&mut self, version: Version) {
         self.in_force = self.in_force.max(version);
         let ripe = self.pending.iter().filter(|(needs, _)| *needs <= self.in_force);

@@ -3,15 +3,16 @@
 use capstan_proto::env::UnixMs;
 use std::collections::VecDeque;
 
-/// A refusal is merged into an identical entry if that is among this many newest entries.
+/// A refusal is merged into an identical ACL LOG entry only if that entry is one of this many newest.
 const GROUPING_ENTRIES_MAX: usize = 10;
-/// A refusal is merged only into an entry that was updated within this time.
+/// A refusal is merged into an identical ACL LOG entry only if that entry was updated within this many
+/// milliseconds.
 const GROUPED_WITHIN_MS: u64 = 60_000;
 /// Keys, channels and user names in an entry are truncated to this many bytes.
 const TEXT_MAX: usize = 1024;
 
-/// What was refused. If several selectors refuse a command, the greatest reason in this order is reported, as
-/// in Redis.
+/// What was refused. If several selectors refuse a command for different reasons, the one that is declared
+/// last here is reported, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Command,
@@ -39,7 +40,7 @@ impl Reason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub reason: Reason,
-    /// `toplevel`, `multi` or `lua`.
+    /// Where the command ran: `toplevel`, `multi` or `lua`.
     pub context: &'static str,
     /// The command, key or channel.
     pub object: Vec<u8>,

@@ -1,9 +1,9 @@
 //! ACL users: their credentials and permissions. `commands/framework/permit.rs` checks commands against them.
 //!
 //! A standalone node manages its own users. In a cluster, users come from the cluster state
-//! (`control/users.rs`), and are trusted only under a lease (`lease.rs`,
-//! docs/internals/decisions/0053-users-are-leased.md). A connection caches its user, and checks for changes
-//! once per chunk of commands.
+//! (`control/users.rs`), and are trusted only for a limited time after the meta leader has confirmed them
+//! (`lease.rs`, docs/internals/decisions/0053-users-are-leased.md). A connection caches its user, and checks
+//! for changes once per chunk of pipelined commands.
 
 pub mod catalog;
 mod disk;
@@ -37,46 +37,48 @@ use std::time::Duration;
 use table::{Table, UserMap};
 use user::{RuleParser, User};
 
-/// After this many 100 ms ticks without a confirmation, the node counts as cut off from the meta group. Ticks
-/// are counted instead of time, so that a process that resumes after being suspended first gets to ask the
-/// meta leader.
+/// After this many 100 ms ticks in which the meta leader has not confirmed the ACL users, the node counts as
+/// cut off from the meta group. Ticks are counted instead of time, so that a process that resumes after being
+/// suspended first gets to ask the meta leader.
 const CUT_OFF_TICKS: u32 = 25;
 
-/// How far a node may rely on its copy of the users.
+/// How far a node may rely on its copy of the ACL users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Trust {
-    /// The users are current.
+    /// The node's ACL users are current.
     #[default]
     Confirmed,
-    /// The cluster has no users as far as the node knows, but the meta leader has not confirmed that
+    /// The cluster has no ACL users as far as the node knows, but the meta leader has not confirmed that
     /// recently.
     Assumed,
-    /// The users may be outdated, but a confirmation from the meta leader is expected soon.
+    /// The ACL users may be outdated, but a confirmation from the meta leader is expected soon.
     Lapsed,
-    /// The users may be outdated, and the meta leader does not respond. Only commands that inspect the node
-    /// are allowed.
+    /// The ACL users may be outdated, and the meta leader does not respond. Only commands that inspect the
+    /// node are allowed.
     CutOff,
-    /// The cluster has users that the node has not received.
+    /// The cluster has ACL users that the node has not received.
     Unknown,
 }
 
-/// The users of a node.
+/// The ACL users of a node, and how far they can be trusted.
 #[allow(missing_debug_implementations)]
 pub struct Acl {
-    /// Incremented by every change of the table.
+    /// Incremented by every change of `table`.
     generation: AtomicU64,
-    /// The instant from which commands are refused, or [`u64::MAX`] for never.
+    /// The instant from which commands are refused unless the meta leader confirms the ACL users again, or
+    /// [`u64::MAX`] for never.
     fence: AtomicU64,
-    /// The end of the lease. Unlike `fence`, it is maintained even while the cluster has no users.
+    /// The instant until which the meta leader has confirmed the ACL users. Unlike `fence`, it is maintained
+    /// even while the cluster has no users.
     confirmed_until: AtomicU64,
     unconfirmed_ticks: AtomicU32,
     table: ArcSwap<Table>,
     changing: Mutex<()>,
     saving: Mutex<()>,
     lease: Mutex<Lease>,
-    /// The users of the node's own configuration, if it has any.
+    /// The ACL users from the node's own configuration, if it has any.
     pub(crate) configured: OnceLock<UserMap>,
-    /// The commands that rules can name.
+    /// The commands that ACL rules can name.
     pub catalog: Catalog,
     /// The entries of ACL LOG.
     pub log: Mutex<log::Log>,
@@ -111,22 +113,24 @@ impl Acl {
         }
     }
 
-    /// Returns whether the users of `generation` are still in force and trusted. The lease is read first,
-    /// because a lease is extended only after the users that it covers are installed.
+    /// Returns whether the table of ACL users with this `generation` is still in force and still confirmed.
+    /// `fence` is read first: it is extended only after new users are installed, so a newer `fence` cannot be
+    /// paired with an older generation.
     #[inline]
     #[must_use]
     pub fn is_current(&self, generation: u64, now: BootInstant) -> bool {
         now.0 < self.fence.load(Acquire) && self.generation.load(Acquire) == generation
     }
 
-    /// Returns the table's change counter. A later call of [`Self::table`] returns this generation or a newer
-    /// one.
+    /// Returns the change counter of the table of ACL users. A later call of [`Self::table`] returns this
+    /// generation or a newer one.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    /// Returns how far the result of a later call of [`Self::table`] can be relied on.
+    /// Returns how far the ACL users can be relied on. The answer covers the result of a later call of
+    /// [`Self::table`].
     #[must_use]
     pub fn trust(&self, now: BootInstant) -> Trust {
         let is_confirmed = now.0 < self.confirmed_until.load(Acquire);
@@ -151,15 +155,15 @@ impl Acl {
         self.table.load_full()
     }
 
-    /// Returns the context for parsing rules from clients and files.
+    /// Returns the context for parsing ACL rules from clients and files.
     #[must_use]
     pub fn reader(&self) -> RuleParser<'_> {
         let all_channels = self.engine.config.shown(Key::AclPubsubDefault) == "allchannels";
         RuleParser { catalog: &self.catalog, all_channels, is_stored: false }
     }
 
-    /// Returns whether `client` may log in as `user` with `password`. Regardless of its rules, the default
-    /// user needs a password for a remote client.
+    /// Returns whether `client` may log in as `user` with `password`. If the default user is `nopass`, a
+    /// remote client cannot log in as that user at all.
     #[must_use]
     pub fn admits(&self, user: &User, password: Option<user::PasswordHash>, client: Option<&Client>) -> bool {
         let is_remote = |client: &Client| {
@@ -173,7 +177,8 @@ impl Acl {
         let Ok(()) = self.try_change(|table| Ok::<_, Infallible>((next(table), ())));
     }
 
-    /// Replaces the table, and disconnects the clients that the new one does not allow.
+    /// Replaces the table of ACL users with the one that `next` returns, and disconnects the clients that the
+    /// new one does not allow.
     pub fn try_change<T, E>(&self, next: impl FnOnce(&Table) -> Result<(Table, T), E>) -> Result<T, E> {
         let _alone = self.changing.lock();
         let (mut old, requirepass) = (self.table.load_full(), self.engine.config.text(Key::Requirepass));
@@ -192,7 +197,8 @@ impl Acl {
         Ok(result)
     }
 
-    /// Disconnects a client whose user is gone, or may no longer have one of its subscriptions.
+    /// Disconnects `client` if its ACL user was deleted between the tables `old` and `new`, or no longer
+    /// permits one of its subscriptions.
     pub(crate) fn review(&self, client: &Client, old: &Table, new: &Table) {
         let name = client.names().user;
         let is_same = |user: &&Arc<User>| old.get(name.as_bytes()).is_none_or(|old| old.is_same(user));
@@ -216,13 +222,14 @@ impl Acl {
         self.clients.list().iter().filter(|client| client.is_listening()).for_each(|client| client.kill());
     }
 
-    /// Returns whether [`Self::follow`] would have to compile users.
+    /// Returns whether `users` differ from the cluster's ACL users that are in force here, so that
+    /// [`Self::follow`] would have to parse their rules.
     pub(crate) fn differs_from(&self, users: &Users) -> bool {
         self.table.load().cluster != *users
     }
 
-    /// Installs the users of a cluster state, unless newer ones are in force. Must not be called
-    /// concurrently.
+    /// Installs the ACL users of the cluster state at `version`, unless newer ones are in force. Must not be
+    /// called concurrently.
     pub(crate) fn follow(&self, users: &Users, version: Version) {
         if version < self.lease.lock().in_force {
             return;
@@ -237,12 +244,13 @@ impl Acl {
         self.with_lease(|lease| lease.advance_to(version));
     }
 
-    /// Records the meta leader's confirmation that the users of `version` may be trusted until `until`.
+    /// Records the meta leader's confirmation that the ACL users of `version` may be trusted until `until`.
     pub(crate) fn confirm(&self, version: Version, until: BootInstant) {
         self.with_lease(|lease| lease.confirm(version, until));
     }
 
-    /// Records whether the cluster has users. Has no effect once the node has received them.
+    /// Records whether the cluster has ACL users that this node must wait for. Has no effect once the node
+    /// has received them.
     pub(crate) fn expect_users(&self, has_users: bool) {
         let table = self.table.load_full();
         if table.cluster.stage() == Stage::Unused && table.is_unknown != has_users {
@@ -260,8 +268,8 @@ impl Acl {
         self.fence.store(if is_fenced { lease.until.0 } else { u64::MAX }, Release);
     }
 
-    /// Counts the time without a confirmation, and disconnects subscribers and monitors once the node is cut
-    /// off. Must be called every 100 ms.
+    /// Counts the time since the meta leader last confirmed the ACL users, and disconnects subscribers and
+    /// monitors once the node is `Trust::CutOff`. Must be called every 100 ms.
     pub(crate) fn tick(&self, now: BootInstant) {
         if self.unconfirmed_ticks.load(Relaxed) < CUT_OFF_TICKS {
             self.unconfirmed_ticks.fetch_add(1, Relaxed);

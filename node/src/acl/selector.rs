@@ -33,7 +33,7 @@ struct KeyRule {
 /// The purpose for which rules are formatted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleFormat {
-    /// ACL LIST and GETUSER: as Redis shows them.
+    /// For ACL LIST and GETUSER: as Redis shows the rules.
     Shown,
     /// For a file or the cluster state: parsing the rules yields the same user.
     Stored,
@@ -46,9 +46,9 @@ pub struct Selector {
     allowed: Vec<bool>,
     /// Commands that are allowed only with a specific first argument: the command id and that argument.
     first_args: Vec<(usize, Vec<u8>)>,
-    /// Whether `command_rules` start from `+@all`.
+    /// Whether `command_rules` apply on top of `+@all`, and not of `-@all`.
     starts_from_all: bool,
-    /// The rules for commands, in lower case and each with its sign.
+    /// The rules for commands, in lower case and each with its leading `+` or `-`.
     command_rules: Vec<Vec<u8>>,
     all_keys: bool,
     keys: Vec<KeyRule>,
@@ -145,7 +145,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Applies a rule for commands. `rule` is in lower case, and starts with its sign.
+    /// Applies a rule for commands. `rule` is in lower case, and starts with `+` or `-`.
     fn change_commands(&mut self, catalog: &Catalog, rule: &[u8]) -> Result<(), RuleError> {
         let (allow, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(ids) = catalog.category(name) {
@@ -172,8 +172,8 @@ impl Selector {
             return Err(RuleError::Syntax);
         }
         if catalog.family(id).len() > 1 {
-            // In Redis, DEBUG takes any first argument. A rule for one that Capstan lacks is kept, and allows
-            // nothing.
+            // The command has subcommands, and `arg` is none of them. That is an error except for DEBUG,
+            // which in Redis takes any first argument: such a rule is kept, and allows nothing.
             return if command == b"debug" { Ok(()) } else { Err(RuleError::UnknownName) };
         }
         if !self.first_args.iter().any(|(of, known)| *of == id && known == arg) {
@@ -261,7 +261,7 @@ impl Selector {
     pub fn key_rules(&self, spelling: RuleFormat) -> Vec<Vec<u8>> {
         let rule = |key: &KeyRule| {
             let start: &[u8] = match (key.grants.read, key.grants.write) {
-                // `~*` would forbid the patterns that follow it.
+                // Parsing `~*` would reject the patterns that follow it, so store the equivalent `%RW~*`.
                 (true, true) if spelling == RuleFormat::Stored && key.pattern.text() == b"*" => b"%RW~",
                 (true, true) => b"~",
                 (true, false) => b"%R~",

@@ -14,10 +14,11 @@ use std::sync::Arc;
 /// Users by name.
 pub type UserMap = BTreeMap<String, Arc<User>>;
 
-/// The users in force.
+/// An immutable snapshot of the ACL users in force on a node.
 #[derive(Clone)]
 pub struct Table {
-    /// All users, including the default user. In a cluster, they do not include `requirepass`.
+    /// All users, including the default user. In a cluster, the default user here lacks the node's
+    /// `requirepass` password; see `default`.
     pub users: UserMap,
     /// The users as stored in the cluster state.
     pub cluster: Users,
@@ -92,8 +93,8 @@ impl Table {
         Self { is_unknown, ..self.clone() }
     }
 
-    /// Returns a table that drops the cluster's users for the `configured` ones. It is marked unknown until
-    /// the node learns its own cluster's users.
+    /// Returns a table with the `configured` users instead of the saved cluster users. It has `is_unknown`
+    /// set until the node learns whether its own cluster has users.
     pub(super) fn without_cluster(&self, configured: UserMap, catalog: &Catalog) -> Self {
         let table = self.with_users(self.add_default_user(configured, catalog));
         Self { cluster: Users::default(), is_unknown: true, ..table }
@@ -108,7 +109,8 @@ impl Table {
         Self { requirepass, ..self.clone() }.with_users(users)
     }
 
-    /// Returns a table with the users of a cluster state. Only changed users are compiled again.
+    /// Returns a table with the ACL users of a cluster state. Only the rules of changed users are parsed
+    /// again.
     pub(super) fn with_cluster(&self, cluster: &Users, catalog: &Catalog) -> Self {
         let compile = |(name, stored): (&String, &users::StoredUser)| {
             let known = self.users.get(name).filter(|_| self.cluster.get(name) == Some(stored)).cloned();
@@ -128,7 +130,7 @@ impl Table {
         Self { cluster: cluster.clone(), is_unknown, ..self.with_users(users) }
     }
 
-    /// Returns the change that makes `wanted` the cluster's users.
+    /// Returns the edits to the cluster state that make `wanted` the cluster's ACL users.
     pub fn change_to(&self, wanted: &UserMap, catalog: &Catalog) -> Result<UserChange, Conflict> {
         let (cluster, is_first) = (&self.cluster, self.cluster.stage() != Stage::InUse);
         let initial = User::initial_default(&plain(catalog)).stored();
@@ -148,7 +150,8 @@ impl Table {
         let is_configured =
             || self.users.values().any(|user| user.name != DEFAULT_USER || user.stored() != initial);
         if is_first && edits.is_empty() && is_configured() {
-            // Without an edit the configured users would stay in force.
+            // The cluster's users replace those in the node's configuration only after a first edit, so add
+            // one that changes nothing else.
             edits.push(cluster.edit(DEFAULT_USER, Some(initial)));
         }
         // The change must fit into one Raft entry.

@@ -110,8 +110,8 @@ pub struct RuleParser<'a> {
     pub catalog: &'a Catalog,
     /// Whether `acl-pubsub-default` is `allchannels`.
     pub all_channels: bool,
-    /// Whether the rules come from the cluster state, and so may name commands of a newer release. Such rules
-    /// are kept, but have no effect on this node.
+    /// Whether the rules come from the cluster state, and so may name commands of a newer Capstan version.
+    /// Such rules are kept, but have no effect on this node.
     pub is_stored: bool,
 }
 
@@ -128,13 +128,14 @@ impl RuleParser<'_> {
 #[derive(Debug, Clone)]
 pub struct User {
     pub name: String,
-    /// The user's serial number in the cluster state, or 0 for a user that is not from there.
+    /// The number by which the cluster state distinguishes this user from a deleted one of the same name, or
+    /// 0 for a user that is not from the cluster state.
     pub serial: u64,
     is_on: bool,
     nopass: bool,
     sanitizes: bool,
     passwords: Vec<PasswordHash>,
-    /// The rules outside of parentheses.
+    /// The user's main permissions: the rules outside of parentheses.
     pub root: Selector,
     /// The additional selectors, written in parentheses.
     pub selectors: Vec<Selector>,
@@ -167,7 +168,7 @@ impl User {
         user
     }
 
-    /// Compiles a user from the cluster state.
+    /// Builds a user by parsing its rules from the cluster state.
     pub fn from_stored(name: &str, stored: &StoredUser, catalog: &Catalog) -> Result<Self, RuleError> {
         let reader = RuleParser { catalog, all_channels: false, is_stored: true };
         let mut user = Self { serial: stored.serial, ..Self::new(name, &reader) };

@@ -21,9 +21,9 @@ impl Answer {
         Self { reply, stamp: Stamp::default() }
     }
 
-    /// Returns the stamp with which to send the reply. In strict mode a timeout counts as a read, because it
-    /// reveals that there was nothing to take (I8). `was_strict` means that the wait began on a strict
-    /// primary, which may have just been demoted.
+    /// Returns the conditions that must hold before the reply is sent. In strict mode a timeout needs the
+    /// lease like a read, because it reveals that there was nothing to take (I8). `was_strict` means that the
+    /// wait began on a strict primary, which may have just been demoted.
     #[must_use]
     pub fn stamp_on(&self, engine: &Engine, was_strict: bool) -> Stamp {
         if !(matches!(self.reply, Ok(None)) && (was_strict || engine.log.in_sync().is_strict())) {

@@ -59,7 +59,7 @@ pub(crate) fn of(client: &Client, now: BootInstant, command: impl Fn(usize) -> O
     )
 }
 
-/// Returns whether `name` may appear in such a line: printable ASCII without spaces.
+/// Returns whether `name` may appear in a line of CLIENT LIST: printable ASCII without spaces.
 #[must_use]
 pub(crate) fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(|b| (b'!'..=b'~').contains(b))

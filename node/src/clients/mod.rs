@@ -1,9 +1,10 @@
 //! The registry of client connections, used by CLIENT, INFO, the connection limits and shutdown.
 //!
-//! Each connection owns a record, and updates it once per batch of commands with plain atomic stores, so the
-//! hot path has no lock and no shared cache line. Other tasks only read the record, or kill the client.
-//! Killing marks the record and shuts down the socket, so a connection needs no timer or wake-up of its own.
-//! One lock protects the list of records, and is taken when clients connect, disconnect or are listed.
+//! Each connection owns a record, and updates it once per chunk of pipelined commands with plain atomic
+//! stores, so the hot path has no lock and no shared cache line. Other tasks only read the record, or kill
+//! the client. Killing marks the record and shuts down the socket, so a connection needs no timer or wake-up
+//! of its own. One lock protects the list of records, and is taken when clients connect, disconnect or are
+//! listed.
 
 pub mod answer;
 pub mod blocking;
@@ -44,10 +45,10 @@ pub struct Names {
     pub anonymous_since: Option<BootInstant>,
 }
 
-/// The state that a connection reports after a batch of commands.
+/// The state that a connection reports after it has run the commands that it read together.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Activity {
-    /// When the batch was read.
+    /// When the commands were read.
     pub at: BootInstant,
     /// The id of the last command, or `None` if it is unchanged.
     pub command: Option<usize>,
@@ -106,12 +107,13 @@ pub struct Client {
     query: AtomicUsize,
     query_free: AtomicUsize,
     waiting: AtomicUsize,
-    /// When the sweep first saw the soft output limit exceeded, or `u64::MAX` while it is not exceeded.
+    /// When the periodic check of clients first saw the soft output buffer limit exceeded, or `u64::MAX`
+    /// while it is not exceeded.
     above_since: AtomicU64,
 }
 
 impl Client {
-    /// Records the connection's state after a batch of commands.
+    /// Records the connection's state after it has run the commands that it read together.
     pub fn note(&self, activity: &Activity) {
         self.used.store(activity.at.0, Relaxed);
         if let Some(command) = activity.command {
@@ -128,7 +130,8 @@ impl Client {
         self.waiting.store(activity.waiting, Relaxed);
     }
 
-    /// Records the current session state, for a client that inspects itself in the middle of a batch.
+    /// Records the current session state, so that a client that inspects itself in the middle of a pipeline
+    /// sees current values.
     pub fn note_session(
         &self,
         (db, resp, readonly): (u8, Resp, bool),
@@ -191,7 +194,8 @@ impl Client {
         }
     }
 
-    /// Returns whether `kill` or `finish` was called. The connection checks this before each batch.
+    /// Returns whether `kill` or `finish` was called. The connection checks this before it runs the next
+    /// commands that it has read.
     #[inline]
     #[must_use]
     pub fn is_killed(&self) -> bool {

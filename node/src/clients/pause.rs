@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The bit of the word that is set for [`Mode::All`]. The other bits are the deadline.
+/// The bit of `Pause::word` that is set for [`Mode::All`]. The other bits are the deadline.
 const ALL: u64 = 1;
 /// A paused client retries at least this often, because a less strict pause may have replaced the one that
 /// stopped it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// Which commands a pause stops.
+/// Which commands CLIENT PAUSE stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// Commands that may change data or publish a message.
@@ -24,7 +24,7 @@ pub enum Mode {
     All,
 }
 
-/// The pause of a node's clients.
+/// The node's CLIENT PAUSE state.
 #[derive(Debug, Default)]
 pub struct Pause {
     word: AtomicU64,
@@ -32,7 +32,7 @@ pub struct Pause {
     waiting: AtomicU64,
 }
 
-/// Counts a client as waiting until it is dropped.
+/// A guard that counts a client as waiting for the end of CLIENT PAUSE, until the guard is dropped.
 struct Waiting<'a>(&'a AtomicU64);
 
 impl Drop for Waiting<'_> {
@@ -86,10 +86,11 @@ impl Pause {
     pub async fn wait(&self, clock: &dyn Clock) {
         self.waiting.fetch_add(1, Relaxed);
         let _waiting = Waiting(&self.waiting);
-        // Created before the check, so that a lift in between is not missed.
+        // Register for the notification before checking the pause, so that a call of `lift` in between is not
+        // missed.
         let lifted = self.lifted.notified();
         if let Some((_, left)) = self.current(clock.boot()) {
-            // Both outcomes lead to another try.
+            // The caller retries its command whether the pause was lifted or the time ran out.
             let _ = tokio::time::timeout(left.min(SLEEP_MAX), lifted).await;
         }
     }

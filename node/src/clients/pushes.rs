@@ -8,7 +8,7 @@ use crate::resp::Resp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The part of a client's record that pushes need.
+/// The part of a `Client` that is needed to send it push messages, and its subscription counts.
 #[derive(Debug)]
 pub(super) struct Pushes {
     outbox: Option<Arc<Outbox>>,
@@ -53,8 +53,8 @@ impl Client {
         self.outbox().is_some_and(|outbox| outbox.push_either(core, resp3, resp2_subscriber))
     }
 
-    /// Wraps the attempt of a blocked command so that its reply precedes the invalidations that it causes, as
-    /// in Redis.
+    /// Wraps `attempt`, which serves a blocked command, so that the command's reply precedes the tracking
+    /// invalidations that it causes, as in Redis.
     pub(crate) fn reply_before_pushes(&self, engine: &Arc<Engine>, attempt: ServeFn) -> ServeFn {
         let Some(outbox) = self.outbox().cloned() else { return attempt };
         let engine = Arc::downgrade(engine);
@@ -74,8 +74,8 @@ impl Client {
         self.outbox().map_or(0, |outbox| outbox.unsent_pushes())
     }
 
-    /// Sets the protocol version for later pushes. Returns the pushes in the old version that were set aside
-    /// during the client's current commands.
+    /// Sets the protocol version for later pushes. Returns the pushes that were held back while the client's
+    /// current commands ran, which are encoded in the old version.
     pub fn set_push_resp(&self, resp: Resp) -> Vec<u8> {
         self.resp.store(if resp == Resp::Three { 3 } else { 2 }, Relaxed);
         self.outbox().map(|outbox| outbox.set_resp(resp)).unwrap_or_default()

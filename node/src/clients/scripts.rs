@@ -13,9 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The lane number that stands for the gate, in [`Busy`] and among the lanes of a [`LongScript`].
+/// The pseudo lane number that stands for the scripts' gate, in [`Busy`] and among the lanes of a
+/// [`LongScript`].
 pub(crate) const GATE: usize = usize::MAX;
-/// How long a worker blocks on the gate before it checks again whether the gate is in a long hold.
+/// How long a worker thread blocks on the scripts' gate before it checks again whether a long script has
+/// taken it.
 const PARKED_MAX: Duration = Duration::from_micros(100);
 
 /// The kind of command that started a script.
@@ -27,7 +29,7 @@ pub(crate) enum Kind {
     Function,
 }
 
-/// A script that has run long enough to be registered.
+/// A script that has run long enough to be listed for BUSY replies, SCRIPT KILL and FUNCTION STATS.
 #[derive(Debug)]
 pub(crate) struct LongScript {
     pub(crate) kind: Kind,
@@ -111,7 +113,8 @@ impl RunningScripts {
         all
     }
 
-    /// Returns the oldest script that holds the gate, or a lane that the gate's holder is waiting for.
+    /// Returns the oldest long script that holds the gate, or that holds a lane which the script with the
+    /// gate is waiting for.
     pub(crate) fn gate_blocker(&self) -> Option<Arc<LongScript>> {
         self.holder(|lane| lane == GATE || self.gate.awaits(|awaited| awaited == lane))
     }
@@ -125,14 +128,15 @@ impl RunningScripts {
     }
 }
 
-/// The lock that entitles its holder to wait for a lane out of order, while holding another.
+/// The lock that a script must hold to wait for a lane out of order while it holds another. Allowing only one
+/// such script prevents deadlock.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     /// Reentrant only so that a thread can ask whether it is the holder.
     lock: ReentrantMutex<()>,
-    /// Whether the holder may keep the gate for a long time.
+    /// Whether the script that has the gate may keep it for a long time.
     long: AtomicBool,
-    /// The lanes that the holder waits for. It may have taken them since.
+    /// The lanes that the script with the gate last had to wait for. It may have locked them since.
     awaited: Mutex<Vec<usize>>,
     turn: Notify,
 }
@@ -157,7 +161,7 @@ impl Drop for GateGuard<'_> {
 
 impl Gate {
     /// Locks the gate, which must be done before locking any lane. A caller that may not block gets `Busy` if
-    /// the gate is in a long hold.
+    /// the current owner has announced that it may keep the gate for long.
     #[inline]
     pub(crate) fn claim(&self, patience: WaitPolicy) -> Result<GateGuard<'_>, Busy> {
         if patience == WaitPolicy::Blocks {
@@ -187,22 +191,23 @@ impl Gate {
         self.lock.is_owned_by_current_thread()
     }
 
-    /// Announces that the holder may keep the gate for a long time.
+    /// Announces that the script that has the gate may keep it for a long time.
     pub(crate) fn mark_long_hold(&self) {
         self.long.store(true, Ordering::Release);
     }
 
-    /// Publishes the lanes that the holder waits for.
+    /// Publishes the lanes that the script with the gate waits for.
     pub(crate) fn set_awaited(&self, lanes: impl IntoIterator<Item = usize>) {
         *self.awaited.lock() = lanes.into_iter().collect();
     }
 
-    /// Returns whether the holder is waiting for a lane for which `is_held` is true.
+    /// Returns whether the script with the gate is waiting for a lane for which `is_held` is true.
     pub(crate) fn awaits(&self, is_held: impl Fn(usize) -> bool) -> bool {
         self.awaited.lock().iter().copied().any(is_held)
     }
 
-    /// Waits until a long hold ends.
+    /// Waits until the gate is released, if its owner has announced that it may keep it for long. Otherwise
+    /// returns at once.
     pub(crate) async fn turn(&self) {
         let mut turn = std::pin::pin!(self.turn.notified());
         turn.as_mut().enable();

@@ -10,7 +10,7 @@ use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The interval between two sweeps.
+/// The interval at which all clients are checked for idleness and against the output buffer limits.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a client is disconnected.
@@ -33,7 +33,8 @@ pub(crate) fn judge(
 ) -> Option<Reason> {
     let waiting = client.waiting() as u64;
     let since = Some(BootInstant(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
-    // Invalidations and MONITOR output count against the pub/sub limit.
+    // Apply the pub/sub limit also to a client whose unsent output is mostly pushes, such as invalidations or
+    // MONITOR output.
     let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
     let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
     match limit.check(waiting, since, now) {

@@ -89,7 +89,8 @@ struct Registry {
     by_prefix: BTreeMap<Box<[u8]>, BTreeSet<TrackerId>>,
     /// The number of ids issued so far.
     issued: u64,
-    /// The number of clients that have stopped tracking and may have left keys in the lanes.
+    /// The number of clients that have stopped tracking, and whose ids may remain in the lanes' tables of
+    /// tracked keys.
     departures: u64,
 }
 
@@ -189,7 +190,8 @@ impl Trackers {
         (registry.all.len() as u64, registry.by_prefix.len() as u64)
     }
 
-    /// Returns a counter that increases whenever a client stops tracking and may leave keys behind.
+    /// Returns a counter that increases whenever a client stops tracking and its id may remain in the lanes'
+    /// tables of tracked keys.
     pub fn departures(&self) -> u64 {
         self.registry.read().departures
     }
@@ -213,7 +215,7 @@ impl Trackers {
     }
 
     /// Sends each broadcast client one message per prefix, with the matching `keys`. `keys` must be sorted,
-    /// and each is paired with its writer.
+    /// and each comes with the tracking client that changed it, if any.
     pub fn broadcast(&self, engine: &Arc<Engine>, keys: &[(&[u8], Option<TrackerId>)]) {
         let registry = self.registry.read();
         for (prefix, ids) in &registry.by_prefix {
@@ -270,7 +272,7 @@ impl Tracker {
 
 /// An invalidation, encoded at most once for each protocol version.
 struct Message<'k> {
-    /// `None` stands for all keys.
+    /// The invalidated keys, or `None` for all keys.
     keys: Option<&'k [&'k [u8]]>,
     encoded: [OnceCell<Vec<u8>>; 2],
 }

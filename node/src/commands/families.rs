@@ -6,7 +6,8 @@ use super::framework::lookup::CommandTable;
 use super::{Spec, cluster, keys, server, types};
 use std::sync::LazyLock;
 
-/// All command families. To add a family, add a line here.
+/// The rows of the command table, one slice for each family of related commands. To add a family, add a line
+/// here.
 static FAMILIES: &[&[Spec]] = &[
     server::acks::ROWS,
     server::acl::ROWS,

@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// The first delay after `accept` fails for lack of descriptors or memory. It doubles with each further
-/// failure.
+/// The first delay after `accept` fails for lack of descriptors or memory. The delay doubles with each
+/// further failure, up to `BACK_OFF_MAX`.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
@@ -33,7 +33,8 @@ pub async fn clients(core: Arc<NodeCore>, listener: TcpListener) {
 /// Accepts clients on the TLS port until the future is dropped. Each handshake runs in its own task.
 pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls: Arc<Tls>) {
     let handshakes = Arc::new(Handshakes::new(&core.engine.env));
-    // Dropped with this future, so that no client is admitted after the node has begun to stop.
+    // Dropping this future aborts the handshakes in this set, so that no client is admitted after the node
+    // has begun to stop.
     let mut tasks = JoinSet::new();
     let each = |stream: TcpStream, from| {
         while tasks.try_join_next().is_some() {}

@@ -1,11 +1,11 @@
 //! The loop of one client connection: read, run the complete commands, check the lease, and send the replies.
-//! One such pass is a *turn*. This is the I/O side of the hot path.
+//! One such pass is a *turn*. This module does the I/O, and `dispatch` executes the commands.
 //!
-//! Each connection is a task on tokio's workers, and its commands run inline under their lanes' locks. A turn
-//! does one read and one write, so a pipeline costs two system calls. Nothing more is read from a client
-//! while too many replies wait for its socket, so its pending output is bounded (I12): a turn adds at most
-//! [`output::FLUSH_BYTES`] plus one reply. Buffers are borrowed from the worker thread for one turn, so an
-//! idle connection owns none.
+//! Each connection is a task on tokio's worker threads, and its commands run inline under their lanes' locks.
+//! A turn does one read and one write, so a pipeline costs two system calls. Nothing more is read from a
+//! client while too many replies wait for its socket, so its pending output is bounded (I12): a turn adds at
+//! most [`output::FLUSH_BYTES`] plus one reply. Buffers are borrowed from the worker thread for one turn, so
+//! an idle connection owns none.
 
 pub mod accept;
 mod paused;
@@ -32,13 +32,14 @@ use std::task::Poll;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// A connection yields to the worker's other tasks after this many consecutive turns without waiting for the
-/// client.
+/// A connection yields to the other tasks of its worker thread after this many consecutive reads that found
+/// input without waiting.
 const CONSECUTIVE_TURNS_MAX: u32 = 16;
-/// Input of more than this many bytes takes long to execute, so the worker first sends the replies that it
-/// has buffered.
+/// Input of more than this many bytes takes long to execute, so the worker thread first sends the replies
+/// that it has buffered for other clients.
 const LONG_INPUT_BYTES: usize = 16 * 1024;
-/// A read of at most this many bytes is treated as a possible single command, whose key is prefetched.
+/// Input of at most this many bytes is checked for being exactly one command, so that its key can be
+/// prefetched while other connections are read.
 const SINGLE_COMMAND_BYTES_MAX: usize = 1024;
 
 /// Why a connection ends.
@@ -64,7 +65,7 @@ impl From<io::Error> for End {
 struct Read {
     /// The number of bytes read, or 0 at the end of the stream.
     len: usize,
-    /// Whether the read had to wait, which let the worker's other tasks run.
+    /// Whether the read had to wait for input, which let the other tasks of the worker thread run.
     waited: bool,
 }
 
@@ -119,8 +120,8 @@ impl Connection {
         let ended = self.turns().await;
         self.end_pushes();
         if matches!(ended, Ok(()) | Err(End::Closed)) {
-            // Send the replies of executed commands once they are released. A client that the server
-            // disconnected gets none.
+            // Send the replies of executed commands, which may still be waiting for the log. A client that
+            // the server disconnected gets none.
             self.drain_output_to(0).await?;
         }
         ended
@@ -171,7 +172,7 @@ impl Connection {
     }
 
     /// Reads the available input, and releases the input buffer while waiting. Returns `None` if the outbox
-    /// needs the connection's attention first.
+    /// reports a full socket or an error first, which `drain_output_to` then handles.
     async fn read(&mut self) -> Result<Option<Read>, End> {
         let Self { stream, input, core, outbox, .. } = self;
         let mut waited = false;
@@ -198,7 +199,8 @@ impl Connection {
         Ok(Some(Read { len, waited }))
     }
 
-    /// Like `read`, but sends maintenance notifications while it waits. Returns `None` after sending any.
+    /// Like `read`, but also sends this client's maintenance notifications (pushes about failovers and
+    /// migrations) while it waits. Returns `None` after sending any.
     async fn read_or_notify(&mut self) -> Result<Option<Read>, End> {
         let Some(mut listening) = self.session.notices.take() else { return Ok(None) };
         let read = tokio::select! {
@@ -210,8 +212,8 @@ impl Connection {
         read
     }
 
-    /// Waits until at most `bytes_max` bytes of replies are pending, and writes them to the socket if the
-    /// outbox is blocked.
+    /// Waits until at most `bytes_max` bytes of replies are unsent. If the outbox has found the socket full,
+    /// this task writes the rest as the socket becomes writable.
     async fn drain_output_to(&mut self, bytes_max: usize) -> Result<(), End> {
         let Self { core, stream, place, outbox, .. } = self;
         loop {
@@ -254,7 +256,7 @@ impl Connection {
         match step {
             Step::Drained => Ok(true),
             // Yield, because a client that reads its replies as fast as they are produced would otherwise
-            // monopolize the worker.
+            // monopolize the worker thread.
             Step::Flush | Step::Yield => {
                 tokio::task::yield_now().await;
                 // Send the replies that other clients got meanwhile, so that this client does not delay them.
@@ -276,12 +278,12 @@ impl Connection {
         }
     }
 
-    /// Updates the client's entry in the client list after a turn.
+    /// Updates what CLIENT LIST shows for this client, after `dispatch::run` has returned.
     fn record_activity(&self, ran: &RunSummary, step: &Step) {
         let session = &self.session;
         self.place.client().note(&Activity {
-            // `ran.at` is unset if nothing ran in this turn: the request is incomplete, or a long command ran
-            // before the turn.
+            // `ran.at` is unset if no command ran just now: the request is incomplete, or a long command has
+            // already run on another thread.
             at: if ran.at == BootInstant::default() { self.core.now() } else { ran.at },
             command: ran.last_command,
             awaits_reply: step.is_reply_pending(),
@@ -299,7 +301,8 @@ impl Connection {
     async fn run_long_command(&mut self, call: Box<LongCall>) -> Result<(), End> {
         let call = Arc::new(call);
         loop {
-            // The semaphore is never closed. The permit is held until the thread is done.
+            // `acquire` cannot fail, because the semaphore is never closed. The permit is held until the
+            // blocking thread is done.
             let permit = call.semaphore(&self.core, &self.session).acquire().await;
             self.outbox.begin_turn();
             let (core, call) = (self.core.clone(), call.clone());
@@ -324,9 +327,10 @@ impl Connection {
         }
     }
 
-    /// Waits for a deferred reply and sends it. If the command is abandoned when its client disconnects, the
-    /// socket is read meanwhile to detect that, so that no element is popped for a client that is gone. Input
-    /// that arrives meanwhile counts as one request against `client-query-buffer-limit`.
+    /// Waits for the reply of a command that completes later, such as BLPOP, and sends it. If a disconnect
+    /// cancels the command, the socket is read meanwhile to detect one, so that no element is popped for a
+    /// client that is gone. Input that arrives meanwhile counts as one request against
+    /// `client-query-buffer-limit`.
     async fn await_deferred_reply(&mut self) -> Result<(), End> {
         if let Some(pouring) = self.session.rdb_transfer.take() {
             return self.send_rdb(pouring).await;
@@ -378,16 +382,16 @@ impl Connection {
     /// Streams an RDB file as fast as the client reads it, and then closes the connection.
     async fn send_rdb(&mut self, mut transfer: Box<RdbTransfer>) -> Result<(), End> {
         loop {
-            // Hold the permit only while producing a piece, because the client may take arbitrarily long to
-            // read it.
+            // Hold the permit for locking several lanes only while producing the next part of the file,
+            // because the client may take arbitrarily long to read it.
             let permit = self.core.multi_lane_permits.acquire().await;
             let next = transfer.next(self.core.clone()).await;
             drop(permit);
             let Some((piece, rest)) = next else { return Err(End::Closed) };
             self.drain_output_to(0).await?;
             if self.place.client().is_killed() {
-                // Deleting the client's ACL user closes only the read side of the socket, so check for a kill
-                // here.
+                // Deleting the client's ACL user closes only the read side of the socket. This loop never
+                // reads and would not notice that, so it checks for a kill here.
                 return Err(End::Killed);
             }
             self.send(piece, Stamp::default()).await?;
@@ -395,7 +399,7 @@ impl Connection {
         }
     }
 
-    /// Sends the replies of a turn, followed by the pushes that arrived during it.
+    /// Sends the replies in `out`, followed by the pushes that arrived while their commands were running.
     async fn end_turn(&mut self, out: Reply, ran: &RunSummary) -> Result<(), End> {
         if self.session.closing || self.session.rdb_transfer.is_some() {
             self.end_pushes();
@@ -422,8 +426,8 @@ impl Connection {
     }
 }
 
-/// Lets the worker's other ready connections run once. Unlike tokio's `yield_now`, this does not poll for new
-/// I/O events, which would cost a system call.
+/// Lets the other ready connections of this worker thread run once. Unlike tokio's `yield_now`, this does not
+/// poll for new I/O events, which would cost a system call.
 async fn let_others_read() {
     let mut has_yielded = false;
     poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {

@@ -10,7 +10,7 @@ impl Connection {
     /// Waits until the paused command should be retried.
     pub(super) async fn wait_while_paused(&mut self) -> Result<(), End> {
         if std::mem::take(&mut self.session.is_paused) {
-            // Boxed, so that a connection that is never paused does not carry this state.
+            // Boxed, so that this rarely needed future does not enlarge the task of every connection.
             return Box::pin(self.wait_for_client_unpause()).await;
         }
         self.core.engine.pauses.changed(&*self.core.engine.env.clock).await;

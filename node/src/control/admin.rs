@@ -63,7 +63,8 @@ pub enum MetaRequest {
     Direct(capstan_proto::rpc::v1::verb::Verb),
     /// Cancels a slot migration.
     Cancel(MigrationId),
-    /// Unassigns slots. Fails if they contain any key once they are paused.
+    /// Leaves slots without an owner. Commands for them are paused first, and the request fails if they then
+    /// contain any key.
     Vacate {
         slots: Vec<SlotRange>,
         /// The current owner.
@@ -76,7 +77,7 @@ pub enum MetaRequest {
     Failover { shard: ShardId, kind: FailoverKind },
 }
 
-/// The kind of failover that a client requests, to the node that it is connected to.
+/// The kind of failover that a client requests. It promotes the node that the client is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverKind {
     /// The primary hands over, and no acknowledged write is lost.
@@ -125,7 +126,8 @@ pub enum AdminError {
         /// The equivalent Redis error text without `ERR `, if Redis has one.
         redis: Option<String>,
     },
-    /// The change was computed from ACL users that have been modified since. Nothing changed.
+    /// The requested change was based on an older list of ACL users, which has been modified since. Nothing
+    /// changed.
     #[error("the ACL users have changed meanwhile: try again")]
     Outdated,
     /// The meta group is unreachable or has no leader. Nothing was proposed.

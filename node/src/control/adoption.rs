@@ -22,8 +22,8 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
-/// Returns the meta servers for the supervisor of an adopted node that was started with `--meta` set to
-/// `meta`. Returns `None` if no adoption can be read from `dir`. Blocking.
+/// Returns the meta servers that the supervisor must contact if the node in `dir` has been adopted. `meta` is
+/// the value of `--meta`. Returns `None` if no adoption can be read from `dir`. This blocks on disk I/O.
 #[must_use]
 pub fn servers(env: &Env, dir: &Path, meta: &str) -> Option<String> {
     Some(DataDir::unlocked(env, dir).adoption().ok()??.servers(meta).to_owned())
@@ -56,7 +56,7 @@ impl AdoptionHandler<'_> {
     /// Processes operators' adoption requests one at a time.
     pub(super) async fn run(&self) {
         let (sender, mut orders) = mpsc::channel(1);
-        // A node has only one control path, so this is not set yet.
+        // Setting this cannot fail, because a node has only one control path.
         let _ = self.core.engine.group_binding.requests.set(sender.clone());
         while let Some((adoption, done)) = orders.recv().await {
             // The requester may have disconnected.
@@ -73,8 +73,8 @@ impl AdoptionHandler<'_> {
     }
 }
 
-/// Runs the watch and the heartbeats: first with the group that registered this incarnation, and then with
-/// each group that adopts the node.
+/// Follows the cluster state and sends heartbeats: first with `registrar`, the meta group that registered
+/// this incarnation, and then with each group that adopts the node.
 pub(super) async fn run_watch_and_heartbeats(
     incarnation: Arc<IncarnationContext>,
     registrar: GroupId,
@@ -85,7 +85,7 @@ pub(super) async fn run_watch_and_heartbeats(
     incarnation.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
     loop {
         let group = adopter.borrow_and_update().unwrap_or(registrar);
-        // Use separate tasks, so that a busy watch does not delay heartbeats.
+        // Use separate tasks, so that a burst of cluster state updates does not delay heartbeats.
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(until_adopted(
             adopter.clone(),

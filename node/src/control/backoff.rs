@@ -1,16 +1,17 @@
-//! The backoff between a node's attempts to reach the meta group.
+//! The backoff between a node's tries to reach the meta group.
 //!
-//! All nodes lose a meta server at the same moment, while the remaining servers are busy electing a leader.
-//! So the delays double, with random jitter. Leases keep expiring meanwhile, so the delays grow only as far
-//! as the number of nodes requires.
+//! When a meta server fails, all its nodes retry at the same moment, while the remaining servers are busy
+//! electing a leader. So the delays double, with random jitter. But long delays would let leases expire, so
+//! they grow only as far as the number of nodes requires.
 
 use capstan_proto::timing::{LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
 use std::time::Duration;
 
-/// Each node in the cluster adds this much to the maximum delay, which limits all nodes together to about
-/// 4,000 attempts per second.
+/// Each node in the cluster adds this much to the maximum retry delay, which limits all nodes together to
+/// about 4,000 retries per second.
 const DELAY_PER_NODE: Duration = Duration::from_micros(300);
-/// The maximum delay: one heartbeat interval of the shortest lease, which can tolerate one lost heartbeat.
+/// The maximum retry delay: the heartbeat interval of the shortest allowed lease, so that a delay costs at
+/// most one heartbeat, which any lease survives.
 const DELAY_MAX: Duration = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
 
 /// Returns a duration between half of `pause` and `pause`, chosen by `random`.

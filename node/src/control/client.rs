@@ -17,7 +17,8 @@ use tonic::transport::Channel;
 /// Maximum number of cached channels, to configured servers and to those named in redirects.
 const CHANNELS_MAX: usize = 32;
 
-/// One task's view of the meta servers, with its channels to them.
+/// A client of the meta group: the known servers, which of them to contact next, and the open channels to
+/// them.
 pub struct MetaGroup {
     env: Env,
     secret: Secret,
@@ -77,8 +78,8 @@ impl MetaGroup {
         Ok(known)
     }
 
-    /// Returns the server to contact now. If a redirect named an invalid address, it is discarded and the
-    /// list is used instead.
+    /// Returns the address and channel of the server to contact now: the presumed leader, or else the current
+    /// entry of the configured list. A leader whose address is invalid is forgotten.
     pub fn pick(&self) -> Result<(String, Channel), BadAddress> {
         let (leader, listed) = {
             let choice = self.choice.lock();
@@ -131,9 +132,10 @@ impl MetaGroup {
     fn step(&self, choice: &mut Selection, address: &str) {
         let skipped = if choice.is_random { self.below(choice.known.len() - 1) } else { 0 };
         match &choice.leader {
-            // The known leader failed. Resume the list at the previous position.
+            // The presumed leader failed. Forget it, so that the configured list is used again from where it
+            // was left.
             Some(leader) if leader == address => choice.leader = None,
-            // Another leader has been named meanwhile, so try that one next.
+            // A redirect has named another server as the leader meanwhile, so try that one next.
             Some(_) => {}
             None => choice.next = choice.next.wrapping_add(1 + skipped),
         }

@@ -18,7 +18,8 @@ struct Replica {
     missed_writes: bool,
 }
 
-/// The replicas of the current epoch. Updated once per heartbeat.
+/// A primary's record of which of its replicas have missed writes in the current epoch. Updated once per
+/// heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct Disconnected {
     replicas: BTreeMap<NodeId, Replica>,

@@ -21,20 +21,23 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Time allowed in addition to `hold-limit`: for planning, two commits, and the delivery of the new state to
-/// this node.
+/// The time that a handover at shutdown may take in addition to `hold-limit`: for planning, two commits, and
+/// the delivery of the new cluster state to this node.
 pub(crate) const MARGIN: Duration = Duration::from_secs(3);
 /// The meta group counts as unreachable, and unable to plan a failover, after this long without a heartbeat
 /// response.
 const META_UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MAX_MS);
-/// After this long without any command, clients are assumed to have found the new primary.
+/// After a handover, clients are assumed to have found the new primary once this node has received no command
+/// for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
-/// Maximum wait for clients that keep sending commands, such as monitoring tools.
+/// The longest time that the node keeps redirecting clients after a handover. Some, such as monitoring tools,
+/// never stop sending commands.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum wait for the hand-over, regardless of settings and obstacles.
+/// The longest wait for the handover at shutdown, even if `hold-limit` is higher or a full sync or a long
+/// command delays it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The server's own timeout for the graceful shutdown, in case this module never returns.
+/// The server stops after this long even if `hand_over_on_shutdown` has not returned.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(65);
 
 const _: () = assert!(SHUTDOWN_TIMEOUT.as_millis() > WAIT_MAX.as_millis() + LINGER_MAX.as_millis());
@@ -48,7 +51,8 @@ pub(crate) async fn hand_over_on_shutdown(incarnation: &IncarnationContext) {
     let (mut asked, mut ready_since, mut logged) = (false, begun, None);
     let why = loop {
         let topology = incarnation.core.engine.topology_snapshot();
-        // Act only on a state that is in force in every lane. Paused commands are answered by then.
+        // Act on `topology` only once it has taken effect in every lane. Paused commands are answered by
+        // then.
         let installed = *in_force.borrow_and_update() >= topology.version;
         let now = clock.boot();
         if installed && topology.led_by(incarnation.node).is_none() {
@@ -109,7 +113,8 @@ fn served(incarnation: &IncarnationContext) -> BTreeMap<NodeId, SessionPhase> {
 /// flight, its client cannot know whether the command ran.
 async fn linger(incarnation: &IncarnationContext) {
     let (clock, processed) = (&incarnation.core.engine.env.clock, &incarnation.core.engine.stats.processed);
-    // Paused commands are answered when the pause ends.
+    // Wait for the end of the failover's pause first, because the paused commands get their replies only
+    // then.
     incarnation.core.engine.pauses.changed(&**clock).await;
     let begun = clock.boot();
     let (mut count, mut quiet_since) = (processed.load(Ordering::Relaxed), begun);

@@ -38,7 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The node switches to another server after this many consecutive unanswered heartbeats.
 const UNANSWERED_MAX: u32 = 3;
 
-/// Sends heartbeats until the incarnation ends. `seen` is the newest cluster state from the watch.
+/// Sends heartbeats until the incarnation ends. `seen` gives the newest cluster state that this node has
+/// received.
 pub(crate) async fn run(
     incarnation: Arc<IncarnationContext>,
     group: GroupId,
@@ -173,8 +174,8 @@ impl<'a> Stream<'a> {
             if !due {
                 continue;
             }
-            // Count only periodic heartbeats, which leave time for a response. Changes can trigger several
-            // heartbeats in quick succession.
+            // Only periodic heartbeats count as unanswered, because each has had a full interval for its
+            // response. Heartbeats that changes trigger can follow each other much faster.
             self.unanswered += 1;
             let ttl_ms = u64::try_from(self.incarnation.ttl().as_millis()).unwrap_or(u64::MAX);
             let pause = Duration::from_millis(heartbeat_every_ms(ttl_ms));
@@ -191,8 +192,8 @@ impl<'a> Stream<'a> {
         }
         let Ok(place) = self.up.try_reserve() else { return false };
         incarnation.check_batcher_health();
-        // Assign the sequence number and record the send time before the heartbeat is sent (rule
-        // `leader-counts-longer`).
+        // Record the send time before sending: the lease is counted from that time, so it ends here before it
+        // ends on the meta leader (rule `leader-counts-longer`).
         let (sequence, reached, confirmed, claim) = incarnation.with_lease(|lease, now| {
             let sequence = lease.send(self.number, now);
             (sequence, lease.reached(), lease.confirmed(), lease.claim())
@@ -298,14 +299,16 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Returns a tag that lets `capstan check` compare `requirepass` between nodes without revealing it.
+/// Returns a digest of `requirepass`, keyed by the cluster secret, or 0 if none is set. It lets
+/// `capstan check` compare the nodes' passwords without revealing them.
 fn password_tag(incarnation: &IncarnationContext) -> u32 {
     let password = incarnation.core.engine.config.text(crate::config::Key::Requirepass);
     if password.is_empty() { 0 } else { incarnation.secret.tag_of(password.as_bytes()) }
 }
 
-/// Returns the status fields of a heartbeat. The time of the first served command is included only for the
-/// epoch in `claim`.
+/// Returns a heartbeat with only its status fields set: log position, disk, handover, migrations and so on.
+/// The time at which this primary served its first command is included only if that was in the epoch of
+/// `claim`.
 fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::HeartbeatRequest {
     let report = &incarnation.core.engine.report;
     let (told, disk) = (report.snapshot(), on_disk::disk_log_report(incarnation));

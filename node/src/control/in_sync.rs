@@ -6,10 +6,12 @@ use capstan_proto::rpc::v1;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The interval between reviews. A replica that catches up is proposed at the third review.
+/// How often a strict primary checks whether its in-sync set should change. A replica that has caught up is
+/// proposed for the set at the third check.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Reviews the in-sync set until the incarnation ends.
+/// Periodically checks whether the in-sync set should change, and triggers a heartbeat for each new proposal.
+/// Runs until the incarnation ends.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     let (log, mut in_force, mut proposed) =
         (&incarnation.core.engine.log, incarnation.in_force.subscribe(), None);
@@ -30,7 +32,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     }
 }
 
-/// Returns the current proposal for a heartbeat, if there is one.
+/// Returns the new in-sync set that this primary proposes in its heartbeats, if there is one.
 pub(super) fn current_proposal(incarnation: &IncarnationContext) -> Option<v1::InSyncProposal> {
     let (epoch, set) = incarnation.core.engine.log.in_sync().proposal()?;
     Some(v1::InSyncProposal { epoch: epoch.0, set: Some((&set).into()) })

@@ -40,7 +40,7 @@ pub struct IncarnationContext {
     pub program_started: BootInstant,
     /// The client for calls to the meta leader.
     pub group: Arc<MetaGroup>,
-    /// The client for the watch stream, which any meta server can serve.
+    /// The client for the stream of cluster state changes, which any meta server can serve.
     pub watch_group: Arc<MetaGroup>,
     /// The data directory.
     pub dir: DataDir,
@@ -48,18 +48,21 @@ pub struct IncarnationContext {
     pub offload: Offload,
     /// Notified to send a heartbeat at once.
     pub heartbeat_now: Notify,
-    /// Signalled when the watch lags behind the meta leader and should switch to another server. Affects only
-    /// the stream that is open at the time.
+    /// Signalled when the stream of cluster state changes lags behind the meta leader and should switch to
+    /// another meta server. Affects only the stream that is open at the time.
     pub watch_lagging: watch::Sender<()>,
-    /// The version of the cluster state that is in force: the next holder of any lane sees it.
+    /// The newest version of the cluster state that has taken effect: any command that locks a lane from now
+    /// on sees it.
     pub in_force: watch::Sender<Version>,
-    /// The last version that changed the view used by commands.
+    /// The last version of the cluster state that changed this node's `LocalView`, which decides which
+    /// commands it admits.
     pub last_view_change: Mutex<Version>,
-    /// This node's role in its shard, according to the state in force.
+    /// This node's role in its shard, according to the cluster state that has taken effect.
     pub duty: watch::Sender<ShardRole>,
-    /// The number of the last attempt whose hand-over has begun, or 0 if there was none.
+    /// The number of the last planned failover attempt for which this node began a handover, or 0 if there
+    /// was none.
     pub handing_over: AtomicU64,
-    /// The data that heartbeats report in addition to the lease. The same object as `core.report`.
+    /// The status that heartbeats report to the meta leader. The same object as `core.engine.report`.
     pub report: Arc<Report>,
     /// Times the current write of the cached cluster state, to detect a stalled disk.
     pub cache_write: WriteTimer,
@@ -69,7 +72,8 @@ pub struct IncarnationContext {
     pub(super) log_growth: Mutex<LogGrowth>,
     /// On a primary, the replicas that are disconnected and have missed writes.
     pub(super) disconnected: Mutex<Disconnected>,
-    /// The slots to free that the cluster state records no release for.
+    /// Tracks migrated slots below feature level 6, where the cluster state records no releases, so that
+    /// their keys can still be freed.
     pub(crate) unrecorded: Mutex<Unrecorded>,
     /// When this incarnation was registered.
     pub(super) registered: BootInstant,
@@ -163,7 +167,7 @@ impl IncarnationContext {
         BootInstant(self.last_reply_at.load(Ordering::Relaxed))
     }
 
-    /// Releases the lease if the batcher has had work but made no progress for half a TTL.
+    /// Releases the lease if the batcher has had work but made no progress for half the lease duration.
     pub fn check_batcher_health(&self) {
         let ttl = self.ttl();
         self.with_lease(|lease, now| {
@@ -180,7 +184,8 @@ impl IncarnationContext {
 
     /// Sets the lease TTL.
     pub fn set_ttl(&self, ttl_ms: u64) {
-        // Other nodes may hold leases that were granted with the previous TTL until now.
+        // Record until when any node's lease may last. The longer TTL counts, because other nodes may just
+        // have been granted leases with the previous one.
         let longest = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed).max(ttl_ms);
         self.core
             .engine

@@ -33,7 +33,8 @@ use tokio::sync::watch;
 /// Maximum time that clients wait for a new primary's first lease, which normally takes one heartbeat.
 const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 
-/// Publishes a cluster state to clients and lanes, without waiting for them.
+/// Makes `view` the node's current view and applies its cluster-wide settings. Does not wait for running
+/// commands.
 pub(crate) fn publish_view(core: &Control, view: View) {
     follow_settings(core, view.topology());
     core.engine.install(view);
@@ -47,22 +48,23 @@ fn follow_settings(core: &Control, topology: &Topology) {
     });
 }
 
-/// Installs the states from the watch one at a time, skipping to the newest. Returns when the watch ends.
+/// Applies the cluster states from `states` to this node one at a time, skipping to the newest. Returns when
+/// the channel closes.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut installer =
         Installer { incarnation: Arc::clone(&incarnation), receiver: None, log: None, local_view: None };
     let mut loaded_of = incarnation.core.services.disk.recovered().and_then(|recovered| recovered.shard);
     while states.changed().await.is_ok() {
         let topology = super::settings::next_state(&incarnation, &mut states).await;
-        // The node may have left its shard while it was down. Ignore a state that does not list this
-        // incarnation yet, because it may be older than the data on disk.
+        // Drop the data loaded from disk if the node left that shard while it was down. Do not decide that
+        // from a state that does not list this incarnation yet, because it may be older than the data.
         let own = topology.nodes.get(&incarnation.node).filter(|row| row.incarnation == incarnation.id);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
             installer.run_step(&topology, Step::Leave(DataOnLeave::Dropped)).await;
         }
         let version = topology.version;
-        // Update the libraries before a heartbeat reports this version, because FUNCTION LOAD replies on that
-        // report.
+        // Update the function libraries before a heartbeat reports this version, because FUNCTION LOAD
+        // replies once the nodes have reported it.
         incarnation.core.engine.libraries.follow(&topology, incarnation.node);
         let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
         let before = *incarnation.duty.borrow();
@@ -85,7 +87,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         let is_installed = installer.run_steps(&topology, &role::steps(&before, &duty)).await;
         incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
-            // A partly installed state does not count as in force, so the lease is left to expire.
+            // A partly applied state does not count as having taken effect, so the lease is left to expire.
             tracing::error!(%version, "cannot install the cluster state");
             continue;
         }
@@ -101,7 +103,8 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
         let unseen = over.filter(|attempt| attempt.id.0 != incarnation.handing_over.load(SeqCst));
         if let Some(attempt) = unseen {
-            // The attempt ended before its hand-over started, so nothing else would resume its clients.
+            // The failover attempt ended before the handover task saw it. That task normally ends the
+            // clients' pause, so end it here.
             incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
         }
         incarnation.in_force.send_replace(version);
@@ -127,9 +130,9 @@ fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
     }
 }
 
-/// Confirms each version to the meta group once all commands admitted before it have finished (rule
-/// `check-under-lane-lock`). Clients blocked on keys in slots that have moved away are released only then,
-/// when no more can block on those slots.
+/// Lets heartbeats confirm each version of the cluster state once all commands admitted under earlier
+/// versions have finished (rule `check-under-lane-lock`). Clients blocked on keys in slots that have moved
+/// away are unblocked only then, when no further client can block on those slots.
 pub(crate) async fn settle(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
     let mut taken = Version::default();
@@ -165,13 +168,14 @@ fn leave(core: &Control, data: DataOnLeave) {
     core.engine.report.set_synced_with(None);
 }
 
-/// The state and the tasks that persist between installs.
+/// Applies cluster states to this node, and owns the tasks that keep running from one state to the next.
 struct Installer {
     incarnation: Arc<IncarnationContext>,
     receiver: Option<Receiver>,
-    /// The task that turns the log on or off while this node keeps serving.
+    /// The task that turns the recording of effects on or off while this node keeps serving.
     log: Option<tokio::task::JoinHandle<()>>,
-    /// The local view that the lanes currently use.
+    /// The `LocalView` that the lanes currently use: the part of the view that decides which commands are
+    /// admitted.
     local_view: Option<LocalView>,
 }
 
@@ -248,7 +252,7 @@ impl Installer {
         done.is_some()
     }
 
-    /// Publishes `topology` to clients and lanes. Returns `None` if the offloaded call fails.
+    /// Makes `topology` visible to clients and lanes. Returns `None` if the blocking task that does so fails.
     async fn publish(&mut self, topology: &Arc<Topology>) -> Option<()> {
         let (context, core) = (&self.incarnation, Arc::clone(&self.incarnation.core));
         let (incarnation, now) = (Some(context.id), core.engine.wall_time());
@@ -275,7 +279,7 @@ impl Installer {
         Some(())
     }
 
-    /// Waits for any pending task that turns the log on or off.
+    /// Waits for any pending task that turns the recording of effects on or off.
     async fn wait_for_log_change(&mut self) {
         if let Some(changing) = self.log.take() {
             // An error means that the runtime, and with it the node, is shutting down.

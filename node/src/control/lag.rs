@@ -9,17 +9,19 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use std::time::Duration;
 
-/// How long the watch may lack a version before the node switches to another server.
+/// How long the stream of cluster state changes may lack a version that the meta leader has reported, before
+/// the node switches to another meta server.
 pub(crate) const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// The oldest version that the leader has reported and the watch has not delivered, and when it was first
-/// reported.
+/// The oldest version that the meta leader has reported and that this node has not received yet, and when it
+/// was first reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Lag(Option<(Version, BootInstant)>);
 
 impl Lag {
-    /// Compares the watch's version `seen` with the leader's version `newest`. Returns `true` if the watch
-    /// must switch servers. The next server then gets a full `LAG_MAX` again.
+    /// Compares `seen`, the newest version that this node has received, with the meta leader's `newest`.
+    /// Returns `true` if the node must fetch the state from another server, which then gets a full `LAG_MAX`
+    /// again.
     pub(crate) fn check(&mut self, seen: Version, newest: Version, now: BootInstant) -> bool {
         self.0 = match self.0 {
             Some((lacks, since)) if seen < lacks => Some((lacks, since)),

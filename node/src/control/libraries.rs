@@ -1,7 +1,9 @@
-//! Adds the libraries that this node has imported to the cluster state, once the node is a member.
+//! Adds the function libraries that this node has imported to the cluster state, once the node is a member of
+//! a shard.
 //!
-//! Every node of a Redis cluster brings the same libraries, and an identical one is accepted again. A library
-//! that conflicts with one of the cluster is kept in a file: an import never replaces what the cluster has.
+//! Every node of a Redis cluster brings the same libraries, so loading an identical one again succeeds. A
+//! library that conflicts with one of the cluster is kept in a file: an import never replaces what the
+//! cluster has.
 
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;
@@ -14,7 +16,7 @@ use std::time::Duration;
 /// The delay before a proposal to the meta group is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Proposes the imported libraries, if there are any. Never returns.
+/// Proposes the function libraries that this node has imported, if any, to the meta group. Never returns.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     let pending = libraries::pending(&incarnation.core.services.disk);
     if !pending.is_empty() {

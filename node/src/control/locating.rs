@@ -12,7 +12,7 @@ use capstan_proto::rpc::v1;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// How long to wait for the target to register, in case it has just started.
+/// How long to wait for the node that REPLICAOF names to register, in case it has just started.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

@@ -14,7 +14,8 @@ use capstan_proto::topology::{NodeRow, Topology};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// How long to wait for a node's registration or heartbeat to become visible. It normally takes far less.
+/// How long CLUSTER MEET waits for a node's registration or heartbeat to become visible. It normally takes
+/// far less.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before the meta leader is asked again whether a node has keys.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -66,8 +67,9 @@ pub(super) async fn reject_if_not_empty(
         loop {
             if let Some(last) = last_heartbeat(group, row).await {
                 let version = last.version.and_then(|it| Version::try_from(it).ok()).unwrap_or_default();
-                // A node installs its first cluster state only after loading. Keys that are a copy of the
-                // shard it has just left do not count: they are discarded.
+                // A node applies its first cluster state only after loading, so without a version it is still
+                // loading. Keys that are a copy of a shard that it has just left do not count: they are
+                // discarded.
                 objection = match last.health.unwrap_or_default().keys {
                     _ if version == Version::default() => Some("is still loading its data"),
                     1.. if last.whole_of.is_empty() => Some("is not empty"),
@@ -132,8 +134,8 @@ pub(super) async fn running_at(
     most_recently_seen(&there, &reports)
 }
 
-/// Returns the node with the most recent heartbeat. Without heartbeats, a node that has not joined a shard
-/// yet is assumed to be the newer one.
+/// Returns the node in `rows` with the most recent heartbeat. If that does not decide, prefers a node that
+/// has not joined a shard yet, which is probably the newer one.
 fn most_recently_seen(rows: &[&NodeRow], reports: &[v1::NodeReport]) -> Option<NodeId> {
     let heartbeat_age = |row: &NodeRow| {
         let report =
@@ -158,9 +160,9 @@ async fn is_also_at(incarnation: &IncarnationContext, row: &NodeRow, at: SocketA
     announced.into_iter().any(|known| known == at || is_same_host(known.ip()))
 }
 
-/// Returns the nodes that announce `ip` and `port` and are not recorded as dead. A loopback `ip` means the
-/// machine of node `me`. The machine id alone does not identify that machine, because containers of one image
-/// share the id.
+/// Returns the nodes that announce `ip` and `port` and are not recorded as dead. A loopback `ip` matches the
+/// nodes on the machine of node `me`. Containers of one image share a machine id, so these must also announce
+/// no address, a loopback one, or that of `me`.
 fn announcing(topology: &Topology, me: NodeId, ip: IpAddr, port: u16) -> Vec<&NodeRow> {
     let own = topology.nodes.get(&me);
     let is_there = |row: &&NodeRow| {

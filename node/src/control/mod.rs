@@ -72,10 +72,11 @@ use supervised::{Supervised, WorkerMessage};
 pub struct ControlConfig {
     /// The cluster secret.
     pub secret: Secret,
-    /// The supervisor that started this process, if any. It has generated this incarnation's token.
+    /// The supervisor that started this process, if any. It has generated the random token that identifies
+    /// this incarnation.
     pub supervisor: Option<Arc<Supervised>>,
-    /// Receives the locked data directory. The owner must drop it last, because releasing the lock signals
-    /// that nothing runs in the directory any more (rule `death-needs-proof`).
+    /// The control path stores the locked data directory here. The caller must drop it last, because
+    /// releasing the lock signals that nothing runs in the directory any more (rule `death-needs-proof`).
     pub dir: Arc<OnceLock<DataDir>>,
 }
 
@@ -112,8 +113,8 @@ pub enum ControlError {
         /// The incarnation of this process.
         ours: Incarnation,
     },
-    /// The adopting meta group does not know this incarnation, because only the lost group recorded its
-    /// registration.
+    /// The meta group that adopted this node does not know this incarnation, because it had registered only
+    /// with the previous group.
     #[error(
         "the meta group that adopted this node does not know its incarnation {0}: it exits, and registers again after the restart"
     )]
@@ -135,7 +136,8 @@ pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Res
         let result = match runtime {
             Ok(runtime) => {
                 let result = runtime.block_on(run(core, config));
-                // An install may still be waiting for a lane. Do not let it delay the exit.
+                // A blocking task that applies a cluster state may still be waiting for a lane. Do not let it
+                // delay the exit.
                 runtime.shutdown_background();
                 result
             }
@@ -153,10 +155,10 @@ pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), Contro
     let group = |list: &str| MetaGroup::new(&core.engine.env, &config.secret, list).map(Arc::new);
     let groups = [group(&list)?, group(&list)?, group(&list)?];
     let ((dir, identity, known, place), adopted) = open(&core).await?;
-    // A data directory has only one control path, so this is not set yet.
+    // Setting this cannot fail, because a data directory has only one control path.
     let _ = config.dir.set(dir.clone());
-    // The id is set only once. A second control path with another id on this core would be a second node in
-    // one process.
+    // The engine keeps the first node id that it is given. A different id means that a second control path is
+    // trying to run another node on the same engine.
     let node = core.engine.set_id(identity.node);
     if node != identity.node {
         return Err(ControlError::TaskStopped("identity"));
@@ -204,8 +206,8 @@ async fn run_incarnation(
     let supervisor = config.supervisor.as_deref();
     let token = supervisor.map_or_else(|| random_token(&core), Supervised::token);
     let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.send(word));
-    // Notify the supervisor before the first request. From here on, a process that exits may be registered,
-    // or become registered later.
+    // Send the node id to the supervisor before the first registration request. From then on the registration
+    // may be committed even if this process exits, and the supervisor must be able to report that exit.
     tell(WorkerMessage::Node(node));
     let offload = Offload::of(&core.engine.env);
     let applicant = Registration { core: &core, group: &leader, dir: &dir, place, token, offload };
@@ -220,7 +222,8 @@ async fn run_incarnation(
     context.program_started = supervisor.and_then(Supervised::started_at).unwrap_or(core.engine.started());
     context.secret = config.secret.clone();
     let context = Arc::new(context);
-    // If the node runs twice in one process, the first proposer is kept. Both connect to the same group.
+    // If the node runs twice in one process, the `Proposer` of the first run is kept. That is harmless,
+    // because both connect to the same meta group.
     let _ = core.admin.set(Arc::new(Proposer::new(&context, admin)));
     let (states, installed) = tokio::sync::watch::channel(Arc::new(Topology::default()));
     let (seen, kept) = (states.subscribe(), states.subscribe());
@@ -231,8 +234,8 @@ async fn run_incarnation(
         adoption::run_watch_and_heartbeats(Arc::clone(&context), obeyed, known, states),
     );
     core.services.disk.until_open().await;
-    // Report this only once the disk is open, because a start that fails on the disk's contents would fail
-    // again after a restart.
+    // Tell the supervisor of the registration only once the data has loaded. It restarts a worker that got
+    // this far, and a failure to load would only repeat.
     tell(WorkerMessage::Registered);
     tasks.start("log on disk", on_disk::run(Arc::clone(&context)));
     tasks.start("install", install::run(Arc::clone(&context), installed));
@@ -264,8 +267,8 @@ async fn run_incarnation(
     };
     tasks.stop();
     if result.is_err() || core.engine.stopping.is_orphaned() {
-        // Stop serving under this incarnation at once. In an orderly shutdown, the node keeps its lease until
-        // it exits.
+        // After an error or the supervisor's exit, stop serving at once. In an orderly shutdown, the node
+        // keeps its lease until it exits.
         context.with_lease(|lease, _| lease.give_up());
     }
     result
@@ -296,7 +299,8 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
             &of_disk,
             View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now),
         );
-        // A state written by another release is shown to clients, but is fetched again in full.
+        // A cached state that this software release could not read completely is shown to clients, but is
+        // fetched again in full.
         let known = if complete { known } else { Topology::default() };
         Ok::<_, DataDirError>(((data_dir, identity, known, place), adopted))
     });
@@ -389,20 +393,21 @@ impl Tasks {
     }
 }
 
-/// What the control path starts, stops and reports on.
+/// The parts of a node that the control path acts on and reports in its heartbeats.
 #[allow(missing_debug_implementations)]
 pub struct Control {
     /// The data, the log and the view.
     pub engine: Arc<crate::engine::Engine>,
-    /// The lower layers.
+    /// The services below the control path, such as persistence, replication and migrations.
     pub services: Arc<Services>,
     /// Sends clients' requests to the meta group. Set once the node has registered.
     pub admin: OnceLock<Arc<Proposer>>,
-    /// Maintenance notifications, for the clients that have asked for them.
+    /// Maintenance notifications (pushes about failovers and migrations), for the clients that have asked for
+    /// them.
     pub(crate) notices: tokio::sync::watch::Sender<Board>,
     /// The long commands that are currently running.
     pub busy: Busy,
-    /// Whether a promotion is being installed, which needs every lane.
+    /// Whether this node's promotion to primary is being applied, which has to lock every lane.
     pub(crate) promoting: AtomicBool,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,

@@ -13,17 +13,18 @@ use std::time::Duration;
 
 /// Maximum length of a reported error text. The meta group accepts no more.
 const ERROR_TEXT_BYTES_MAX: usize = 512;
-/// How long a disk is reported as slow after a replica's disk has outrun it. This keeps two nodes that stall
-/// in turn from passing their shard back and forth.
+/// How long heartbeats report this node's disk as slow after it last stalled while a replica's disk was ahead
+/// of it. This keeps two nodes that stall in turn from passing their shard back and forth.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
-/// A replica is reported as `astray` once its link has been down for this many lease TTLs. A failover takes
-/// less, even with the primary's lease, a meta election and the new leader's grace period.
+/// A replica's heartbeat sets `astray` once its link to the primary has been down for this many lease TTLs. A
+/// failover cannot explain so long a gap, even with the primary's lease, a meta election and the new leader's
+/// grace period.
 const ASTRAY_AFTER_LEASES: u32 = 3;
 /// The approximate number of samples that cover the last `failover-max-loss` bytes of the log.
 const GROWTH_SAMPLES: u64 = 64;
 
-/// Samples of the log's growth in one epoch: a position, and the total bytes logged up to it. Positions count
-/// batches, whereas `failover-max-loss` counts bytes. Pure.
+/// Samples of the log's growth in one epoch: a position, and the total bytes logged up to it. They convert
+/// `failover-max-loss`, which counts bytes, to a position, which counts batches.
 #[derive(Debug, Default)]
 pub(super) struct LogGrowth(VecDeque<(Position, u64)>);
 

@@ -21,7 +21,7 @@ enum Cause {
     NoMetaGroup,
 }
 
-/// A change to log.
+/// The start or the end of an outage, to be logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     Began(Cause),
@@ -33,7 +33,8 @@ enum Event {
 pub(super) struct Outages {
     /// The epoch in which the node is primary. `None` if it is not a primary or has handed over.
     role: Option<ShardEpoch>,
-    /// When the node took its role. `None` once it has been healthy in that role.
+    /// When the node took its current role, which starts `NEW_ROLE_GRACE`. `None` once it has been healthy in
+    /// that role.
     settling: Option<BootInstant>,
     open: Option<(Cause, BootInstant)>,
 }

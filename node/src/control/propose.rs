@@ -44,8 +44,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Creates a proposer for a registered incarnation. `group` is a separate client, with its own choice of
-    /// meta server.
+    /// Creates a proposer for a registered incarnation. `group` should not be shared with the heartbeats,
+    /// because each client chooses its own meta server.
     #[must_use]
     pub fn new(incarnation: &Arc<IncarnationContext>, group: Arc<MetaGroup>) -> Self {
         Self { incarnation: Arc::downgrade(incarnation), node: incarnation.node, group }
@@ -60,7 +60,7 @@ impl Proposer {
         self.incarnation().map(|incarnation| Arc::clone(&incarnation.core))
     }
 
-    /// Proposes a change, and returns once it is committed and in force on this node.
+    /// Proposes a change, and returns once it is committed and has taken effect on this node.
     pub async fn change(&self, verb: MetaRequest) -> Result<Done, AdminError> {
         let incarnation = self.incarnation()?;
         let mut sent = Sent::Never;
@@ -77,7 +77,8 @@ impl Proposer {
                 }
             }
         };
-        // The meta leader waits one TTL for a node that has not confirmed a change to the ACL users.
+        // A change to the ACL users gets more time, because the meta leader waits one lease TTL for any node
+        // that has not confirmed it.
         let limit = if matches!(verb, MetaRequest::Users(_)) {
             CHANGE_TIMEOUT + 2 * incarnation.ttl()
         } else {
@@ -210,8 +211,8 @@ pub(crate) fn fresh_shard(core: &Control) -> ShardId {
     ShardId(id)
 }
 
-/// Converts `reply` to a result. For a committed change, first waits until it is in force on this node, so
-/// that the client's next command sees it.
+/// Converts `reply` to a result. For a committed change, first waits until it has taken effect on this node,
+/// so that the client's next command sees it.
 async fn await_in_force(
     incarnation: &IncarnationContext,
     reply: v1::ProposeReply,
@@ -226,8 +227,8 @@ async fn await_in_force(
     // This cannot fail: `incarnation` owns the sender.
     let _ = in_force.wait_for(|reached| *reached >= version).await;
     if let Some(runs) = deleted {
-        // DELSLOTS succeeds if the slots had already left before this node learned of it: removing another
-        // shard's slots changes nothing.
+        // DELSLOTS was rejected because another shard owns the slots. Report success if this node's shard
+        // indeed has none of them now: removing another shard's slots changes nothing.
         let topology = incarnation.core.engine.topology();
         let here = topology.led_by(incarnation.node).map(|shard| shard.id);
         let have_left = runs.iter().flat_map(SlotRange::slots).all(|slot| topology.owner(slot) != here);
@@ -251,8 +252,8 @@ fn delslots_ranges(verb: &MetaRequest) -> Option<Vec<SlotRange>> {
     slots.runs.clone().into_iter().map(|run| run.try_into().ok()).collect()
 }
 
-/// Returns the result of `verb`, which has started migration `id`. Except for `Verb::Move`, waits until the
-/// migration has ended.
+/// Returns the result of `verb`, which has started migration `id`. Except for `MetaRequest::Move`, waits
+/// until the migration has ended.
 async fn migration_result(
     incarnation: &IncarnationContext,
     id: MigrationId,
@@ -283,7 +284,7 @@ async fn migration_result(
     })
 }
 
-/// Waits until a cluster state without migration `id` is in force on this node, and returns that state.
+/// Waits until a cluster state without migration `id` has taken effect on this node, and returns that state.
 async fn await_migration_end(incarnation: &IncarnationContext, id: MigrationId) -> Arc<Topology> {
     let mut in_force = incarnation.in_force.subscribe();
     loop {

@@ -28,7 +28,7 @@ use tonic::Code;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The longest delay before a retry after a failed call.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The longest delay that a meta server can request.
+/// The longest wait before the next registration request, even if a meta server asks for more.
 const REQUESTED_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// A permanent failure to register this incarnation.
@@ -37,7 +37,7 @@ pub enum RegisterError {
     /// The identity could not be written to the data directory.
     #[error(transparent)]
     Dir(#[from] DataDirError),
-    /// Another meta group answers at these addresses (rule `one-meta-group`).
+    /// The configured meta servers belong to another meta group than this node does (rule `one-meta-group`).
     #[error(
         "the meta servers belong to group {theirs}, but this node belongs to group {ours}: give it its own group's --meta, or an empty --dir"
     )]
@@ -86,11 +86,11 @@ pub(crate) struct Registration<'a> {
     pub offload: Offload,
 }
 
-/// A registration that takes longer than this is logged, and again at every [`LOG_EVERY`].
+/// A registration that is still incomplete after this long is logged, and again at every [`LOG_EVERY`].
 const LOG_AFTER: Duration = Duration::from_secs(3);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// When the node started waiting, and when it last logged that it waits.
+/// When the node started to register, and when it last logged that it is still waiting.
 struct Waiting {
     since: BootInstant,
     logged: Option<BootInstant>,
@@ -204,8 +204,9 @@ impl Registration<'_> {
             return Ok(match identity.learn(current) {
                 true if current.token != self.token => Ok(Next::Again(Duration::ZERO)),
                 _ if identity.last == Some(current) => Err(refused(reply)),
-                // A copy of the directory was put back. Its log is older than the shard's epoch, so it is
-                // promoted only if no other holder has more (rule `wait-for-holders`).
+                // An older copy of the data directory was restored, and the node's newer incarnation has
+                // ended. The copy's log is older than the shard's epoch, so this node is promoted only if no
+                // other holder has more (rule `wait-for-holders`).
                 _ if reply.current_ended
                     && identity.last.is_none_or(|last| last.counter <= current.counter) =>
                 {

@@ -1,8 +1,7 @@
 //! Cluster-wide settings in this node's own configuration.
 //!
-//! Heartbeats report those that differ from the cluster's, and the meta leader adopts each one that has never
-//! been set. The
-//! node warns about the others.
+//! Heartbeats report those that differ from the cluster's. If the cluster has never set one, the meta leader
+//! takes over the node's value. The node warns about the others.
 
 use super::incarnation::IncarnationContext;
 use crate::config::Config;
@@ -16,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the first primary of a shard waits for its settings to be adopted.
+/// How long the first primary of a shard waits for the meta group to take over the cluster-wide settings in
+/// its configuration.
 const SETTINGS_ADOPTION_WAIT: Duration = Duration::from_secs(3);
 /// A new cluster reaches its feature level within this time. A level that is still too low afterwards
 /// indicates an unfinished upgrade.
@@ -29,10 +29,11 @@ pub(super) fn differing(config: &Config, topology: &Topology) -> Vec<v1::Setting
     differing.map(|(name, value)| v1::Setting { name: name.to_owned(), value }).collect()
 }
 
-/// Returns the next cluster state to install.
+/// Returns the next cluster state to apply.
 ///
-/// The first primary of a new shard waits for its settings to be adopted, so that it does not acknowledge its
-/// first writes under weaker rules than it was configured with, such as `min-replicas-to-write`.
+/// The first primary of a new shard first waits for the meta group to take over its configured cluster-wide
+/// settings, such as `min-replicas-to-write`, so that it does not acknowledge its first writes under weaker
+/// rules.
 pub(super) async fn next_state(
     incarnation: &IncarnationContext,
     states: &mut watch::Receiver<Arc<Topology>>,
@@ -48,13 +49,15 @@ pub(super) async fn next_state(
     if !founds || incarnation.duty.borrow().lead().is_some() || is_decided(&state) {
         return state;
     }
-    // During an upgrade no setting is adopted yet. The node then serves without them after the timeout.
+    // During an upgrade the meta group takes over no settings yet, so this times out and the node serves
+    // without them.
     let _ = tokio::time::timeout(SETTINGS_ADOPTION_WAIT, async { states.wait_for(is_decided).await.is_ok() })
         .await;
     Arc::clone(&states.borrow_and_update())
 }
 
-/// Warns once about each configured value that is not used.
+/// Warns once about each cluster-wide setting in this node's configuration whose value the cluster does not
+/// use.
 #[derive(Debug, Default)]
 pub(super) struct Conflicts {
     warned: Vec<String>,

@@ -20,13 +20,15 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(50);
 /// The heartbeat interval while the replicas are unresponsive.
 const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
-// The first fast heartbeat must have one full interval for its round trip before replies are withheld.
+// Before a primary withholds its replies as isolated, there must be time to notice unresponsive replicas,
+// send a heartbeat, and wait one `FAST_HEARTBEAT_INTERVAL` for the response.
 const _: () = assert!(
     ISOLATION_TIMEOUT.as_millis()
         >= UNRESPONSIVE_AFTER.as_millis() + POLL_INTERVAL.as_millis() + FAST_HEARTBEAT_INTERVAL.as_millis()
 );
 
-/// Runs the periodic checks. Never returns.
+/// Periodically checks for unresponsive replicas, an expired lease, outages and unused settings. Never
+/// returns.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     let (core, mut last_heartbeat) = (&incarnation.core, BootInstant::default());
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());

@@ -1,12 +1,13 @@
 //! Detects a stalled batcher: a primary whose log makes no progress must stop serving
-//! (docs/internals/leases.md). Pure.
+//! (docs/internals/leases.md). This module does no I/O.
 //!
 //! It samples the batcher once per heartbeat, and computes since when there has been work without progress.
 //! The batcher never waits for a lane, so a long command is not a stall.
 
 use capstan_proto::env::BootInstant;
 
-/// Remembers the last batch sent while more work was pending, and when that batch was first observed.
+/// Detects a stalled batcher. It remembers the last batch sent while more work was pending, and when that
+/// batch was first observed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct StallDetector {
     seen: Option<(u64, BootInstant)>,

@@ -16,10 +16,11 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// Maximum length of a line on the control pipe, in bytes. A longer line is not part of the protocol.
+/// Maximum length in bytes of a line on the pipe between supervisor and worker. A longer line is not part of
+/// the protocol.
 pub const LINE_MAX: usize = 128;
-/// How long to wait for the token. The supervisor writes it before the worker starts, so a timeout means that
-/// there is no supervisor.
+/// How long a worker waits for its `SpawnToken` on the pipe. The supervisor writes it before the worker
+/// starts, so a timeout means that there is no supervisor.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A message from a worker to its supervisor.
@@ -95,8 +96,8 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// Takes over the control pipe, and reads the token that the supervisor has chosen for this incarnation.
-    /// Blocking.
+    /// Takes over the pipe from the supervisor, and reads the random token that the supervisor has chosen to
+    /// identify this incarnation. This blocks for up to `TOKEN_TIMEOUT`.
     pub fn take(pipe: impl AsFd) -> io::Result<Self> {
         let mut pipe = UnixStream::from(pipe.as_fd().try_clone_to_owned()?);
         pipe.set_read_timeout(Some(TOKEN_TIMEOUT))?;
@@ -118,7 +119,7 @@ impl Supervised {
         Ok(Self { token, began: began.parse().ok().map(BootInstant), pipe })
     }
 
-    /// Returns the spawn token of this incarnation.
+    /// Returns the random token that the supervisor has chosen to identify this incarnation.
     #[must_use]
     pub const fn token(&self) -> SpawnToken {
         self.token
@@ -146,7 +147,8 @@ impl Supervised {
         loop {
             match pipe.read(&mut part).await {
                 Ok(0) => return Ok(()),
-                // The supervisor sends nothing after the token, but a newer release might.
+                // Ignore any data: the supervisor sends only one line, at the start, but a newer release
+                // might send more.
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "the control pipe broke");

@@ -13,17 +13,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// In a cluster of up to this many nodes, each state is written without delay.
+/// In a cluster of up to this many nodes, each new cluster state is cached on disk without delay.
 const SMALL_CLUSTER_NODES: usize = 32;
 /// Extra delay before the cache is written, for each node beyond `SMALL_CLUSTER_NODES`. Each node adds about
 /// 250 bytes to the file, so the write rate stays at a few KB per second for any cluster size and change
 /// rate.
 const WAIT_PER_NODE: Duration = Duration::from_millis(100);
-/// This many open slots count as one node. Importing Redis files can open thousands of slots, and closing
-/// each one creates new versions.
+/// When the delay before the cluster state is cached is computed, this many open slots count as one node.
+/// Importing Redis files can open thousands of slots, and closing each one creates new versions.
 const OPEN_SLOTS_PER_NODE: usize = 20;
 
-/// The start time of the current write to the cache, or 0 if there is none.
+/// When the current write of the cached cluster state began, or 0 if none is running.
 #[derive(Debug, Default)]
 pub struct WriteTimer(AtomicU64);
 

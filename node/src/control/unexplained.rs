@@ -20,21 +20,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The minimum interval between two counts, however fast the cluster state changes.
+/// The minimum interval between two counts of unexplained keys, however fast the cluster state changes.
 const COUNT_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// The interval between counts without a state change while there are unexplained keys, which may expire or
-/// be flushed.
+/// How often unexplained keys are counted again while there are some, even without a change of the cluster
+/// state, because they may expire or be flushed.
 const RECOUNT_WITH_KEYS: Duration = Duration::from_secs(1);
 /// How often to count the keys in other shards' slots that no migration or open slot explains, if the last
 /// count found none and the cluster state has not changed.
 const RECOUNT_WITHOUT_KEYS: Duration = Duration::from_secs(10);
-/// Maximum number of slot ranges in a heartbeat.
+/// Maximum number of slot ranges with unexplained keys that a heartbeat lists.
 const SLOT_RANGES_MAX: usize = 64;
 
 /// How many keys each slot holds.
 type Counts = BTreeMap<Slot, u64>;
 
-/// Updates the count after every change of the cluster state while this node is a primary. Never returns.
+/// Counts the unexplained keys periodically and after changes of the cluster state, while this node is a
+/// primary. Never returns.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
     let mut counter =
@@ -52,10 +53,10 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
 
 struct Counter<'a> {
     incarnation: &'a IncarnationContext,
-    /// The lead under which the keys were last counted, and the last version that had changed the view by
-    /// then. The version is `None` when a recount is due.
+    /// The shard and epoch in which the keys were last counted, and the last version that had changed the
+    /// view by then. The version is `None` when a recount is due.
     last: Option<(Lead, Option<Version>)>,
-    /// The result of the last count, including slots without an owner.
+    /// The keys per slot that the last count found, including those in slots without an owner.
     found: Counts,
     /// The slots that held unexplained keys when this node became the primary, and that are not open yet.
     to_open: BTreeSet<Slot>,
@@ -71,14 +72,15 @@ impl Counter<'_> {
             return RECOUNT_WITHOUT_KEYS;
         };
         let ended = incarnation.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
-        // This is spawned because the control thread must never lock a lane.
+        // Freeing keys locks lanes, which the control path's thread must never do, so it runs as a task on a
+        // worker thread.
         if !ended.is_empty() {
             let freed = core.engine.spawn(release::free(Arc::clone(&core.engine), lead, ended.clone())).await;
             let Ok(Some(())) = freed else { return Duration::ZERO };
             incarnation.unrecorded.lock().freed(&core.engine.topology(), lead.shard, &ended);
         }
-        // A later version is recorded in `last_view_change` before it is in force, and this count may not
-        // reflect it yet.
+        // `last_view_change` may already name a later version that has not taken effect. This count may not
+        // reflect that one, so label the count with at most `version`.
         let affected = Some(version.min(*incarnation.last_view_change.lock()));
         if self.last != Some((lead, affected)) {
             let Ok(found) = core.engine.spawn(count(Arc::clone(core), lead.shard)).await else {
@@ -119,8 +121,8 @@ async fn count(core: Arc<Control>, shard: ShardId) -> Counts {
     found
 }
 
-/// Builds the heartbeat's report of unexplained keys. Ranges beyond the limit are merged into the last one.
-/// Pure.
+/// Builds the heartbeat's report of unexplained keys. If there are more than `SLOT_RANGES_MAX` slot ranges,
+/// the excess is merged into the last one.
 fn report(version: Version, found: &Counts) -> v1::Unexplained {
     let mut runs = SlotRange::of(&found.keys().copied().collect());
     let rest = runs.split_off(runs.len().min(SLOT_RANGES_MAX - 1));

@@ -1,8 +1,8 @@
-//! Keeps this node's ACL users equal to the cluster's, and offers its configured users to a cluster that has
-//! never had any.
+//! Keeps this node's ACL users equal to the cluster's, and offers those in its configuration to a cluster
+//! that has never had any.
 //!
-//! This does not wait for `install.rs`, so users take effect even while data is loading or a role change is
-//! waiting for a lane.
+//! This does not wait for `install.rs`, so ACL users take effect even while data is loading or a role change
+//! is waiting for a lane.
 
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;
@@ -27,7 +27,8 @@ const SENT_MAX: usize = 32;
 pub(super) struct SentHeartbeats(VecDeque<(u64, BootInstant)>);
 
 impl SentHeartbeats {
-    /// Records a heartbeat. Must be called before the heartbeat is sent (rule `leader-counts-longer`).
+    /// Records the send time of a heartbeat. Call this before sending it, so that a period counted from that
+    /// time ends here before it ends on the meta leader (rule `leader-counts-longer`).
     pub(super) fn record(&mut self, sequence: u64, now: BootInstant) {
         if self.0.len() == SENT_MAX {
             self.0.pop_front();
@@ -35,8 +36,8 @@ impl SentHeartbeats {
         self.0.push_back((sequence, now));
     }
 
-    /// Handles the reply to heartbeat `sequence`. It confirms the users of `version` for one TTL from the
-    /// time that the heartbeat was sent.
+    /// Handles the reply to heartbeat `sequence`. The reply confirms that the ACL users of `version` are
+    /// current, for one lease TTL from the time that the heartbeat was sent.
     pub(super) fn on_reply(&self, incarnation: &IncarnationContext, sequence: u64, version: Option<Version>) {
         if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
         {
@@ -45,7 +46,8 @@ impl SentHeartbeats {
     }
 }
 
-/// Runs until the watch ends.
+/// Applies the cluster's ACL users to this node, saves them to disk, and offers the configured ones to the
+/// cluster. Runs until `states` closes.
 pub(super) async fn run(incarnation: Arc<IncarnationContext>, states: watch::Receiver<Arc<Topology>>) {
     let (in_force, followed) = watch::channel(Arc::default());
     tokio::select! {
@@ -69,14 +71,15 @@ async fn follow(
         } else {
             acl.follow(&state.users, state.version);
         }
-        // The cached state may be older than the users on disk.
+        // Pass the state on only if its ACL users were applied. The cluster state cached on disk may be older
+        // than the ACL users that were loaded from disk.
         if !incarnation.core.acl.differs_from(&state.users) {
             in_force.send_replace(state);
         }
     }
 }
 
-/// Writes the users in force to disk, and only then lets heartbeats report them. A stalled disk does not
+/// Writes the current ACL users to disk, and only then lets heartbeats report them. A stalled disk does not
 /// delay their taking effect on this node.
 async fn persist(incarnation: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
     let (mut kept, mut has_failed) = (Users::default(), false);
@@ -103,8 +106,8 @@ async fn persist(incarnation: &IncarnationContext, mut followed: watch::Receiver
     }
 }
 
-/// Proposes the configured users to the cluster once this node is a member of a shard, so that a spare node
-/// cannot alter a live cluster. Never returns.
+/// Proposes the ACL users in this node's configuration to a cluster that has never had any. Waits until the
+/// node is a member of a shard, so that a spare node cannot alter a live cluster. Never returns.
 async fn offer(incarnation: &IncarnationContext, mut followed: watch::Receiver<Arc<Topology>>) {
     let acl = &incarnation.core.acl;
     let Some(configured) = acl.configured.get() else { return std::future::pending().await };

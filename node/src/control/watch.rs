@@ -24,11 +24,11 @@ use tonic::Streaming;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay of the retry backoff.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// In a cluster of up to this many nodes, watches use the meta servers in the order of `--meta`. In a larger
-/// one, they are spread over all meta servers.
+/// In a cluster of up to this many nodes, each node fetches the cluster state from the meta servers in the
+/// order of `--meta`. In a larger one, it picks a server at random, to spread the load.
 const SMALL_CLUSTER_NODES: usize = 32;
 
-/// The reason that a watch event could not be applied.
+/// The reason that an update of the cluster state from a meta server could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The event is malformed, so the whole state must be fetched again.

@@ -10,13 +10,14 @@ use tokio::sync::Notify;
 /// The state of a node's eviction.
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
-    /// Created by the first eviction.
+    /// The `Evictor`, which chooses and removes keys. `None` until the first eviction.
     pub(crate) evictor: Mutex<Option<Evictor>>,
-    /// The lowest memory use, in bytes, at which an eviction has run out of time since it last caught up. 0
-    /// once it has caught up.
+    /// While eviction lags behind, the lowest memory use in bytes at which it has run out of time. Commands
+    /// then evict only down to this level, and leave the rest to the background task. 0 once eviction has
+    /// caught up.
     pub(crate) timed_out_at_bytes: AtomicUsize,
-    /// The lowest memory use, in bytes, since the evictable keys became inaccessible. 0 while they are
-    /// accessible.
+    /// While there may be evictable keys that cannot be changed at the moment, the lowest memory use in bytes
+    /// since that began. Otherwise 0.
     pub(crate) blocked_at_bytes: AtomicUsize,
     /// When the node went above its memory limit (`None` while it is below), and the total time that it spent
     /// above the limit before.

@@ -27,7 +27,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
 
-/// A handle of each layer, and the state of the commands.
+/// The state of a whole data node: handles to its storage, replication and control path, and the state that
+/// commands share.
 #[allow(missing_debug_implementations)]
 pub struct NodeCore {
     /// A reference to this struct, for work that continues after the command that started it has returned.
@@ -36,7 +37,7 @@ pub struct NodeCore {
     pub engine: Arc<Engine>,
     /// WAL, checkpoints and dumps.
     pub disk: Arc<Persistence>,
-    /// The link to its primary, or to its replicas.
+    /// Replication: this node's link to its primary, or its sessions with its replicas.
     pub replication: Arc<Replication>,
     /// Slot migrations.
     pub migrations: Arc<Migrations>,
@@ -58,19 +59,20 @@ pub struct NodeCore {
     pub monitors: Arc<Monitors>,
     /// Pub/sub subscriptions.
     pub pubsub: Arc<crate::pubsub::PubSub>,
-    /// Keyspace events that wait for the in-sync set.
+    /// In strict mode, the keyspace events that are held back until the in-sync set has acknowledged their
+    /// writes.
     pub(crate) held_events: crate::pubsub::held::HeldEvents,
     /// MIGRATE's cached connections to target servers.
     pub(crate) targets: Targets,
     /// The long-running scripts.
     pub(crate) running_scripts: RunningScripts,
-    /// Permits for commands that run off the I/O workers. Commands wait for a permit in arrival order.
+    /// Permits for long commands, which run on blocking threads. Commands wait for a permit in arrival order.
     pub long_permits: Semaphore,
     /// Separate permits for long commands that need several lanes, in turn or all at once, so that commands
     /// waiting for a held lane do not use up `long_permits`.
     pub multi_lane_permits: Semaphore,
     pub(crate) eviction: eviction::Eviction,
-    /// Rates, peaks, errors.
+    /// Statistics for INFO: rates, peaks, and counts of errors and disconnections.
     pub gauges: Gauges,
     /// The most expensive keys, while HOTKEYS tracks them.
     pub(crate) hotkeys: crate::metrics::hotkeys::HotKeys,
@@ -80,7 +82,8 @@ pub struct NodeCore {
     pub latencies: Histograms,
     /// Sampled command latencies, recorded while there is a metrics port.
     pub sampled_times: SampledTimes,
-    /// The trace of which slots were served when, if tracing is enabled.
+    /// The file of `--trace-serving`, if enabled, which records when this node executed commands in which
+    /// lanes.
     pub trace: OnceLock<ServingTrace>,
 }
 

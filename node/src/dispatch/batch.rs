@@ -21,7 +21,7 @@ use std::cell::RefCell;
 /// Maximum number of commands prepared before they are executed. More would evict the prefetched cache lines.
 const CHUNK_COMMANDS_MAX: usize = 64;
 
-/// The location of one command of the chunk.
+/// One parsed command: its table row, and the location of its bytes, arguments and keys.
 #[derive(Debug, Clone, Copy)]
 struct Request {
     command: Option<Command>,
@@ -34,7 +34,7 @@ struct Request {
     keys: (u32, u32),
 }
 
-/// Reusable buffers for a chunk. One per worker thread.
+/// Reusable buffers for a group of commands that are parsed together. One per worker thread.
 #[derive(Debug, Default)]
 pub struct Scratch {
     requests: Vec<Request>,
@@ -44,10 +44,10 @@ pub struct Scratch {
     inline: Vec<u8>,
 }
 
-/// The reason that parsing of a chunk stopped.
+/// The reason that `Scratch::read` stopped parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The chunk is full. More commands may follow.
+    /// The maximum number of commands has been parsed. More may follow.
     Full,
     /// The remaining input is empty or an incomplete command.
     Unfinished,
@@ -55,8 +55,8 @@ pub enum End {
     Failed(ProtocolError),
 }
 
-/// The capacity, in elements, that each buffer keeps between chunks. One command with a million arguments
-/// should not occupy memory forever.
+/// The capacity, in elements, to which each buffer of `Scratch` shrinks before it is reused. One command with
+/// a million arguments should not occupy memory forever.
 const RETAINED_CAPACITY: usize = 16 * 1024;
 
 thread_local! {
@@ -69,12 +69,12 @@ impl Scratch {
         SCRATCH.with_borrow_mut(use_it)
     }
 
-    /// Parses up to one chunk of complete commands from the start of `input`. Returns the number of bytes
-    /// that they and any empty commands occupy, and why parsing stopped.
+    /// Parses up to `CHUNK_COMMANDS_MAX` complete commands from the start of `input`. Returns the number of
+    /// bytes that they and any empty commands occupy, and why parsing stopped.
     pub fn read(&mut self, core: &NodeCore, input: &mut Input, limits: &Limits) -> (usize, End) {
         self.clear();
-        // AUTH changes the limits for the next command, so commands are parsed one at a time before
-        // authentication.
+        // A successful AUTH raises the size limits for the next command, so commands are parsed one at a time
+        // before authentication.
         let most = if limits.authenticated { CHUNK_COMMANDS_MAX } else { 1 };
         let (parser, bytes) = input.parts();
         let (mut at, mut end, mut needs) = (0, End::Full, 0);
@@ -147,14 +147,14 @@ impl Scratch {
         });
     }
 
-    /// Returns the parsed chunk. `bytes` must be the input's pending bytes.
+    /// Returns the commands that `read` has parsed. `bytes` must be the input's pending bytes.
     #[must_use]
     pub fn batch<'a>(&'a self, bytes: &'a [u8]) -> Batch<'a> {
         Batch { scratch: self, bytes }
     }
 }
 
-/// Where a command was found.
+/// The location of a parsed command in the input.
 struct Source<'a> {
     bytes: &'a [u8],
     base: usize,
@@ -180,7 +180,8 @@ fn add_key(lanes: &Lanes, keys: &mut Vec<KeyAt>, args: Args<'_>, arg: u32) {
     keys.push(KeyAt { arg, slot, hash: lanes.hash(key) });
 }
 
-/// A chunk of commands that are ready to be executed.
+/// A chunk of parsed client commands that are ready to be executed. It is unrelated to the batches of the
+/// log.
 #[derive(Debug, Clone, Copy)]
 pub struct Batch<'a> {
     scratch: &'a Scratch,
@@ -211,9 +212,9 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Prefetches the memory that the commands will access, one level at a time for all keys, so that their
-    /// cache misses overlap. The slots' headers were prefetched during parsing. A single key gains nothing
-    /// and is skipped.
+    /// Prefetches the memory that the commands will access. A lookup follows several pointers, and each step
+    /// is done for all keys before the next, so that their cache misses overlap. The slots' headers were
+    /// prefetched during parsing. A single key gains nothing and is skipped.
     pub fn prefetch(&self, lanes: &Lanes) {
         let keys = &self.scratch.keys;
         if keys.len() > 1 {

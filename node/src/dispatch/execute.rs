@@ -3,7 +3,7 @@
 //!
 //! The steps are: do the checks that need no lane (`call::admit`); queue the command if MULTI is open; check
 //! owner, role and lease under the lane lock (rule `check-under-lane-lock`); check that it is short enough
-//! for an I/O worker; run it (`call::call`).
+//! for a worker thread; run it (`call::call`).
 
 use super::{RunSummary, script};
 use crate::clients::blocking;
@@ -27,7 +27,7 @@ use crate::store::{Access, Data, Locked, WaitPolicy};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// A command that runs off the I/O workers.
+/// A command that may take long, and therefore runs on a blocking thread instead of a worker thread.
 #[derive(Debug)]
 pub struct LongCall {
     command: Option<Command>,
@@ -58,8 +58,8 @@ impl LongCall {
 
     /// Runs the command on a thread that may block.
     ///
-    /// An error means that the command did not run: `Some` is the MIGRATE transfer that is moving one of its
-    /// keys, and `None` means that it is paused.
+    /// An error means that the command did not run and must be retried: `Err(Some(_))` has the MIGRATE
+    /// transfer that is moving one of its keys, and `Err(None)` means that it is paused.
     pub fn run(
         &self,
         core: &NodeCore,
@@ -95,8 +95,8 @@ impl LongCall {
     }
 }
 
-/// The context in which commands run: a chunk on an I/O worker, or one long command on a thread that may
-/// block.
+/// The context in which commands run: several in a row on a worker thread, or one long command on a thread
+/// that may block.
 pub(super) struct Runner<'c> {
     /// Whether the thread may wait for a lane.
     pub(super) patience: WaitPolicy,
@@ -134,7 +134,8 @@ pub(super) fn one(
         }
         Err(Refused::Error(error)) => {
             call::refuse(core, session, out, call.command, &error);
-            // These two errors reveal that a key is missing (I8).
+            // ASK and TRYAGAIN reveal that a key is missing, so in strict mode they are treated like replies
+            // with data (I8).
             core.engine.log.in_sync().is_strict() && matches!(error, Error::Ask { .. } | Error::TryAgain)
         }
     };
@@ -146,14 +147,14 @@ pub(super) fn one(
         out.truncate(before);
     }
     if reply == ReplyMode::SkipNext && session.answers_later() {
-        // The reply to skip is the deferred one, so the connection has to skip it.
+        // This command replies later, so keep the skip pending until the connection gets that reply.
         session.reply = reply;
     }
     Ok(under_lease)
 }
 
-/// Returns whether a command's reply depends on the lease. A replica's reads, and INFO on a node without a
-/// lease, do not.
+/// Returns whether a command's reply may be sent only while the lease holds. That is not so for a replica's
+/// reads, or for INFO on a node without a lease.
 ///
 /// A strict primary reveals data only under its lease, even for a command without keys (I8). Keyless commands
 /// that may run during loading reveal no data, so INFO replies even while the node waits for the in-sync set.
@@ -165,7 +166,8 @@ fn depends_on_lease(
     (now, leased): (Now, bool),
 ) -> Result<bool, Refused> {
     let (flags, holds_lanes) = (spec.flags, !matches!(locked, Locked::Visiting(_)));
-    // A lease that was released after `leased` was read counts too.
+    // `leased` was read before the lanes were locked. The command depends on that lease even if it has been
+    // released since.
     let is_covered = || leased || core.engine.serving.covers(now.boot);
     if !core.engine.log.in_sync().is_strict() {
         return Ok((holds_lanes || flags.contains(Flags::WHOLE_NODE)) && is_covered());
@@ -238,8 +240,8 @@ fn attempt(
     Ok(under_lease)
 }
 
-/// Returns whether a command with keys locks every lane. An I/O worker never does: it hands SORT to a thread
-/// that may block.
+/// Returns whether a command with keys locks every lane, which some forms of SORT need. That happens only on
+/// a thread that may block, never on a worker thread.
 #[inline]
 fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, patience: WaitPolicy) -> bool {
     patience == WaitPolicy::Blocks && sort_needs_all_lanes(core, spec, call.args)

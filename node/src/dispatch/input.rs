@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The size of a pooled buffer in bytes: one read can take a pipeline of 16 values of 16 KB.
 pub const BUFFER: usize = 256 * 1024;
-/// Maximum number of idle buffers per worker.
+/// Maximum number of idle buffers in the pool of each worker thread.
 const IDLE_BUFFERS_MAX: usize = 4;
-/// A full buffer may grow to twice its size or to this size, whichever is larger, but not far beyond what the
-/// command needs.
+/// When a command does not fit, its buffer grows in one step to at most twice its size or to this size,
+/// whichever is larger, and never far beyond what the command needs.
 const GROWTH_STEP_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of connections in the process that may keep a mostly empty pooled buffer while a command is
-/// still arriving. Copying 16 KB out and back costs more than executing the command. All other connections
-/// move their remainder out (I12).
+/// still arriving, which saves copying the partial command out and back. All other connections do copy it
+/// out, so that memory stays bounded (I12).
 const BUFFER_HOLDERS_MAX: usize = 64;
 
 static BUFFER_HOLDERS: AtomicUsize = AtomicUsize::new(0);
@@ -31,15 +31,16 @@ thread_local! {
 /// Bytes that were read and not yet executed.
 #[derive(Debug, Default)]
 pub struct Input {
-    /// Fully initialized, so its length serves as the capacity.
+    /// The storage. All its bytes are initialized, so its length is the space available, not the amount read.
     buffer: Vec<u8>,
     /// The offset of the first byte that has not been executed.
     start: usize,
     /// The offset just past the last byte read.
     end: usize,
-    /// The minimum length of the incomplete command, counted from `start`.
+    /// How long the incomplete command at `start` is known to be at least, in bytes.
     needs: usize,
-    /// Whether this connection is counted in [`BUFFER_HOLDERS`].
+    /// Whether this connection is one of the few, counted in [`BUFFER_HOLDERS`], that may keep a mostly empty
+    /// pooled buffer.
     is_holder: bool,
     /// The state of the unfinished command.
     pub parser: Parser,
@@ -91,7 +92,8 @@ impl Input {
             (self.start, self.end) = (0, 0);
         }
         if self.buffer.len() < BUFFER {
-            // The buffer is empty or holds only a saved remainder: switch to a pooled buffer.
+            // The connection has no buffer, or only a small allocation with leftover bytes: switch to a
+            // pooled buffer.
             let mut lent = borrow();
             lent[..len].copy_from_slice(&self.buffer[self.start..self.end]);
             (self.buffer, self.start, self.end) = (lent, 0, len);
@@ -123,16 +125,16 @@ impl Input {
         self.release_buffer();
     }
 
-    /// Moves the pending bytes to an allocation of their own and returns the buffer to the pool, so that the
-    /// worker's other connections can use it first.
+    /// Moves the pending bytes to an allocation of their own and returns the buffer to the pool, so that
+    /// other connections of this worker thread can use it meanwhile.
     pub fn release_buffer(&mut self) {
         let rest = self.pending().to_vec();
         (self.start, self.end) = (0, rest.len());
         give_back(std::mem::replace(&mut self.buffer, rest));
     }
 
-    /// Returns whether this connection may keep its buffer while the rest of a command arrives, and counts it
-    /// as a holder if so.
+    /// Returns whether this connection may keep its buffer while the rest of a command arrives. If so, it is
+    /// counted in `BUFFER_HOLDERS`.
     fn try_keep_buffer(&mut self) -> bool {
         if !self.is_holder && BUFFER_HOLDERS.fetch_add(1, Ordering::Relaxed) < BUFFER_HOLDERS_MAX {
             self.is_holder = true;
@@ -156,7 +158,7 @@ impl Drop for Input {
     }
 }
 
-/// Takes a buffer of [`BUFFER`] bytes from the worker's pool, or allocates one.
+/// Takes a buffer of [`BUFFER`] bytes from this thread's pool, or allocates one.
 fn borrow() -> Vec<u8> {
     IDLE.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; BUFFER])
 }

@@ -3,8 +3,8 @@
 //! [`run`] processes the complete commands of one read in chunks. `batch` parses the commands, finds their
 //! table rows, keys, slots and hashes, and prefetches the memory that they will access. `execute` then checks
 //! each command and locks its lanes, and `commands/framework/invoke/call.rs` runs it. When dispatch would
-//! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run off the
-//! I/O workers), it returns a [`Step`] to the connection.
+//! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run on a
+//! blocking thread), it returns a [`Step`] to the connection.
 
 mod batch;
 mod execute;
@@ -40,12 +40,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long a pipeline runs before it yields to the worker's other connections and to the log.
+/// How long a pipeline runs before it yields to the other tasks of its worker thread, such as other
+/// connections and the batcher.
 const TIME_SLICE: Duration = Duration::from_millis(1);
 
-/// After finding a lane busy this many times in a row, a command moves to a thread that queues for the lane.
-/// If long commands alternate between several lanes, a command that only retries might never find all of them
-/// free.
+/// After finding a lane busy this many times in a row, a command moves to a blocking thread, where it queues
+/// for its lanes. Otherwise it might never find all of them free at once, if long commands take them in turn.
 const LANE_TRIES_MAX: u32 = 8;
 
 /// The reason that [`run`] returned, which determines what the connection does next.
@@ -55,7 +55,7 @@ pub enum Step {
     Drained,
     /// The reply buffer is full enough: send it, then run again.
     Flush,
-    /// The time slice is used up: yield to the worker's other tasks, then run again.
+    /// The time slice is used up: yield to the other tasks of the worker thread, then run again.
     Yield,
     /// A long command holds the lane of the next command: wait for the lane, then run again.
     Busy(Busy),
@@ -65,7 +65,7 @@ pub enum Step {
     /// The next command would change a key that MIGRATE is transferring: wait until the transfer ends, then
     /// run again.
     Moving(Arc<KeyTransfer>),
-    /// The next command must run off the I/O workers. It has been removed from the input.
+    /// The next command may take long, and must run on a blocking thread. It has been removed from the input.
     Long(Box<LongCall>),
     /// The last command replies asynchronously: its future is in `session.later`.
     Later,
@@ -87,7 +87,7 @@ impl Step {
 /// A summary of the commands executed by one call of [`run`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RunSummary {
-    /// When the last chunk began.
+    /// When the last group of commands that were parsed together began to execute.
     pub at: BootInstant,
     /// Whether any command accessed data under the lease. If so, the replies may be sent only while the lease
     /// holds (rule `reply-under-lease`).
@@ -96,9 +96,10 @@ pub struct RunSummary {
     pub last_command: Option<usize>,
     /// The newest batch that the replies must wait for, or 0 if there is none.
     pub batch: u64,
-    /// The lease under which the first chunk was executed.
+    /// The lease under which the first commands were executed.
     pub tenure: Tenure,
-    /// How long to delay the replies, to slow a writer that outruns a slot migration or the disk.
+    /// How long to delay the replies, to throttle a client that writes faster than a slot migration or the
+    /// disk can follow.
     pub reply_delay: Duration,
 }
 
@@ -109,15 +110,16 @@ impl RunSummary {
         Stamp { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
     }
 
-    /// Records the newest batch that this thread has logged to since the last call.
+    /// Makes the replies wait for the newest batch to which this thread has added an effect since the last
+    /// call.
     fn note_logged(&mut self, session: &mut Session) {
         self.batch = self.batch.max(take_logged());
         session.note_written(self.tenure.epoch, self.batch);
     }
 }
 
-/// Executes the complete commands in `input`. Never awaits, and blocks only while another worker briefly
-/// holds a lane.
+/// Executes the complete commands in `input`. Never awaits, and blocks only while another worker thread
+/// briefly holds a lane.
 pub fn run(
     core: &NodeCore,
     session: &mut Session,
@@ -126,7 +128,8 @@ pub fn run(
     scratch: &mut Scratch,
     ran: &mut RunSummary,
 ) -> Step {
-    // Discard the record of earlier writes on this thread: they belong to other connections.
+    // Forget the batch that this thread last wrote to: that was for another connection, and these replies
+    // need not wait for it.
     take_logged();
     crate::engine::flush::resume();
     let mut began = None;
@@ -164,7 +167,8 @@ pub fn run(
 pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &Error) {
     core.note_error(error);
     let Some(stats) = command.map(|id| core.engine.stats.command(id)) else { return };
-    // As in Redis, a command whose user has lost the permission meanwhile is rejected.
+    // As in Redis, a command counts as rejected, not failed, if its ACL user lost the permission while it
+    // waited.
     let is_rejected = matches!(error, Error::Custom(text) if text.starts_with("NOPERM "));
     let counter = if is_rejected { &stats.rejected } else { &stats.failed };
     counter.fetch_add(1, Ordering::Relaxed);
@@ -172,7 +176,8 @@ pub(crate) fn count_late_error(core: &NodeCore, command: Option<usize>, error: &
 
 fn limits(core: &NodeCore, session: &Session) -> Limits {
     use crate::config::Key;
-    // Offsets within a command are 32 bits wide, and so are the lengths in entries and effects.
+    // Cap both limits at `LENGTH_MAX`, because offsets within a command are 32 bits wide, as are the lengths
+    // in stored entries and effects.
     const LENGTH_MAX: u64 = crate::store::raw::LENGTH_MAX as u64;
     Limits {
         bulk_max: core.config().size(Key::ProtoMaxBulkLen).min(LENGTH_MAX) as i64,
@@ -181,7 +186,8 @@ fn limits(core: &NodeCore, session: &Session) -> Limits {
     }
 }
 
-/// Handles input that is not a valid request: reports the error and closes the connection.
+/// Handles input that is not a valid request, and returns `Step::Close`. The client gets an error reply,
+/// unless its request was too long or was HTTP.
 #[cold]
 fn protocol_error(
     core: &NodeCore,
@@ -209,8 +215,8 @@ fn protocol_error(
     Step::Close
 }
 
-/// Executes the commands of one chunk. Returns how many were consumed, and the step for the connection to
-/// take, if any.
+/// Executes the parsed commands in `batch`. Returns how many were consumed, and the step for the connection
+/// to take, if any.
 fn run_chunk(
     core: &NodeCore,
     session: &mut Session,
@@ -250,7 +256,8 @@ fn run_chunk(
                     WaitReason::Busy(busy) => Some(Step::Busy(busy)),
                     WaitReason::Paused => Some(Step::Paused),
                     WaitReason::Moving(way) => Some(Step::Moving(way)),
-                    // Reply to the commands executed before it first.
+                    // Stop before the long command, so that the replies of the commands before it are sent
+                    // first.
                     WaitReason::Long if done > 0 => None,
                     WaitReason::Long => Some(long(&call)),
                 };
@@ -269,7 +276,8 @@ fn run_chunk(
     let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
     touched.into_iter().for_each(TracedChunk::end);
-    // A long command is removed from the input too.
+    // A command that is handed to a blocking thread has not run yet, but is removed from the input like the
+    // executed ones.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
@@ -283,12 +291,12 @@ fn run_chunk(
     (taken, step)
 }
 
-/// Decides whether the replies to `calls` wait for the log.
+/// Decides whether the replies to `calls` must wait until the log is on disk or replicated.
 ///
-/// A write waits, even if another client had already made the same change. A read does not, even if it
-/// expired a key. Writers are also delayed while the disk is far behind. They do not wait while the disk has
-/// failed, because their writes were refused. In strict mode this also separates writers, to which
-/// `min-in-sync` applies, from readers.
+/// A write waits for the newest batch even if it changed nothing, because another client may just have made
+/// the same change. It does not if the disk has failed, because it was refused. A read does not wait, even if
+/// it expired a key, so `min-in-sync` applies only to writers. Writers are also delayed while the disk is far
+/// behind.
 fn set_log_wait<'a>(
     core: &NodeCore,
     session: &mut Session,

@@ -1,9 +1,9 @@
-//! Prefetching across connections: the memory for a single command is fetched while the worker reads its
-//! other ready connections.
+//! Prefetching across connections: the memory for a single command is fetched while the worker thread reads
+//! its other ready connections.
 //!
 //! A lookup takes several dependent cache misses (`store/entries.rs`), which a pipeline of many commands can
 //! overlap. The misses of a client that sends one command at a time can overlap only with those of other
-//! clients. So a connection that has read a single command announces its key and yields to the worker's other
+//! clients. So a connection that has read a single command announces its key and yields to the thread's other
 //! ready connections, which do the same. The first one to resume prefetches for all, and then they execute in
 //! turn. This also keeps the code of each phase in the instruction cache. An announced key is only a hint:
 //! losing one costs time, not correctness.
@@ -13,16 +13,17 @@ use crate::store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
 use std::cell::RefCell;
 
-/// Maximum number of announced keys. More would evict each other from the cache.
+/// Maximum number of keys that wait on one thread to be prefetched together. More would evict each other from
+/// the CPU cache.
 const ANNOUNCED_KEYS_MAX: usize = 64;
 
 thread_local! {
     static SOON: RefCell<Vec<(Slot, u64)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Announces the key of a single command. Returns `false` if yielding to other connections would gain
-/// nothing: `bytes` is not exactly one command (a pipeline overlaps its own misses), the command has no
-/// argument, or enough keys are announced already.
+/// Adds the key of the command in `bytes` to those that this thread will prefetch together. Returns `false`
+/// if yielding to other connections would gain nothing: `bytes` is not exactly one command (a pipeline
+/// overlaps its own cache misses), the command has no argument, or the list is full.
 pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
     let Some(key) = key_of_single(bytes) else { return false };
     SOON.with_borrow_mut(|soon| {
@@ -36,7 +37,8 @@ pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
     })
 }
 
-/// Prefetches the keys announced on this thread since the last call, and returns their number.
+/// Prefetches the keys that `announce` has collected on this thread since the last call, and returns their
+/// number.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
     SOON.with_borrow_mut(|soon| {
         lanes.prefetch(None, PrefetchDepth::Entry, soon, |place| *place);

@@ -16,7 +16,8 @@ use crate::core::NodeCore;
 use crate::resp::{Error, Reply};
 use crate::store::{Locked, WaitPolicy};
 
-/// Queues a command that has been admitted. Its keys are checked now, and again by EXEC.
+/// Adds a command that has passed `call::admit` to the open transaction. Whether this node serves its keys is
+/// checked now, and again by EXEC.
 pub(super) fn push(
     core: &NodeCore,
     session: &mut Session,
@@ -29,7 +30,7 @@ pub(super) fn push(
         let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
         now.renew(core, patience);
         if locks::may_touch(core, session, command.spec, &held, key, now)?.is_open() {
-            // The other keys are in the same slot.
+            // `may_run` has checked all keys of the command, which are in this one slot.
             let (spec, held) = (Some(command.spec), Locked::One(held));
             open::may_run(core, session, spec, &held, call.args.keys(), now)?;
             break;
@@ -89,8 +90,8 @@ pub(super) fn lock<'c>(
     Ok(locked)
 }
 
-/// Returns whether the queued commands together are too much work for an I/O worker, estimated from the data
-/// before any of them runs.
+/// Returns whether the queued commands together are too much work for a worker thread, estimated from the
+/// data before any of them runs.
 fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);

@@ -19,10 +19,12 @@ use std::time::Duration;
 const LONG_SCRIPTS_MAX: usize = 64;
 /// A waiting command notices a change of `busy-reply-threshold` within this time.
 const THRESHOLD_POLL: Duration = Duration::from_secs(1);
-/// How often a first run that waits for the gate off the I/O workers checks whether it may skip the gate.
+/// How often a script's first run, while it waits for the script gate on a blocking thread, checks whether it
+/// may proceed without the gate.
 const FIRST_RUN_POLL: Duration = Duration::from_millis(10);
 
-/// Stands in for a script's row when a replica may serve it.
+/// A read-only row of the command table. A script that a replica may serve is routed by this row instead of
+/// its own.
 static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
 
 /// Returns whether a command is a script, or the EXEC of a transaction that contains one.
@@ -32,8 +34,8 @@ pub(super) fn runs_script(session: &Session, spec: &Spec) -> bool {
         || session.multi.as_ref().is_some_and(|multi| multi.flags.contains(Flags::SCRIPT))
 }
 
-/// Prepares a script or an EXEC before its lanes are taken. Returns the gate if it is needed, and the row to
-/// route by.
+/// Prepares a script or an EXEC before its lanes are locked. Returns the script gate's guard if the gate is
+/// needed, and the command table row that decides whether this node may serve the call.
 pub(super) fn before<'c>(
     core: &'c NodeCore,
     session: &mut Session,
@@ -41,7 +43,8 @@ pub(super) fn before<'c>(
     call: &Call<'_>,
     patience: WaitPolicy,
 ) -> Result<(Option<GateGuard<'c>>, &'static Spec), Refused> {
-    // This comes before routing: a client would follow MOVED on a new connection, which runs the script.
+    // Reject EVAL after SCRIPT DEBUG before checking the slot's owner. Otherwise the client would follow
+    // MOVED on a new connection without debug mode, which would run the script.
     if spec.name.starts_with("eval") {
         script::check_debugger(&session.scripts)?;
     }
@@ -65,8 +68,8 @@ pub(super) fn before<'c>(
     Ok((gate_in_cluster(core, reach, lanes, patience)?, if may_read { &ON_REPLICA } else { spec }))
 }
 
-/// Takes the gate for a script that may use several slots. `next_lanes` returns the lanes that the caller
-/// takes next.
+/// Locks the script gate if `reach` says that the script may use several slots. `next_lanes` returns the
+/// lanes that the caller locks next.
 fn gate_in_cluster(
     core: &NodeCore,
     reach: Reach,
@@ -87,8 +90,8 @@ fn gate_in_cluster(
         }
     };
     if patience == WaitPolicy::Blocks {
-        // This thread will wait for its lanes while it holds the gate. A script that holds one of the lanes
-        // and wants the gate must be able to see that.
+        // This thread will wait for its lanes while it holds the gate. Record which lanes, so that a script
+        // that holds one of them and wants the gate can detect the deadlock.
         let lanes = next_lanes();
         gate.mark_long_hold();
         gate.set_awaited((0..core.lanes().count()).filter(|lane| lanes.has(*lane)));
@@ -101,12 +104,14 @@ fn gate_in_cluster(
 pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
     ctx.data.log_together();
     let after = &mut ctx.session.scripts;
-    // After a slow script, yield: the rest of the chunk would otherwise run with a stale time.
+    // After a slow script, yield: the pipeline's next commands would otherwise run with the time that was
+    // read before the script.
     after.must_yield |= after.last_clock_read.since(now.boot) >= long::INLINE_MAX;
     std::mem::take(&mut after.under_lease)
 }
 
-/// Turns a wait into the error BUSY if it would be for a script that is past `busy-reply-threshold`.
+/// Returns the error BUSY if the command would have to wait for a script that has run past
+/// `busy-reply-threshold`. Otherwise returns `stop` as the reason to wait.
 #[cold]
 pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: WaitReason) -> Refused {
     let needs_all = || call.command.is_some_and(|command| command.spec.flags.contains(Flags::WHOLE_NODE));
@@ -136,7 +141,8 @@ pub async fn turn(core: &NodeCore, busy: Busy) {
         biased;
         () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}
         () = core.lanes().turn(busy), if busy.lane != GATE => {}
-        // A script's first run stops waiting for the gate by then. Other commands try again and keep waiting.
+        // Retry after `FIRST_RUN_WAIT_MAX`, because a script's first run may then proceed without the gate.
+        // Other commands just wait again.
         () = tokio::time::sleep(reach::FIRST_RUN_WAIT_MAX), if busy.lane == GATE && is_young_holder() => {}
         () = overdue => {}
     }

@@ -18,7 +18,7 @@ const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of distinct error codes that are counted (I12). Further codes are ignored.
 const ERROR_CODES_MAX: usize = 128;
 
-/// Totals at one instant.
+/// The node's cumulative counters at one instant, from which rates are computed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Commands processed.
@@ -32,11 +32,11 @@ pub struct Totals {
 /// Rates per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Rates {
-    /// Commands.
+    /// Commands per second.
     pub commands: u64,
-    /// KiB read.
+    /// KiB read from clients per second.
     pub kib_in: f64,
-    /// KiB written.
+    /// KiB written to clients per second.
     pub kib_out: f64,
 }
 
@@ -63,7 +63,7 @@ pub struct Gauges {
 }
 
 impl Gauges {
-    /// Samples the totals.
+    /// Records a sample of the cumulative counters, for `rates`.
     pub fn tick(&self, now: BootInstant, totals: Totals) {
         let mut samples = self.samples.lock();
         // After CONFIG RESETSTAT the totals begin again.

@@ -1,8 +1,8 @@
-//! Draws the samples of a latency event as text, in the layout of Redis' LATENCY GRAPH. Pure.
+//! Draws the samples of a latency event as text, in the layout of Redis' LATENCY GRAPH.
 
 use super::slow::Event;
 
-/// Samples in one block of the graph.
+/// The width of the graph in samples. Further samples continue in another block below.
 const COLUMNS: usize = 80;
 /// The height of the highest sample, in lines.
 const ROWS: usize = 4;

@@ -11,7 +11,7 @@ const STEP_BITS: u32 = 7;
 const STEPS: u64 = 1 << STEP_BITS;
 /// The longest time recorded, about 137 seconds. Longer times are clamped to it.
 const NANOS_MAX: u64 = (1 << 37) - 1;
-/// The first bound of LATENCY HISTOGRAM, in nanoseconds.
+/// The upper bound of the first bucket that LATENCY HISTOGRAM reports, in nanoseconds.
 const FIRST_BOUND: u64 = 1024;
 
 const fn bucket_of(nanos: u64) -> usize {
@@ -80,8 +80,9 @@ impl Distribution {
         reached.or(self.0.last()).map_or(0, |(nanos, _)| *nanos)
     }
 
-    /// Returns pairs of a bound in microseconds and the cumulative number of calls, for bounds that double.
-    /// As in Redis, a bound that adds no calls is omitted.
+    /// Returns the buckets for LATENCY HISTOGRAM: upper bounds in microseconds, which double from one to the
+    /// next, each with the number of calls that took at most that long. As in Redis, a bound that adds no
+    /// calls is omitted.
     #[must_use]
     pub fn by_doubling_bounds(&self) -> Vec<(u64, u64)> {
         let mut rows: Vec<(u64, u64)> = Vec::new();

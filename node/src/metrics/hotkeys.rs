@@ -1,8 +1,9 @@
 //! The state of HOTKEYS: finds the keys that use the most CPU time and network bytes, in bounded memory.
 //!
-//! Keys are spread over shards, each with its own lock. A shard ranks its keys with the Space-Saving
-//! algorithm: a key without a counter takes over the lowest counter. The inherited count only decides which
-//! counter is replaced next and is not reported, so a reported figure is never too high.
+//! Keys are spread by hash over several `Shard`s (unrelated to the cluster's shards), each with its own lock.
+//! Each ranks its keys with the Space-Saving algorithm: a key without a counter takes over the lowest
+//! counter. The inherited count only decides which counter is replaced next and is not reported, so a
+//! reported figure is never too high.
 
 use crate::key::Key;
 use crate::store::slot_set::SlotSet;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The longest list that can be requested, and the number of counters in each ranking.
+/// The largest COUNT that HOTKEYS START accepts, which is also the number of keys that each `Ranking` tracks.
 pub(crate) const COUNT_MAX: usize = 64;
 const SHARDS: usize = 16;
 /// Key names are truncated to this length.
@@ -42,7 +43,7 @@ pub(crate) struct Options {
     pub(crate) slots: Option<SlotSet>,
 }
 
-/// The clock, and the CPU time that the process has used so far.
+/// A reading of the clock and of the process's CPU time, taken when HOTKEYS tracking starts or stops.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
     pub(crate) at: BootInstant,
@@ -118,7 +119,8 @@ impl Session {
         &self.shards[hash as usize % SHARDS]
     }
 
-    /// Counts a command, whose keys share its cost evenly. `hash` picks the shard for the totals.
+    /// Counts a command, whose keys share its cost evenly. `hash` picks which element of `shards` records the
+    /// totals, to spread lock contention.
     pub(crate) fn add<'k>(
         &self,
         scope: Scope,

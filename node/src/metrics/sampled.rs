@@ -11,9 +11,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The approximate number of commands per second that are timed only for these histograms.
+/// The approximate number of commands per second that are timed as samples for the metrics port's latency
+/// histograms.
 const TIMED_PER_SECOND: u64 = 4000;
-/// The upper limit on the sampling period N.
+/// The upper limit on the sampling period: at least one in this many groups of pipelined commands is timed.
 const SAMPLE_PERIOD_MAX: u64 = 1024;
 /// Upper bounds of the buckets.
 const BOUNDS_MICROS: [u64; 16] =
@@ -29,7 +30,8 @@ struct Counts {
 /// The histograms of all commands, by command id.
 #[derive(Debug)]
 pub struct SampledTimes {
-    /// The sampling period N, a power of two. 0 if there is no metrics port.
+    /// One in this many groups of pipelined commands is timed. A power of two, or 0 if there is no metrics
+    /// port.
     sample_period: AtomicU64,
     commands: Box<[OnceLock<Box<Counts>>]>,
 }
@@ -40,7 +42,8 @@ impl SampledTimes {
         Self { sample_period: AtomicU64::new(0), commands: (0..commands).map(|_| OnceLock::new()).collect() }
     }
 
-    /// Chooses the sampling period for the given load.
+    /// Chooses how often commands are sampled, so that about `TIMED_PER_SECOND` of `commands_per_second` are
+    /// timed.
     pub(crate) fn adapt(&self, commands_per_second: u64) {
         let every = commands_per_second.div_ceil(TIMED_PER_SECOND).min(SAMPLE_PERIOD_MAX).next_power_of_two();
         if self.sample_period.load(Relaxed) != every {
@@ -48,15 +51,15 @@ impl SampledTimes {
         }
     }
 
-    /// Returns how many times each command counts in the chunk that starts at `now`, or 0 if the chunk is not
-    /// sampled. `is_timed` means that its commands are timed anyway.
+    /// Decides whether the group of commands that starts at `now` is sampled. Returns how many calls each of
+    /// them stands for, or 0 if it is not sampled. `is_timed` means that the commands are timed anyway.
     #[inline]
     pub(crate) fn weight(&self, now: BootInstant, is_timed: bool) -> u64 {
         match self.sample_period.load(Relaxed) {
             0 => 0,
             _ if is_timed => 1,
-            // A hash of the time, not a counter: a client that alternates two commands would have only one
-            // sampled.
+            // Sample by a hash of the time. With a counter, a client that alternates two commands could have
+            // only one of them sampled.
             every if (now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) & (every - 1) == 0 => every,
             _ => 0,
         }

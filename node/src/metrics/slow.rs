@@ -1,10 +1,10 @@
 //! Records slow commands for SLOWLOG and LATENCY, and large requests and replies for COMMANDLOG.
 //!
-//! A command that runs off the I/O workers is timed individually. Other commands are timed per chunk, at
-//! almost no cost: a chunk can have lasted [`COARSE_TICK_MAX`] only if the kernel's coarse clock advanced
-//! during it, so only then is the exact clock read. The entry for a slow chunk names the command with the
-//! most estimated work, and the number of other commands in the chunk. Every command is timed if a threshold
-//! is below [`COARSE_TICK_MAX`] or `latency-tracking` is on.
+//! A command that runs on a blocking thread is timed individually. Other commands are timed per chunk of a
+//! pipeline, at almost no cost: a chunk can have lasted [`COARSE_TICK_MAX`] only if the kernel's coarse clock
+//! advanced during it, so only then is the exact clock read. The entry for a slow chunk names the command
+//! with the most estimated work, and the number of other commands in the chunk. Every command is timed if a
+//! threshold is below [`COARSE_TICK_MAX`] or `latency-tracking` is on.
 //!
 //! The time covers execution and the wait for the keys' lock, but never any wait for the client.
 
@@ -14,11 +14,12 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The coarse clock advances at least this often on every kernel.
+/// The kernel's coarse clock, which is cheap to read, advances at least this often on every system.
 const COARSE_TICK_MAX: Duration = Duration::from_millis(10);
-/// Maximum number of arguments in a log entry. If a command has more, the last one gives the number omitted.
+/// Maximum number of arguments in a SLOWLOG or COMMANDLOG entry. If a command has more, the last one gives
+/// the number omitted.
 const ARGS_MAX: usize = 32;
-/// Arguments in a log entry are truncated to this length.
+/// Arguments in a SLOWLOG or COMMANDLOG entry are truncated to this many bytes.
 const ARG_BYTES_MAX: usize = 128;
 /// Replaces an argument that may be a password.
 const REDACTED: &[u8] = b"(redacted)";
@@ -36,14 +37,14 @@ pub enum LogKind {
     LargeReply,
 }
 
-/// A command in a log.
+/// An entry of SLOWLOG or COMMANDLOG.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// A sequence number, counted from 0 since the process started.
     pub id: u64,
     /// When it ended, in seconds since 1970.
     pub at: u64,
-    /// Microseconds in the slow log, bytes in the others.
+    /// The duration in microseconds for a slow command, or the size in bytes for a large request or reply.
     pub amount: u64,
     /// Its arguments, shortened.
     pub args: Vec<Vec<u8>>,
@@ -59,7 +60,7 @@ pub struct Sample {
     pub milliseconds: u64,
 }
 
-/// The samples of one event.
+/// The history of one event of the latency monitor, such as `command`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Event {
     /// Oldest first.
@@ -68,7 +69,8 @@ pub struct Event {
     pub worst: u64,
 }
 
-/// A snapshot of the logging and latency settings, read once per chunk.
+/// A snapshot of the SLOWLOG, COMMANDLOG and latency settings, read once for each group of pipelined
+/// commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Thresholds {
     log: Option<Duration>,
@@ -102,8 +104,8 @@ impl Thresholds {
         self.histograms
     }
 
-    /// Returns whether every command must be timed, because the coarse clock is too imprecise for these
-    /// settings.
+    /// Returns whether every command must be timed individually: `latency-tracking` is on, or a threshold is
+    /// too short for the kernel's coarse clock to detect.
     #[inline]
     #[must_use]
     pub(crate) fn must_time_each(self) -> bool {
@@ -120,21 +122,21 @@ impl Thresholds {
     }
 }
 
-/// An executed command, as it is passed to the logs.
+/// An executed command that may be recorded in SLOWLOG, COMMANDLOG or the latency monitor.
 #[derive(Debug, Clone)]
 pub struct LoggedCommand<'a> {
     /// The command's name, followed by `|` and the subcommand if there is one.
     pub name: String,
     /// Whether the command is flagged as fast.
     pub is_fast: bool,
-    /// Whether the command is excluded from the logs.
+    /// Whether the command is excluded from SLOWLOG and COMMANDLOG.
     pub is_skipped: bool,
     /// The indexes of the arguments that may be passwords.
     pub secrets: Vec<usize>,
     pub args: Args<'a>,
     /// The number of other commands that were timed together with this one.
     pub others: usize,
-    /// The time that these commands took together.
+    /// The time that this command and the `others` took together.
     pub spent: Duration,
     /// When it ended, in seconds since 1970.
     pub at: u64,
@@ -156,8 +158,8 @@ pub struct SlowCommands {
 }
 
 impl SlowCommands {
-    /// Records a slow command in the latency events and in the slow log, in each only if it reaches that
-    /// threshold.
+    /// Records a command in the latency monitor if it reaches `latency-monitor-threshold`, and in the slow
+    /// log if it reaches `slowlog-log-slower-than`.
     #[cold]
     pub fn note(&self, config: &Config, slow: &LoggedCommand<'_>, client: impl FnOnce() -> (String, String)) {
         let thresholds = Thresholds::of(config);
@@ -170,7 +172,7 @@ impl SlowCommands {
         self.log(config, (LogKind::Slow, micros), slow, client);
     }
 
-    /// Adds a command to a log, if the amount reaches that log's threshold.
+    /// Adds a command to the log of `kind`, if `amount` (microseconds or bytes) reaches that log's threshold.
     pub fn log(
         &self,
         config: &Config,

@@ -23,7 +23,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// The trace file, and whether this incarnation has written its header line.
+/// The file of `--trace-serving`, which records when this node executed commands, and whether this
+/// incarnation has written its header line.
 #[derive(Debug)]
 pub struct ServingTrace {
     file: Mutex<(File, bool)>,
@@ -51,7 +52,7 @@ impl ServingTrace {
     }
 }
 
-/// The lanes that a chunk of commands has accessed so far.
+/// The lanes that a group of commands has accessed so far, to be written to the `--trace-serving` file.
 pub(crate) struct TracedChunk<'c> {
     core: &'c Engine,
     trace: &'c ServingTrace,

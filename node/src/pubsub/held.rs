@@ -18,7 +18,8 @@ use tokio::sync::Notify;
 
 /// Maximum memory for waiting events. Further events are dropped.
 const BYTES_MAX: usize = 64 << 20;
-/// How often the waiting task checks the disk and the lease, because only acknowledgements wake it.
+/// How often the task that holds back keyspace events checks the disk and the lease, because only
+/// acknowledgements from replicas wake it.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The number of events published before the task yields.
 const EVENTS_PER_YIELD: usize = 256;
@@ -43,7 +44,8 @@ impl Event {
 #[derive(Debug, Default)]
 pub(crate) struct HeldEvents {
     queue: Mutex<Vec<Event>>,
-    /// The size of the events in `queue`, plus those that the task has taken but not yet published.
+    /// The size in bytes of the events in `queue`, plus those that `run` has taken from it but not yet
+    /// published.
     bytes: AtomicUsize,
     dropped: AtomicUsize,
     added: Notify,

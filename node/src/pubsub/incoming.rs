@@ -22,25 +22,28 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 
-/// How much longer a lease is counted here than by its holder, whose clock may be slower.
+/// A publishing node may rely on its list of this node's subscriptions for `LEASE`. This node counts that
+/// time longer by this margin, because the other's clock may be slower.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
-/// A node is disconnected when this many bytes of interest changes are waiting for it. It gets the whole list
-/// when it reconnects.
+/// A publishing node is disconnected when this many bytes of subscription changes are waiting to be sent to
+/// it. It gets the whole list when it reconnects.
 const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
-/// The number of deliveries after which a link yields to the other tasks of its worker.
+/// The number of deliveries to clients after which a connection from another node yields to the other tasks
+/// of its worker thread.
 const DELIVERIES_PER_YIELD: usize = 10_000;
 
-/// The links of one scope.
+/// The connections on which other nodes send their published messages, for either ordinary channels or shard
+/// channels.
 #[derive(Default)]
 pub(super) struct Incoming {
     state: Mutex<State>,
-    /// Notified when a node acknowledges an interest or disconnects.
+    /// Notified when a publishing node acknowledges a new subscription or disconnects.
     progress: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// The number of the newest interest.
+    /// The sequence number of the newest channel or pattern that was announced to the publishing nodes.
     announced: u64,
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -52,7 +55,7 @@ struct Peer {
     lease_end: BootInstant,
 }
 
-/// One connection.
+/// The state that the tasks of one connection from a publishing node share.
 #[derive(Default)]
 struct Link {
     has_output: Notify,
@@ -62,7 +65,8 @@ struct Link {
 }
 
 impl Incoming {
-    /// Sends a new interest to all nodes. The caller holds the registry's write lock.
+    /// Announces to all connected nodes that a channel or pattern now has subscribers here. The caller holds
+    /// the registry's write lock.
     pub(super) fn add(&self, interest: wire::Interest<'_>) {
         let mut state = self.state.lock();
         state.announced += 1;
@@ -70,15 +74,18 @@ impl Incoming {
         state.broadcast(record);
     }
 
-    /// Sends the removal of an interest to all nodes. The caller holds the registry's write lock.
+    /// Announces to all connected nodes that a channel or pattern has lost its last subscriber here. The
+    /// caller holds the registry's write lock.
     pub(super) fn remove(&self, interest: wire::Interest<'_>) {
         self.state.lock().broadcast(Record::Remove(interest));
     }
 
-    /// Waits until no node can publish without knowing the current interests. This takes at most one lease.
+    /// Waits until no node can publish without knowing this node's current subscriptions: each has
+    /// acknowledged them, or its copy of the list has expired. This takes at most `LEASE` plus a margin.
     pub(super) async fn wait_until_announced(&self, clock: &dyn Clock) {
         let number = self.state.lock().announced;
-        // Later leases need not be waited for: they are sent after these interests on the same link.
+        // Ignore later renewals of a node's list: a renewal is sent after these subscriptions on the same
+        // connection, so the node knows them by then.
         let Some(deadline) = self.state.lock().unacked_lease_end(number) else { return };
         loop {
             let progress = self.progress.notified();
@@ -103,8 +110,8 @@ impl State {
         }
     }
 
-    /// Returns when the last lease expires among the nodes that have not acknowledged interest `number`, or
-    /// `None` if all have.
+    /// Returns the latest time until which a node that has not acknowledged announcement `number` may rely on
+    /// its older list of subscriptions, or `None` if all have acknowledged it.
     fn unacked_lease_end(&self, number: u64) -> Option<BootInstant> {
         self.peers.values().filter(|peer| peer.acknowledged < number).map(|peer| peer.lease_end).max()
     }
@@ -169,8 +176,8 @@ fn replaced() -> io::Error {
 }
 
 impl<'p> RegisteredLink<'p> {
-    /// Registers a connection from node `from`, replacing any earlier one. Also returns the encoded records
-    /// of all current interests.
+    /// Registers a connection from node `from`, replacing any earlier one. Also returns the encoded list of
+    /// this node's subscribed channels and patterns, to be sent first.
     fn new(pubsub: &'p PubSub, from: NodeId, scope: Scope) -> (Self, Vec<u8>) {
         let (incoming, link, mut interests) = (&pubsub.incoming[scope as usize], Arc::default(), Vec::new());
         let registry = pubsub.registry.read();
@@ -223,7 +230,8 @@ impl<'p> RegisteredLink<'p> {
                     tokio::task::yield_now().await;
                 }
             }
-            // This worker does not park while the link is busy.
+            // Send the buffered pushes now: the worker thread would do so only when it goes idle, which it
+            // does not while messages keep arriving.
             flush::flush_gathered();
             fill(&mut read, &mut records).await?;
         }

@@ -49,7 +49,8 @@ impl Kind {
         }
     }
 
-    /// Returns the interest that is announced to other nodes while `name` has subscribers.
+    /// Returns the `Interest` in `name`: the channel hash or pattern that is sent to other nodes, so that
+    /// they forward matching messages.
     fn interest(self, name: &[u8]) -> Interest<'_> {
         match self {
             Self::Channel | Self::Shard => Interest::Channel(wire::hash(name)),
@@ -151,8 +152,8 @@ impl std::fmt::Debug for PubSub {
 }
 
 impl PubSub {
-    /// Creates an empty registry, and registers it with the peer port to receive links from other nodes.
-    /// Starts no task.
+    /// Creates the pub/sub state without subscriptions, and registers it as the handler of other nodes'
+    /// pub/sub connections to the peer port. Starts no task.
     #[must_use]
     pub fn new(core: Arc<Services>) -> Arc<Self> {
         Arc::new_cyclic(|me: &std::sync::Weak<Self>| {

@@ -1,4 +1,4 @@
-//! The subscriptions of this node's clients, by name and by client. Pure.
+//! The subscriptions of this node's clients, by name and by client. This module does no I/O.
 
 use super::Kind;
 use crate::clients::Client;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 /// The approximate memory that one subscription occupies in addition to its name, in bytes.
 const OVERHEAD: usize = 256;
-/// A table of names is not shrunk while its capacity is at most this.
+/// A table of channel names or patterns is not shrunk while its capacity is at most this.
 const RETAINED_CAPACITY: usize = 64;
 
-/// The subscribers of one name, by client id.
+/// The outboxes of the subscribers of one channel or pattern, by client id.
 pub(super) type Audience = Mutex<BTreeMap<u64, Arc<Outbox>>>;
 
 struct Subscriber {
@@ -63,7 +63,8 @@ impl Registry {
             return false;
         }
         audiences.remove(name);
-        // Every message iterates over the table of patterns, including its empty buckets.
+        // Shrink a mostly empty table, because every published message iterates over the table of patterns,
+        // including its empty buckets.
         if audiences.capacity() > RETAINED_CAPACITY.max(8 * audiences.len()) {
             audiences.shrink_to(2 * audiences.len());
         }

@@ -1,7 +1,7 @@
-//! The records of a pub/sub link, as bytes. Pure.
+//! The wire format of the pub/sub connections between nodes. This module does no I/O.
 //!
 //! A record is a tag (u8), the length of its body (u32) and the body. Numbers are little-endian. The
-//! publishing node dials.
+//! publishing node opens the connection.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use capstan_proto::ids::NodeId;
@@ -9,7 +9,7 @@ use std::io;
 
 /// The size of a record's tag and length, in bytes.
 const HEAD: usize = 5;
-/// A longer pattern is announced as `*`.
+/// A pattern of more than this many bytes is announced to other nodes as `*`, so they forward every message.
 const PATTERN_MAX: usize = 1024;
 /// The maximum body length of every record except a message, in bytes.
 const SHORT_MAX: usize = PATTERN_MAX + 8;
@@ -56,22 +56,24 @@ pub(super) fn hash(channel: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(channel)
 }
 
-/// One record.
+/// One record on a pub/sub connection between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Record<'a> {
     /// The first record that the publishing node sends.
     Hello { from: NodeId, to: NodeId, scope: Scope },
     /// A published message.
     Message { channel: &'a [u8], message: &'a [u8] },
-    /// The publishing node asks for a lease on its list of interests.
+    /// The publishing node asks to rely on its list of the receiver's subscriptions for another `LEASE`.
     Ping,
-    /// Grants the lease. All earlier changes of interests precede it on the link.
+    /// Answers a `Ping`, which renews the publisher's list of subscriptions. All earlier changes to the list
+    /// precede it on the connection.
     Pong,
-    /// A new interest, with the sequence number to acknowledge.
+    /// The receiving node now has subscribers for this channel or pattern. The publisher acknowledges the
+    /// sequence number.
     Add(u64, Interest<'a>),
-    /// The removal of an interest.
+    /// The receiving node has lost the last subscriber of this channel or pattern.
     Remove(Interest<'a>),
-    /// The publishing node has received all new interests up to this sequence number.
+    /// The publishing node has received all `Add` records up to this sequence number.
     Ack(u64),
 }
 
@@ -165,7 +167,7 @@ impl Records {
         );
         self.bytes.advance(taken);
         if taken > 2 * READ_BYTES_RANGE.1 {
-            // The buffer has grown for a long message.
+            // The buffer grew for a long message. Copy the rest to a small one, to free that memory.
             self.bytes = BytesMut::from(&self.bytes[..]);
         }
         self.bytes.reserve(wanted);

@@ -19,7 +19,8 @@ use tokio::sync::Semaphore;
 /// Maximum number of long commands that run, or wait for their lane, at once. Each takes one of the 512
 /// blocking threads, which the node's own work also needs.
 const LONG_COMMANDS_MAX: usize = 64;
-/// The separate limit for long commands that need several lanes.
+/// Maximum number of long commands that need several lanes and run at once. They do not count towards
+/// `LONG_COMMANDS_MAX`.
 const MULTI_LANE_COMMANDS_MAX: usize = 8;
 
 impl NodeCore {

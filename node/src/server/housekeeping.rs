@@ -1,5 +1,5 @@
 //! Periodic tasks: samples the rates for INFO ten times a second, checks all clients once a second, and
-//! drives the reclaimer.
+//! drives the `Reclaimer`, which frees memory in the background.
 
 use crate::clients::sweep::{self, Reason};
 use crate::config::{Key, memory};
@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The number of ticks between two sweeps over the clients.
+/// The number of `TICK`s between two checks of all clients for idle timeouts and output buffer limits.
 const SWEEP_TICKS: u32 = (sweep::SWEEP_INTERVAL.as_millis() / TICK.as_millis()) as u32;
 
-/// The number of ticks between two ticks of the reclaimer.
+/// The number of `TICK`s between two calls of `reclaim_tick`.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
-/// How much of the log is kept in memory while it has no reader.
+/// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
 
 /// Runs the periodic tasks. Never returns.

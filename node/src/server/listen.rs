@@ -26,7 +26,7 @@ pub enum ListenError {
         /// The resolver's error.
         error: io::Error,
     },
-    /// None of the optional addresses is available.
+    /// Every address in `bind` is marked as optional, and none of them is available.
     #[error("bind: this host has none of the addresses '{0}'")]
     NoAddress(String),
     /// An error on the admin port.
@@ -77,7 +77,8 @@ async fn on(
             let address = SocketAddr::new(ip, port);
             match bind_listener(address, backlog) {
                 Ok(listener) => listeners.push(listener),
-                // A port that the system picked for the first address may be taken on the next.
+                // Skip an optional address that fails. A port that is in use is still an error, unless the
+                // system picked it for the first address: it may happen to be taken on this one.
                 Err(error) if needed == BindPolicy::Optional && (wanted_port == 0 || !is_in_use(&error)) => {
                     tracing::debug!(%address, %error, "not listened on");
                 }

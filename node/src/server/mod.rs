@@ -94,7 +94,7 @@ pub struct Server {
     /// path opens the directory.
     dir: Option<DataDir>,
     observer: fn(ServiceState),
-    /// Open until the node has stopped.
+    /// The metrics port, kept open until the node has stopped.
     _metrics: Option<Endpoint>,
 }
 
@@ -181,8 +181,9 @@ impl Server {
         self.serve_boxed(Box::pin(stop)).await
     }
 
-    /// Async code is compiled in the crate that awaits it. Behind this box the whole server is compiled once,
-    /// here, with this crate's optimisation, and not again in every binary and test that runs one.
+    /// Boxes the future of `serve_until`. Async code is compiled in the crate that awaits it, but behind this
+    /// box the whole server is compiled once, with this crate's optimisation, and not again in every binary
+    /// and test.
     #[inline(never)]
     fn serve_boxed(self, stop: Boxed<'_, ()>) -> Boxed<'_, Result<(), NodeError>> {
         Box::pin(self.serve_until(stop))
@@ -210,8 +211,8 @@ impl Server {
         tasks.spawn(crate::notifications::run(core.clone()));
         tasks.spawn(core.pubsub.clone().follow_cluster());
         tasks.spawn(crate::expiry::run(core.clone()));
-        // Exempt from tokio's cooperative budget: an exhausted budget would look like a full socket to a
-        // replica.
+        // Exempt the batcher from tokio's cooperative budget: it would mistake an exhausted budget for a
+        // replica's socket being full.
         let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
         let supervisor = self.control.supervisor.clone();
         let cluster_dir = self.control.dir.clone();
@@ -299,7 +300,7 @@ fn report(observer: fn(ServiceState), supervisor: Option<&Supervised>, state: Se
         ServiceState::Loading => supervisor.send(WorkerMessage::Loading),
         ServiceState::Registering => supervisor.send(WorkerMessage::Registering),
         ServiceState::Ready => supervisor.send(WorkerMessage::Ready),
-        // `explain_stop` tells the supervisor whether the service stops with this process.
+        // `explain_stop` sends the supervisor the details of a stop instead.
         ServiceState::Stopping => {}
     }
 }
@@ -356,8 +357,8 @@ async fn wait_for_stop(core: &NodeCore) {
     }
 }
 
-/// Starts a graceful shutdown when the supervisor exits, because the worker's own exit could no longer be
-/// reported. Returns only if the control pipe cannot be monitored.
+/// Starts a graceful shutdown when the supervisor exits, because nothing could then report this worker's exit
+/// to the meta group. Returns only if the pipe from the supervisor cannot be monitored.
 async fn stop_when_orphaned(core: &NodeCore, supervisor: Option<&Supervised>) {
     let Some(supervisor) = supervisor else { return std::future::pending().await };
     if let Err(error) = supervisor.exited().await {

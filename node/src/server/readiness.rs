@@ -11,7 +11,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Loading is reported again after this long, so that a service manager extends its timeout.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
-/// A node that has not registered by then logs a warning. An election takes less.
+/// A node that has waited this long to register logs a warning. An election of the meta leader takes less.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// The state of a node, as reported to a service manager.
@@ -27,7 +27,8 @@ pub enum ServiceState {
     Stopping,
 }
 
-/// Reports the states of the start up to [`ServiceState::Ready`], and returns.
+/// Calls `report` with each state that the node passes through during startup. Returns after
+/// [`ServiceState::Ready`].
 pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
     let clock = &core.engine.env.clock;
     let (mut reported, mut since, mut warned) = (None, clock.boot(), false);

@@ -7,12 +7,15 @@ use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::process::Process;
 
-/// The heap may exceed `maxmemory`, or the data size if that is larger, by `1 / SLACK_DIVISOR` of it.
+/// Free memory is returned to the system when the heap exceeds `maxmemory`, or the data size if that is
+/// larger, by more than `1 / SLACK_DIVISOR` of it.
 const SLACK_DIVISOR: u64 = 4;
-/// The slack is at least this many bytes, for stacks, buffers and partly used pages.
+/// The heap may exceed its allowed size by at least this many bytes before free memory is returned, for
+/// stacks, buffers and partly used pages.
 const SLACK_BYTES_MIN: u64 = 32 << 20;
 
-/// Asks the reclaim thread to give free memory back if the process is too large.
+/// Asks the background `Reclaimer` to return free memory to the system if the process is much larger than
+/// `maxmemory`.
 pub(super) fn trim(core: &NodeCore) {
     let maxmemory = core.config().size(Key::Maxmemory);
     if maxmemory == 0 {

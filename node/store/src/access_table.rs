@@ -1,9 +1,10 @@
-//! Stores each slot's access, and whether effects are logged, until the lanes pick up the change.
+//! Stores what this node may do with each slot, and whether effects are logged, until the lanes pick up the
+//! change.
 //!
 //! Installing a cluster state never waits for a lane. The state is written here, and each lane is marked as
-//! stale. The next holder of a lane updates it before anything else (rule `check-under-lane-lock`). On a
-//! primary that includes freeing the slots that its shard has released, so no command ever sees their old
-//! keys (rule `free-on-release`).
+//! stale. The next thread that locks a lane updates it before anything else (rule `check-under-lane-lock`).
+//! On a primary that includes freeing the slots that its shard has released, so no command ever sees their
+//! old keys (rule `free-on-release`).
 
 use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Access, Lane};
@@ -13,12 +14,12 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// The access table that all lanes of a node share.
+/// What this node may do with each slot. Each lane copies its part when it is next locked after a change.
 #[derive(Debug)]
 pub(super) struct AccessTable {
     lanes: usize,
-    /// The access of each slot, and the slot versions. They share one lock, so that no slot becomes
-    /// accessible without its version.
+    /// The access and the `SlotVersion` of each slot. They share one lock, so that a lane cannot start to
+    /// serve a slot without also seeing the release that frees its old keys.
     access: Mutex<(Arc<[Access]>, Option<ShardVersions>)>,
     /// Per lane: the access of its slots has changed since the lane was last updated.
     behind: Box<[AtomicBool]>,
@@ -48,7 +49,8 @@ impl AccessTable {
         self.wanted.store(wanted, SeqCst);
     }
 
-    /// Brings a stale lane up to date.
+    /// Copies the current access of its slots, and whether effects are logged, into a lane that is marked
+    /// `stale`.
     #[cold]
     pub(super) fn refresh(&self, stale: &AtomicBool, lane: &mut Lane) {
         // Clear the flag before reading the table, so that a change in between sets it again.
@@ -77,8 +79,8 @@ impl AccessTable {
 }
 
 impl Lane {
-    /// Frees a slot's keys if `current` releases them, and records that the slot is at that version. Both are
-    /// logged together.
+    /// Brings a slot to the `SlotVersion` `current`. If that records a release since the slot's stored
+    /// version, its keys are freed first. Both changes are logged together.
     fn reach_version(&mut self, slot: Slot, current: SlotVersion) {
         let stored = self.slot(slot).version;
         if stored.is_released_by(current) {
@@ -89,7 +91,8 @@ impl Lane {
         }
     }
 
-    /// Applies and logs the version of ownership that the keys in `slot` belong to.
+    /// Sets and logs the `SlotVersion` of `slot`, which decides whether a release frees the keys that it
+    /// holds now.
     pub fn set_version(&mut self, slot: Slot, version: SlotVersion) {
         self.apply(&Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Version(version)) });
     }

@@ -1,6 +1,7 @@
 //! The two accounts of a node's memory: the keys that count against `maxmemory`, and those that do not.
 //!
-//! A slot's [`Access`] alone decides its account, so a slot changes accounts under the lane lock that changes
+//! A slot's [`Access`] alone decides its account, so a slot changes accounts under the lane lock, together
+//! with
 //! its owner.
 //!
 //! # Invariants
@@ -11,20 +12,22 @@
 use super::lane::{Access, Lane, SlotTable};
 use capstan_base::slot::Slot;
 
-/// Where the memory of a slot is counted.
+/// Whether the memory of a slot counts against `maxmemory`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Account {
     /// Slots that this node serves, replicates or is staging for a migration. They count against `maxmemory`.
     Counted,
-    /// All other slots: those of a shadow, and those that wait for their release or for `capstan repair`.
-    /// They may be dropped at any moment, so no key is evicted and no write is refused for them.
+    /// All other slots: those of a shadow, and those of another shard whose keys wait for a release or for
+    /// `capstan repair`. They may be dropped at any moment, so their memory causes no evictions and no
+    /// refused writes.
     Transient,
 }
 
 impl Account {
     pub(crate) const ALL: [Self; 2] = [Self::Counted, Self::Transient];
 
-    /// Returns the account of a slot with this access. The slots of a shadow are always unassigned.
+    /// Returns whether a slot with this access counts against `maxmemory`. The slots of a shadow are always
+    /// `Unassigned`, so they do not.
     #[inline]
     pub(crate) const fn of(access: Access) -> Self {
         match access {
@@ -55,7 +58,8 @@ impl Lane {
         self.note_allocated(usize::try_from(bytes).unwrap_or(0));
     }
 
-    /// Moves the memory of `slot` to its present account from the one that it had with the access `before`.
+    /// Moves the bytes of `slot` to another `Account` if its change of access, from `before`, affects whether
+    /// it counts against `maxmemory`.
     pub(crate) fn change_account(&mut self, slot: Slot, before: Access) {
         let table = self.slot(slot);
         let (from, to) = (Account::of(before), Account::of(table.access));
@@ -66,14 +70,16 @@ impl Lane {
         }
     }
 
-    /// Takes all slots out of their accounts, before a change of the whole lane.
+    /// Subtracts all slots of the lane from the node's memory totals, before a change of the whole lane.
+    /// `enter_accounts` adds them back.
     pub(crate) fn leave_accounts(&mut self) {
         for account in Account::ALL {
             self.memory.add(account, -self.occupied_in(account));
         }
     }
 
-    /// Puts all slots back into their accounts, after a change of the whole lane.
+    /// Adds all slots of the lane back to the node's memory totals, after `leave_accounts` and a change of
+    /// the whole lane.
     pub(crate) fn enter_accounts(&mut self) {
         for account in Account::ALL {
             self.memory.add(account, self.occupied_in(account));

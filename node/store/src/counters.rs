@@ -1,5 +1,5 @@
-//! Per-lane counters that INFO, DBSIZE and similar commands add up. The lane's holder writes them, and any
-//! thread may read them.
+//! Per-lane counters that INFO, DBSIZE and similar commands add up. Only the thread that has locked the lane
+//! writes them, and any thread may read them.
 //!
 //! Each counter has one writer at a time, so an increment is a plain load and store, without a locked
 //! instruction. A sum over several lanes is not a consistent snapshot, except in a transaction that holds
@@ -21,8 +21,8 @@ pub struct DatabaseCount {
     pub keys: u64,
     /// The number of keys with an expiry.
     pub expiring: u64,
-    /// The sum of the expiry times, in Unix milliseconds. Exact under the lane's lock, and within a
-    /// millisecond per key in [`Counters`].
+    /// The sum of the keys' expiry times, in Unix milliseconds. It is exact in the lane itself. [`Counters`]
+    /// derives it from a rounded mean, which may be off by a millisecond per key.
     pub expiry_sum: u128,
 }
 
@@ -114,7 +114,7 @@ pub struct Counters {
     expired: Count,
     expired_fields: Count,
     evicted: Count,
-    /// A lower bound for the deadlines in the served slots.
+    /// No key or hash field in the slots that this node serves expires before this time.
     earliest_deadline: Count,
     databases: Box<[DatabaseCounters]>,
 }
@@ -123,8 +123,8 @@ pub struct Counters {
 struct DatabaseCounters {
     keys: Count,
     expiring: Count,
-    /// The mean expiry time, in Unix milliseconds. A sum would give a badly wrong mean if it were read with
-    /// an `expiring` from another instant.
+    /// The mean expiry time, in Unix milliseconds. It is stored instead of the sum, because a reader without
+    /// the lock could divide a sum by an `expiring` from another instant, and get a badly wrong mean.
     mean_expiry: Count,
 }
 

@@ -1,9 +1,10 @@
-//! Deferred removal of a client's registrations from a lane that it does not hold: blocked waits, watched
+//! Deferred removal of a client's registrations from a lane that it has not locked: blocked waits, watched
 //! keys and keys being migrated.
 //!
-//! A disconnecting client never waits for a lane. Its registrations are harmless (a waiter without a sender
-//! is skipped, and an unread flag may be set), so they can stay until the lane is next locked. Each holder
-//! removes a fraction of them, so that no holder does much work and the queue stays short.
+//! A disconnecting client never waits for a lane. Its leftover registrations are harmless: a waiter whose
+//! client is gone is skipped, and a WATCH flag is set but never read. So they can stay until the lane is next
+//! locked. Each thread that locks the lane removes a fraction of them, so that none does much work and the
+//! queue stays short.
 
 use super::lane::Lane;
 use super::moving::KeyTransfer;
@@ -13,10 +14,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Each holder removes this many registrations, or a quarter of the queue if that is more.
+/// Each time a lane is locked, this many queued registrations of clients are removed from it, or a quarter of
+/// the queue if that is more.
 const CLEANUP_BATCH_MIN: usize = 256;
 
-/// A client's registration that must be removed from a lane.
+/// A client's registration for a key (a blocked wait, a WATCH or a MIGRATE) that has ended and must still be
+/// removed from its lane.
 #[derive(Debug)]
 pub struct StaleInterest {
     /// The key's database.
@@ -58,7 +61,8 @@ pub(super) struct DeferredCleanup {
 }
 
 impl DeferredCleanup {
-    /// Returns whether the queue is not empty. If this misses a concurrent addition, the next holder sees it.
+    /// Returns whether any removals are queued. If this misses a concurrent addition, the next thread that
+    /// locks the lane sees it.
     #[inline]
     pub(super) fn has_some(&self) -> bool {
         self.some.load(Relaxed)
@@ -70,7 +74,7 @@ impl DeferredCleanup {
         self.some.store(true, Relaxed);
     }
 
-    /// Removes a batch of registrations. The caller has just locked the lane.
+    /// Removes some of the queued registrations from `lane`, which the caller has just locked.
     #[cold]
     pub(super) fn clear_from(&self, lane: &mut Lane) {
         let part: Vec<StaleInterest> = {

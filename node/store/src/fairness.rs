@@ -1,5 +1,5 @@
-//! Fairness between long commands: everyone who waited for one long command on a lane gets a turn before the
-//! next starts.
+//! Fairness for a lane that runs long commands: all connections that waited for one long command get to lock
+//! the lane before the next long command does.
 //!
 //! Otherwise a lane that always has a long command queued would pass directly from one to the next, and
 //! connections, which only use try-lock, would never get it again.
@@ -7,10 +7,11 @@
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
-/// The longest that the next long command waits for earlier waiters to take their turn.
+/// The longest that a long command holds back, so that connections that waited for the previous one can lock
+/// the lane first.
 const YIELD_TIMEOUT: Duration = Duration::from_millis(2);
 
-/// Counts the waiters for the end of a long command.
+/// Counts the connections and tasks that wait for a long command to unlock a lane.
 #[derive(Default)]
 pub(super) struct WaiterCount {
     waiting: Mutex<usize>,
@@ -24,7 +25,7 @@ impl WaiterCount {
         WaiterGuard(self)
     }
 
-    /// Blocks until all registered waiters have had their turn, or `YIELD_TIMEOUT` has passed.
+    /// Blocks until all registered waiters have resumed, or `YIELD_TIMEOUT` has passed.
     pub(super) fn yield_to_waiters(&self) {
         let mut waiting = self.waiting.lock();
         self.drained.wait_while_for(&mut waiting, |waiting| *waiting > 0, YIELD_TIMEOUT);

@@ -57,8 +57,8 @@ impl Lane {
         fields.is_empty() || self.remove_fields(db, key, bucket, &fields)
     }
 
-    /// Removes `fields`, and the key if that empties the hash. Does not count as an access of the key.
-    /// Returns whether the key still exists.
+    /// Removes `fields` from the hash, and the key if the hash becomes empty. This does not update the key's
+    /// LRU or LFU data. Returns whether the key still exists.
     fn remove_fields(&mut self, db: u8, key: Key<'_>, bucket: usize, fields: &[impl AsRef<[u8]>]) -> bool {
         let (slot, hasher) = (key.slot, self.hasher.clone());
         let (spot, mut is_empty) = (KeyLocation { slot, hash: key.hash, db, key: key.bytes }, false);
@@ -73,7 +73,8 @@ impl Lane {
                 self.counters().expire_field();
             }
         }
-        // The client that finds a field expired has not changed it, so NOLOOP does not apply.
+        // The client that finds a field expired has not changed it, so it gets the tracking invalidation even
+        // with NOLOOP.
         observe::as_writer(None, || match is_empty {
             true => self.apply_hashed(key.hash, &Effect { slot, db, key: key.bytes, change: Change::DELETE }),
             false => self.watchers.touch(db, key.bytes),

@@ -35,7 +35,8 @@ const CHECKSUMMED_BYTES: usize = 32;
 pub enum Kind {
     /// Effects on individual slots. The order within each lane is preserved.
     Effects,
-    /// One change to the whole node, which acts as a barrier.
+    /// One change to the whole node, such as FLUSHALL. It is applied after all earlier effects and before all
+    /// later ones, in every lane.
     NodeWide,
     /// An empty batch with which a new primary opens its epoch (rule `batch-opens-epoch`).
     EpochOpened,
@@ -75,7 +76,7 @@ pub enum FrameError {
     /// The body is corrupt.
     #[error("checksum mismatch in the frame body")]
     BodyChecksum,
-    /// The kind is unknown to this version.
+    /// The kind is unknown to this software version.
     #[error("frames of kind {0} are unknown")]
     Kind(u16),
     /// The checksums match, but the kind, entry count and body length are inconsistent.
@@ -84,7 +85,7 @@ pub enum FrameError {
     /// An entry of the body cannot be decoded.
     #[error("in the body: {0}")]
     Entry(#[from] DecodeError),
-    /// The node-wide change is unknown to this version.
+    /// The node-wide change is unknown to this software version.
     #[error("unknown node-wide change")]
     NodeWide,
 }
@@ -143,7 +144,8 @@ fn u64_at(bytes: &[u8; FRAME_HEADER_BYTES], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-/// One batch, either validated or sealed locally. Immutable and cheap to clone.
+/// One encoded batch, which was either validated by `parse` or built on this node. Immutable and cheap to
+/// clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     head: Head,

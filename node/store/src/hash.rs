@@ -25,8 +25,9 @@ impl Hasher {
         hasher.finish()
     }
 
-    /// Returns the layout tag of a table that has been rebuilt `moves` times. Any 65,536 consecutive tags
-    /// differ, and the first depends on the process's seed.
+    /// Returns a number that identifies the bucket order of a table that has been rebuilt `moves` times, so
+    /// that a scan can notice a rebuild. It repeats only after 65,536 rebuilds, and its starting value
+    /// depends on the process's seed.
     #[must_use]
     pub fn tag(&self, moves: u32) -> u16 {
         (self.hash(b"") as u16).wrapping_add(moves as u16)

@@ -19,7 +19,7 @@ pub struct KeepExpired {
 }
 
 impl KeepExpired {
-    /// Takes effect until the value is dropped.
+    /// Makes lookups on this thread leave expired keys in place, until the returned guard is dropped.
     #[must_use]
     pub fn begin() -> Self {
         Self { before: KEEPS.replace(true), _not_send: PhantomData }

@@ -4,7 +4,7 @@
 //! against them. The answer is usually "no", which this filter gives without allocating. A "maybe" is
 //! followed by the real lookup.
 
-/// One bit for each of 64 hash classes of keys.
+/// A 64-bit Bloom filter over a small set of keys, with one bit per key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct KeyFilter(u64);
 

@@ -34,7 +34,8 @@ use std::sync::Arc;
 
 pub use super::counters::{DatabaseCount, LaneStats};
 
-/// A lane helps to free garbage each time it has allocated this many bytes.
+/// Each time commands have allocated this many bytes in a lane, the current one may have to help the
+/// background thread free deleted values.
 const ALLOCATION_STEP_BYTES: usize = 16 * 1024;
 
 /// What this node may do with a slot. One byte, read under the lane lock (rule `check-under-lane-lock`).
@@ -63,7 +64,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// Returns whether this node is the primary of the slot's owner.
+    /// Returns whether this node is the primary of the shard that owns the slot.
     #[must_use]
     pub(super) const fn is_own(self) -> bool {
         match self {
@@ -87,7 +88,7 @@ impl Access {
     }
 }
 
-/// The entries of one slot. One cache line.
+/// The entries of one slot, with their counters. The struct fills exactly one cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct SlotTable {
@@ -98,13 +99,14 @@ pub struct SlotTable {
     pub(super) earliest: Deadline,
     /// The number of times that entries have changed buckets because the table was rebuilt.
     pub(super) moves: u32,
-    /// The number of times that a value has moved to another key of the slot.
+    /// The number of renames within the slot. A running slot stream restarts the slot when this changes.
     pub(super) renames: u32,
     pub(super) access: Access,
-    /// Set on a replica whose primary has freed the slot: it has a new owner that this node does not know
-    /// yet.
+    /// Set on a replica whose primary has freed the slot's keys. The slot then has a new owner, which this
+    /// node's cluster state does not show yet.
     pub is_freed: bool,
-    /// Which ownership of the slot its keys belong to (rule `free-on-release`).
+    /// The shard's last release and acquisition of the slot, as of the keys stored here. A later release
+    /// frees the keys (rule `free-on-release`).
     pub version: SlotVersion,
 }
 
@@ -180,9 +182,11 @@ pub struct Lane {
     /// How many steps of removing expired keys the current command must perform, in return for the expiring
     /// data that it has added; see [`super::expiry`].
     pub(super) expiry_debt: usize,
-    /// Bytes allocated since the lane last helped to free garbage; see [`super::reclaim`].
+    /// Bytes allocated since a command in this lane last helped to free deleted values; see
+    /// [`super::reclaim`].
     allocated_bytes: usize,
-    /// Set while an existing value moves to another key. That creates nothing, so nothing is owed for it.
+    /// Set while an existing value moves to another key. A rename adds no data, so the command need not
+    /// remove expired keys or free deleted values in return.
     pub(super) is_renaming: bool,
 }
 
@@ -257,8 +261,8 @@ impl Lane {
         Slot::new(((index << self.shift) | self.number) as u16).map(|slot| (slot, table))
     }
 
-    /// Returns a tag that changes whenever the slot's entries change buckets, and differs between processes.
-    /// A scan stores it with its bucket.
+    /// Returns a number that changes whenever the slot's table is rebuilt, and differs between processes. A
+    /// scan stores it with its bucket number, to notice when that bucket number has become meaningless.
     #[must_use]
     pub fn layout_tag(&self, slot: Slot) -> u16 {
         self.hasher.tag(self.slot(slot).moves)
@@ -323,7 +327,7 @@ impl Lane {
         self.publish_counts();
     }
 
-    /// Returns what a slot holds in all databases together.
+    /// Returns the key counts of a slot, over all databases.
     pub(super) fn slot_count(&self, slot: Slot) -> DatabaseCount {
         let (table, expiry_sum) = (self.slot(slot), self.expiry_sum(slot));
         DatabaseCount { keys: table.len() as u64, expiring: table.expiring.into(), expiry_sum }
@@ -371,12 +375,13 @@ impl Lane {
     pub fn apply(&mut self, effect: &Effect<'_>) {
         let hash = self.hasher.hash(effect.key);
         self.apply_hashed(hash, effect);
-        // This effect is not from a command, and the next command must not pay the debt of a whole restore or
-        // replication stream.
+        // Discard the duty to remove expired keys that the effect has added. It does not come from a client's
+        // command, and the next command must not do that work for a whole restore or replication stream.
         self.expiry_debt = 0;
     }
 
-    /// Like [`Self::apply`], for a caller that knows the key's hash. Leaves the expiry debt in place.
+    /// Like [`Self::apply`], for a caller that knows the key's hash. Unlike `apply`, it keeps `expiry_debt`,
+    /// the amount of expired data that the current command must remove.
     #[inline]
     pub fn apply_hashed(&mut self, hash: u64, effect: &Effect<'_>) {
         super::effect::apply(self, hash, effect);
@@ -415,7 +420,8 @@ impl Lane {
             std::mem::swap(&mut here.expiring, &mut there.expiring);
             std::mem::swap(&mut here.earliest, &mut there.earliest);
             std::mem::swap(&mut here.version, &mut there.version);
-            // Differs from both values that a scan may have stored.
+            // Pick a value that neither table had, so that a running scan notices that the buckets have
+            // changed.
             here.moves = here.moves.max(there.moves).wrapping_add(1);
         }
         self.enter_accounts();
@@ -463,7 +469,8 @@ impl Lane {
         self.publish_counts();
     }
 
-    /// Records that the lane's holder has allocated `bytes`, for which it may have to free garbage.
+    /// Records that the current command has allocated `bytes`. In return, it may have to help the background
+    /// thread free deleted values.
     #[inline]
     pub(super) fn note_allocated(&mut self, bytes: usize) {
         self.allocated_bytes += bytes;

@@ -61,23 +61,26 @@ pub struct Data<'a> {
     locked: Locked<'a>,
     db: u8,
     now: UnixMs,
-    /// Lookups and changes count as accesses of their keys.
+    /// Whether this command's lookups and changes update the keys' LRU and LFU data.
     touches: bool,
     /// Keys that received an element and that blocked clients are waiting for.
     ready: Vec<Ready>,
-    /// An empty lane outside the keyspace: see [`scratch_lane`].
+    /// An empty lane that stands in if a buggy command uses a key that it has not declared: see
+    /// [`scratch_lane`].
     scratch: Option<Box<Lane>>,
 }
 
-/// Returns an empty lane for a command that touches a key which its table row does not declare. That is
-/// always a bug. The command continues without taking an unexpected lock, and the client gets an error.
+/// Returns an empty stand-in lane for a command that uses a key which its row in the command table does not
+/// declare. That is always a bug. The command continues without taking an unexpected lock, and the client
+/// gets an error.
 #[cold]
 fn scratch_lane<'l>(lanes: &Lanes, lane: &'l mut Option<Box<Lane>>) -> &'l mut Lane {
     debug_assert!(false, "a command touched a key that its row does not declare");
     lane.get_or_insert_with(|| Box::new(lanes.stand_in()))
 }
 
-/// The lanes that a command holds. `dispatch` locks them. The only exception here is [`Data::visit`].
+/// The lanes that a command has locked. `dispatch` locks them before the command runs, except for those that
+/// [`Data::visit`] locks one by one.
 #[allow(missing_debug_implementations)]
 pub enum Locked<'a> {
     /// The one lane of the command's keys.
@@ -129,12 +132,12 @@ impl<'a> Locked<'a> {
     }
 }
 
-/// Why a command has no reply, which `dispatch` must then handle.
+/// Why a command that has run produced no valid reply. `dispatch` handles each case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unanswered {
     /// The command must wait for a lane and run again.
     Busy(Busy),
-    /// The command touched a key that its table row does not declare.
+    /// The command used a key that its row in the command table does not declare.
     UndeclaredKey,
 }
 
@@ -172,7 +175,8 @@ impl<'a> Data<'a> {
         self.db = db;
     }
 
-    /// Returns the lane of `slot`, which must be the lane of a declared key or the one being visited.
+    /// Returns the lane of `slot`. The command must have locked it, by declaring a key in it or through
+    /// `visit`.
     #[inline]
     pub fn lane(&mut self, slot: Slot) -> &mut Lane {
         let number = self.lanes.of(slot);
@@ -188,10 +192,10 @@ impl<'a> Data<'a> {
     }
 
     /// Returns lane `number`, for a command that scans whole lanes. In a transaction the lane is already
-    /// held. Otherwise the previous lane is released and this one is locked.
+    /// locked. Otherwise the previous lane is unlocked and this one is locked.
     ///
-    /// Returns `None` if a long command holds the lane and this command must not wait here. The command
-    /// should then return. It runs again when the lane is free, unless it calls [`Self::ignore_busy_lane`].
+    /// Returns `None` if a slow command holds the lane and this thread must not block. The caller should then
+    /// return. Its command runs again when the lane is free, unless it calls [`Self::ignore_busy_lane`].
     pub fn visit(&mut self, number: usize) -> Option<&mut Lane> {
         if self.locked.lane(number).is_none()
             && let Locked::Visiting(visit) = &mut self.locked
@@ -209,7 +213,8 @@ impl<'a> Data<'a> {
         Some(self.held(number))
     }
 
-    /// Declares that the command's reply is valid without the lane that it could not lock.
+    /// Declares that the command's reply is valid although `visit` could not lock a lane, so that the command
+    /// is not run again.
     #[inline]
     pub const fn ignore_busy_lane(&mut self) {
         if let Locked::Visiting(visit) = &mut self.locked {
@@ -305,7 +310,7 @@ impl<'a> Data<'a> {
         self.read_touching(key, self.touches)
     }
 
-    /// Like `read`, but `touches` decides whether the lookup counts as an access of the key.
+    /// Like `read`, but `touches` decides whether the lookup updates the key's LRU and LFU data.
     #[inline]
     pub fn read_touching(&mut self, key: Key<'_>, touches: bool) -> Option<&Entry> {
         let (db, now) = (self.db, self.now);
@@ -323,8 +328,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Returns the entry of `key`, unless it is missing or has expired. Counts no hit or miss, as for a
-    /// write.
+    /// Returns the entry of `key`, unless it is missing or has expired. Like a lookup for a write, it counts
+    /// no keyspace hit or miss.
     #[inline]
     pub fn peek(&mut self, key: Key<'_>) -> Option<&Entry> {
         let (db, now) = (self.db, self.now);
@@ -348,8 +353,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Makes OBJECT ENCODING treat a string as modified in place. No byte changes, so as in Redis this is not
-    /// replicated and does not affect WATCH.
+    /// Makes OBJECT ENCODING report a string as if it had been modified in place. The value does not change,
+    /// so, as in Redis, this is not replicated and does not affect WATCH.
     pub fn count_as_written(&mut self, key: Key<'_>) {
         let (db, now) = (self.db, self.now);
         let lane = self.lane(key.slot);
@@ -377,7 +382,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Removes and returns the oldest ready key.
+    /// Removes and returns the oldest of the keys that have received an element while blocked clients wait
+    /// for them.
     pub fn take_ready(&mut self) -> Option<Ready> {
         if self.ready.is_empty() { None } else { Some(self.ready.remove(0)) }
     }
@@ -389,7 +395,8 @@ impl<'a> Data<'a> {
         self.locked.lane(self.lanes.of(slot)).is_some()
     }
 
-    /// Marks all awaited keys in two swapped databases as ready, because they may have elements now.
+    /// Marks the keys that blocked clients wait for in two swapped databases as ready, because they may have
+    /// elements now.
     fn note_swapped(&mut self, databases: [u8; 2]) {
         let home = self.db;
         let mut wanted = Vec::new();

@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// One MIGRATE in progress, from before its first key is sent until the keys are removed here or kept.
+/// One MIGRATE in progress, which writers to its keys wait for. It lasts from before the first key is sent
+/// until this node has either removed the keys or decided to keep them.
 #[derive(Debug)]
 pub struct KeyTransfer {
     /// The time after which writers stop waiting.
@@ -36,16 +37,17 @@ impl KeyTransfer {
     pub async fn wait(&self, clock: &dyn Clock) {
         let mut over = self.over.subscribe();
         let left = self.until.since(clock.boot());
-        // The result does not matter, because the command checks again.
+        // Whether the wait timed out does not matter, because the waiting command checks its key again.
         let _ = tokio::time::timeout(left, over.wait_for(|over| *over)).await;
     }
 }
 
-/// The keys of a lane that are being transferred. They are identified only by hash, so a write to a colliding
-/// key waits unnecessarily.
+/// The keys of a lane that MIGRATE is sending. They are identified only by their 64-bit hash, so a write to a
+/// colliding key waits unnecessarily.
 #[derive(Debug, Default)]
 pub struct Moving {
-    /// While this is empty, a write costs one comparison.
+    /// The transfer of each key, by the key's hash. While this is empty, checking it costs a write one
+    /// comparison.
     by_hash: HashMap<u64, Arc<KeyTransfer>>,
 }
 
@@ -63,7 +65,8 @@ impl Moving {
         self.by_hash.is_empty()
     }
 
-    /// Returns any transfer in progress, for a script, which may write to any key.
+    /// Returns one of the transfers that writers must wait for, if there is any. Used for a script, which may
+    /// write to any key.
     #[must_use]
     pub fn any_transfer(&self, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
         self.by_hash.values().find(|way| way.is_waited_for(now))
@@ -76,7 +79,7 @@ impl Moving {
 
     /// Unregisters a key if it is still part of `transfer`.
     pub fn remove(&mut self, hash: u64, transfer: &Arc<KeyTransfer>) {
-        // Another transfer may have replaced this one after its time limit passed.
+        // After `transfer` ran out of time, another MIGRATE may have registered the same key. Leave that one.
         if self.by_hash.get(&hash).is_some_and(|there| Arc::ptr_eq(there, transfer)) {
             self.by_hash.remove(&hash);
         }

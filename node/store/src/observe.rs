@@ -19,15 +19,16 @@ pub struct TrackerId(pub NonZeroU64);
 /// Receives events and invalidations from the lanes. It is called while lanes are locked, so it must not wait
 /// or lock a lane.
 pub trait Listener: Send + Sync {
-    /// Delivers an event of a selected class. `channels` has `K`, `E` or both.
+    /// Delivers a keyspace event of an enabled class. `channels` says where to publish it: `K` for the
+    /// keyspace channel, `E` for the keyevent channel, or both.
     fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]);
 
     /// Invalidates `key` for the `readers` that tracked it. `writer` is the tracking client that changed it,
     /// if any.
     fn invalidate(&self, key: &[u8], readers: &[TrackerId], writer: Option<TrackerId>);
 
-    /// Reports changed keys, each with its writer, to clients in broadcast mode. The keys are sorted and
-    /// distinct.
+    /// Reports changed keys to the tracking clients in broadcast mode. Each key comes with the tracking
+    /// client that changed it, if any. The keys are sorted and distinct.
     fn broadcast(&self, keys: &[(&[u8], Option<TrackerId>)]);
 
     /// Invalidates all keys, because the changed ones cannot be listed.
@@ -38,7 +39,8 @@ pub trait Listener: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
     Everybody,
-    /// The clients in broadcast mode. The others get an invalidation for each key.
+    /// Only the clients in broadcast mode. The other tracking clients get a separate invalidation for each
+    /// key.
     Broadcast,
 }
 
@@ -54,7 +56,8 @@ thread_local! {
     static WRITER: Cell<Option<TrackerId>> = const { Cell::new(None) };
 }
 
-/// Attributes the changes that `run` makes to a tracking client, or to none.
+/// Runs `run`, and records `writer` as the tracking client that makes its changes, so that NOLOOP can skip
+/// that client.
 pub fn as_writer<T>(writer: Option<TrackerId>, run: impl FnOnce() -> T) -> T {
     let outer = WRITER.replace(writer);
     let result = run();
@@ -75,8 +78,8 @@ pub struct Observers {
     pub(crate) totals: Totals,
 }
 
-/// The size of all tracking tables. It has its own cache line: it changes often, and every write reads
-/// `wanted`.
+/// The number of tracked keys and of (key, client) pairs in all lanes. It has its own cache line, because it
+/// changes often and would otherwise slow down the check of `Observers::wanted` on every write.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Totals {
@@ -90,7 +93,8 @@ impl Observers {
         self.listener.get_or_init(|| listener);
     }
 
-    /// Selects the events to raise. Without `K` or `E` there is no channel for them, and none is raised.
+    /// Selects the keyspace events to raise, as `notify-keyspace-events` does. If `classes` has neither `K`
+    /// nor `E`, there is no channel to publish on, and no event is raised.
     pub fn select(&self, classes: Class) {
         let has_channel = classes.intersects(Class::KEYSPACE | Class::KEYEVENT);
         self.replace(CLASSES, if has_channel { classes.bits().into() } else { 0 });
@@ -174,16 +178,16 @@ impl Lane {
         }
     }
 
-    /// Invalidates the keys of a slot that is about to be emptied. If clients cannot read the slot, they are
-    /// already invalidated.
+    /// Sends tracking clients invalidations for the keys of a slot that is about to be emptied. If clients
+    /// cannot read the slot here, its keys were invalidated when it became unreadable.
     pub(crate) fn invalidate_cleared(&mut self, slot: Slot) {
         if is_readable(self.slot(slot).access()) && !self.slot(slot).is_empty() {
             self.watchers.tracked.invalidate_slots(|of| of == slot);
         }
     }
 
-    /// Invalidates the keys of slots whose changes this node may miss under their new access. `next` has the
-    /// new access, indexed by slot.
+    /// Sends tracking clients invalidations for each slot whose `Access` is about to change so that its keys
+    /// could change without this node noticing. `next` has the new `Access`, indexed by slot.
     pub(crate) fn invalidate_leaving(&mut self, next: &[Access]) {
         if self.watchers.is_idle() {
             return;
@@ -197,8 +201,8 @@ impl Lane {
         }
     }
 
-    /// Invalidates every key. The caller holds all lanes and calls this for each, so only lane 0 notifies the
-    /// clients.
+    /// Tells all tracking clients to empty their caches, and forgets this lane's tracked keys. The caller
+    /// holds all lanes and calls this for each, so only lane 0 sends the message.
     pub(crate) fn invalidate_all(&mut self) {
         self.watchers.tracked.clear();
         if self.number() == 0 {
@@ -221,7 +225,8 @@ fn may_miss_changes(now: Access, next: Access) -> bool {
         Access::Unassigned | Access::Elsewhere | Access::Staged => is_readable(now),
         // A demoted primary may lose its last writes, and may lag from now on.
         Access::Replica | Access::Importing => now.is_own(),
-        // A key that a client cached as missing may be created on the target.
+        // A key that a client cached as missing may be created on the migration's target, without this node
+        // noticing.
         Access::Migrating => now == Access::Mine,
         Access::Mine | Access::Paused => false,
     }

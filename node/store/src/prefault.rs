@@ -1,13 +1,13 @@
-//! Faults in memory for new entries in the background, before a worker touches it.
+//! Faults in memory for new entries in the background, before a worker thread touches it.
 //!
-//! The first touch of a huge page clears 2 MiB in the page fault, while every client of that worker waits.
+//! The first touch of a huge page clears 2 MiB in the page fault, while every client of that thread waits.
 //! That takes about 100 us on bare metal, and 4 to 5 ms in a virtual machine that returns free memory to its
 //! host.
 //!
 //! The allocator hands out addresses in ascending order, so once entries reach the second half of a 2 MiB
 //! region, the next region will be needed soon. A low-priority thread then populates it with
-//! `MADV_POPULATE_WRITE` (Linux 5.14 and later; elsewhere the worker takes the fault). The cost is one region
-//! that may never be used.
+//! `MADV_POPULATE_WRITE` (Linux 5.14 and later; elsewhere the worker thread takes the fault). The cost is one
+//! region that may never be used.
 //!
 //! The state is in statics because, like the heap, it belongs to the process.
 
@@ -16,22 +16,24 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-/// The base-2 logarithm of the region size, which is that of a huge page.
+/// The base-2 logarithm of the size of a region, the unit in which memory is faulted in ahead of use. A
+/// region is one huge page.
 const REGION_BITS: u32 = 21;
 const REGION_BYTES: usize = 1 << REGION_BITS;
 /// The address bit that is set in the second half of a region.
 const HALF: usize = REGION_BYTES / 2;
-/// The number of regions that are tracked, covering 128 GiB. Regions that are further apart may share a bit,
-/// and are then not populated.
+/// The number of bits in `SEEN`, one per 2 MiB region, which covers 128 GiB. Regions that are further apart
+/// may share a bit, and are then not faulted in ahead of use.
 const TRACKED_REGIONS: usize = 1 << 16;
-/// The maximum number of queued regions. Beyond it, the worker takes the fault itself.
+/// The maximum number of memory regions that wait for the background thread to fault them in. Any further
+/// region is faulted in by the thread that first uses it.
 const WAITING_MAX: usize = 64;
 
 static SEEN: [AtomicU64; TRACKED_REGIONS / 64] = [const { AtomicU64::new(0) }; TRACKED_REGIONS / 64];
 static THREAD: OnceLock<Option<SyncSender<usize>>> = OnceLock::new();
 
-/// Starts the background thread, once per process. Without it (never started, or refused by the system),
-/// nothing is populated.
+/// Starts the thread that faults in memory ahead of use, once per process. If this is not called or the
+/// thread cannot be spawned, memory is faulted in on first use.
 pub fn start() {
     THREAD.get_or_init(|| {
         let (sender, parts) = sync_channel(WAITING_MAX);
@@ -43,7 +45,8 @@ pub fn start() {
     });
 }
 
-/// Records that an entry was allocated at `address`.
+/// Records that an entry was allocated at `address`. The first allocation in the second half of a 2 MiB
+/// region makes the background thread fault in the next region.
 #[inline]
 pub(super) fn note(address: usize) {
     let part = address >> REGION_BITS;
@@ -52,8 +55,8 @@ pub(super) fn note(address: usize) {
     }
 }
 
-/// Forgets which regions were seen. Called after free memory was returned to the system, because it may need
-/// new pages.
+/// Forgets which memory regions have been used. Called after free memory was returned to the system, because
+/// the pages of that memory must be faulted in again.
 pub(super) fn forget() {
     SEEN.iter().for_each(|word| word.store(0, Ordering::Relaxed));
 }

@@ -12,17 +12,18 @@ use super::object::{EncodedCollection, End, Kind, Places, Preallocation, Value, 
 use super::raw::Entry;
 use capstan_base::level::Level;
 
-/// The minimum size of a piece, except for the last one.
+/// The number of bytes after which a piece of a large value ends. Only the last piece is smaller.
 pub const PIECE_BYTES: usize = 256 * 1024;
 
-/// A position within an entry. The default, 0, is the beginning.
+/// The point within a value at which its next piece starts: an index or a bucket. The default, 0, is the
+/// beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EntryCursor(pub(super) usize);
 
 const _: () = assert!(usize::BITS >= u64::BITS, "a cursor must hold an array index");
 
-/// Calls `each` with the changes of the piece that starts at `from`, for a receiver that does not have the
-/// key. Returns the start of the next piece, or `None` after the last.
+/// Calls `each` with the changes that rebuild the next piece of `entry`, starting at `from`. The receiver
+/// must not have an old value of the key. Returns the start of the next piece, or `None` after the last.
 pub fn piece(entry: &Entry, from: EntryCursor, mut each: impl FnMut(Change<'_>)) -> Option<EntryCursor> {
     part(entry, from, PIECE_BYTES, &mut each)
 }
@@ -87,7 +88,7 @@ fn text(entry: &Entry, value: &[u8], mut each: impl FnMut(Change<'_>)) {
     }
 }
 
-/// Calls `each` with all changes at once, for callers that hold the entry's lane throughout.
+/// Calls `each` with all the changes that rebuild `entry`, for callers that hold the entry's lane throughout.
 pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
     // Most keys of a full sync are strings, so this path avoids the indirect call.
     if let Value::Text(value) = Value::of(entry) {
@@ -100,12 +101,13 @@ pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
 }
 
 /// Calls `each` with changes that replace any previous value of the key with `entry`, in a format that
-/// feature level `level` allows. From level 2 on, the key never disappears in between: the first piece
-/// replaces the old value, and the other pieces add to it.
+/// feature level `level` allows. From level 2 on, the key is not deleted first: the first change replaces the
+/// old value, and the others add to it.
 pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     match entry.kind() {
         Kind::Text => return all(entry, each),
-        // `Put` cannot carry these types, so an empty value replaces the old one.
+        // `Put` cannot carry a stream or an array, so replace the old value with an empty one and then fill
+        // it.
         Kind::Stream | Kind::Array => {
             each(Change::Key(KeyChange::Preallocate(Preallocation::like(entry))));
             return all(entry, each);
@@ -141,7 +143,7 @@ pub fn level(entry: &Entry) -> Level {
     if field_expiry::earliest(entry).is_some() { Level::SIXTH } else { entry.kind().level() }
 }
 
-/// The bytes charged for each element in addition to its contents.
+/// The bytes that each element counts towards the size of a piece, in addition to its contents.
 const OVERHEAD: usize = 32;
 
 fn by_place<P: Places>(

@@ -14,7 +14,7 @@ const PREFETCH_EFFECTS: usize = 32;
 /// Why an intact frame cannot be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// The frame contains a record that this version does not know.
+    /// The frame contains a record that this version of Capstan does not know.
     #[error("{0}: start the version of capstan that wrote it, or a newer one")]
     Unknown(#[from] FrameError),
     /// The frame refers to a database that this node does not have.
@@ -34,7 +34,7 @@ fn effects(frame: &Frame) -> impl Iterator<Item = Result<Effect<'_>, FrameError>
     })
 }
 
-/// Checks that this version can decode every record in `frame`.
+/// Checks that this version of Capstan can decode every record in `frame`.
 pub fn check(frame: &Frame) -> Result<(), ReplayError> {
     match frame.kind() {
         Kind::NodeWide => Ok(frame.node_wide_change().map(drop)?),
@@ -52,7 +52,8 @@ pub struct LaneShare<'a> {
 type Item<'f> = (Effect<'f>, usize, u64, Option<Step>);
 
 impl<'a> LaneShare<'a> {
-    /// Distributes `lanes` round-robin into `count` shares: at least one, and at most one per lane.
+    /// Distributes `lanes` round-robin into one share per replay thread. Returns `count` shares, but at least
+    /// one and at most one per lane.
     pub(super) fn split(lanes: &'a mut [Lane], count: usize) -> Vec<Self> {
         let (count, databases) = (count.clamp(1, lanes.len()), lanes[0].databases().len());
         let none = |_| Self { lanes: lanes.iter().map(|_| None).collect(), databases };

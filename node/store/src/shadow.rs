@@ -36,19 +36,21 @@ impl Shadow {
         Self { lanes: lanes.empty_copies(), begun, slots_begun: 0, keys: 0 }
     }
 
-    /// Returns whether every slot has begun.
+    /// Returns whether the copy of every slot has started.
     #[must_use]
     pub const fn has_every_slot(&self) -> bool {
         self.slots_begun == SLOTS
     }
 
-    /// Returns the number of keys received in pieces. The keys of a restarted slot are counted again.
+    /// Returns the number of keys received in pieces. If the copy of a slot restarts, its keys are counted
+    /// again.
     #[must_use]
     pub const fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// Applies an effect from the log, if its slot has begun.
+    /// Applies an effect from the log, if the copy of its slot has started. Earlier effects are ignored,
+    /// because the copied keys will include them.
     #[inline]
     pub fn apply(&mut self, effect: &Effect<'_>) {
         if self.begun[effect.slot.index()] {
@@ -61,8 +63,8 @@ impl Shadow {
         self.lanes.iter_mut().for_each(|lane| lane.apply_node_wide(record));
     }
 
-    /// Applies a piece: begins or restarts the slots in `begins`, then applies the encoded `effects` that
-    /// build its keys.
+    /// Applies a piece: starts the copy of each slot in `begins`, emptying a slot that had started before,
+    /// then applies the encoded `effects` that build the piece's keys.
     pub fn apply_piece(&mut self, begins: &[Slot], mut effects: &[u8]) -> Result<(), DecodeError> {
         for slot in begins {
             if std::mem::replace(&mut self.begun[slot.index()], true) {
@@ -73,8 +75,8 @@ impl Shadow {
         }
         while !effects.is_empty() {
             let (effect, rest) = codec::decode(effects)?;
-            // The first change for each key sets its value, deletes any old value, or reserves capacity for a
-            // large value.
+            // Count each key by its first change, which sets its value, deletes any old value, or reserves
+            // capacity for a large value.
             let begins = matches!(
                 effect.change,
                 Change::Text(TextChange::Set { .. })
@@ -92,7 +94,7 @@ impl Shadow {
         LaneShare::split(&mut self.lanes, count)
     }
 
-    /// Returns the lane of `slot`, whether or not the slot has begun.
+    /// Returns the lane of `slot`, whether or not the copy of that slot has started.
     pub fn lane(&mut self, slot: Slot) -> &mut Lane {
         let lane = slot.index() & (self.lanes.len() - 1);
         &mut self.lanes[lane]
@@ -117,7 +119,8 @@ impl Shadow {
     }
 
     /// Replaces the data in `lanes` with this copy while holding all lane locks, and runs `after_swap` before
-    /// releasing them. The old data is freed in the background. Blocking: do not call this on an I/O worker.
+    /// releasing them. The old data is freed in the background. This blocks, so do not call it on a worker
+    /// thread.
     pub fn swap_into<T>(mut self, lanes: &Lanes, after_swap: impl FnOnce() -> T) -> T {
         let mut all = lanes.lock_all();
         for (held, fresh) in all.iter_mut().zip(&mut self.lanes) {

@@ -12,11 +12,12 @@ use hashbrown::HashTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Changed keys are broadcast when the lane is released, or as soon as this many have accumulated.
+/// The changed keys that a lane has collected for clients in broadcast mode are sent when it is unlocked, or
+/// as soon as there are this many.
 const BROADCAST_KEYS_MAX: usize = 1024;
-/// Changed keys are also broadcast as soon as they total this many bytes.
+/// The changed keys that a lane has collected are broadcast early if their lengths add up to this many bytes.
 const BROADCAST_BYTES_MAX: usize = 64 * 1024;
-/// The number of buckets that one step of a sweep visits.
+/// The number of buckets that one call of `Tracked::sweep` visits.
 const BUCKETS_PER_STEP: usize = 1024;
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl Readers {
         }
     }
 
-    /// Returns whether the reader is new.
+    /// Adds `reader`, and returns whether it is new.
     fn add(&mut self, reader: TrackerId) -> bool {
         let Err(at) = self.as_slice().binary_search(&reader) else { return false };
         match self {
@@ -51,7 +52,7 @@ impl Readers {
         true
     }
 
-    /// Returns how many readers were removed.
+    /// Removes the readers for which `keep` is false, and returns how many were removed.
     fn retain(&mut self, keep: impl Fn(TrackerId) -> bool) -> usize {
         let before = self.as_slice().len();
         match self {
@@ -63,7 +64,7 @@ impl Readers {
     }
 }
 
-/// The progress of a sweep through one table.
+/// The progress of `Tracked::sweep`, which removes clients that have stopped tracking from one lane's table.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sweep {
     bucket: usize,
@@ -80,7 +81,7 @@ pub struct Tracked {
     items: usize,
     /// Incremented whenever items may have moved to other buckets.
     layout: u32,
-    /// A counter from which the next eviction derives its first bucket.
+    /// A counter that each eviction scrambles to choose the bucket at which it starts looking for a key.
     hand: usize,
     /// The concatenated keys that are waiting to be broadcast.
     changed: Vec<u8>,
@@ -128,7 +129,8 @@ impl Tracked {
     /// Invalidates one key to make room. Returns `false` if the table is empty.
     pub fn evict(&mut self) -> bool {
         let buckets = self.table.num_buckets();
-        // Consecutive buckets would leave one part of the table empty and crowd the rest.
+        // Scatter the start: evicting from consecutive buckets would leave one part of the table empty and
+        // crowd the rest.
         let start = self.hand.wrapping_mul(0x9e37_79b9) % buckets.max(1);
         self.hand = self.hand.wrapping_add(1);
         let found = (start..buckets).chain(0..start).find(|at| self.table.get_bucket(*at).is_some());
@@ -196,7 +198,8 @@ impl Tracked {
         let key = |(end, writer)| (&self.changed[std::mem::replace(&mut start, end)..end], writer);
         let mut keys: Vec<_> = self.ends.drain(..).map(key).collect();
         keys.sort_unstable();
-        // A key that had two writers must reach both of them, whatever NOLOOP says.
+        // Merge duplicates. If two clients wrote a key, record no writer, so that both get the invalidation
+        // even with NOLOOP.
         keys.dedup_by(|next, kept| {
             if next.0 == kept.0 && next.1 != kept.1 {
                 kept.1 = None;

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A stamp records which format it has, so keys keep a sensible rank when the policy changes. The clock
-//! counts from the start
-//! of the node and wraps after 182 days. Stamps are local to a node: they are neither logged nor stored.
+//! counts from the start of the node and wraps after 182 days. Stamps are local to a node: they are neither
+//! logged nor stored.
 
 use super::Data;
 use super::effect::Change;
@@ -20,15 +20,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Set in a stamp that counts frequency.
+/// The bit that is set in a key's access stamp if it holds an LFU counter, and clear if it holds an LRU time.
 const FREQUENCY: u32 = 1 << (ACCESS_BITS - 1);
-/// The mask of the clock bits.
+/// The mask of the bits of an access stamp that can hold the time.
 const CLOCK: u32 = FREQUENCY - 1;
 const MINUTE_SHIFT: u32 = 9;
 const TICKS_PER_MINUTE: u32 = 1 << MINUTE_SHIFT;
 /// The mask of the clock bits that count minutes.
 const MINUTES: u32 = CLOCK & !(TICKS_PER_MINUTE - 1);
-/// The counter of a new key: above 0, so that it is not evicted before it has had a chance to be read.
+/// The LFU counter of a new key: above 0, so that it is not evicted before it has had a chance to be read.
 const COUNTER_NEW: u8 = 5;
 
 /// The quantity that access stamps record.
@@ -47,11 +47,11 @@ pub enum Measure {
     },
 }
 
-/// The clock and the settings that all lanes of a node stamp their entries with.
+/// The clock and the settings from which all lanes of a node compute their entries' LRU or LFU access stamps.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Usage {
-    /// The stamp for a key that is created now.
+    /// The access stamp for a key that is created now.
     fresh: AtomicU32,
     /// Whether the measure is [`Measure::Modification`].
     only_changes: AtomicBool,
@@ -65,7 +65,8 @@ impl Usage {
 
     /// Sets the clock, and the measure that stamps record from now on.
     pub fn set(&self, uptime: Duration, measure: Measure) {
-        // The clock runs one minute ahead, so that no stamp is 0 at startup.
+        // The clock runs one minute ahead, so that no stamp is 0 at startup: 0 means that an entry has no
+        // stamp yet.
         let clock = (ticks(uptime) as u32).wrapping_add(TICKS_PER_MINUTE) & CLOCK;
         let fresh = match measure {
             Measure::Recency | Measure::Modification => clock,
@@ -96,13 +97,13 @@ const fn frequency_stamp(clock: u32, counter: u8) -> u32 {
     FREQUENCY | clock & MINUTES | counter as u32
 }
 
-/// Returns the time in a stamp of either format.
+/// Returns the time in an access stamp. An LFU stamp records only the minute.
 const fn time_of(stamp: u32) -> u32 {
     if stamp & FREQUENCY == 0 { stamp } else { stamp & MINUTES }
 }
 
-/// Returns the ticks from `then` to `now`, or 0 if `then` is slightly ahead, which happens when a thread with
-/// a newer snapshot wrote the stamp.
+/// Returns the time from `then` to `now`, in 512ths of a minute. Returns 0 if `then` is slightly ahead, which
+/// happens when a thread with a newer clock reading wrote that access stamp.
 const fn ticks_between(then: u32, now: u32) -> u32 {
     let ticks = now.wrapping_sub(then) & CLOCK;
     if ticks > CLOCK - 2 * TICKS_PER_MINUTE { 0 } else { ticks }
@@ -116,7 +117,7 @@ pub struct UsageSnapshot {
 }
 
 impl UsageSnapshot {
-    /// Returns the ticks since `entry` was last used, which are below 2^27.
+    /// Returns the time since `entry` was last used, in 512ths of a minute. It is below 2^27.
     #[inline]
     pub(crate) fn idle_ticks(self, entry: &Entry) -> u32 {
         ticks_between(time_of(entry.access()), time_of(self.fresh))
@@ -128,8 +129,8 @@ impl UsageSnapshot {
         ((u64::from(self.idle_ticks(entry)) * 60 + u64::from(TICKS_PER_MINUTE / 2)) >> MINUTE_SHIFT) as u32
     }
 
-    /// Returns the decayed counter, for OBJECT FREQ. A key that was last used under another policy counts as
-    /// created at that time.
+    /// Returns the LFU counter after decay, for OBJECT FREQ. A key that was last used under another eviction
+    /// policy counts as created at that time.
     #[inline]
     #[must_use]
     pub fn frequency(self, entry: &Entry) -> u8 {
@@ -180,7 +181,7 @@ impl SplitMix64 {
     }
 }
 
-/// Stamps the entries of one lane.
+/// Sets the LRU or LFU access stamps of one lane's entries.
 #[derive(Debug)]
 pub(crate) struct Stamper {
     usage: Arc<Usage>,
@@ -201,7 +202,7 @@ impl Stamper {
         }
     }
 
-    /// Whether stamps record changes only.
+    /// Returns whether access stamps record only writes to a key, and not reads.
     #[inline(always)]
     fn only_changes(&self) -> bool {
         self.usage.only_changes.load(Relaxed)
@@ -236,8 +237,8 @@ impl Lane {
         Some(entry)
     }
 
-    /// Records the change of a key under [`Measure::Modification`]. Under other measures its lookup has
-    /// recorded an access.
+    /// Updates the access stamp of a changed key under [`Measure::Modification`]. Under other measures this
+    /// does nothing, because looking the key up has already updated the stamp.
     #[inline(always)]
     pub(crate) fn stamp_change(&mut self, spot: KeyLocation<'_>) {
         if self.stamper.only_changes() {
@@ -254,8 +255,8 @@ impl Lane {
         Some(entry)
     }
 
-    /// Gives `replacement` the stamp of the entry in bucket `at`, plus one access. Does nothing if
-    /// `replacement` already has a stamp.
+    /// Gives `replacement` the access stamp of the entry in bucket `at`, and records one more access. Does
+    /// nothing if `replacement` already has a stamp.
     pub(crate) fn inherit_stamp(&mut self, slot: Slot, at: usize, replacement: &mut Entry) {
         if replacement.access() == 0
             && let Some(old) = self.slot(slot).entries.get_bucket(at)
@@ -287,8 +288,8 @@ impl Data<'_> {
         lane.use_entry(key.slot, at, touches).map(|entry| &*entry)
     }
 
-    /// Like [`Self::apply`], but for CLIENT NO-TOUCH: an existing key keeps its stamp, unless stamps record
-    /// changes.
+    /// Like [`Self::apply`], but for CLIENT NO-TOUCH: an existing key keeps its access stamp, except under
+    /// [`Measure::Modification`].
     #[cold]
     pub(crate) fn apply_untouched(&mut self, key: Key<'_>, change: Change<'_>) {
         let db = self.db;

@@ -14,7 +14,8 @@ pub trait Waiter: std::any::Any + std::fmt::Debug + Send + Sync {
     fn kind(&self) -> Kind;
     /// Returns `true` until the client has been answered.
     fn is_waiting(&self) -> bool;
-    /// Asks a stream reader to check its keys again soon. Called with a lane locked.
+    /// Asks a client that is blocked in XREAD or XREADGROUP to check its keys again soon. Called with a lane
+    /// locked.
     fn nudge(&self) {}
 }
 
@@ -24,7 +25,8 @@ type Queues = HashMap<(u8, Box<[u8]>), VecDeque<Arc<dyn Waiter>>>;
 /// The queues of blocked clients in one lane.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    /// `None` while no client is blocked, so that a push then costs only one comparison.
+    /// The blocked clients of each key. `None` while there are none, so that a command such as LPUSH then
+    /// needs only one comparison.
     by_key: Option<Box<Queues>>,
     marks: KeyFilter,
 }
@@ -62,12 +64,12 @@ impl Waiting {
         by_key.and_then(|by_key| by_key.get(&(db, key.into()))).into_iter().flatten()
     }
 
-    /// Nudges the clients blocked on `key`.
+    /// Asks the stream readers that are blocked on `key` to check their keys again.
     pub(crate) fn nudge(&self, db: u8, key: &[u8]) {
         self.all(db, key).for_each(|waiter| waiter.nudge());
     }
 
-    /// Nudges all blocked clients.
+    /// Asks all blocked stream readers to check their keys again.
     pub(crate) fn nudge_all(&self) {
         self.by_key.iter().flat_map(|by_key| by_key.values()).flatten().for_each(|waiter| waiter.nudge());
     }

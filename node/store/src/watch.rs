@@ -121,7 +121,8 @@ impl Watchers {
         self.by_key.is_none() && self.observers().is_idle()
     }
 
-    /// Reports a change of `key`: sets the flags of its watchers, and invalidates it for tracking clients.
+    /// Reports a change of `key`: sets the dirty flags of the connections that watch it, and invalidates it
+    /// for tracking clients.
     #[inline]
     pub fn touch(&mut self, db: u8, key: &[u8]) {
         if !self.observers().is_idle() {
@@ -134,7 +135,8 @@ impl Watchers {
         }
     }
 
-    /// Sets the flags of all keys that `affected` selects, as for FLUSHALL or a slot that moves away.
+    /// Marks as changed, for WATCH, all watched keys that `affected` selects, as for FLUSHALL or a slot that
+    /// moves away.
     pub fn touch_where(&self, mut affected: impl FnMut(u8, &[u8]) -> bool) {
         for ((db, key), flags) in self.by_key.iter().flat_map(|by_key| by_key.iter()) {
             if affected(*db, key) {

@@ -27,11 +27,11 @@ impl std::fmt::Display for Level {
 impl Level {
     /// The formats of the first release, which had no feature levels.
     pub const FIRST: Self = Self(1);
-    /// Adds the cluster state as extensible rows, and the effects `Put` and `Rename`.
+    /// Adds an extensible, row-based encoding of the cluster state, and the effects `Put` and `Rename`.
     pub const SECOND: Self = Self(2);
     /// Adds slot migrations, open slots, nodes that join with slots, and the effect `Clear`.
     pub const THIRD: Self = Self(3);
-    /// Adds rate-limited migrations, replica migration, and slot owners stored as runs.
+    /// Adds rate-limited migrations, replica migration, and slot owners stored as ranges of slots.
     pub const FOURTH: Self = Self(4);
     /// Adds persistence: a restarted member is promoted with its recovered data, and a replica is rewound key
     /// by key.

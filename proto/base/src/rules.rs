@@ -9,26 +9,27 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Rule {
-    /// Rule `decision-names-leader`: a decision carries the id of the leader that made it, and `apply` checks
-    /// that id.
+    /// Rule `decision-names-leader`: a decision carries the id of the meta leader that made it, and the state
+    /// machine rejects it if a different leader wrote it to the Raft log.
     DecisionsNameTheirLeader = 2,
-    /// Rule `validate-promotion`: `apply` checks that the candidate is a member of the shard, has not
-    /// restarted, has a complete copy, and has reached the shard's minimum position for promotion (`floor`).
+    /// Rule `validate-promotion`: the state machine checks that the node to promote is a member of the shard,
+    /// has not restarted, has a complete copy, and has reached the shard's floor.
     PromotionIsJudged = 3,
-    /// Rule `leader-counts-longer`: the node counts a lease from sending the heartbeat, and the leader from
-    /// receiving it, plus 1%.
+    /// Rule `leader-counts-longer`: a node counts its lease from when it sent the heartbeat. The meta leader
+    /// counts from when it received the heartbeat, and 1% longer, so the lease expires on the node first.
     LeaderCountsLonger = 4,
-    /// Rule `new-leader-waits`: a new meta leader treats no lease as expired until a full grace period has
-    /// passed.
+    /// Rule `new-leader-waits`: a new meta leader does not know which leases its predecessor granted, so it
+    /// treats none as expired until a full lease duration has passed.
     NewLeaderWaits = 5,
-    /// Rule `stop-granting-first`: granting stops before a lease is declared expired, and the lease table is
-    /// then checked again.
+    /// Rule `stop-granting-first`: the meta leader stops renewing a lease, and checks it once more, before it
+    /// declares the lease expired. Otherwise a grant could slip in before the promotion is committed.
     StopGrantingFirst = 6,
     /// Rule `grant-waits-for-version`: a node uses a grant only once its copy of the cluster state has
     /// reached the grant's version.
     GrantWaitsForVersion = 7,
-    /// Rule `check-under-lane-lock`: owner, role and lease are checked under the lane lock, and a version is
-    /// confirmed only after every affected lane has been locked.
+    /// Rule `check-under-lane-lock`: a command checks the slot's owner and the node's role and lease while it
+    /// holds the lane lock. A node confirms a new version to the meta group only after it has locked each
+    /// affected lane once, so no command still runs under the old version.
     CheckUnderLaneLock = 8,
     /// Rule `reply-under-lease`: the lease is checked again before a reply is sent.
     CheckBeforeReply = 9,
@@ -38,19 +39,20 @@ pub enum Rule {
     /// Rule `batch-opens-epoch`: a new primary writes a batch in its epoch, even an empty one, before it
     /// serves.
     EpochOpensWithBatch = 12,
-    /// Rule `death-needs-proof`: an exit is proved only by the supervisor's report, or by a process that
-    /// locks the same directory on the same machine.
+    /// Rule `death-needs-proof`: a worker counts as exited only if its supervisor reports the exit, or if a
+    /// new process on the same machine has locked the same data directory.
     DeathNeedsProof = 13,
     /// Rule `commit-ends-attempt`: only a committed command ends an attempt.
     AttemptEndsByCommit = 14,
     /// Rule `rewind-diverged-log`: a replica whose tail is not in its primary's log does not continue that
     /// log. It fetches the affected keys again.
     TailIsNotContinued = 15,
-    /// Rule `wait-before-proposing`: a primary waits for a replica's acknowledgements from before it proposes
-    /// the replica for the in-sync set until that proposal is void.
+    /// Rule `wait-before-proposing`: a primary starts to wait for a replica's acknowledgements before it
+    /// proposes the replica for the in-sync set, and keeps waiting while that proposal can still be
+    /// committed.
     JoinerIsAwaited = 16,
-    /// Rule `acks-per-epoch`: acknowledgements from an earlier epoch do not count. A failed primary leaves
-    /// the in-sync set, and each member acknowledges again.
+    /// Rule `acks-per-epoch`: acknowledgements from an earlier epoch do not count. After a failover, the
+    /// failed primary is not in the in-sync set, and each member must acknowledge the new primary's log.
     AcknowledgementsNameTheirEpoch = 17,
     /// Rule `primary-expires-keys`: in strict mode, the reply to a read waits for every write that it may
     /// have seen, including the deletion of an expired key.
@@ -58,8 +60,8 @@ pub enum Rule {
     /// Rule `mode-change-empties-set`: a shard whose `write-safety` changes gets an empty in-sync set with a
     /// new revision.
     SwitchEmptiesTheSet = 19,
-    /// Rule `one-meta-group`: a meta group answers only its own nodes. The successor of a lost group waits
-    /// for the old leases to expire, and continues with higher epochs.
+    /// Rule `one-meta-group`: a meta group answers only its own nodes. A group that replaces a lost one waits
+    /// for the lost group's leases to expire, and continues with higher epochs.
     LostGroupIsFenced = 20,
     /// Rule `marker-begins-copy`: full syncs, checkpoints and migrations copy keys in pieces. Each piece is
     /// read, and a marker for it is logged, without releasing the lane's lock in between. So the piece
@@ -133,14 +135,15 @@ pub enum Break {
     ReplyBeforeInSync,
     /// In strict mode, a replica outside the in-sync set is promoted.
     StaleReplicaPromoted,
-    /// The meta leader treats the first progress report of a migration's target as the final one.
+    /// The meta leader completes a migration on the target's first progress report, without waiting for the
+    /// final one.
     MigrationCommittedEarly,
     /// In strict mode, acknowledgements from an earlier epoch count.
     OldEpochAcknowledgement,
 }
 
-/// Each defect with its name and the rules that it switches off. Code that would otherwise mask a defect
-/// checks [`Rules::is_broken`].
+/// Each injectable defect, with its name and the rules that it switches off. A defect that needs more than a
+/// disabled rule is injected by code that checks [`Rules::is_broken`].
 #[cfg(debug_assertions)]
 const BREAKS: [(&str, Break, &[Rule]); 6] = [
     ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),

@@ -1,24 +1,28 @@
-//! Slot versions: when each shard last released and acquired each slot (rule `free-on-release`). Pure.
+//! Slot versions: when each shard last released and acquired each slot (rule `free-on-release`). It does no
+//! I/O.
 //!
 //! The moves of a slot are numbered 1, 2, 3 and so on. A shard's data stores the same record for each slot,
 //! so a node can distinguish keys of an earlier ownership from current ones. Because the numbers are small,
-//! neighbouring slots can share a run even if they were moved one at a time.
+//! neighbouring slots can be stored as one range even if they were moved one at a time.
 
 use crate::slot::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The numbers of the last moves of a slot that involved one shard. 0 means that there was no such move.
+/// Records when one shard last lost and last gained a slot. A slot's moves between shards are numbered from
+/// 1; each field is such a number, or 0 if there was no such move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SlotVersion {
-    /// The last move that took the slot's keys from the shard, or whose copy to the shard was aborted.
+    /// The number of the last move that took the slot's keys from the shard, or that was aborted while
+    /// copying them to the shard.
     pub released: u32,
-    /// The move that has brought the slot to the shard since that release.
+    /// The number of the move that brought the slot to the shard after the move in `released`.
     pub acquired: u32,
 }
 
 impl SlotVersion {
-    /// The version of keys imported from an external file. No release covers them.
+    /// The slot version of keys imported from an external file. It is the highest possible, so no release of
+    /// the slot frees these keys.
     pub const IMPORTED: Self = Self { released: u32::MAX, acquired: 0 };
 
     /// Returns the number of the later of the two moves.
@@ -27,16 +31,18 @@ impl SlotVersion {
         self.released.max(self.acquired)
     }
 
-    /// Returns whether keys stored under this version are covered by the release in `current`.
+    /// Returns whether keys stored under this slot version may be freed: `current`, the slot's version in the
+    /// cluster state, records a later release.
     #[must_use]
     pub fn is_released_by(self, current: Self) -> bool {
         self.number() < current.released
     }
 }
 
-/// The versions of one shard's slots.
+/// The [`SlotVersion`] of each slot, for one shard.
 ///
-/// *Invariant:* only slots with a non-default version are stored, as maximal runs in order.
+/// *Invariant:* only slots with a non-default value are stored, as sorted ranges. Adjacent ranges with equal
+/// values are merged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardVersions(Arc<Vec<(SlotRange, SlotVersion)>>);
 
@@ -47,25 +53,26 @@ impl ShardVersions {
         run.filter(|(run, _)| run.has(slot)).map(|(_, version)| *version).unwrap_or_default()
     }
 
-    /// Returns the runs of slots that have moved, in order.
+    /// Returns the ranges of slots that the shard has ever released or acquired, in order, each with its
+    /// `SlotVersion`.
     #[must_use]
     pub fn runs(&self) -> &[(SlotRange, SlotVersion)] {
         &self.0
     }
 
-    /// Splits `range` into the longest runs of slots that have the same [`SlotVersion`]. The runs cover all
-    /// of `range`: slots that have never moved have the default value.
+    /// Splits `range` into the longest subranges whose slots have the same [`SlotVersion`]. They cover all of
+    /// `range`: slots that have never moved have the default value.
     #[must_use]
     pub fn within(&self, range: SlotRange) -> Vec<(SlotRange, SlotVersion)> {
         merged(range.slots().map(|slot| (SlotRange { first: slot, last: slot }, self.of(slot))))
     }
 
-    /// Sets the version of `range`, and returns whether anything changed.
+    /// Sets the `SlotVersion` of the slots in `range`, and returns whether anything changed.
     pub fn set(&mut self, range: SlotRange, version: SlotVersion) -> bool {
         if range.first > range.last {
             return false;
         }
-        // Rewrite the existing runs that overlap or adjoin the range.
+        // Rewrite the stored ranges that overlap or adjoin `range`.
         let from = self.0.partition_point(|(old, _)| old.last.index() + 1 < range.first.index());
         let to = self.0.partition_point(|(old, _)| old.first.index() <= range.last.index() + 1);
         let old = &self.0[from..to];
@@ -92,7 +99,7 @@ impl FromIterator<(SlotRange, SlotVersion)> for ShardVersions {
     }
 }
 
-/// Merges neighbouring runs that have the same version. The runs must be contiguous.
+/// Merges neighbouring slot ranges that have the same `SlotVersion`. `runs` must be in order, without gaps.
 fn merged(runs: impl Iterator<Item = (SlotRange, SlotVersion)>) -> Vec<(SlotRange, SlotVersion)> {
     let mut all: Vec<(SlotRange, SlotVersion)> = Vec::new();
     for (run, version) in runs {

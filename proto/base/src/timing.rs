@@ -11,14 +11,16 @@ pub const RAFT_HEARTBEAT_MS: u64 = 100;
 /// The shortest Raft election timeout. Each meta server draws its timeout from a range, its election window,
 /// and the first window starts here.
 pub const ELECTION_BASE_MS: u64 = 400;
-/// The offset between the election windows of different meta servers, which keeps the windows disjoint.
+/// The offset between successive election windows, the ranges from which meta servers draw their Raft
+/// election timeouts. It keeps those ranges from overlapping.
 pub const ELECTION_STEP_MS: u64 = 60;
-/// The width of an election window.
+/// The width of the range from which a meta server draws its Raft election timeout.
 pub const ELECTION_WIDTH_MS: u64 = 50;
-/// The number of disjoint election windows. A server uses window `id % ELECTION_WINDOWS`. More windows would
-/// push the longest meta failover past half of [`LEASE_TTL_FLOOR_MS`].
+/// The number of disjoint ranges (windows) from which meta servers draw their Raft election timeouts. A
+/// server uses window `id % ELECTION_WINDOWS`. More windows would push the longest meta failover past half of
+/// [`LEASE_TTL_FLOOR_MS`].
 pub const ELECTION_WINDOWS: u64 = 3;
-/// The latest end of an election window.
+/// The longest Raft election timeout that any meta server can draw.
 pub const ELECTION_MAX_MS: u64 =
     ELECTION_BASE_MS + ELECTION_STEP_MS * (ELECTION_WINDOWS - 1) + ELECTION_WIDTH_MS;
 /// The longest meta failover: openraft waits for the old leader's lease, and then for an election timeout.
@@ -35,13 +37,14 @@ pub const LEASE_TTL_CEILING_MS: u64 = 3_600_000;
 pub const HEARTBEAT_MAX_MS: u64 = 500;
 /// The minimum number of heartbeats that a node sends per lease duration.
 pub const HEARTBEATS_PER_TTL: u64 = 10;
-/// The minimum interval between two quorum-confirmed rounds of grants on the meta leader.
+/// The minimum interval between two rounds, in each of which the meta leader has a quorum confirm its
+/// leadership and then answers all waiting heartbeats.
 pub const GRANT_ROUND_MIN_MS: u64 = 5;
 /// How much faster the meta leader's clock may run than a node's: the leader counts a lease this many percent
 /// longer (rule `leader-counts-longer`).
 pub const CLOCK_RATE_PERCENT: u64 = 1;
 
-/// Returns the election window `(min, max)` of a meta server.
+/// Returns the range `(min, max)` from which a meta server draws its Raft election timeout.
 #[must_use]
 pub const fn election_window_ms(meta_id: u64) -> (u64, u64) {
     let min = ELECTION_BASE_MS + ELECTION_STEP_MS * (meta_id % ELECTION_WINDOWS);
@@ -63,9 +66,9 @@ pub const fn counted_by_leader(ttl: Duration) -> Duration {
     Duration::from_nanos((nanos + nanos.div_ceil(100) * CLOCK_RATE_PERCENT as u128) as u64)
 }
 
-/// Returns how long a primary may have been running one command and still be asked to hand over. A command
-/// that has taken a quarter of `hold_limit` is likely to take the rest too, so the shard's clients would be
-/// paused in vain.
+/// Returns the longest time for which a primary's current command may have been running when a planned
+/// failover begins. A command that has already taken a quarter of `hold_limit` is likely to outlast the
+/// limit, so the failover would pause the shard's clients in vain.
 #[must_use]
 pub const fn busy_max(hold_limit: Duration) -> Duration {
     Duration::from_nanos(hold_limit.as_nanos() as u64 / 4)

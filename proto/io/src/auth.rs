@@ -24,13 +24,15 @@ pub const MAGIC: [u8; 8] = *b"capstan\x01";
 pub const NEEDS_TLS: [u8; 8] = *b"use tls\x01";
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
-/// The nonce prefix by which a server announces that it can include the service in its proof. The first
-/// release cannot, so the service is included only if both nonces have the prefix. An attacker cannot strip
-/// the prefix, because the proofs cover the nonces.
+/// The prefix of a handshake nonce by which a server announces that its proof of the secret can also cover
+/// the kind of port (`Service`). The first release cannot do that, so the proofs cover the service only if
+/// both nonces have the prefix. An attacker cannot strip the prefix, because the proofs also cover the
+/// nonces.
 const SERVICE_MARKER: [u8; 8] = *b"service\x01";
 /// Sent by the listener instead of a proof if the dialer's proof was invalid.
 const NO_PROOF: [u8; PROOF_BYTES] = [0; PROOF_BYTES];
-/// A shorter secret can be brute-forced by an attacker who has seen a single proof.
+/// The shortest cluster secret that counts as safe. An attacker who has recorded a single handshake can
+/// brute-force a shorter one.
 const SAFE_SECRET_BYTES_MIN: usize = 16;
 /// The timeout of a handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
@@ -62,8 +64,8 @@ impl Secret {
         self.0.as_ref().is_some_and(|secret| secret.len() < SAFE_SECRET_BYTES_MIN)
     }
 
-    /// Returns a non-zero tag with which servers that share the secret can compare passwords. Without the
-    /// secret, the tag reveals nothing about the password.
+    /// Returns a non-zero keyed hash of `password`, with which servers that share the secret can check
+    /// whether they have the same password. Without the secret, the hash reveals nothing about the password.
     #[must_use]
     pub fn tag_of(&self, password: &[u8]) -> u32 {
         let mac = self.prove([b"password tag ", password], [&[0; NONCE_BYTES]; 2]).finalize().into_bytes();
@@ -143,7 +145,8 @@ impl From<AuthError> for io::Error {
     }
 }
 
-/// One end of a connection. The two ends use different labels in their proofs.
+/// One end of a connection. Each end hashes a different label into its proof of the secret, so that a proof
+/// cannot be reflected back to its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// The end that opened the connection.

@@ -10,8 +10,8 @@ use crate::slot::{Slot, SlotRange};
 use crate::topology::{NodeRow, ShardRow, SlotRun, Topology};
 use serde::{Deserialize, Serialize};
 
-/// The maximum size of a configuration, in bytes. Indented JSON with a separate range for every slot takes a
-/// third of it.
+/// The maximum size of a JSON cluster configuration, in bytes. Even indented JSON with a separate range for
+/// every slot needs only a third of this.
 pub const TEXT_MAX: usize = 4 << 20;
 /// The maximum number of input characters quoted in an error.
 const QUOTED_CHARS_MAX: usize = 200;

@@ -91,7 +91,8 @@ impl Layout {
         owners
     }
 
-    /// Splits all slots, in order, at every range boundary of the layout or of `topology`.
+    /// Splits all slots into ranges, in order, so that each range has one owner in `topology` and one owner
+    /// in this layout.
     #[must_use]
     pub fn pieces(&self, topology: &Topology) -> Vec<Piece> {
         let (declared, wanted) = (self.declared_owners(), self.owners());
@@ -194,7 +195,8 @@ pub struct LayoutPlan {
     /// The plan's sequence number, starting at 1.
     pub number: u64,
     pub layout: Layout,
-    /// The id and epoch of the actual shard for each entry of `layout.shards()`, in the same order.
+    /// For each entry of `layout.shards()`, in the same order, the shard of the cluster that it corresponds
+    /// to.
     pub shards: Vec<PlannedShard>,
     /// Members of the cluster that the layout does not list.
     pub leaving: Vec<NodeId>,
@@ -227,8 +229,8 @@ impl LayoutPlan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedShard {
     pub id: ShardId,
-    /// The declared primary is promoted only while the shard's epoch does not exceed this one. A later
-    /// failover takes precedence over the layout.
+    /// The latest epoch in which the plan may still promote the primary that the layout declares. A failover
+    /// that raises the shard's epoch beyond it takes precedence over the layout.
     pub epoch: ShardEpoch,
 }
 

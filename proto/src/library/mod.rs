@@ -16,7 +16,8 @@ use std::sync::Arc;
 pub const CLUSTER_BYTES_MAX: usize = 1 << 20;
 /// The maximum total size of a standalone node's libraries.
 pub const STANDALONE_BYTES_MAX: usize = 64 << 20;
-/// Bytes charged for each library, function and flag. This is at least its framing overhead in a message.
+/// The bytes that count towards the size limit for each library, function and flag, in addition to its
+/// contents. This is at least its framing overhead in a message.
 const OVERHEAD_BYTES: usize = 16;
 /// A function name up to this length is looked up without an allocation.
 const SHORT_NAME_BYTES_MAX: usize = 64;
@@ -44,7 +45,8 @@ pub struct Library {
 }
 
 impl Library {
-    /// Returns the size in bytes that counts towards the limit.
+    /// Returns the library's size in bytes, as it counts towards the limit on the total size of all
+    /// libraries.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let function = |function: &Function| {
@@ -88,7 +90,8 @@ pub enum LibraryChange {
 pub enum Scope {
     /// A standalone node, which follows the rules of Redis.
     Standalone,
-    /// A cluster. Clients send each change to every primary, so repeating a change succeeds.
+    /// A cluster. Clients send each change to every primary, so a repeated change must succeed instead of
+    /// causing a conflict.
     Cluster,
 }
 
@@ -196,7 +199,7 @@ impl Libraries {
         self.0.functions.len()
     }
 
-    /// Returns the total size in bytes that counts towards the limit.
+    /// Returns the total size of the libraries in bytes, as it counts towards their size limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.bytes
@@ -224,7 +227,8 @@ impl Libraries {
         content.by_name.remove(name);
         content.bytes -= library.bytes();
         for key in library.functions.iter().map(index_key) {
-            // The function may already belong to another library that was added earlier.
+            // Another library may have taken over this function's name in the index, because `put` does not
+            // check for conflicts. Keep its entry.
             if content.functions.get(&key).is_some_and(|(owner, _)| owner.name == name) {
                 content.functions.remove(&key);
             }

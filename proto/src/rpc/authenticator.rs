@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent handshakes: two for each node of the largest cluster.
 const HANDSHAKES_MAX: usize = 4096;
-/// Pending handshakes may use at most 1/N of the process's file descriptors.
+/// Pending handshakes may use at most the process's file descriptor limit divided by this number.
 const FD_SHARE_DIVISOR: usize = 4;
 
 /// Authenticates the incoming connections of one service.

@@ -29,7 +29,8 @@ pub enum BadMessage {
         field: &'static str,
         why: String,
     },
-    /// A row of a kind that this version does not know. Watchers skip such rows.
+    /// A row of a kind that this software version does not know. Nodes and tools that watch the cluster state
+    /// skip such rows.
     #[error("a row of a kind that this version does not know")]
     UnknownRow,
 }

@@ -12,16 +12,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// A connection is closed if none of its calls has logged in within this time.
+/// A standard gRPC connection is closed if none of its calls has presented a valid token or certificate
+/// within this time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of connections in each of the two queues.
+/// The maximum number of standard gRPC connections that have logged in. The same limit applies separately to
+/// those that have not.
 const QUEUE_CONNECTIONS_MAX: usize = 256;
-/// Each queue may use at most 1/N of the process's file descriptors.
+/// Each of the two queues of `Guests` may use at most the process's file descriptor limit divided by this
+/// number.
 const FD_SHARE_DIVISOR: usize = 8;
 /// The maximum number of concurrent calls on one connection.
 pub const CALLS_MAX: usize = 32;
 
-/// The state of a guest connection, shared by its calls.
+/// The state of a standard gRPC connection that has not proved the cluster secret, shared by its calls.
 #[derive(Debug)]
 pub struct Guest {
     /// The common name of the client certificate, if the client presented one from a trusted CA.
@@ -44,7 +47,8 @@ impl Guest {
     }
 }
 
-/// The guests of one port.
+/// The connections of one meta port that have not proved the cluster secret. Those that have logged in have
+/// their own queue, so that anonymous ones cannot evict them.
 pub(super) struct Guests {
     anonymous: Arc<Mutex<EvictionQueue>>,
     authenticated: Arc<Mutex<EvictionQueue>>,
@@ -80,7 +84,8 @@ impl Guests {
         Self { anonymous: line(), authenticated: line() }
     }
 
-    /// Registers a guest. Returns it with a future that completes when its connection must be closed.
+    /// Registers a new connection as not yet logged in. Returns its state, and a future that completes when
+    /// it must be closed because it was evicted or did not log in in time.
     pub(super) fn add(&self, certificate: Option<String>) -> (Arc<Guest>, BoxFuture<'static, ()>) {
         let calls = Arc::new(Semaphore::new(CALLS_MAX));
         let guest = Arc::new(Guest { certificate, calls, logged_in: Notify::new() });

@@ -46,8 +46,8 @@ pub fn for_token(env: &Env, way: &TokenTransport, address: &str) -> Result<Chann
     })
 }
 
-/// Creates a channel that logs in with the certificate of `tls`. A server without a secret admits all
-/// clients, as it always does.
+/// Creates a channel that logs in with the client certificate of `tls`. If the server has no cluster secret,
+/// it admits the channel like any other client.
 pub fn for_certificate(env: &Env, tls: &Connector, address: &str) -> Result<Channel, BadAddress> {
     let (env, tls) = (env.clone(), tls.clone());
     transport::channel_over(address, move |address| {
@@ -61,7 +61,8 @@ pub fn for_certificate(env: &Env, tls: &Connector, address: &str) -> Result<Chan
                         .await?;
                     Ok(stream)
                 }
-                // With `tls-cluster optional`, this falls back to plain text.
+                // The TLS handshake failed. Try an ordinary connection without a secret, which falls back to
+                // plain text under `tls-cluster optional`.
                 Err(error) => {
                     transport::dial(&env, Service::Meta, &Secret::NONE, &address).await.or(Err(error))
                 }

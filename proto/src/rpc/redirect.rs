@@ -1,6 +1,6 @@
 //! Redirects to the meta leader, and the classification of gRPC errors for retries.
 //!
-//! Pure: the caller keeps the list of servers and decides how long to retry.
+//! This module does no I/O: the caller keeps the list of servers and decides how long to retry.
 
 use tonic::{Code, Status};
 
@@ -28,7 +28,7 @@ pub fn leader(status: &Status) -> Option<&str> {
 }
 
 /// Returns whether the error means only that this server did not answer, so that another one should be tried.
-/// The request may still have been executed: a broken connection can yield any of these codes.
+/// The request may still have been executed, because a connection can break after the request was sent.
 #[must_use]
 pub fn try_the_next(status: &Status) -> bool {
     match status.code() {

@@ -35,7 +35,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECTIONS_MAX: usize = 16_384;
 /// The maximum number of authenticated connections queued for the gRPC server.
 const ACCEPT_QUEUE: usize = 64;
-/// The pause after a failed accept, which usually means that no file descriptor is left.
+/// The delay after a failed accept, which usually means that no file descriptor is left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// An address that is not a valid `HOST:PORT`.
@@ -44,8 +44,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub struct BadAddress(pub String);
 
 /// Creates a channel to one meta server. It connects on first use and reconnects after every failure. The
-/// caller must apply a timeout to each call. Unknown, Unavailable, Cancelled and DeadlineExceeded all mean
-/// that another server should be tried.
+/// caller must apply a timeout to each call, and should try another server after the gRPC codes Unknown,
+/// Unavailable, Cancelled and DeadlineExceeded.
 pub fn channel(env: &Env, secret: &Secret, address: &str) -> Result<Channel, BadAddress> {
     channel_over(address, dialer(env, secret))
 }
@@ -143,7 +143,8 @@ pub struct Origin {
 pub struct Accepted {
     stream: Stream,
     origin: Origin,
-    /// Completes when a guest's connection must be closed.
+    /// For a connection that has not proved the cluster secret, a future that completes when it must be
+    /// closed.
     eviction: Option<BoxFuture<'static, ()>>,
     /// The deadline for the peer's first byte; `None` once that has arrived.
     first_byte_deadline: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -151,8 +152,9 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// Fails if the connection belongs to a guest that has timed out or been evicted. Writes check this too,
-    /// because a guest may stop reading its responses.
+    /// Fails if the connection has not proved the cluster secret, and has been evicted or did not log in in
+    /// time. Writes check this as well as reads, because a client that stops reading its responses would
+    /// block the server in a write.
     fn check_not_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.eviction.as_mut().is_some_and(|stay| stay.as_mut().poll(cx).is_ready()) {
             self.eviction = None;

@@ -42,7 +42,8 @@ use std::sync::Arc;
 /// (rule `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct ProcessPlace {
-    /// `/etc/machine-id`, or the boot id if that is missing. An empty value proves nothing.
+    /// The contents of `/etc/machine-id`, or the boot id if that file is missing. If it is empty, it never
+    /// counts as the same machine as another.
     pub machine: String,
     /// `/proc/sys/kernel/random/boot_id`.
     pub boot: String,
@@ -76,15 +77,15 @@ pub struct NodeRow {
     /// Whether the exit of the current incarnation has been proved (rule `death-needs-proof`). If so, it gets
     /// no more leases.
     pub dead: bool,
-    /// Whether the node is the primary, or has had a complete copy at some time in this incarnation (rule
-    /// `validate-promotion`).
+    /// Whether the node is the primary, or has had a complete copy of its shard at some time in this
+    /// incarnation. It is checked before a promotion (rule `validate-promotion`).
     pub whole: bool,
     /// The `capstan_version` of the process.
     pub software: String,
     /// The state of the node's copy of its shard (rule `wait-for-holders`).
     #[serde(skip)]
     pub holding: Holding,
-    /// The failure marks that clients see.
+    /// Whether clients see the node as unreachable, or as a primary that has been replaced.
     #[serde(skip)]
     pub reach: Reach,
 }
@@ -106,7 +107,7 @@ impl NodeRow {
 /// Whether a requested failover of a shard is in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum ShardPhase {
-    /// None is in progress.
+    /// No planned or forced failover is in progress.
     #[default]
     Steady,
     /// A planned failover is in progress, and pauses the shard's clients (rule `commit-ends-attempt`).
@@ -176,7 +177,7 @@ pub enum Row {
     Shard(ShardRow),
     /// A shard was removed.
     ShardGone(ShardId),
-    /// The new owner of a run of slots.
+    /// The new owner of a range of slots.
     Slots(SlotRun),
     /// A setting of the cluster; an empty value means its default.
     Setting {
@@ -192,8 +193,8 @@ pub enum Row {
         /// The highest config epoch assigned so far.
         config_epoch: ConfigEpoch,
     },
-    /// Whether a node is drained. A drained node hands over its shard, and is promoted only if no other copy
-    /// is left.
+    /// Whether a node is drained. A drained primary is failed over, and a drained node is promoted only as a
+    /// last resort.
     Drain { node: NodeId, on: bool },
     /// The feature level, which every process in the cluster supports.
     #[serde(skip)]
@@ -204,7 +205,7 @@ pub enum Row {
     /// A migration has ended. The slots' owners show its outcome.
     #[serde(skip)]
     MigrationGone(MigrationId),
-    /// Opens or closes a slot on one shard.
+    /// Sets or clears one shard's MIGRATING or IMPORTING mark on a slot.
     #[serde(skip)]
     Open {
         slot: Slot,
@@ -216,7 +217,7 @@ pub enum Row {
     #[serde(skip)]
     Staged {
         node: NodeId,
-        /// An empty value removes the entry.
+        /// The slots and the config epoch. An empty value removes them from the node.
         staged: Staged,
     },
     /// The most recently declared layout, if any.
@@ -354,7 +355,7 @@ impl Topology {
         if let Some(group) = self.group {
             rows.push(Row::Cluster { group, config_epoch: self.config_epoch });
         }
-        // The first release does not know this kind of row.
+        // Omit the row at the first level, because the first release cannot decode it.
         if self.level > Level::FIRST {
             rows.push(Row::Level(self.level));
         }
@@ -386,19 +387,19 @@ impl Topology {
         self.owners.of(slot)
     }
 
-    /// Returns all slots, including unowned ones, as maximal runs in order.
+    /// Returns all slots, including unowned ones, in order, as the longest ranges that have one owner.
     #[must_use]
     pub fn runs(&self) -> Vec<SlotRun> {
         self.owners.all()
     }
 
-    /// Returns the runs that have an owner, in order.
+    /// Returns the slot ranges that have an owner, in order.
     #[must_use]
     pub fn owned(&self) -> &[SlotRun] {
         self.owners.owned()
     }
 
-    /// Returns the runs that `shard` owns, in order.
+    /// Returns the slot ranges that `shard` owns, in order.
     #[must_use]
     pub fn runs_of(&self, shard: ShardId) -> Vec<SlotRun> {
         self.owned().iter().copied().filter(|run| run.owner == Some(shard)).collect()

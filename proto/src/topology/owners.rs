@@ -1,12 +1,12 @@
-//! The owners of the slots, stored as runs like on the wire. Clones of a topology share the runs until a slot
-//! changes owner.
+//! The owners of the slots, stored as slot ranges, as on the wire. Clones of a topology share the ranges
+//! until a slot changes owner.
 
 use crate::ids::ShardId;
 use crate::slot::{SLOTS, Slot};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A run of slots with one owner, or with none.
+/// A range of consecutive slots with one owner, or with none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlotRun {
     pub first: Slot,
@@ -15,15 +15,15 @@ pub struct SlotRun {
     pub owner: Option<ShardId>,
 }
 
-/// Returns the run of slots `from..before`, or `None` if that range is empty.
+/// Returns the slots `from..before` with `owner`, or `None` if that range is empty.
 fn between(from: u16, before: u16, owner: Option<ShardId>) -> Option<SlotRun> {
     let (first, last) = (Slot::new(from)?, Slot::new(before.checked_sub(1)?)?);
     (first <= last).then_some(SlotRun { first, last, owner })
 }
 
-/// The slots that have an owner.
+/// The slot ranges that have an owner.
 ///
-/// *Invariant:* the runs are sorted, and adjacent runs with the same owner are merged.
+/// *Invariant:* the ranges are sorted, and adjacent ranges with the same owner are merged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Owners(Arc<Vec<SlotRun>>);
 
@@ -37,7 +37,7 @@ impl Owners {
         &self.0
     }
 
-    /// Returns all runs, including the unowned gaps.
+    /// Returns all slot ranges in order, including the unowned gaps.
     pub(super) fn all(&self) -> Vec<SlotRun> {
         let (mut runs, mut next) = (Vec::new(), 0);
         for run in self.owned() {
@@ -49,13 +49,13 @@ impl Owners {
         runs
     }
 
-    /// Sets the owner of a run, and returns whether anything changed. An invalid run is ignored.
+    /// Sets the owner of a range of slots, and returns whether anything changed. An invalid range is ignored.
     pub(super) fn set(&mut self, run: SlotRun) -> bool {
         if run.first > run.last || run.last.number() >= SLOTS {
             return false;
         }
         let (begin, end) = (run.first.number(), run.last.number() + 1);
-        // Rewrite the existing runs that overlap or adjoin the new one.
+        // Rewrite the stored ranges that overlap or adjoin the new one.
         let from = self.0.partition_point(|old| old.last.number() + 1 < begin);
         let to = self.0.partition_point(|old| old.first.number() <= end);
         let old = &self.0[from..to];

@@ -5,7 +5,8 @@ use crate::ids::{NodeId, ShardId};
 use crate::migration::MigrationId;
 use crate::slot::Slot;
 
-/// The key of a row. A later row replaces an earlier one with the same key.
+/// Identifies what a row of the cluster state describes. A later row replaces an earlier one with the same
+/// `RowKey`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKey {
     /// A node or its removal.
@@ -28,7 +29,8 @@ pub enum RowKey {
     Layout,
     /// A function library or its deletion.
     Library(String),
-    /// An ACL user or its deletion. `None` is the key of the users' stage.
+    /// An ACL user or its deletion. `None` is the row that records how far the cluster has switched to
+    /// cluster-wide ACL users.
     User(Option<String>),
 }
 

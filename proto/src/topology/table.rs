@@ -10,12 +10,14 @@ use std::fmt;
 use std::ops::Index;
 use std::sync::Arc;
 
-/// Gives 64 pages, which is about 16 rows per page with a thousand nodes.
+/// The number of leading bits of an id that select its page in a `Table`. This gives 64 pages, of about 16
+/// rows each with a thousand nodes.
 const PAGE_BITS: u32 = 6;
 
 /// The key of a [`Table`].
 pub trait Key: Ord + Copy {
-    /// Returns the key's page number. A higher key must never have a lower page number.
+    /// Returns the number of the `Table` page that holds this key. A higher key must never have a lower page
+    /// number.
     fn page(&self) -> u8;
 }
 
@@ -38,8 +40,8 @@ fn find<K: Ord, V>(sorted: &[(K, Arc<V>)], key: &K) -> Result<usize, usize> {
     sorted.binary_search_by(|(other, _)| other.cmp(key))
 }
 
-/// Returns the values of `ours` that are not shared with `theirs`, each with the value that `theirs` has
-/// under the same key.
+/// Returns the values of `ours` that are not the same allocation in `theirs`, each with the value that
+/// `theirs` has under the same key, if any.
 fn unshared<'a, K: Ord, V>(
     ours: &'a [(K, Arc<V>)],
     theirs: &'a [(K, Arc<V>)],
@@ -54,7 +56,8 @@ fn unshared<'a, K: Ord, V>(
     })
 }
 
-/// An ordered map that is cheap to clone.
+/// An ordered map that is cheap to clone. Its rows are grouped into pages, which clones share until they are
+/// changed.
 ///
 /// *Invariants:* no page is empty, and `len` is the total number of rows.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -123,8 +126,8 @@ impl<K: Key, V> Table<K, V> {
     }
 
     fn locate(&self, key: &K) -> Option<(usize, usize)> {
-        // A large table has every page, so the page number is its index. Within a page, a linear scan beats a
-        // binary search because its memory reads are independent.
+        // If all pages exist, as in a large table, the page number is also its index. Within a page, a linear
+        // scan beats a binary search because its memory reads are independent.
         let number = key.page();
         let page = if self.pages.len() == 1 << PAGE_BITS {
             number.into()

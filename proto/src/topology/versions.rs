@@ -1,4 +1,4 @@
-//! The slot versions of all shards, and the rows of the cluster state that change them. Pure.
+//! The slot versions of all shards, and the rows of the cluster state that change them. It does no I/O.
 
 use super::Row;
 use crate::ids::ShardId;
@@ -7,18 +7,20 @@ use capstan_base::slot_version::{ShardVersions, SlotVersion};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The versions of all shards. A shard that has never released or acquired a slot has no entry.
+/// For each shard, when it last released and acquired each slot. A shard that has never done either has no
+/// entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SlotVersions(Arc<BTreeMap<ShardId, ShardVersions>>);
 
 impl SlotVersions {
-    /// Returns the versions of one shard's slots.
+    /// Returns when `shard` last released and acquired each slot.
     #[must_use]
     pub fn of(&self, shard: ShardId) -> ShardVersions {
         self.0.get(&shard).cloned().unwrap_or_default()
     }
 
-    /// Returns the number for the next move of `slots`.
+    /// Returns the sequence number for the next move of `slots`: one more than the highest that any shard has
+    /// recorded for any of them.
     #[must_use]
     pub fn next(&self, slots: &[SlotRange]) -> u32 {
         let is_among = |run: &SlotRange| {
@@ -48,7 +50,7 @@ impl SlotVersions {
         .collect()
     }
 
-    /// Returns all versions as rows.
+    /// Returns the `SlotVersion`s of all shards as rows of the cluster state.
     pub fn rows(&self) -> impl Iterator<Item = Row> {
         self.0.iter().flat_map(|(&shard, versions)| {
             versions.runs().iter().map(move |&(slots, version)| Row::SlotVersion { shard, slots, version })

@@ -11,15 +11,17 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The user that a connection starts as.
+/// The ACL user that a connection starts as.
 pub const DEFAULT_USER: &str = "default";
-/// The maximum total size of all users, as measured by [`Users::bytes`].
+/// The maximum total size of all ACL users, as measured by [`Users::bytes`].
 pub const BYTES_MAX: usize = 1 << 20;
 /// The maximum length of a user name, in bytes.
 pub const NAME_MAX: usize = 256;
-/// The rejection code for a change based on an outdated user. The sender must compute the change again.
+/// The rejection code for a change that was computed from an outdated state of an ACL user. The sender must
+/// compute the change again.
 pub const OUTDATED: &str = "USERCHANGED";
-/// Bytes charged for each user. This is at least its framing overhead in a change.
+/// The bytes that count towards the size limit for each ACL user, in addition to its name and rules. This is
+/// at least its framing overhead in a message.
 const OVERHEAD_BYTES: usize = 64;
 
 /// The rules of one user, separated by line feeds.
@@ -39,14 +41,14 @@ pub struct StoredUser {
     pub serial: u64,
 }
 
-/// The cluster's stage in adopting cluster-wide ACL users. It only moves forward.
+/// How far the cluster has switched from per-node to cluster-wide ACL users. It only moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Stage {
     /// Each node uses the users of its own configuration.
     #[default]
     Unused,
-    /// Nodes still use their own users, but execute commands only while the meta leader confirms that those
-    /// are current.
+    /// Nodes still use the ACL users of their own configuration, but execute commands only while the meta
+    /// leader keeps confirming that no cluster-wide users have replaced them.
     Announced,
     /// The users in the cluster state apply, and those in the nodes' configurations do not.
     InUse,
@@ -61,7 +63,7 @@ pub enum UserRow {
 }
 
 impl UserRow {
-    /// Returns the user's name, or `None` for a stage row.
+    /// Returns the ACL user's name, or `None` for a `UserRow::Stage`.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
@@ -96,13 +98,14 @@ pub struct UserEdit {
     pub rules: Option<RuleText>,
 }
 
-/// An atomic change to the users. A change without edits only advances the stage to [`Stage::Announced`].
+/// An atomic change to the cluster's ACL users. A change without edits only advances their `Stage` to
+/// [`Stage::Announced`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UserChange {
     /// At most one edit per user.
     pub edits: Vec<UserEdit>,
-    /// Whether the change is based on the users in the sender's own configuration. Such a change is rejected
-    /// at [`Stage::InUse`].
+    /// Whether the change was computed from the ACL users in the sender's own configuration. Such a change is
+    /// rejected once cluster-wide users apply ([`Stage::InUse`]).
     pub is_first: bool,
 }
 
@@ -177,7 +180,7 @@ impl Users {
         }
     }
 
-    /// Returns the stage and all users as rows.
+    /// Returns the `Stage`, unless it is `Unused`, and all ACL users as rows of the cluster state.
     pub fn rows(&self) -> impl Iterator<Item = UserRow> {
         let stage = (self.stage != Stage::Unused).then_some(UserRow::Stage(self.stage));
         stage

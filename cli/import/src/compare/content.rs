@@ -59,8 +59,8 @@ fn body(dump: &Dump) -> &[u8] {
     &dump.payload[..dump.payload.len().saturating_sub(FOOTER)]
 }
 
-/// Returns a hash of the value. Only the presence of an expiry time is included, because a time computed from
-/// PTTL jitters.
+/// Returns a hash of the value, to detect whether a key changes between reads. It includes whether the key
+/// expires but not when, because a time computed from PTTL jitters.
 pub(super) fn hash(dump: &Dump) -> u64 {
     xxh3_64(body(dump)) ^ u64::from(dump.expires.is_some())
 }
@@ -110,7 +110,7 @@ pub(super) fn difference(
                 .or(of_ttl);
         }
         (Value::Stream(a), Value::Stream(b)) => return stream_difference(a, b).or(of_ttl),
-        // The encoder's output depends only on the content of the remaining types.
+        // For the remaining types, equal contents encode to equal bytes, so compare them re-encoded.
         _ => payload::write(&a) == payload::write(&b),
     };
     if is_equal { of_ttl } else { Some(Kind::Value) }

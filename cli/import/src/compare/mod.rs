@@ -1,8 +1,8 @@
 //! `capstan compare`: checks that two servers or clusters have the same keys, values and expiry times.
 //!
-//! It walks the source and reads each key from both sides, then walks the target for keys that the source
-//! lacks. A key that
-//! differs is read again for a while, because a write may be in flight from one side to the other.
+//! It scans the source and reads each key from both sides, then scans the target for keys that the source
+//! lacks. A key that differs is read again for a while, because a write may be in flight from one side to the
+//! other.
 
 mod content;
 
@@ -25,9 +25,9 @@ const RECHECKS: u32 = 8;
 
 /// The options of a comparison.
 pub struct Options {
-    /// One side.
+    /// The server or cluster that has the original keys.
     pub source: Endpoint,
-    /// The other side.
+    /// The server or cluster that should have the same keys.
     pub target: Endpoint,
     /// The keys to compare.
     pub selection: Selection,
@@ -59,11 +59,12 @@ pub struct Report {
     pub target_keys: u64,
     /// Keys that differ and no longer change.
     pub different: u64,
-    /// Keys that were written during every recheck, and were never equal.
+    /// Keys that never matched, but were still being written during the rechecks.
     pub changing: u64,
     /// The first different or changing keys, up to `Options::listed`.
     pub differences: Vec<Difference>,
-    /// Whether both addresses lead to the same keys, so that the verdict proves nothing.
+    /// Whether the source and the target share a primary and select the same keys, so that a match proves
+    /// nothing.
     pub same_server: bool,
 }
 
@@ -83,7 +84,7 @@ struct Comparison<'a> {
     target: Client,
     fetchers: [Fetcher; 2],
     suspects: Vec<Suspect>,
-    /// The keys that were counted as differences: SCAN may return a key twice.
+    /// The keys already counted as differences, so that a key that SCAN returns twice counts once.
     counted: HashSet<Id>,
     report: Report,
 }

@@ -1,5 +1,5 @@
-//! The changes that the links have received and the target does not have yet. The links add to the backlog,
-//! and each round takes all of it.
+//! The changes that have been received from the source's primaries and that the target does not have yet. The
+//! replication links add to this backlog, and each round of copying takes all of it.
 
 use super::changes::{self, Change};
 use crate::resp;
@@ -12,12 +12,13 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The links stop reading when the backlog takes this much memory.
+/// The import stops reading the source's replication streams while its unapplied changes take this much
+/// memory.
 const BYTES_MAX: usize = 512 << 20;
 /// The memory that an item uses in addition to its key or command.
 const ITEM_BYTES: usize = 64;
 
-/// A position in a replication stream.
+/// A position in the replication stream of a Redis or Valkey primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) offset: u64,
@@ -28,7 +29,7 @@ pub(super) struct Position {
 /// The position in each stream, by replication id.
 pub(super) type Positions = BTreeMap<String, Position>;
 
-/// A command on a large key.
+/// A command from the source to run again at the target, so that its large key need not be copied in full.
 pub(super) struct Replay {
     pub(super) key: Key,
     pub(super) stream: Arc<str>,
@@ -37,14 +38,15 @@ pub(super) struct Replay {
     pub(super) command: Vec<u8>,
 }
 
-/// What one round does, in the order of the fields.
+/// The changes that one round of the import applies to the target, in the order of the fields.
 #[derive(Default)]
 pub(super) struct Work {
     /// The snapshot files, each with the address of the primary that sent it.
     pub(super) snapshots: Vec<(String, PathBuf)>,
     /// Slots to copy again with SCAN.
     pub(super) rescan: BTreeSet<Slot>,
-    /// Imported keys may have been deleted at the source without a command that names them.
+    /// Whether the target must be searched for imported keys that the source has deleted without naming them,
+    /// as FLUSHALL does.
     pub(super) sweep: bool,
     pub(super) functions: bool,
     pub(super) replays: Vec<Replay>,
@@ -75,11 +77,13 @@ pub(super) struct Backlog {
     pub(super) work: Work,
     /// How far each stream has been added to `work`.
     pub(super) positions: Positions,
-    /// The streams whose position is from an earlier run, and has not been confirmed by a primary.
+    /// The ids of the replication streams whose position was saved by an earlier run, and that no primary has
+    /// continued yet.
     pub(super) inherited: BTreeSet<String>,
-    /// The stream of each primary that a link is reading, by address.
+    /// The id of the replication stream that is being read from each primary, by the primary's address.
     pub(super) linked: BTreeMap<String, Arc<str>>,
-    /// Keys whose commands are kept for replay.
+    /// Large keys, whose commands are queued and replayed at the target instead of copying the whole value
+    /// again.
     pub(super) large: HashSet<Key>,
 }
 
@@ -96,7 +100,8 @@ impl Backlog {
         span: Range<u64>,
         selection: &Selection,
     ) -> Result<()> {
-        // During a failover two links may offer the same stream.
+        // During a failover, the old and the new primary may both send this stream. Accept a command only if
+        // it starts at the recorded offset.
         let Some(position) = self.positions.get_mut(&**stream).filter(|it| it.offset == span.start) else {
             return Err(Error::Unavailable("another primary continues this replication stream".into()));
         };
@@ -162,7 +167,8 @@ impl Backlog {
         }
     }
 
-    /// Forgets the streams that no primary has any more. Their last deletions may never arrive.
+    /// Forgets the replication streams that are not being read and that no primary in `heads` has any more.
+    /// Their last deletions may never arrive, so the target is then searched for deleted keys.
     pub(super) fn drop_abandoned(&mut self, heads: &[(String, u64)]) {
         let (before, linked) = (self.positions.len(), &self.linked);
         let is_read = |id: &str| linked.values().any(|stream| **stream == *id);
@@ -171,7 +177,8 @@ impl Backlog {
     }
 }
 
-/// Returns how many bytes `positions` are behind `heads`, or `None` if a stream is missing.
+/// Returns how many bytes `positions` are behind `heads`, the primaries' current stream ids and offsets.
+/// Returns `None` if a stream has no position.
 pub(super) fn lag(positions: &Positions, heads: &[(String, u64)]) -> Option<u64> {
     heads.iter().map(|(id, head)| Some(head.saturating_sub(positions.get(id)?.offset))).sum()
 }

@@ -8,12 +8,13 @@ use crate::resp::number;
 use capstan_proto::slot::SLOTS;
 use std::ops::RangeInclusive;
 
-/// The effect of a command.
+/// What a command in the source's replication stream may have changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Change<'a> {
     /// These keys, each with its database.
     Keys(Vec<(u8, &'a [u8])>),
-    /// One key, by a command that has the same result on any server with the same value.
+    /// One key, changed by a command that can be replayed at the target: it has the same result on any server
+    /// with the same value.
     Replayable(&'a [u8]),
     /// Later commands apply to this database. `None` if its number is above 255.
     Select(Option<u8>),
@@ -35,8 +36,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
     let replayable = |at: usize| args.get(at).map_or(Change::Nothing, |key| Change::Replayable(key));
     let has = |word: &str| (1..args.len()).any(|at| is(at, word));
     match &name.to_ascii_uppercase()[..] {
-        // Redis 8 replicates `MINID ~ ID` as `MINID = OTHER`, and with these options OTHER does not trim the
-        // same entries.
+        // Redis 8 replicates `MINID ~ ID` as `MINID =` with another id, which with ACKED or DELREF does not
+        // trim the same entries. So copy the key instead of replaying the command.
         b"XADD" | b"XTRIM" if has("MINID") && has("=") && (has("ACKED") || has("DELREF")) => keys(0, 1, 1),
         b"APPEND" | b"SETRANGE" | b"SETBIT" | b"BITFIELD" | b"HSET" | b"HMSET" | b"HSETNX" | b"HDEL"
         | b"HINCRBY" | b"LPUSH" | b"RPUSH" | b"LPUSHX" | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET"
@@ -62,7 +63,7 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         b"SELECT" => Change::Select(args.first().and_then(|text| number(text))),
         b"FLUSHALL" | b"FLUSHDB" => Change::Flush,
         b"SWAPDB" => Change::Slots(vec![0..=SLOTS - 1]),
-        // This command ends an atomic slot migration at the slots' former owner.
+        // TRIMSLOTS deletes the keys of slots that an atomic slot migration has moved away from this primary.
         b"TRIMSLOTS" => slots(args.get(2..).unwrap_or_default()),
         b"SFLUSH" => slots(args),
         b"CLUSTER" if is(0, "FLUSHSLOT") => slots(&[args.get(1).copied().unwrap_or_default(); 2]),

@@ -21,9 +21,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Batches of a snapshot that are decoded ahead of the one being written.
+/// How many groups of keys are decoded from a snapshot ahead of the group that is being written to the
+/// target.
 const BATCHES_AHEAD: usize = 2;
-/// The maximum age of the last check for client writes at the target when a batch is written.
+/// While keys are being written, the target is checked for client writes at least this often.
 const USAGE_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Copier {
@@ -32,7 +33,7 @@ pub(super) struct Copier {
     /// The run ids and replication ids of the source's primaries when they were last checked.
     pub(super) source_ids: BTreeSet<String>,
     pub(super) usage: Usage,
-    /// When `usage` was last checked, and the target's runs at that time.
+    /// When the target was last checked for client writes, and the state of its primaries at that time.
     pub(super) checked: (BootInstant, Runs),
     pub(super) fetcher: Fetcher,
     pub(super) target: Target,
@@ -85,8 +86,8 @@ impl Copier {
         Ok(keys)
     }
 
-    /// Writes one batch. First checks for client writes if a check is due, because clients may switch to the
-    /// target during a long copy.
+    /// Writes `items` to the target. First checks for client writes if a check is due, because clients may
+    /// switch to the target during a long copy.
     pub(super) async fn write(&mut self, items: Vec<(Key, Option<Dump>)>) -> Result<()> {
         if self.usage.was_complete && now().since(self.checked.0) >= USAGE_CHECK_EVERY {
             self.check_usage(&Runs::new()).await?;
@@ -112,8 +113,8 @@ impl Copier {
             snapshot::split(&file, &shared.options.selection, |batch| sender.blocking_send(batch).is_ok())
         });
         while let Some(mut batch) = batches.recv().await {
-            // A deposed primary has outdated values, and no stream would correct them. Its keys are read from
-            // their owner.
+            // If the snapshot's primary no longer owns a key's slot, its value may be outdated, and no
+            // replication stream would correct it. Read such keys from their current owner.
             let layout = &self.source.layout;
             let foreign =
                 batch.items.extract_if(.., |(key, _)| layout.owner(Slot::of_key(&key.name)) != Some(primary));
@@ -125,8 +126,9 @@ impl Copier {
         reader.await.map_err(|why| Error::Refused(format!("cannot read the source's snapshot: {why}")))?
     }
 
-    /// Copies the current values of `keys`, and deletes the keys that the source no longer has. With
-    /// `have_changed`, the keys may change again, so the large ones are marked for replay.
+    /// Copies the current values of `keys`, and deletes the keys that the source no longer has.
+    /// `have_changed` means that the keys were just written and may be again, so later commands on the large
+    /// ones are replayed instead.
     pub(super) async fn copy(&mut self, mut keys: &[Key], have_changed: bool) -> Result<()> {
         while !keys.is_empty() {
             let names = Vec::from_iter(keys.iter().take(self.fetcher.batch).map(|key| (key.db, &*key.name)));
@@ -142,7 +144,8 @@ impl Copier {
         Ok(())
     }
 
-    /// Returns the next keys of a walk over the target, with their databases at the source.
+    /// Returns the next keys of a SCAN of the target, or `None` at its end. Their database numbers are
+    /// translated to those of the source.
     pub(super) async fn next_at_target(&mut self, walk: &mut Walk) -> Result<Option<Vec<Key>>> {
         let mut keys = match walk.next(&mut self.target.client).await? {
             Page::Keys(keys) => keys,

@@ -16,17 +16,19 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(20);
-/// After large keys were dumped, the pause between rounds is this many times the dump time (up to
-/// `PAUSE_MAX`), so that dumps take at most a fifth of the source's time.
+/// After large keys were dumped, the import sleeps for this many times the dump time (up to `PAUSE_MAX`)
+/// before it copies more, so that dumps take at most a fifth of the source's time.
 const PAUSE_PER_DUMP_TIME: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long a round waits for the links before it applies the changes received so far.
+/// How long the import waits for the replication streams to reach the source's current offsets before it
+/// applies the changes received so far.
 const RECEIVE_WITHIN: Duration = Duration::from_millis(100);
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
-/// With more unconfirmed keys than this, a failover of the source causes a full copy.
+/// Maximum number of keys in `Follower::unconfirmed`. Beyond that, a failover of the source causes all keys
+/// to be copied again.
 const UNCONFIRMED_MAX: usize = 1_000_000;
-/// Maximum number of rounds that shrink the backlog before a cutover. They stop early when one takes less
-/// than `QUICK_ROUND`.
+/// Maximum number of rounds of copying that reduce the outstanding changes before a cutover. They stop early
+/// when one takes less than `QUICK_ROUND`.
 const APPROACH_ROUNDS: usize = 20;
 const QUICK_ROUND: Duration = Duration::from_millis(20);
 
@@ -35,13 +37,13 @@ pub(super) struct Follower {
     /// The progress applied so far. It is written to disk with some delay.
     checkpoint: Checkpoint,
     saved: (BootInstant, Checkpoint),
-    /// Keys whose copies may be newer than the streams received so far. If a failover loses those writes, no
-    /// stream reports it.
+    /// Keys whose copied values may be newer than the replication streams received so far. A failover of the
+    /// source could lose those writes unnoticed, so these keys are then copied again.
     unconfirmed: HashSet<Key>,
     is_all_unconfirmed: bool,
     has_caught_up: bool,
-    /// Small streams with pending entries, which a cutover copies again in its pause. `None` until they have
-    /// been searched for.
+    /// Small stream keys with pending entries, whose delivery counts are not replicated. A cutover copies
+    /// them again while writers are paused. `None` until they have been searched for.
     pending_streams: Option<Vec<Key>>,
 }
 
@@ -59,7 +61,7 @@ impl Follower {
         }
     }
 
-    /// Returns the id and offset of each primary's stream.
+    /// Returns the replication id and current offset of each primary of the source.
     async fn heads(&mut self) -> Result<Vec<(String, u64)>> {
         let source = &mut self.copier.source;
         source.refresh().await?;
@@ -80,7 +82,8 @@ impl Follower {
         heads.collect::<Option<_>>().ok_or_else(|| Error::Unavailable("the source is failing over".into()))
     }
 
-    /// Waits up to `limit` for the links to reach `heads`, and returns whether they have.
+    /// Waits up to `limit` until the replication streams have been received up to the offsets in `heads`, and
+    /// returns whether they have.
     async fn await_links(&self, heads: &[(String, u64)], limit: Duration) -> bool {
         let shared = &self.copier.shared;
         let received = async {
@@ -91,12 +94,12 @@ impl Follower {
         tokio::time::timeout(limit, received).await.is_ok()
     }
 
-    /// Runs one round. Returns whether the target now has everything that the source had when the round
-    /// began.
+    /// Runs one round: waits up to `limit` for the replication streams, and applies the changes received.
+    /// Returns whether the target now has everything that the source had when the round began.
     async fn round(&mut self, limit: Duration) -> Result<bool> {
         let heads = match self.heads().await {
             Ok(heads) => Some(heads),
-            // The links decide when an unavailable source ends the import.
+            // Continue: `watch::run` ends the import if the source stays unavailable.
             Err(Error::Unavailable(_)) => None,
             Err(error) => return Err(error),
         };
@@ -135,7 +138,8 @@ impl Follower {
     }
 
     async fn apply(&mut self, work: Work) -> Result<Vec<Key>> {
-        // This may overwrite every key, so the last check is not recent enough.
+        // Bulk work may overwrite every key, so check for client writes at the target now, however recent the
+        // last check is.
         if work.is_bulk() && self.copier.usage.was_complete {
             self.check_usage().await?;
         }
@@ -153,8 +157,8 @@ impl Follower {
         self.end_if_in_use(checked).await
     }
 
-    /// Returns `outcome`. If clients use the target, first saves that in the checkpoint, so that the next run
-    /// is refused too.
+    /// Returns `outcome`. If clients have started to write to the target, first saves that fact in the state
+    /// directory, so that the next run is refused too.
     async fn end_if_in_use<T>(&mut self, outcome: Result<T>) -> Result<T> {
         if self.copier.usage.check(&self.copier.shared.options).is_err() {
             self.end().await?;
@@ -181,7 +185,8 @@ impl Follower {
             let notice = "a primary of the target was restarted, replaced or flushed, and may have lost writes; copying all keys again";
             self.copier.shared.notice(notice.into());
             self.is_all_unconfirmed = true;
-            // The commands that the lost primary executed will never be counted.
+            // Stop expecting the replayed commands in the target's write counts: a lost primary will never
+            // report them.
             self.copier.usage.replays = 0;
             let copied = self.copier.apply(Work::full_copy()).await;
             self.end_if_in_use(copied).await?;
@@ -200,7 +205,7 @@ impl Follower {
         self.save().await
     }
 
-    /// Saves the final checkpoint of a run. No command may be sent to the target afterwards.
+    /// Saves the progress for the last time in this run. No command may be sent to the target afterwards.
     pub(super) async fn end(&mut self) -> Result<()> {
         self.copier.anchors.clear();
         self.save().await
@@ -209,7 +214,8 @@ impl Follower {
     async fn save(&mut self) -> Result<()> {
         self.checkpoint.source_ids.clone_from(&self.copier.source_ids);
         self.checkpoint.usage = self.copier.usage;
-        // Update only the write counts: the next check needs the other fields unchanged to detect a loss.
+        // Update only the write counts. The other fields must keep their old values, because the next check
+        // compares them with the target to detect lost writes.
         for (node, old) in &mut self.checkpoint.target_runs {
             let counted = self.copier.checked.1.get(node).filter(|run| run.id == old.id);
             old.writes = counted.map_or(old.writes, |run| run.writes);
@@ -222,8 +228,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Runs one round, and checks the target and saves a checkpoint when due. Returns how long the round
-    /// took, or `None` if it was incomplete.
+    /// Runs one round of copying, and checks the target and saves the progress when due. Returns how long the
+    /// round took, or `None` if the target has not caught up.
     async fn step(&mut self) -> Result<Option<Duration>> {
         let began = now();
         let mut is_complete = self.round(RECEIVE_WITHIN).await?;
@@ -247,7 +253,8 @@ impl Follower {
         Ok(is_complete.then_some(took))
     }
 
-    /// Runs rounds until one is complete.
+    /// Copies changes until the target has caught up with the source. Returns how long the last round of
+    /// copying took.
     pub(super) async fn catch_up(&mut self) -> Result<Duration> {
         loop {
             let pause =
@@ -269,7 +276,7 @@ impl Follower {
         self.save().await
     }
 
-    /// Runs rounds until the next one is likely to be short.
+    /// Prepares a cutover: copies changes until few enough remain that writers need only a short pause.
     pub(super) async fn approach(&mut self) -> Result<()> {
         self.complete().await?;
         if self.pending_streams.is_none() {
@@ -293,11 +300,11 @@ impl Follower {
         Ok(())
     }
 
-    /// Copies streams again to update their delivery counts. This is not part of a round, because a refused
-    /// write in a round ends the import.
+    /// Copies stream keys again to update the delivery counts of their pending entries. This is separate from
+    /// `round`, where a refused write would end the import; here it only causes a warning.
     async fn copy_pending_streams(&mut self, keys: Vec<Key>) -> Result<()> {
         for key in &keys {
-            // The new copy includes the commands that would be replayed on the old one.
+            // Stop replaying commands on top of the old copy: the new copy will already include them.
             self.copier.anchors.remove(key);
         }
         let copied = self.copier.copy(&keys, false).await;
@@ -305,7 +312,8 @@ impl Follower {
         self.warn_if_refused(copied).await.map(drop)
     }
 
-    /// Turns a refusal that only affects delivery counts into a warning, and stops copying streams for them.
+    /// Turns a refusal during the copying of streams with pending entries into a warning and `None`, because
+    /// it only affects delivery counts. No streams are copied for that purpose afterwards.
     async fn warn_if_refused<T>(&mut self, outcome: Result<T>) -> Result<Option<T>> {
         match outcome {
             Err(Error::Refused(why)) if self.copier.usage.check(&self.copier.shared.options).is_ok() => {
@@ -320,11 +328,11 @@ impl Follower {
         }
     }
 
-    /// Pauses the source's writers and drains the backlog. Returns how long that took, or `None` if the
-    /// attempt failed or took too long and the writers resume.
+    /// Pauses the source's writers and copies the remaining changes. Returns how long that took, or `None` if
+    /// it failed or took too long and the writers resume.
     ///
-    /// The first pause expires by itself, so killing this process cannot leave the source paused before the
-    /// target is complete.
+    /// The first pause lasts only `max_pause`, and is extended to `hold` once the target is complete. So
+    /// killing this process cannot leave the source paused before that.
     pub(super) async fn cut_over(&mut self, cutover: Cutover) -> Result<Option<Duration>> {
         let (began, layout) = (now(), self.copier.source.layout.clone());
         let is_in_time = || now().since(began) < cutover.max_pause;
@@ -343,7 +351,8 @@ impl Follower {
             return Ok(None);
         }
         let held = match self.pause(cutover.hold).await {
-            // Had the first pause ended before the second began, a write could have slipped through.
+            // Check the time again: had the first CLIENT PAUSE expired before this second one began, a write
+            // could have slipped through.
             Ok(()) if is_in_time() => self.copier.target.state.finish().await.map(|()| true),
             Ok(()) | Err(Error::Unavailable(_)) => Ok(false),
             Err(error) => Err(error),
@@ -355,8 +364,8 @@ impl Follower {
     }
 
     async fn pause(&mut self, time: Duration) -> Result<()> {
-        // Redis counts whole milliseconds from a cached clock, so its pause must be a little longer than
-        // ours.
+        // Redis counts whole milliseconds from a cached clock, so ask for 2 ms more, to be sure that the
+        // pause lasts for `time`.
         let ms = (time.as_millis() + 2).to_string();
         self.copier.source.ask_primaries(&["CLIENT", "PAUSE", &ms, "WRITE"]).await.map(drop)
     }

@@ -1,4 +1,5 @@
-//! Copies function libraries. They follow the same rules of ownership and conflict as keys.
+//! Copies function libraries. As with keys, the import replaces or deletes only those that it wrote, and
+//! `--on-conflict` decides about the others.
 
 use super::target::Target;
 use super::{Conflict, Shared};

@@ -16,7 +16,8 @@ use capstan_proto::slot::Slot;
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
-/// A key is large if its payload has at least this size.
+/// A key whose DUMP payload has at least this many bytes is large: its commands are replayed instead of
+/// copying it again.
 const LARGE_BYTES: usize = 16 << 10;
 const LARGE_KEYS_MAX: usize = 100_000;
 /// Commands are not replayed on a key that expires within this time, because the key might already have
@@ -26,8 +27,8 @@ const EXPIRY_MARGIN_MS: u64 = 600_000;
 /// already have expired at the target.
 const EXPIRING_HASHES: RangeInclusive<u8> = 22..=25;
 
-/// The point at which a key was copied: the target has its value as of `offset` in `stream`, plus the
-/// commands replayed since.
+/// The point at which a large key was copied: the target has its value as of `offset` in the replication
+/// stream `stream`, plus the commands replayed since.
 pub(super) struct Anchor {
     stream: String,
     offset: u64,
@@ -52,7 +53,8 @@ impl Copier {
         }
     }
 
-    /// Sends commands to the target. A key for which that is impossible or fails is added to `changed`.
+    /// Replays the source's commands on large keys at the target. A key for which that is unsafe or fails is
+    /// added to `changed`, to be copied in full.
     pub(super) async fn replay(&mut self, mut replays: Vec<Replay>, changed: &mut HashSet<Key>) {
         let horizon = unix_ms() + EXPIRY_MARGIN_MS;
         replays.retain(|replay| {
@@ -83,7 +85,8 @@ impl Copier {
         self.shared.progress.lock().replayed += replayed;
     }
 
-    /// Copies a key whose commands the backlog keeps, and anchors it.
+    /// Copies a large key in full, and records the replication offset of the copy, so that later commands can
+    /// be replayed on it.
     pub(super) async fn copy_large(&mut self, key: &Key) -> Result<()> {
         let began = now();
         let anchored = self.dump_with_offset(key).await;

@@ -18,7 +18,7 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 
 /// A diskless transfer ends with a random mark of this length.
 const MARK_BYTES: usize = 40;
-/// A snapshot's auxiliary fields are within this many bytes of its start.
+/// A snapshot's auxiliary fields, such as `repl-stream-db`, are within this many bytes of its start.
 const HEAD_BYTES: usize = 1024;
 const FILE_BUFFER: usize = 1 << 20;
 /// The interval between acknowledgements. After a diskless transfer, the primary starts the stream at the
@@ -31,9 +31,9 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// Valkey sends a snapshot in its newer format only to a replica that states a new enough version. Redis does
 /// not know this option.
 const ANNOUNCE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
-/// Valkey's CLUSTER SETSLOT waits for every replica above version 7.2 to acknowledge it, which this link
-/// never does. So the link lowers its version once PSYNC is answered. A primary drops a replica whose command
-/// has a reply, and GETACK suppresses the reply.
+/// Lowers the version that the import has announced, once PSYNC is answered. Valkey's CLUSTER SETSLOT waits
+/// for every replica above version 7.2 to acknowledge it, which the import never does. GETACK suppresses the
+/// reply, because a primary drops a replica whose command has one.
 const LOWER_VERSION: [&str; 5] = ["REPLCONF", "version", "7.2.0", "GETACK", "*"];
 
 /// Why a link ended.
@@ -158,7 +158,8 @@ async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<O
     let file = tokio::fs::File::options().write(true).create_new(true).mode(0o600).open(path).await;
     let mut file = BufWriter::with_capacity(FILE_BUFFER, file.map_err(failed)?);
     let (mut head, mut tail) = (Vec::new(), Vec::new());
-    // Nothing follows the mark until the first acknowledgement, so it is the last thing that arrives.
+    // A diskless transfer ends with `mark`. The primary sends nothing more until it gets an acknowledgement,
+    // so it is enough to look for the mark in the last bytes received.
     while left > 0 && mark != Some(&tail[..]) {
         let bytes = reader.read_up_to(left).await?;
         file.write_all(&bytes).await.map_err(failed)?;
@@ -192,8 +193,8 @@ async fn receive(
     }
 }
 
-/// Keeps the link alive. The offset is always 0, so WAIT never counts this replica, and FAILOVER never
-/// chooses it.
+/// Sends REPLCONF ACK periodically, to keep the link alive. The offset is always 0, so WAIT never counts this
+/// replica, and FAILOVER never chooses it.
 async fn acknowledge(writer: &mut Writer) -> Result<Infallible> {
     let ack = resp::encode(&["REPLCONF", "ACK", "0"]);
     loop {

@@ -63,9 +63,9 @@ pub enum Method {
 /// What happens to a key that the target has, and that the import did not write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Conflict {
-    /// The target's key is kept.
+    /// The import stops with an error, and the target's key stays.
     Stop,
-    /// The target's key stays.
+    /// The target's key stays, and the import continues.
     Keep,
     /// The source's key replaces it.
     Replace,
@@ -100,11 +100,11 @@ pub struct Options {
     pub target: Endpoint,
     /// The keys to copy.
     pub selection: Selection,
-    /// The directory for checkpoints and snapshots.
+    /// The directory for the import's saved progress and for the source's snapshots.
     pub state: PathBuf,
     /// How keys are read.
     pub method: Method,
-    /// The rule for conflicts.
+    /// What happens to a key that the target already has, and that the import did not write.
     pub conflict: Conflict,
     /// When to end.
     pub until: Until,
@@ -127,38 +127,39 @@ pub enum Phase {
     Receiving,
     /// Copying all keys.
     Copying,
-    /// Searching for keys that were deleted at the source.
+    /// Searching the target for imported keys that the source has since deleted.
     Sweeping,
     /// Copying changes.
     Following,
 }
 
-/// Counters of this run.
+/// The counters of an import, since this process started it.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Progress {
     pub phase: Phase,
     /// Keys read from snapshots or by SCAN.
     pub read: u64,
-    /// Writes of a whole key.
+    /// The number of times that a whole key was written to the target.
     pub written: u64,
-    /// Deletions of a key.
+    /// The number of keys deleted at the target.
     pub deleted: u64,
-    /// Commands replayed on large keys.
+    /// Commands of the source that were replayed at the target, to avoid copying a large key again.
     pub replayed: u64,
     /// Keys and libraries that the target already had, and kept.
     pub kept: u64,
     /// Keys that the target cannot store.
     pub skipped: u64,
-    /// Keys of the target that release 0.2.0 may have imported, and that the import therefore reports instead
-    /// of deleting.
+    /// Keys of the target that release 0.2.0 may have imported. Its records cannot prove that, so the import
+    /// reports them instead of deleting them.
     pub unconfirmed: u64,
     /// Function libraries of the source.
     pub libraries: u64,
     /// ACL users that were copied.
     pub users: u64,
-    /// Changes in the latest round.
+    /// The number of changed keys and commands to replay that the import last took from its queue.
     pub pending: u64,
-    /// Bytes of the replication streams that were not applied when the latest round began.
+    /// Bytes of the source's replication streams that were not applied yet when that was last measured.
+    /// `None` if unknown.
     pub lag_bytes: Option<u64>,
     /// Bytes of snapshots received.
     pub snapshot_bytes: u64,
@@ -210,13 +211,14 @@ pub struct Survey {
 /// A callback that receives the import's events.
 pub type OnEvent = Box<dyn Fn(Event) + Send + Sync>;
 
-/// The state shared by the links and the rounds.
+/// The state shared by the tasks that read the source's replication streams and the task that writes to the
+/// target.
 struct Shared {
     options: Options,
     /// Whether an earlier run has written keys.
     has_resumed: bool,
     backlog: Mutex<Backlog>,
-    /// Signals that the backlog's positions have advanced.
+    /// Notified when more of a replication stream has been added to `backlog`.
     received: Notify,
     progress: Arc<Mutex<Progress>>,
     on_event: OnEvent,
@@ -285,7 +287,8 @@ impl Import {
         Ok(Self { options, source, target, survey, progress: Arc::default() })
     }
 
-    /// Rejects a checkpoint of a different import, whose keys would appear to be deleted at this source.
+    /// Fails if the progress in `saved` belongs to an import with another source, target or selection.
+    /// Resuming would delete that import's keys at the target, because this source lacks them.
     async fn check(&mut self, saved: &Checkpoint) -> Result<()> {
         let Options { source, target, selection, state, .. } = &self.options;
         let mut is_same_source = saved.source == source.address;
@@ -328,7 +331,8 @@ impl Import {
         checkpoint.selection = options.selection.clone();
         let leaves_out = [options.conflict == Conflict::Keep, options.skips_unsupported];
         if checkpoint.leaves_out.iter().zip(leaves_out).any(|(before, now)| *before && !now) {
-            // Only a new snapshot brings the keys that were left out.
+            // An earlier run left out keys that this one should copy. Forget the stream positions, because
+            // only a new snapshot brings those keys.
             checkpoint.positions.clear();
         }
         checkpoint.leaves_out = leaves_out;
@@ -364,7 +368,8 @@ impl Import {
     }
 }
 
-/// Imports by the method that the options and the source allow.
+/// Runs the import as a replica of the source, or with SCAN if the options ask for that or the source forbids
+/// replication.
 async fn transfer(
     shared: &Arc<Shared>,
     follower: &mut Follower,

@@ -12,9 +12,9 @@ use crate::values::Fetcher;
 use crate::walk::Walk;
 use std::collections::HashSet;
 
-/// Maximum streams that are copied again while the source's writers are paused.
+/// Maximum number of stream keys that a cutover copies again while the source's writers are paused.
 const IN_PAUSE_KEYS_MAX: usize = 256;
-/// Maximum bytes of those streams in all.
+/// Maximum total bytes of the stream keys that a cutover copies again while the source's writers are paused.
 const IN_PAUSE_BYTES_MAX: usize = 512 << 10;
 
 /// Returns whether a reply to XINFO GROUPS shows pending entries. An error reply is inconclusive, so it

@@ -17,7 +17,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The size of the file header in bytes: `REDIS` or `VALKEY`, and the version.
 const HEAD: usize = 9;
 
-/// Keys of a snapshot.
+/// A group of keys that were read from a snapshot, with their values.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) items: Vec<(Key, Option<Dump>)>,

@@ -22,13 +22,15 @@ const FORMAT: u32 = 2;
 /// The first bytes of `owned`. In format 1 the file has no header, and its ids have 8 bytes.
 const HEADER: &[u8] = b"capstan owned 2\n";
 const SNAPSHOT_PREFIX: &str = "snapshot-";
-/// A record of `owned` is one of these two bytes, and an [`Id`].
+/// Each record of the file `owned` is `CLAIM` (the import writes this key) or `RELEASE` (it has deleted the
+/// key), followed by an [`Id`].
 const CLAIM: u8 = b'+';
 const RELEASE: u8 = b'-';
-/// `owned` is rewritten when its number of records exceeds twice its number of keys by this much.
+/// The file `owned` is compacted when it has this many more records than twice the number of keys that it
+/// lists.
 const SLACK_RECORDS: usize = 1 << 20;
 
-/// The content of `state.json`.
+/// The saved progress of an import, from which it resumes: the content of `state.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     format: u32,
@@ -45,7 +47,8 @@ pub(super) struct Checkpoint {
     pub(super) usage: Usage,
 }
 
-/// The state of one target primary that shows whether it still has the writes that it acknowledged.
+/// A sample of one target primary. Comparing two samples shows whether it still has the writes that it
+/// acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) id: String,
@@ -61,8 +64,8 @@ pub(super) struct Run {
 impl Run {
     /// Returns whether the primary still has the writes that it had in `old`.
     ///
-    /// A slot migration also raises the epoch. A changed epoch with an unchanged number of slots means a
-    /// failover and a failback.
+    /// A changed config epoch with the same number of slots means a failover and a failback, which may have
+    /// lost writes. With a different number of slots, it is attributed to a slot migration.
     pub(super) fn continues(&self, old: &Self) -> bool {
         self.id == old.id
             && self.flushes == old.flushes
@@ -70,14 +73,14 @@ impl Run {
     }
 }
 
-/// The run of each target primary, by address.
+/// A `Run` sample of each target primary, by address.
 pub(super) type Runs = BTreeMap<String, Run>;
 
 pub(super) struct State {
     dir: PathBuf,
     owned: HashSet<Id>,
-    /// The content of an `owned` of format 1, until `upgrade.rs` has converted it. Nothing may be claimed
-    /// before that.
+    /// The key hashes from a file `owned` of format 1, until `upgrade.rs` has converted it. `claim` must not
+    /// be called before that.
     old_hashes: Option<Arc<HashSet<u64>>>,
     journal: tokio::fs::File,
     records: usize,
@@ -144,11 +147,12 @@ async fn rewrite(path: &Path, ids: &HashSet<Id>) -> Result<tokio::fs::File> {
     replace(path, &content).await
 }
 
-/// Returns the ids that `records` leave claimed, or `None` if they are damaged. An id has `N` bytes.
+/// Replays the `records` of the file `owned`, and returns the ids that the import owns at the end, or `None`
+/// if the records are damaged. An id has `N` bytes.
 fn claimed<const N: usize, T: Eq + Hash>(records: &[u8], id: fn([u8; N]) -> T) -> Option<HashSet<T>> {
     let mut ids = HashSet::new();
-    // A kill can truncate the last record, and a power failure can leave zeros. In neither case is a key
-    // claimed wrongly.
+    // A kill can truncate the last record, and a power failure can leave zeros. Both are ignored, so neither
+    // makes the import own a key wrongly.
     for record in records.chunks_exact(N + 1) {
         let id = id(*record.last_chunk()?);
         match record[0] {
@@ -186,7 +190,7 @@ fn prepare(dir: &Path) -> Result<std::fs::File> {
 }
 
 impl State {
-    /// Opens the directory, and returns the checkpoint of an earlier run.
+    /// Opens the state directory, and returns the progress that an earlier run saved there, if any.
     pub(super) async fn open(dir: &Path) -> Result<(Self, Option<Checkpoint>)> {
         let own = dir.to_owned();
         let lock = tokio::task::spawn_blocking(move || prepare(&own))
@@ -225,12 +229,13 @@ impl State {
         Ok((Self { dir, owned, old_hashes, journal, records, _lock: lock }, checkpoint))
     }
 
-    /// Returns the hashes of a directory of format 1 that has not been converted.
+    /// Returns the hashes of the imported keys if the state directory has format 1 and has not been converted
+    /// yet.
     pub(super) fn old_hashes(&self) -> Option<Arc<HashSet<u64>>> {
         self.old_hashes.clone()
     }
 
-    /// Completes the conversion from format 1.
+    /// Completes the conversion from format 1: replaces the recorded hashes with the ids in `owned`.
     pub(super) async fn replace_old_hashes(&mut self, owned: HashSet<Id>) -> Result<()> {
         self.journal = rewrite(&self.dir.join("owned"), &owned).await?;
         (self.records, self.owned, self.old_hashes) = (owned.len(), owned, None);
@@ -243,7 +248,8 @@ impl State {
         keys.ok_or_else(|| failed("read", &path, &"a line is malformed; correct it or remove it"))
     }
 
-    /// Replaces the file of unconfirmed keys, or deletes it if there are none.
+    /// Replaces the file that lists the keys that release 0.2.0 may have imported, or deletes it if there are
+    /// none.
     pub(super) async fn store_unconfirmed(&self, keys: &Unconfirmed, selection: &Selection) -> Result<()> {
         let path = self.dir.join(unconfirmed::FILE);
         if keys.is_empty() {
@@ -253,7 +259,8 @@ impl State {
             };
         }
         replace(&path, unconfirmed::encode(keys, selection).as_bytes()).await?;
-        // The new name must be durable before the old hashes are replaced.
+        // Sync the directory, so that this file is durable before `replace_old_hashes` discards the hashes
+        // from which it was computed.
         let synced = async { tokio::fs::File::open(&self.dir).await?.sync_all().await };
         synced.await.map_err(|why| failed("write", &self.dir, &why))
     }
@@ -287,7 +294,8 @@ impl State {
         written.and(self.journal.flush().await).map_err(|why| failed("write", &self.dir.join("owned"), &why))
     }
 
-    /// Stores a checkpoint, after syncing the claims that it depends on.
+    /// Saves the import's progress. First syncs the file `owned`, so that the progress never covers keys that
+    /// are not recorded as imported.
     pub(super) async fn save(&mut self, checkpoint: &Checkpoint) -> Result<()> {
         let path = self.dir.join("owned");
         if self.records > 2 * self.owned.len() + SLACK_RECORDS {
@@ -300,7 +308,8 @@ impl State {
         replace(&path, &text.map_err(|why| failed("write", &path, &why))?).await.map(drop)
     }
 
-    /// Marks the cutover. Writers are waiting, so there is no fsync.
+    /// Records that the cutover is done, so that the import refuses to run again. There is no fsync, because
+    /// the source's writers are waiting.
     pub(super) async fn finish(&self) -> Result<()> {
         let path = self.dir.join("finished");
         tokio::fs::write(&path, "").await.map_err(|why| failed("write", &path, &why))

@@ -10,10 +10,11 @@ use crate::{Error, Result, resp};
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
-/// Returns the ids that a server shares with its predecessors and successors. A restart without a snapshot
-/// changes all of them.
+/// Returns the replication ids and run id in a server's `info`, by which it is recognized after a failover or
+/// a restart. A restart without a snapshot changes all of them.
 fn lineage(address: &str, info: &str) -> Vec<String> {
-    // A replica keeps its run id when its primary restarts empty.
+    // Ignore a replica's run id: it stays the same when the replica's primary restarts empty, and so would
+    // hide the loss.
     let run_id = (resp::field(info, "role") != Some("slave")).then_some("run_id");
     let names = ["master_replid", "master_replid2"].into_iter().chain(run_id);
     let ids = names.filter_map(|name| resp::field(info, name)).filter(|id| !id.trim_matches('0').is_empty());
@@ -50,7 +51,7 @@ impl Copier {
         Ok(())
     }
 
-    /// Returns the next imported keys of a walk over the target, each with whether the source has it.
+    /// Returns the next imported keys of a SCAN of the target, each with whether the source has it.
     async fn next_imported(&mut self, walk: &mut Walk) -> Result<Option<Vec<(Key, bool)>>> {
         let Some(mut keys) = self.next_at_target(walk).await? else { return Ok(None) };
         keys.retain(|key| self.target.owns(key));
@@ -58,8 +59,8 @@ impl Copier {
         Ok(Some(keys.into_iter().zip(exist).collect()))
     }
 
-    /// Fails if a source primary is new to the import and lacks most of its imported keys, because the target
-    /// may have their last copy.
+    /// Fails if a source primary has none of the known run ids or replication ids, and lacks most of the keys
+    /// imported from its slots. It has probably lost them, and the target may have their last copy.
     pub(super) async fn check_source(&mut self) -> Result<()> {
         let lineages = self.lineages_with_retry().await?;
         let mut counts = self.new_primaries(&lineages);
@@ -77,7 +78,8 @@ impl Copier {
     /// Like [`Self::check_source`], but for keys that were looked up earlier. `keys` has the slot of each,
     /// and whether the source had it.
     ///
-    /// The source may have restarted since that lookup, so a new primary stays new for the next check.
+    /// The source may have restarted since that lookup, so the ids of an unknown primary are not recorded,
+    /// and the next check examines it again.
     pub(super) async fn check_source_with(&mut self, keys: impl Iterator<Item = (Slot, bool)>) -> Result<()> {
         let lineages = self.lineages_with_retry().await?;
         let mut counts = self.new_primaries(&lineages);

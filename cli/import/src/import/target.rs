@@ -13,7 +13,8 @@ use crate::{Error, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Maximum number of kept keys, and of skipped keys, that get their own notice.
+/// Maximum number of keys that are named in a notice, counted separately for conflicts where the target's key
+/// stays and for unsupported values.
 const NAMED_MAX: u64 = 10;
 /// Commands that remove imported keys or libraries at the target without naming them.
 const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function|flush"];
@@ -21,7 +22,7 @@ const FLUSHES: [&str; 5] = ["flushall", "flushdb", "sflush", "swapdb", "function
 pub(super) struct Target {
     pub(super) client: Client,
     pub(super) state: State,
-    /// Keys that release 0.2.0 may have written. The import does not own them.
+    /// Keys that release 0.2.0 may have imported. That is unproven, so the import does not delete them.
     pub(super) unconfirmed: Unconfirmed,
     shared: Arc<Shared>,
     /// Keys that were left out, so that each is counted once.
@@ -121,8 +122,8 @@ impl Target {
         Request::new(self.shared.options.selection.target_db(key.db), &key.name, command)
     }
 
-    /// Checks whether the keys that the import does not own exist at the target, and applies the conflict
-    /// rule to them.
+    /// Checks whether the keys that the import has not written exist at the target, and applies
+    /// `--on-conflict` to those that do.
     ///
     /// RESTORE without REPLACE is not enough: after a lost reply, BUSYKEY does not show whether the import
     /// wrote the key.
@@ -155,7 +156,8 @@ impl Target {
         Ok(())
     }
 
-    /// Stops the import, or records that the target keeps its own key or library.
+    /// Handles a key or library that the target already has and that the import did not write. Fails with
+    /// `Conflict::Stop`, and otherwise counts it as kept.
     pub(super) fn conflict(&mut self, id: Id, what: &str) -> Result<()> {
         if self.shared.options.conflict == Conflict::Stop {
             return Err(Error::Refused(format!(
@@ -173,7 +175,8 @@ impl Target {
         Ok(())
     }
 
-    /// Stops the import, or records that a value of an unknown type is left out.
+    /// Handles the target's error reply for `key`. Fails, unless the value is unsupported and
+    /// `--skip-unsupported` is set; then counts the key as skipped.
     fn refused(&mut self, key: &Key, why: &str) -> Result<()> {
         let is_unsupported = why.contains("Bad data format") || why.contains("DUMP payload version");
         if !(is_unsupported && self.shared.options.skips_unsupported) {

@@ -1,9 +1,9 @@
-//! Keys of the target that match a hash of a format 1 state directory, and that the import cannot prove to be
-//! its own.
+//! Keys of the target that release 0.2.0 may have imported. Its state directory (format 1) records only
+//! hashes that can collide, so a match is no proof.
 //!
-//! The import never deletes them. They stay in the file `unconfirmed`, and each run reports them, until they
-//! are gone from the target or the import has written them. A cutover is refused while the list has keys that
-//! the source has probably deleted.
+//! The import never deletes these keys. They stay in the file `unconfirmed`, and each run reports them, until
+//! they are gone from the target or the import has written them. A cutover is refused while the list has keys
+//! that the source has probably deleted.
 
 use super::Shared;
 use super::target::Target;
@@ -18,20 +18,22 @@ pub(super) const FILE: &str = "unconfirmed";
 const NAMED_MAX: usize = 1000;
 const EXISTS_BATCH_KEYS: usize = 1024;
 
-/// Why a key is unconfirmed.
+/// Why it is uncertain whether release 0.2.0 imported a key of the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Doubt {
-    /// The source lacks the key, but nothing suggests another owner. The import claims the key if it
-    /// reappears at the source.
+    /// The source lacks the key, and nothing suggests that another client wrote it. The import overwrites the
+    /// key if it reappears at the source.
     Gone,
     /// The source lacks the key, and another writer uses its database too. The key counts as a conflict if it
     /// reappears at the source.
     Missing,
-    /// The hash may be that of a key in another database. The key counts as a conflict if the source has it.
+    /// The recorded hash that this key matches may belong to a key in another database. The key counts as a
+    /// conflict if the source has it.
     Ambiguous,
 }
 
-/// The unconfirmed keys, each with its database at the source.
+/// The keys of the target that release 0.2.0 may have imported, each with the reason for the doubt. Database
+/// numbers are those of the source.
 pub(super) type Unconfirmed = BTreeMap<Key, Doubt>;
 
 /// Quotes a name as redis-cli reads it. Bytes other than printable ASCII become `\xNN`, as do quotes and
@@ -60,7 +62,8 @@ fn unquoted(text: &str) -> Option<Vec<u8>> {
     Some(name)
 }
 
-/// Returns the content of the file. It names the databases of the target, where the operator finds the keys.
+/// Returns the content of the file `unconfirmed`. It uses the target's database numbers, because that is
+/// where the operator finds the keys.
 pub(super) fn encode(keys: &Unconfirmed, selection: &Selection) -> String {
     let mut text = String::new();
     for (key, doubt) in keys {
@@ -74,7 +77,7 @@ pub(super) fn encode(keys: &Unconfirmed, selection: &Selection) -> String {
     text
 }
 
-/// Parses the content of the file, or returns `None` if it is damaged.
+/// Parses the content of the file `unconfirmed`, or returns `None` if it is damaged.
 pub(super) fn decode(bytes: &[u8], selection: &Selection) -> Option<Unconfirmed> {
     let backward = selection.reversed();
     let entry = |line: &str| {
@@ -91,8 +94,8 @@ pub(super) fn decode(bytes: &[u8], selection: &Selection) -> Option<Unconfirmed>
     std::str::from_utf8(bytes).ok()?.lines().filter(|line| !line.is_empty()).map(entry).collect()
 }
 
-/// Removes the keys that the import now owns or the target no longer has from the list, and reports the
-/// others.
+/// Updates the list of keys that release 0.2.0 may have imported: removes those that the import has since
+/// written or that the target no longer has, and reports the others.
 pub(super) async fn review(shared: &Shared, target: &mut Target) -> Result<()> {
     let selection = &shared.options.selection;
     let mut listed = Vec::from_iter(target.state.load_unconfirmed(selection).await?);

@@ -26,7 +26,7 @@ fn old_hash(key: &Key) -> u64 {
     xxh3_64_with_seed(&key.name, key.db.into())
 }
 
-/// What the source has under the name of a key of the target.
+/// How the source's key of the same name compares with a key of the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AtSource {
     SameValue,
@@ -34,12 +34,13 @@ enum AtSource {
     Nothing,
 }
 
-/// Evidence about the origin of the target's keys. Databases are identified by their numbers at the source.
+/// Evidence about which keys of the target release 0.2.0 imported. Databases are identified by their numbers
+/// at the source.
 #[derive(Default)]
 struct Evidence {
-    /// By database, the recorded hashes that its keys match.
+    /// For each database, the hashes recorded in the old state directory that its keys match.
     matched: BTreeMap<u8, HashSet<u64>>,
-    /// Databases with a key that matches no recorded hash. Someone else writes to them.
+    /// Databases with a key that matches no recorded hash, which shows that another client writes to them.
     shared: BTreeSet<u8>,
     /// Databases with a key for which [`Self::is_copy`] holds. The import has written to them.
     imported: BTreeSet<u8>,
@@ -52,22 +53,24 @@ impl Evidence {
         self.matched.iter().filter(move |(db, hashes)| **db != own && hashes.contains(&hash)).map(|it| *it.0)
     }
 
-    /// Returns whether a matching key is a copy of the source's. An equal value may be chance if the key has
-    /// a rival.
+    /// Returns whether a key that matches a recorded hash is a copy of the source's. The values must be
+    /// equal. That could be chance, and is not enough, if another client writes to its database and a key in
+    /// another database has the same hash.
     fn is_copy(&self, key: &Key, at_source: AtSource) -> bool {
         at_source == AtSource::SameValue
             && (!self.shared.contains(&key.db) || self.rivals(key).next().is_none())
     }
 
-    /// Classifies a matching key that failed [`Self::is_copy`]; `imported` must be complete.
-    /// Returns `None` if the import may claim the key.
+    /// Classifies a key that matches a recorded hash but failed [`Self::is_copy`]. `imported` must be
+    /// complete. Returns `None` if the key may be treated as imported.
     fn doubt(&self, key: &Key, at_source: AtSource) -> Option<Doubt> {
         let is_imported = self.imported.contains(&key.db);
         let explains_the_hash = match self.rivals(key).next() {
             None => is_imported || !self.shared.contains(&key.db),
             Some(_) => is_imported && !self.rivals(key).any(|db| self.imported.contains(&db)),
         };
-        // The recorded key may have been in another imported database, and have expired there.
+        // If another client writes to this database, the key may be its own: the hash may be that of a key
+        // that was imported into another database and has expired there.
         let may_be_foreign = self.shared.contains(&key.db) && self.imported.iter().any(|db| *db != key.db);
         match (explains_the_hash, at_source) {
             (false, _) => Some(Doubt::Ambiguous),
@@ -114,8 +117,8 @@ impl Copier {
             }
         }
         let (mut owned, mut undecided) = (HashSet::new(), BTreeMap::new());
-        // By hash, so that foreign keys do not count as lost: a hash is present if the source has any key
-        // that matches it.
+        // Whether the source still has each recorded key, for the check that it has not lost its data. This
+        // is tracked by hash, so that another client's key with a colliding hash does not count as lost.
         let mut presence = HashMap::new();
         let (mut fetcher, mut walk) =
             (Fetcher::new(&mut self.target.client).await?, Walk::new(selection.reversed()));
@@ -175,8 +178,8 @@ impl Copier {
         Ok(found)
     }
 
-    /// Returns the libraries and users that both sides have, and whose recorded hash nothing else at the
-    /// target matches.
+    /// Returns the function libraries and ACL users that count as imported: both sides have them, and nothing
+    /// else at the target matches their recorded hash.
     async fn own_libraries_and_users(
         &mut self,
         hashes: &HashSet<u64>,

@@ -45,17 +45,19 @@ impl WriteCommands {
     }
 }
 
-/// Tracks whether clients write to the target. It is part of the checkpoint.
+/// Tracks whether clients write to the target. It is saved with the import's progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Usage {
-    /// Whether the target has been complete at least once. Clients are assumed not to switch before that.
+    /// Whether the target has caught up with the source at least once. Clients are assumed not to switch to
+    /// it before that.
     pub(super) was_complete: bool,
-    /// The number of commands replayed on large keys that no check has seen yet. INFO does not distinguish
-    /// them from client writes.
+    /// The number of commands that the import has replayed on large keys and has not yet seen in the target's
+    /// write counts. They are subtracted, because INFO does not distinguish them from client writes.
     pub(super) replays: u64,
-    /// Whether the run that stored this value may have replayed more commands afterwards.
+    /// Whether the run that saved this value may have replayed more commands afterwards. If so, the next run
+    /// cannot attribute higher write counts to clients.
     pub(super) may_replay: bool,
-    /// Clients may have written since the target was complete.
+    /// Whether clients may have written to the target since it first caught up.
     is_in_use: bool,
 }
 
@@ -70,8 +72,9 @@ impl Usage {
         self.replays = self.replays.saturating_sub(writes);
     }
 
-    /// Initializes the state for a new run. `has_lost` means that a primary may have lost writes since the
-    /// last run, and therefore their count too.
+    /// Initializes the state when an import resumes. `has_lost` means that a target primary may have lost
+    /// writes since the last run. Its write counts then prove nothing, so a target that had caught up is
+    /// assumed to be in use.
     pub(super) fn resume(&mut self, [before, now]: [&Runs; 2], target_keys: u64, has_lost: bool) {
         if !self.may_replay {
             self.observe(before, now);

@@ -16,17 +16,19 @@ use std::collections::{BTreeMap, HashMap};
 const DEFAULT: &[u8] = b"default";
 /// The error text for a rule that names a command or category that the server lacks.
 const UNKNOWN: &str = "Unknown command or category";
-/// A run of at least this many hexadecimal digits may be part of a password hash.
+/// In error messages, a sequence of at least this many hexadecimal digits is hidden, because it may be part
+/// of a password hash.
 const HASH_DIGITS_MIN: usize = 16;
 
-/// A rule outside of parentheses, or the rules of one selector.
+/// An element of an ACL user's definition: a single rule, or a selector, which is several rules in
+/// parentheses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Rule {
     Plain(Vec<u8>),
     Selector(Vec<Vec<u8>>),
 }
 
-/// The rules of each user, by name.
+/// The rules of each ACL user, by name.
 type Users = BTreeMap<Vec<u8>, Vec<Rule>>;
 
 impl Rule {
@@ -57,11 +59,12 @@ fn parse(line: &[u8]) -> Option<(Vec<u8>, Vec<Rule>)> {
         if let (None, [b'(', rest @ ..]) = (&open, word) {
             (open, word) = (Some(Vec::new()), rest);
         }
-        // A pattern may end in a parenthesis, but is never a selector's last rule.
+        // Only a command rule can close a selector. A key or channel pattern may end in a parenthesis too,
+        // but is never a selector's last rule.
         let closes = open.is_some() && matches!(word, [b'+' | b'-', .., b')']);
         let word = word[..word.len() - usize::from(closes)].to_vec();
         match (&mut open, &word[..]) {
-            // A Valkey rule that always applies in Capstan anyway.
+            // Drop Valkey's `alldbs`: Capstan's ACL users always have access to all databases.
             (_, b"alldbs") => {}
             (Some(selector), _) => selector.push(word),
             (None, [b'#', ..]) => hashes.push(word),
@@ -93,7 +96,7 @@ fn without_hashes(text: &str) -> String {
     hidden.collect()
 }
 
-/// Returns the users of one node.
+/// Returns the ACL users of one node.
 pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     let label = client.label(node);
     let reply =
@@ -102,7 +105,7 @@ pub(super) async fn list(client: &mut Client, node: &str) -> Result<Users> {
     users.ok_or_else(|| Error::Refused(format!("{label} lists its users in an unknown form")))
 }
 
-/// Returns the users of each primary.
+/// Returns the ACL users of each primary.
 async fn lists(source: &mut Client) -> Result<Vec<Users>> {
     let mut all = Vec::new();
     for node in source.layout.serving() {
@@ -111,7 +114,8 @@ async fn lists(source: &mut Client) -> Result<Vec<Users>> {
     Ok(all)
 }
 
-/// Gives the target the users on which the source's primaries agree. Fails only if a side stays unavailable.
+/// Copies the ACL users on which the source's primaries agree to the target. Fails only if a side stays
+/// unavailable.
 pub(super) async fn copy(shared: &Shared, source: &mut Client, target: &mut Target) -> Result<()> {
     let mut retries = Retries::default();
     loop {
@@ -145,7 +149,8 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns a node of the target. One is enough, because a cluster's users are the same on all its nodes.
+    /// Returns a node of the target. One is enough, because a cluster's ACL users are the same on all its
+    /// nodes.
     fn node(&self) -> String {
         self.target.client.layout.serving().into_iter().next().unwrap_or_default()
     }
@@ -200,7 +205,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes a user to the target, and returns whether the target accepted it.
+    /// Writes an ACL user to the target, and returns whether the target accepted it.
     async fn write(&mut self, name: &[u8], rules: &[Rule], is_present: bool) -> Result<bool> {
         let id = Id::of_user(name);
         if !self.target.state.owns(id) {
@@ -235,7 +240,8 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// Replaces a user in one step. An error reply is returned unless it is transient.
+    /// Replaces all rules of an ACL user with one ACL SETUSER. A transient error reply becomes `Err`; any
+    /// other reply is returned.
     async fn set(&mut self, name: &[u8], arguments: Vec<Vec<u8>>) -> Result<Reply> {
         let mut words: Vec<&[u8]> = vec![b"ACL", b"SETUSER", name, b"reset"];
         words.extend(arguments.iter().map(Vec::as_slice).filter(|word| !word.is_empty()));
@@ -244,8 +250,8 @@ impl Writer<'_> {
         unless_transient(reply, "ACL SETUSER", "the target")
     }
 
-    /// Returns the rule words whose command or category the target reports as unknown. Dropping any other
-    /// word could widen the user's permissions.
+    /// Returns the rule words whose command or category the target reports as unknown. Only these may be
+    /// omitted: dropping any other word could widen the ACL user's permissions.
     async fn unknown(&mut self, name: &[u8], rules: &[Rule]) -> Result<Vec<Vec<u8>>> {
         let mut unknown = Vec::new();
         for word in

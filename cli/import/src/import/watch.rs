@@ -1,4 +1,4 @@
-//! Keeps one link to every primary of the source, through failovers and resharding.
+//! Keeps one replication link to every primary of the source, through failovers and resharding.
 
 use super::Shared;
 use super::link::{self, LinkError};
@@ -22,7 +22,8 @@ impl<T> Drop for Task<T> {
     }
 }
 
-/// Runs until a primary refuses replication, or has been unavailable for the timeout.
+/// Keeps a replication link to every primary of the source. Returns when one refuses replication or fails
+/// permanently, or has been unavailable for the timeout.
 pub(super) async fn run(shared: Arc<Shared>, mut source: Client) -> LinkError {
     let mut links: BTreeMap<String, Task<Result<Infallible, LinkError>>> = BTreeMap::new();
     let mut failing: BTreeMap<String, BootInstant> = BTreeMap::new();

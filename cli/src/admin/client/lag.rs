@@ -36,7 +36,7 @@ impl Client {
                 latest = Some(reply);
             }
         };
-        // After the limit or an error, the last known lags stand.
+        // After a timeout or an error, `group` keeps the last lags that were seen.
         let _ = tokio::time::timeout(CATCH_UP_LIMIT, poll).await;
     }
 }
@@ -62,7 +62,8 @@ fn update_lag(group: &mut v1::MembersReply, latest: &v1::MembersReply, target: u
         };
         member.applied = now.applied;
         member.lag = if last_index.saturating_sub(now.lag) >= target { 0 } else { now.lag };
-        // A stalled disk is reported as such, and is not worth the wait.
+        // Do not wait for a server with a stalled disk: it will not catch up, and the stall is reported
+        // separately.
         if member.lag > 0 && now.disk_hangs_ms < DISK_STALL_MS {
             followers = Followers::Lagging;
         }

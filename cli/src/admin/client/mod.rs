@@ -99,7 +99,7 @@ pub(crate) struct Client {
 const _: () = assert!(CALL_TIMEOUT_MIN.as_millis() > DIAL_LIMIT.as_millis());
 
 type Admin = AdminClient<InterceptedService<Channel, Bearer>>;
-/// A function that makes one call. It is invoked again for every attempt.
+/// A function that makes one gRPC call. It is invoked again for every retry.
 type Call<T> = dyn Fn(Admin) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync;
 
 impl Client {
@@ -226,8 +226,8 @@ impl Client {
         self.change(request, &call).await
     }
 
-    /// Requests permission for a rolling restart, or makes a process execute the binary that is now at its
-    /// path.
+    /// Asks the meta group whether a process may restart now in a rolling restart, or makes the process
+    /// execute the binary that is now at its path.
     pub(crate) async fn renew(&mut self, message: v1::RenewRequest) -> Result<v1::RenewReply, AskError> {
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let message = message.clone();
@@ -379,8 +379,8 @@ pub(super) fn connect(ask: &AdminOptions) -> Result<Client, Ended> {
 /// cluster secret.
 pub(super) async fn connect_with_secret(ask: &AdminOptions) -> Result<Client, Ended> {
     let mut client = connect_as(ask, Login::for_peer_ports(ask)?)?;
-    // Only the servers know whether they have a secret. Any other error is left to the subcommand's own first
-    // request.
+    // Without a secret, send a probe: only the servers know whether they require one. Any other error is left
+    // to the subcommand's own first request.
     if !client.login.has_secret() {
         let call = |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.members(v1::MembersRequest {}).await })

@@ -57,7 +57,8 @@ async fn create(
     json: bool,
 ) -> Result<Ended, Ended> {
     let token = Token::draw(&RealRandom);
-    // Write the file first, so that a full disk or a lost reply cannot lose a token that is already valid.
+    // Write the token's file before the meta group accepts the token. Otherwise a full disk or a lost reply
+    // could leave a valid token of which no copy exists.
     if let Some(path) = file {
         write_new(path, &token).map_err(|why| Ended::refused(format!("{}: {why}", path.display())))?;
     }

@@ -26,7 +26,7 @@ struct DrainReport {
     nodes: Vec<String>,
     /// `true` if the nodes are drained, `false` if they may be promoted again.
     drained: bool,
-    /// The shards whose primary is currently one of the nodes.
+    /// The numbers of the shards whose primary is currently one of `nodes`.
     leads: Vec<u32>,
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
     if given.is_some() && nodes.len() > 1 {
         return Err(Ended::usage("--request-id applies to one node, but this host has several"));
     }
-    // Mark all nodes before waiting, so that none fails over to another node on the same host.
+    // Mark all nodes as drained before waiting, so that none fails over to another node on the same host.
     for node in &nodes {
         let drain = v1::DrainVerb { node: node.0.to_vec().into(), end: args.end };
         change::ask(&mut client, given, Verb::Drain(drain)).await?;

@@ -38,7 +38,8 @@ struct FailoverReport {
     old_primary: String,
     /// How long the old primary's clients were paused, or `None` if it did not report that.
     hold_us: Option<u64>,
-    /// The time from the reply to the request until the promotion was observed.
+    /// The time from when the meta group accepted the failover request until this subcommand saw the
+    /// promotion.
     took_ms: u64,
 }
 
@@ -123,8 +124,8 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     Ok(Ended::Success)
 }
 
-/// Describes, for a dry run, which nodes could be promoted now. Which of them has the most data is known only
-/// during the failover.
+/// Describes, for a dry run, which nodes could be promoted now. It may name several, because only the
+/// failover itself finds out which has the most data.
 fn preview(view: &View, shard: &ShardRow, to: Option<NodeId>, args: &FailoverArgs) -> Result<String, String> {
     let members = shard.replicas.iter().chain([&shard.primary]).filter_map(|id| view.topology.nodes.get(id));
     let meant = members.filter(|row| match row.id == shard.primary {

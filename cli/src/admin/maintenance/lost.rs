@@ -17,8 +17,8 @@ use std::time::Duration;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The meta group's rejection code while the node may still hold a lease.
 const MUST_WAIT: &str = "MUSTWAIT";
-/// Returns the longest wait: one lease, the grace period of a meta leader elected meanwhile, and time for an
-/// election.
+/// Returns how long to keep retrying while the node may still hold a lease of `ttl_ms`. It allows for that
+/// lease, an election, and a second lease for which a new meta leader waits.
 const fn wait_at_most(ttl_ms: u64) -> Duration {
     Duration::from_millis(ttl_ms * 2 + 10_000)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// How often to check for the new leader after a leadership transfer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Enough polls for a newly elected leader to reach its quorum.
+/// Maximum number of polls after a leadership transfer, enough for the new leader to reach its quorum.
 const POLLS_MAX: u32 = 40;
 
 #[derive(Serialize)]

@@ -12,7 +12,7 @@ use capstan_proto::rpc::v1::finished_request::Outcome;
 
 pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    // A failed lookup is not a refusal, so it must not exit with code 1.
+    // Exit code 1 would mean that the request was refused, but a failed lookup leaves its outcome unknown.
     let lookup_failed = |error: AskError| Ended::Failure {
         code: Code::Unknown,
         message: format!("the outcome of request {} cannot be looked up now: {error}", args.request_id),

@@ -20,7 +20,7 @@ struct SettingEntry {
     default: String,
     /// `ms`, `s`, `bytes`, or empty.
     unit: &'static str,
-    /// Whether the value was set explicitly instead of being the default.
+    /// Whether the setting has been changed from its default.
     set: bool,
     about: String,
 }
@@ -135,7 +135,7 @@ fn no_effect(name: &str) -> Option<String> {
     Some(format!("{} has no effect in this version", row.name))
 }
 
-/// Returns all cluster settings. Settings known only to a later version come last, with their raw stored
+/// Returns all cluster settings. Settings known only to a later release come last, with their raw stored
 /// values.
 fn rows(view: &View) -> Vec<SettingEntry> {
     let stored = &view.topology.settings;

@@ -134,8 +134,8 @@ fn row(event: v1::HistoryEvent) -> EventEntry {
     }
 }
 
-/// Returns how an event's author logged in, and the author's name. Servers use the secret too, and are
-/// recognized by their names.
+/// Returns the kind of an event's author (token, certificate, secret or server), and the author's name.
+/// Servers log in with the cluster secret as people may, so they are told apart by their names.
 fn author(who: &str) -> (&'static str, &str) {
     let is_server =
         who == "planner" || ["node ", "supervisor of ", "meta "].iter().any(|it| who.starts_with(it));
@@ -157,8 +157,8 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
     vec![index, output::time(event.time_ms), who_in_text(view, event), what]
 }
 
-/// Formats an event's author. `secret:` marks a name that a holder of the cluster secret chose, and that
-/// looks like another kind of author.
+/// Formats an event's author. A caller with the cluster secret may claim any name. If that name imitates a
+/// token or certificate, the history stores it with the prefix `secret:`, and it is shown as self-declared.
 pub(super) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
     match event.who.strip_prefix("secret:") {
         Some(name) => format!("\"{}\" (self-declared)", names::replace_ids(view, name)),

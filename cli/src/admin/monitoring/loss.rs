@@ -14,7 +14,7 @@ pub(super) struct LossEntry {
     until: Option<String>,
     until_ms: Option<u64>,
     after_position: Option<String>,
-    /// The fields above as one sentence.
+    /// A sentence that says which acknowledged writes may have been lost.
     pub(super) summary: String,
 }
 

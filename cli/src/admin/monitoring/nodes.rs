@@ -16,7 +16,7 @@ struct NodeEntry {
     shard: Option<u32>,
     incarnation: u64,
     dead: bool,
-    /// Whether it holds a complete copy of its shard.
+    /// Whether the node is in sync.
     whole: bool,
     /// Whether an operator has drained the node, which keeps it from being promoted.
     drained: bool,
@@ -106,7 +106,8 @@ fn state(row: &NodeEntry) -> String {
     }
 }
 
-/// Formats a node's memory. The node counts it in steps, so a few small keys are reported as 0 bytes.
+/// Formats a node's memory use. Anything below 1 MiB is shown as one value, because the node measures
+/// coarsely and reports a few small keys as 0 bytes.
 fn memory(bytes: u64) -> String {
     const SMALL_BYTES: u64 = 1 << 20;
     if bytes < SMALL_BYTES { format!("<{}", output::bytes(SMALL_BYTES)) } else { output::bytes(bytes) }

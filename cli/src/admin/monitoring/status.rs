@@ -52,8 +52,8 @@ impl Nodes {
         }
     }
 
-    /// Formats the counts. Serving is counted among primaries only, so that replicas do not look like failed
-    /// nodes.
+    /// Formats the node counts as one line. Serving nodes are shown as a fraction of the primaries, not of
+    /// all nodes, so that replicas do not look like failures.
     fn line(&self) -> String {
         let Self { total, primaries, serving, replicas, unassigned } = self;
         format!(
@@ -85,7 +85,7 @@ pub(super) struct StatusReport {
     slots: Slots,
     migrations: Vec<MigrationProgress>,
     feature_level: levels::FeatureLevel,
-    /// The strict-mode summary. Programs get these facts from `shards --json`.
+    /// The strict-mode summary for text output. JSON omits it, because `shards --json` has the same facts.
     #[serde(skip)]
     safety: Option<String>,
     #[serde(serialize_with = "as_lines")]
@@ -101,7 +101,8 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
 
     let report = loop {
         let report = fetch(&mut client).await?;
-        // `--check` needs a definite answer, so poll until there is one.
+        // `--check` needs a definite answer, so poll until the primaries have reported to the new meta
+        // leader.
         if report.state != ASKING || !args.check {
             break report;
         }

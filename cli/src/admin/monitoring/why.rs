@@ -112,7 +112,7 @@ struct Cause {
     /// For a promotion, whether acknowledged writes may have been lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     writes: Option<String>,
-    /// The structured form of `writes`.
+    /// For a promotion, the possible loss of acknowledged writes as separate JSON fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<LossEntry>,
     /// The stored event, from which the text output is made.
@@ -124,9 +124,9 @@ struct Cause {
 struct Explanation {
     /// A description of the subject's current state.
     now: String,
-    /// The newest decision first.
+    /// The history events that led to the current state, newest first.
     because: Vec<Cause>,
-    /// The number of decisions that are no longer in the history.
+    /// The number of decisions behind the current state whose events are no longer in the history.
     forgotten: usize,
 }
 

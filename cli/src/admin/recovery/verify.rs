@@ -13,8 +13,8 @@ use capstan_proto::topology::ShardRow;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Maximum number of passes over a shard. Later passes retry slots for which the replica did not stop at the
-/// primary's position.
+/// Maximum number of times that a replica is compared with its primary. Another pass is needed if, for some
+/// slots, the replica could not take its checksums at the primary's log position.
 const PASSES_MAX: usize = 3;
 /// Maximum number of differing slots listed in text output.
 const LISTED_SLOTS_MAX: usize = 8;

@@ -118,8 +118,8 @@ async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Resul
     }
 }
 
-/// Reports why migration `id`, started after history index `index`, was rolled back, and sleeps before the
-/// retry. Fails if an operator cancelled it or it has failed too often.
+/// Reports why migration `id`, which started after cluster state index `index`, was rolled back, and sleeps
+/// before the retry. Fails if an operator cancelled it or it has failed too often.
 async fn back_off_after_rollback(
     client: &mut Client,
     (id, index): (MigrationId, u64),

@@ -55,7 +55,7 @@ struct MoveReport {
 pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.request.ask)?;
     let view = View::fetch(&mut client).await?;
-    // Wait for fresh reports: `repair` may have just moved these keys to their owner.
+    // Wait for fresh counts of unexplained keys: `repair` may have just moved those keys to their owner.
     let has_keys = Unexplained::all(&view).next().is_some();
     let view = if has_keys { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let plan = plan(&view, &args)?;
@@ -158,7 +158,7 @@ fn plan(view: &View, args: &MoveSlotsArgs) -> Result<SlotMove, Ended> {
             ranges.flat_map(|range| range.slots()).collect()
         }
     };
-    // The copy would replace the keys that the target has in these slots.
+    // Refuse if the target has unexplained keys in these slots, because the migration would replace them.
     let is_replaced = |keys: &Unexplained<'_>| {
         keys.shard.id == to && keys.within.iter().flat_map(SlotRange::slots).any(|slot| slots.contains(&slot))
     };
@@ -193,7 +193,7 @@ async fn begin(client: &mut Client, plan: &SlotMove, request: RequestId) -> Resu
     begun.ok_or_else(|| Ended::refused("the meta group did not report which migration it started"))
 }
 
-/// Waits for a migration to end while showing its progress. Returns the first view without it.
+/// Waits for a migration to end while showing its progress. Returns the first view that no longer lists it.
 async fn wait_for_end(client: &mut Client, id: MigrationId, json: bool) -> Result<View, Ended> {
     let mut meter = Meter::new("", 100, json);
     loop {

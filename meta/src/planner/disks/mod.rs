@@ -36,7 +36,7 @@ pub struct Disk {
     pub long_disconnected: bool,
     /// The disk currently rejects writes or, while `loading`, cannot be read.
     pub failed: bool,
-    /// Writers recently had to wait for this disk after a replica's disk had already fsynced their writes.
+    /// Writes recently had to wait for this node's disk, although a replica had already fsynced them.
     pub was_outrun: bool,
 }
 
@@ -45,7 +45,7 @@ pub struct Disk {
 pub struct PrimaryProgress {
     /// The position of the primary's newest batch.
     pub last: Position,
-    /// A replica at or above this position lacks no more than `failover-max-loss` allows.
+    /// A replica at or above this position lags by no more than `failover-max-loss` bytes.
     pub near: Position,
 }
 
@@ -68,8 +68,9 @@ pub(super) fn recovered(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Opt
     said.position.filter(|_| said.disk.is_some_and(|disk| disk.of == Some(shard.id)))
 }
 
-/// Returns the consent under which a recovered copy may be promoted, or `None` if it may not. Below feature
-/// level 5 only `NoCopyLeft` exists, which requires that no in-sync member is running.
+/// Returns the `Consent` that allows promoting a member whose copy was recovered from disk, or `None` if that
+/// is not allowed. Below feature level 5 only `Consent::NoCopyLeft` is available, which requires that no
+/// in-sync member is running.
 pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
     if view.topology.level >= Level::FIFTH {
         return Some(Consent::Recovered);
@@ -87,8 +88,8 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
     let may_have_more = |row: &&NodeRow| match loaded_heartbeat(view, row) {
         _ if row.id == best.node || is_declared_lost(view.topology, row) => false,
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
-        // An in-sync member may have advanced since its last heartbeat, unless that heartbeat answered the
-        // position query.
+        // An in-sync member may have received more batches since its last heartbeat, unless it is a replica
+        // that sent the heartbeat after the leader asked for the positions.
         Some(said) => {
             let answered = view.asked.get(&shard.id).is_some_and(|asked| said.number > asked.after);
             row.id == shard.primary || !answered
@@ -98,8 +99,8 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
     members(view, shard).into_iter().filter(may_have_more).collect()
 }
 
-/// Returns whether a member keeps a WAL, according to the cluster state. Until that is committed (below
-/// feature level 6 it never is), the member's last heartbeat to this leader counts.
+/// Returns whether a member keeps a WAL, according to the cluster state or to the member's last heartbeat.
+/// The heartbeat matters until the fact is committed, which below feature level 6 never happens.
 fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let has_said = |other: &NodeRow| view.heartbeats.get(&other.id).is_some_and(|said| said.disk.is_some());
     match (row.holding.log, view.heartbeats.get(&row.id)) {
@@ -119,13 +120,15 @@ pub(super) fn primary_progress(view: &View<'_>, shard: &ShardRow) -> Option<Prim
     view.heartbeats.get(&shard.primary)?.reached.filter(|reached| reached.last.epoch == shard.epoch)
 }
 
-/// Returns the disk state of a restarted primary, if it recovered a log of its own epoch that covers all
-/// slots migrated to the shard (rule `target-has-all-data`), and `best` has all of that log.
+/// Returns the disk state of the shard's restarted primary, if its recovered log shows how much data the
+/// shard had. That log must be of the current epoch and not stale, must include all slots migrated to the
+/// shard (rule `target-has-all-data`), and must not be ahead of the candidate `best`.
 pub(super) fn of_primary(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<Disk> {
     let row = view.topology.nodes.get(&shard.primary)?;
     let position = recovered(view, shard, row)?;
     let mut disk = view.current_heartbeat(shard.primary)?.disk.filter(|disk| !disk.stale)?;
-    // A node cannot detect that its whole data directory was replaced with an older copy.
+    // The node itself cannot detect that its whole data directory was replaced with an older copy, so check
+    // its `intact` against the cluster state and its earlier reports.
     disk.intact &= !row.holding.directory_replaced
         && primary_progress(view, shard).is_none_or(|reached| position >= reached.last);
     (position.epoch == shard.epoch && Some(position) >= shard.floor && best.position >= position)
@@ -141,10 +144,12 @@ pub(super) fn wait<'a>(
 ) -> Option<Wait<'a>> {
     let row = view.topology.nodes.get(&best.node)?;
     let was_connected = row.whole && !row.holding.missed_writes && candidates::follows(view, shard, row.id);
-    // A leader that has had no heartbeat from the primary must rely on the replica's report.
+    // The replica's own report of a long disconnection is used only if this leader has had no progress report
+    // from the primary.
     let astray = view.current_heartbeat(row.id)?.disk.is_some_and(|disk| disk.long_disconnected);
     let is_near = primary_progress(view, shard).map_or(!astray, |reached| best.position >= reached.near);
-    // Below feature level 5, a restarted member cannot be promoted while an in-sync replica is running.
+    // No wait is needed for a connected replica with little lag. Nor does an in-sync replica wait below
+    // feature level 5, where a restarted member could not be promoted in its place anyway.
     if was_connected && is_near || row.whole && view.topology.level < Level::FIFTH {
         return None;
     }
@@ -155,8 +160,8 @@ pub(super) fn wait<'a>(
         || validity::limit(view.topology).is_none() && row.whole && candidates::follows(view, shard, row.id)
         || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
     let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
-        // No other disk has more acknowledged writes. A replica that kept running gets one lease duration to
-        // find this leader.
+        // The primary's WAL is intact, so no other disk has more acknowledged writes. Wait only for replicas
+        // that kept running, and give them at most one lease duration to find this leader.
         members.retain(|member| member.whole && !member.dead);
         restart_wait(view).min(Duration::from_millis(view.topology.lease_ttl_ms()))
     } else if is_timed && !members.iter().any(|member| is_loading(view, shard, member)) {
@@ -167,9 +172,9 @@ pub(super) fn wait<'a>(
     (!members.is_empty()).then_some(Wait { members, limit })
 }
 
-/// Returns whether the replica followed the primary in the epoch before an adoption. An adoption gives the
-/// same primary a new epoch (rule `one-meta-group`), and that primary is then unreachable only if the
-/// operator left it out.
+/// Returns whether the replica was synced with the primary in the epoch just before `capstan adopt` moved the
+/// cluster to a new meta group. Adoption keeps the primary but raises the epoch (rule `one-meta-group`), and
+/// the primary is then unreachable only if the operator did not adopt it.
 fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let followed = view.current_heartbeat(row.id).and_then(|said| said.synced_with);
     row.whole
@@ -178,8 +183,8 @@ fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRo
             .is_some_and(|(id, epoch)| id == shard.id && epoch.0.saturating_add(EPOCH_JUMP) == shard.epoch.0)
 }
 
-/// Returns whether a member is loading its data. A member that restarts in time is allowed to finish. A
-/// primary counts as loading from its registration, which precedes its first heartbeat.
+/// Returns whether a member is loading its data after a restart, in which case a failover waits for it to
+/// finish. A primary counts as loading from its registration, which precedes its first heartbeat.
 fn is_loading(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let is_reading = |said: &LastHeartbeat| {
         view.now.since(said.received) <= restart_wait(view)

@@ -24,10 +24,12 @@ use capstan_proto::ids::NodeId;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
-/// How long to wait for the remaining candidates, if one that followed the primary has answered.
+/// How long a failover waits for the remaining candidates to report their positions, once a candidate that
+/// was replicating from the failed primary has reported its own.
 pub const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long to wait for any candidate to answer. After that the old primary may renew its lease if it
-/// returns, and otherwise the candidates are asked again.
+/// How long a failover waits for the first candidate to report its position. After that the meta leader
+/// grants leases again, so the old primary may renew its lease if it returns. If it does not, the candidates
+/// are asked again.
 pub const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A primary is not failed over for an expired lease if, within this time, it sent a heartbeat as the primary
 /// of the shard's current epoch. It is still running, and its next heartbeat can renew the lease.
@@ -99,7 +101,8 @@ enum LossRisk {
     InFlight,
     /// The writes held only by an unreachable candidate that last reported a higher position.
     UnreachableAhead,
-    /// All writes since an outdated copy was taken, because the best candidate did not follow the primary.
+    /// All writes since the best candidate last replicated. It was not following the failed primary, so its
+    /// copy may be old.
     OutdatedCopy,
 }
 
@@ -135,7 +138,8 @@ fn answer_timeout(view: &View<'_>, (fence, stake): (Fence, LossRisk), all_answer
     match (stake, fence) {
         (LossRisk::InFlight, _) if all_answered => Duration::ZERO,
         (LossRisk::InFlight, _) => STRAGGLER_TIMEOUT,
-        // No other node could have more data.
+        // Every candidate has answered and the old primary is dead, so waiting cannot bring a node with more
+        // data.
         (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, Fence::ProvenDead) if all_answered => {
             Duration::ZERO
         }
@@ -147,7 +151,8 @@ fn lease(view: &View<'_>) -> Duration {
     Duration::from_millis(view.topology.lease_ttl_ms())
 }
 
-/// Returns the instants at which a pending position query must be checked again.
+/// Returns the instants at which the timeouts of a failover expire, counted from when it `asked` the
+/// candidates for their positions. The planner must run again at each of them.
 pub(super) fn deadlines(view: &View<'_>, asked: &PositionQuery) -> [BootInstant; 4] {
     [STRAGGLER_TIMEOUT, QUERY_TIMEOUT, lease(view), disks::restart_wait(view)]
         .map(|limit| asked.at.after(limit))
@@ -159,21 +164,23 @@ pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
     if primary_exited(view, shard) {
         return Some(Fence::ProvenDead);
     }
-    // A newly promoted primary has no lease until it learns of its promotion, so it gets one lease duration.
+    // A newly promoted primary has no lease until it learns of its promotion, so it is given one lease
+    // duration before it can be failed over.
     let away = view.lease_expired.contains(&shard.id)
         && !view.newly_promoted.contains(&shard.id)
         && !claims(view, shard);
     away.then_some(Fence::LeaseOver)
 }
 
-/// Returns whether the promoted incarnation is proven dead. The registration of a later incarnation is also
-/// proof (rule `death-needs-proof`).
+/// Returns whether the worker that was promoted to primary of `shard` has provably exited: its exit is
+/// recorded, or its node has registered a later incarnation (rule `death-needs-proof`).
 pub(super) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
     let primary = view.topology.nodes.get(&shard.primary);
     primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation)
 }
 
-/// Returns whether the promoted incarnation claimed the current epoch within `ALIVE_WINDOW`.
+/// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within
+/// `ALIVE_WINDOW` that claims the shard in its current epoch.
 pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
     said.is_some_and(|said| {
@@ -181,7 +188,8 @@ pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     })
 }
 
-/// Returns whether the promoted incarnation sent a heartbeat within the last five heartbeat intervals.
+/// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within the
+/// last five heartbeat intervals.
 pub(crate) fn is_primary_reachable(view: &View<'_>, shard: &ShardRow) -> bool {
     let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
     said.is_some_and(|said| view.now.since(said.received) < 2 * ALIVE_WINDOW)
@@ -210,8 +218,8 @@ const fn why(fence: Fence) -> &'static str {
     }
 }
 
-/// Formats the evidence for the history: the last heartbeat, the source of the fence, and the candidates'
-/// positions.
+/// Formats the evidence of a promotion for the history: the old primary's last heartbeat, how the leader
+/// knows that it has stopped serving, and the candidates' positions.
 fn evidence(
     view: &View<'_>,
     old: Holder,

@@ -13,7 +13,8 @@ use capstan_proto::ids::Position;
 use capstan_proto::rules::{Break, Rule};
 use capstan_proto::topology::{NodeRow, ShardRow};
 
-/// Appended to the reason in the history when a member that has every acknowledged write is promoted.
+/// The text appended to a promotion's reason in the history when the new primary is a member of the in-sync
+/// set and has every acknowledged write.
 pub const NOTHING_LOST: &str = "; a member of the in-sync set takes over";
 
 /// Returns whether promotions in `shard` follow the rules of strict mode.
@@ -45,14 +46,14 @@ fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bo
     else {
         return false;
     };
-    // No write is acknowledged while an exited incarnation is in the set, so a later incarnation that has
-    // caught up has every write too. A replica without a position has dropped its log after failing to apply
-    // a batch.
+    // A restarted member that is in sync again has every acknowledged write too, because no write is
+    // acknowledged while its exited incarnation is in the set. The exception is a replica without a position,
+    // which has dropped its log after failing to apply a batch.
     if row.whole {
         return answer.position != Position::default();
     }
-    // An intact disk has the writes that the previous incarnation acknowledged, but proves nothing about
-    // earlier incarnations.
+    // An intact disk has the writes that the node's previous incarnation acknowledged, but proves nothing
+    // about earlier incarnations. So the incarnation in the in-sync set must be the previous one.
     let disk = view.current_heartbeat(row.id).and_then(|said| said.disk);
     member.counter.checked_add(1) == Some(row.incarnation.counter)
         && !row.holding.directory_replaced
@@ -75,8 +76,8 @@ pub(super) fn highest(
     candidates::highest_preferred(view, shard, &equals).or(Some(best))
 }
 
-/// Returns whether `best`, which may lack acknowledged writes, must wait for another member or for an
-/// operator.
+/// Returns whether strict mode forbids promoting `best` for now, because it may lack acknowledged writes. The
+/// failover then waits for another member of the shard or for an operator.
 pub(super) fn must_wait(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> bool {
     applies(view, shard)
         && !(in_sync::may_succeed(view.topology, shard, best.node, view.rules)

@@ -1,4 +1,4 @@
-//! Determines which acknowledged writes a promotion may lose. Pure.
+//! Determines which acknowledged writes a promotion may lose. It does no I/O.
 //!
 //! The result is conservative: a loss is ruled out only with proof. The time range at risk begins at an
 //! instant up to which the candidate is known to have every write. It ends when the promotion is proposed,
@@ -13,7 +13,8 @@ use capstan_proto::rpc::v1;
 use capstan_proto::topology::ShardRow;
 use std::fmt;
 
-/// The prefix of the clause. The clause precedes the planner's evidence, whose end may be truncated.
+/// The prefix of the clause, in a promotion's evidence, that describes the possible loss. The clause comes
+/// before the planner's own evidence, because the end of the evidence may be truncated.
 const CLAUSE: &str = "writes at risk: ";
 
 /// The effect of a promotion on the writes that were acknowledged before it.
@@ -37,8 +38,8 @@ pub enum Loss {
     },
 }
 
-/// Relates a log position to a time: a log that has reached `position` has every write acknowledged before
-/// that time.
+/// Relates a log position to a time: a log that has reached `position` has every write that was acknowledged
+/// before the time `wall`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeMark {
     pub(crate) position: Position,
@@ -54,7 +55,7 @@ pub(crate) struct Times<'a> {
     pub(crate) now: UnixMs,
     /// The candidate's wall clock, if it reports one.
     pub(crate) candidate_now: Option<UnixMs>,
-    /// The marks reported by the shard's primaries and by the candidate.
+    /// The pairs of log position and time that the shard's primaries and the candidate have reported.
     pub(crate) marks: &'a [TimeMark],
     /// Returns when the promotion that began the given epoch was proposed.
     pub(crate) began: &'a dyn Fn(ShardEpoch) -> Option<UnixMs>,
@@ -101,7 +102,7 @@ fn candidate_position(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> O
     if row.whole { view.current_heartbeat(row.id)?.position } else { disks::recovered(view, shard, row) }
 }
 
-/// Formats the clause that is stored in the promotion's evidence.
+/// Formats the loss as the "writes at risk" clause that is stored in a promotion's evidence.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(CLAUSE)?;
@@ -123,7 +124,8 @@ impl Loss {
     #[must_use]
     pub fn of(event: &v1::HistoryEvent) -> Option<Self> {
         event.what.starts_with("promoted ").then(|| {
-            // Use the last match, because the operator's name comes earlier and could contain the prefix.
+            // Use the last occurrence of `CLAUSE`, because an operator's name comes earlier in the evidence
+            // and could contain the same text.
             let clause = event.evidence.rsplit_once(CLAUSE).and_then(|(_, rest)| rest.split(';').next());
             clause.and_then(Self::read).unwrap_or_else(|| Self::without_clause(event))
         })
@@ -143,8 +145,8 @@ impl Loss {
         }
     }
 
-    /// Infers the loss for a promotion that has no clause: one by an older release, or a forced promotion of
-    /// a restarted primary.
+    /// Infers the loss from the other texts of a promotion whose evidence has no "writes at risk" clause: a
+    /// promotion by an older release, or a forced promotion of a restarted primary.
     fn without_clause(event: &v1::HistoryEvent) -> Self {
         let until = UnixMs(event.time_ms);
         if event.what.ends_with("data lost") {

@@ -28,8 +28,8 @@ pub struct ImportReport {
     pub id: MigrationId,
     /// The epoch of the source primary that the data comes from.
     pub source: ShardEpoch,
-    /// The log position from which the target, and every replica that could succeed it, has all the data
-    /// (rule `target-has-all-data`). `None` until then.
+    /// The position in the target shard's log from which its primary, and every replica that could succeed
+    /// it, has all the migrated data (rule `target-has-all-data`). `None` while the import is incomplete.
     pub complete_at: Option<Position>,
 }
 
@@ -100,16 +100,17 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Opti
     }
 }
 
-/// Returns whether every member of `shard`, including the promoted incarnation, is recorded as dead (rule
-/// `death-needs-proof`). Then no node serves the slots, and none can confirm that it has stopped.
+/// Returns whether every member of `shard` is recorded as dead, the primary in the incarnation that was
+/// promoted (rule `death-needs-proof`). Then no node serves the shard's slots, and none is left to report
+/// that it has stopped serving them.
 fn all_members_dead(view: &View<'_>, shard: &ShardRow) -> bool {
     let dead = |node| view.topology.nodes.get(node).filter(|row| row.dead);
     dead(&shard.primary).is_some_and(|row| row.incarnation == shard.incarnation)
         && shard.replicas.iter().all(|node| dead(node).is_some())
 }
 
-/// Returns the number of keys in the slots when the source's current primary stopped serving them, or `None`
-/// if it has not reported stopping.
+/// Returns the number of keys in the slots of migration `id` when the source's current primary stopped
+/// serving them, or `None` if it has not reported stopping.
 #[must_use]
 pub fn keys_when_stopped(view: &View<'_>, id: MigrationId) -> Option<u64> {
     let source = view.topology.shards.get(&id.source)?;

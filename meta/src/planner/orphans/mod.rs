@@ -1,5 +1,5 @@
 //! Replica migration: finds a primary that has had no reachable replica for a node timeout (an orphan), and
-//! picks a replica to move to it. Pure.
+//! picks a replica to move to it. It does no I/O.
 //!
 //! Both shards must have been unchanged for that long, so a replica that merely restarts is not replaced, and
 //! an operator who is between two steps is not disturbed. Replicas do not move back and forth, because the
@@ -18,13 +18,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Two heartbeat intervals. By then a replica that keeps up has reported the position that its primary had at
-/// the previous poll.
+/// How often the leader looks for primaries without a replica. This is two heartbeat intervals, so that a
+/// replica that keeps up has reported the position that its primary had at the previous poll.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A longer gap between polls means that the leader was stalled and may have missed heartbeats.
+/// The longest normal gap between two polls. A longer one means that the leader was stalled and may have
+/// missed heartbeats, so it discards its observations.
 const POLL_GAP_MAX: Duration = Duration::from_millis(2500);
 
-/// The input of one poll.
+/// The input of one check for primaries that have no reachable replica.
 #[derive(Clone, Copy)]
 pub(crate) struct PollInput<'a> {
     pub(crate) topology: &'a Topology,
@@ -51,14 +52,15 @@ impl PollInput<'_> {
 /// A shard that has had no failover, slot migration or other change at any poll after `since`.
 struct StableShard {
     shard: ShardRow,
-    /// None of the shard's replicas has sent a recent heartbeat.
+    /// Whether the primary is without a reachable replica: none has sent a recent heartbeat.
     alone: bool,
     since: BootInstant,
     /// The primary's position at the last two polls, oldest first.
     positions: [Option<Position>; 2],
 }
 
-/// Tracks how long each shard has been stable, as observed by this leader.
+/// Finds primaries without a reachable replica, by tracking how long this leader has seen each shard
+/// unchanged.
 #[derive(Default)]
 pub(crate) struct Orphans {
     shards: BTreeMap<ShardId, StableShard>,
@@ -66,7 +68,8 @@ pub(crate) struct Orphans {
 }
 
 impl Orphans {
-    /// Updates the observations and returns the replica that should move now, if any.
+    /// Updates the observations of the shards. Returns the replica, if any, that should now move to a primary
+    /// that has no reachable replica.
     pub(crate) fn poll(&mut self, sight: PollInput<'_>) -> Option<ReplicaMove> {
         let PollInput { topology, now, .. } = sight;
         if topology.level < Level::FOURTH || !topology.setting_on(REPLICA_MIGRATION) {
@@ -107,7 +110,7 @@ impl Orphans {
     }
 }
 
-/// The criteria for ranking the replicas that could move, most important first.
+/// The criteria for ranking the replicas that could move to a primary that has none, most important first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MoveScore {
     apart_from_orphan: bool,
@@ -116,7 +119,8 @@ struct MoveScore {
     lowest_id: Reverse<NodeId>,
 }
 
-/// Returns the best replica that `donor` can spare for `orphan`.
+/// Returns the best replica that shard `donor` can spare for `orphan`, a shard without a reachable replica,
+/// together with its score.
 fn offer(
     sight: PollInput<'_>,
     donor: &StableShard,

@@ -198,8 +198,8 @@ fn limit(view: &View<'_>, shard: &ShardRow) -> Duration {
     let hold = hold_limit(view) + MARGIN;
     match shard.phase {
         ShardPhase::Steady | ShardPhase::Planned { .. } => hold,
-        // The primary's lease must expire first. If the meta leader changes meanwhile, a grace period
-        // precedes that.
+        // A forced failover may have to wait for the primary's lease to expire. If the meta leader changes
+        // meanwhile, the new leader first waits out a grace period, so allow two lease durations.
         ShardPhase::Forced { .. } => {
             hold + counted_by_leader(Duration::from_millis(view.topology.lease_ttl_ms())) * 2
         }

@@ -89,8 +89,8 @@ impl Links {
         Ok(peer)
     }
 
-    /// Replaces all address overrides. Raft messages for the listed members go to the given address instead
-    /// of the recorded one.
+    /// Replaces all address overrides. Raft messages for a member listed in `detours` go to the address given
+    /// there, instead of the one in the Raft membership.
     pub(crate) fn set_address_overrides(&self, detours: AddressOverrides) {
         *self.address_overrides.lock() = detours;
     }

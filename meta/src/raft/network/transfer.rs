@@ -27,22 +27,25 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// A message up to this size shares the connection of the heartbeats.
+/// The largest message, in bytes, that is sent on the same connection as the Raft heartbeats. A larger one
+/// gets its own connection.
 const SHARED_BYTES_MAX: usize = 16 << 10;
-/// The time that a follower gets to store a message, in addition to the time on the link.
+/// The part of a Raft message's timeout that allows the follower to store it. The time to transmit it is
+/// added.
 const STORE_LIMIT: Duration = Duration::from_secs(30);
-/// The slowest link on which a message completes.
+/// The lowest transfer rate that the timeout of a Raft message allows for.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(RAFT_HEARTBEAT_MS);
 
 type AppendResult = Result<AppendEntriesResponse<u64>, Failure<Infallible>>;
 type Reply = Result<v1::Envelope, Status>;
 
-/// The state that a [`Link`] keeps between openraft's calls.
+/// The state of the transfers to one follower, which a [`Link`] keeps between openraft's calls.
 #[derive(Default)]
 pub(super) struct Transfers {
     pending: Option<PendingAppend>,
-    /// The connection for large messages. It is closed when idle, because it has no pings to detect a break.
+    /// The separate connection for large messages. It is closed when idle, because it sends no keepalive
+    /// pings and so would not notice a broken link.
     bulk: Option<RaftClient<Channel>>,
 }
 
@@ -61,16 +64,16 @@ impl Drop for PendingAppend {
 }
 
 impl Link {
-    /// Sends entries or a heartbeat. openraft cancels the call after `limit`; the transfer of entries then
-    /// continues.
+    /// Sends log entries, or a heartbeat if `rpc` has none. openraft cancels the call after `limit`, but the
+    /// entries keep being sent in a background task, whose result a retry collects.
     pub(super) async fn append(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
     ) -> AppendResult {
         let Some(last) = rpc.entries.last().map(|entry| entry.log_id) else {
-            // A heartbeat can come between two retries, so a pending transfer stays. It has its own handle of
-            // the connection.
+            // This is a heartbeat. It can come between two retries of a pending transfer, so keep that
+            // transfer. Dropping `bulk` does not disturb it, because it has its own handle to the connection.
             self.transfers.bulk = None;
             return self.call(Kind::Append, &rpc, limit).await;
         };
@@ -85,11 +88,11 @@ impl Link {
         self.finish_append().await
     }
 
-    /// Sends `heartbeat` in place of the pending entries, and reports how far the follower's log is known to
-    /// match.
+    /// Handles openraft's retry of entries that are still in transit: sends `heartbeat` instead of repeating
+    /// them, and reports how far the follower's log is known to match.
     async fn resume(&mut self, heartbeat: AppendEntriesRequest<TypeConfig>, limit: Duration) -> AppendResult {
-        // Created first, so that the time of the heartbeat counts and the call returns before openraft
-        // cancels it.
+        // Start the timer before sending the heartbeat, so that the whole call returns before openraft
+        // cancels it after `limit`.
         let deadline = tokio::time::sleep(limit / 2);
         let response =
             self.call::<_, AppendEntriesResponse<u64>, Infallible>(Kind::Append, &heartbeat, limit).await?;
@@ -102,14 +105,16 @@ impl Link {
             biased;
             result = self.finish_append() => match result {
                 Ok(AppendEntriesResponse::Success) => last,
-                // The heartbeat's reply is newer than this failure. The next call sends the entries again.
+                // The transfer failed, but the heartbeat has succeeded since, so report only the heartbeat's
+                // result. The next call sends the entries again.
                 Ok(_) | Err(_) => heartbeat.prev_log_id,
             },
             () = deadline => heartbeat.prev_log_id,
         };
         match matching {
             Some(_) => Ok(AppendEntriesResponse::PartialSuccess(matching)),
-            // openraft accepts no success without a matching entry. It retries this error without a backoff.
+            // No entry is known to match yet, and openraft accepts no success without one. Return a network
+            // error, which it retries without a backoff.
             None => Err(RPCError::Network(NetworkError::new(&Status::unavailable(
                 "the first entries are in transit",
             )))),
@@ -128,10 +133,11 @@ impl Link {
         self.decode(reply)
     }
 
-    /// Sends one chunk of a snapshot, and heartbeats beside it.
+    /// Sends one chunk of a snapshot, and keeps sending heartbeats until it is answered.
     ///
     /// openraft sends no regular heartbeats during a snapshot, and a chunk does not reset the follower's
-    /// election timer. The follower would start an election, which ends the transfer.
+    /// election timer. Without these heartbeats the follower would start an election, which ends the
+    /// transfer.
     pub(super) async fn send_chunk(
         &mut self,
         rpc: InstallSnapshotRequest<TypeConfig>,
@@ -156,7 +162,7 @@ impl Link {
             entries: Vec::new(),
         };
         loop {
-            // The reply to the chunk reports a higher vote or a failure.
+            // Ignore the result. A higher vote or a failure also shows in the reply to the snapshot chunk.
             let _: AppendResult = self.call(Kind::Append, &heartbeat, super::REQUEST_TIMEOUT).await;
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         }
@@ -221,8 +227,8 @@ fn time_limit(bytes: usize) -> Duration {
     STORE_LIMIT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN)
 }
 
-/// Sends a large message. Gives up after `limit`, or when the follower stops answering on the shared
-/// connection.
+/// Sends a large message on its own connection, `client`. Gives up after `limit`, or when the follower stops
+/// answering status queries on the regular connection.
 async fn send_bulk(
     links: &Links,
     address: &str,

@@ -1,18 +1,20 @@
-//! Computes the delay before replying to a failed login, with the same rules as the client port. Pure.
+//! Computes the delay before replying to a failed login, with the same rules as the client port. It does no
+//! I/O.
 
 use capstan_proto::env::BootInstant;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The number of failures per address that are answered without delay.
+/// The number of failed logins per IP address that are answered without delay.
 const UNDELAYED_FAILURES: u32 = 5;
-/// Each further failure adds this much delay, up to [`DELAY_MAX`].
+/// The delay that each failed login beyond `UNDELAYED_FAILURES` adds, up to [`DELAY_MAX`].
 const DELAY_STEP: Duration = Duration::from_millis(20);
 const DELAY_MAX: Duration = Duration::from_millis(200);
-/// An address's count is reset after this long without a failure.
+/// An IP address's count of failed logins is reset after this long without a failure.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// The maximum number of tracked addresses. Failures from any other address are delayed by [`DELAY_MAX`].
+/// The maximum number of IP addresses whose failed logins are counted. Once it is reached, failures from any
+/// other address are delayed by [`DELAY_MAX`].
 const ADDRESSES_MAX: usize = 1024;
 
 /// For each address, the number of failed logins and the time of the last one.

@@ -26,9 +26,11 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The maximum size in bytes of a viewer's request, which contains only a few numbers and ids.
+/// The maximum size in bytes of a request from a caller with the `Viewer` role. Such requests contain only a
+/// few numbers and ids.
 const VIEWER_MESSAGE_MAX: usize = 4 << 10;
-/// The maximum size in bytes of an operator's request. Moving every second slot needs about a third of it.
+/// The maximum size in bytes of a request from a caller with the `Operator` role. A request to move every
+/// second slot needs about a third of it.
 const OPERATOR_MESSAGE_MAX: usize = 1 << 20;
 
 /// All services of a meta server, behind the access check.
@@ -196,7 +198,8 @@ impl Gate {
             request.extensions_mut().insert(Caller::Admin(Arc::new(admin)));
         }
         let Ok(response) = routes.call(request).await;
-        // The response body holds the call's permit until it has finished streaming.
+        // Move the permit that counts against the connection's limit of concurrent calls into the response
+        // body, so that it is held until streaming ends.
         Ok(response.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 let _held = &place;

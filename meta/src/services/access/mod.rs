@@ -21,15 +21,16 @@ use std::time::Duration;
 use table::{ChangeRequest, Requirement};
 use tonic::{Request, Status};
 
-/// How often an idle stream checks whether its credential was revoked.
+/// How often an open gRPC stream checks whether its caller's credential was revoked or changed.
 const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The login kind of a caller with the cluster secret. Also the default author of its changes.
+/// The name shown for a caller that logged in with the cluster secret: as its kind of login in WhoAmI, and as
+/// the author of its changes if it names none.
 const SECRET: &str = "secret";
 
 /// The authenticated caller of a request.
 #[derive(Clone)]
 pub(super) enum Caller {
-    /// A caller with the cluster secret: a server, or an administrator with the rights of an owner.
+    /// A caller with the cluster secret: a server, or an administrator, who then has the `Owner` role.
     Secret,
     Admin(Arc<Admin>),
 }
@@ -80,8 +81,8 @@ impl Caller {
         }
     }
 
-    /// Returns whether the caller may see `row`. Only owners see ACL users, whose rules contain password
-    /// hashes.
+    /// Returns whether the caller may see `row`. Rows of ACL users need the `Owner` role, because their rules
+    /// contain password hashes.
     pub(super) fn may_see(&self, row: &Row) -> bool {
         self.is_owner() || !matches!(row, Row::User(_))
     }
@@ -102,8 +103,9 @@ impl Caller {
     }
 }
 
-/// Returns the author to record for a caller with the cluster secret. The caller may claim any name, but one
-/// that looks like a token or certificate gets a prefix.
+/// Returns the author to record in the history for a caller with the cluster secret. The caller may claim any
+/// name. A name that looks like that of a token or certificate gets the prefix `secret:`, so that it is not
+/// mistaken for one.
 fn author_with_secret(claimed: String) -> String {
     match Kind::of_author(&claimed) {
         Some(_) => format!("{SECRET}:{claimed}"),
@@ -119,7 +121,8 @@ pub(super) async fn authorize<T: ChangeRequest>(request: Request<T>) -> Result<T
     let author = match &caller {
         Caller::Secret => author_with_secret(std::mem::take(message.author())),
         Caller::Admin(admin) => {
-            // A new leader may not yet have applied a revocation that its predecessor has acknowledged.
+            // Catch up before checking the credential again: a new leader may not yet have applied a
+            // revocation that its predecessor has acknowledged.
             admin.guard.host.in_group()?.raft.read_index().await.map_err(read_status)?;
             caller.is_valid()?;
             let (least, what) = message.required_role();

@@ -1,4 +1,5 @@
-//! The table of the roles required for each gRPC route and each admin command. Pure. A route that is not
+//! The table of the roles required for each gRPC route and each admin command. It does no I/O. A route that
+//! is not
 //! listed requires the cluster secret.
 
 use capstan_proto::access::Role::{self, Operator, Owner, Viewer};
@@ -11,8 +12,8 @@ use capstan_proto::settings;
 pub(super) enum Requirement {
     Nothing,
     Role(Role),
-    /// For calls between servers. They could be used to forge any state, so no token or certificate is
-    /// sufficient.
+    /// The cluster secret, for calls between servers. Such calls could be used to forge any state, so no
+    /// token or certificate is sufficient.
     Secret,
 }
 
@@ -39,8 +40,8 @@ const ROUTES: &[(&str, Requirement)] = &[
     ("/capstan.v1.Raft/Call", Requirement::Secret),
 ];
 
-/// The settings that an operator may change. The others control how much data a failure can lose, or how long
-/// history and logs are kept.
+/// The settings that the `Operator` role may change. The others need the `Owner` role, because they control
+/// how much data a failure can lose, or how long history and logs are kept.
 const OPERATOR_SETTINGS: [&str; 6] = [
     settings::HOLD_LIMIT,
     settings::MIGRATION_BARRIER,
@@ -50,7 +51,8 @@ const OPERATOR_SETTINGS: [&str; 6] = [
     settings::UNFINISHED_CREATE,
 ];
 
-/// Returns the requirement of a route, and its name for messages. An unknown path is never echoed.
+/// Returns the authorization that the gRPC route `path` requires, and the route's name for error messages. An
+/// unknown path requires the cluster secret, and is not repeated in the name.
 pub(super) fn route(path: &str) -> (Requirement, &'static str) {
     let found = ROUTES.iter().find(|(route, _)| *route == path);
     found.map_or((Requirement::Secret, "an unknown route"), |(route, need)| {
@@ -58,7 +60,8 @@ pub(super) fn route(path: &str) -> (Requirement, &'static str) {
     })
 }
 
-/// A request that changes something.
+/// An admin request that changes something. Its required role can depend on its contents, and it has an
+/// author.
 pub(in crate::services) trait ChangeRequest {
     /// Returns the minimum role for this request, and a description of the operation.
     fn required_role(&self) -> (Role, &'static str);

@@ -48,8 +48,8 @@ impl AdminService {
         }
     }
 
-    /// Prepares a restore. It is rejected with MUSTWAIT while a lease of the lost meta group may still be
-    /// valid (rule `one-meta-group`).
+    /// Prepares the proposal that initializes this meta group from the state of a lost one. It is rejected
+    /// with MUSTWAIT while a lease granted by the lost group may still be valid (rule `one-meta-group`).
     fn restore(&self, raft: &MetaRaft, asked: v1::Restoration) -> Result<PreparedProposal, Status> {
         raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()))?;
         let (env, leases_ms) = (&self.host.env, asked.leases_ms);
@@ -73,7 +73,7 @@ fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
     RequestId::from_slice(bytes).map_err(invalid_argument)
 }
 
-/// Converts an admin command to a log command. Fails for commands that depend on the leader's own knowledge.
+/// Converts an admin command to a Raft log command. Fails for failover, `lost` and restore.
 fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
     let verb =
         verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
@@ -162,8 +162,8 @@ fn parse_failover(failover: &v1::FailoverVerb, who: &str) -> Result<ManualFailov
     })
 }
 
-/// The commands to propose, or the reason for rejecting the request. The leader id is set only for a
-/// failover, which is based on what that leader knows (rule `decision-names-leader`).
+/// The commands to propose for an admin request, or the reason for rejecting it. The leader id is set only
+/// for a failover, because a failover is based on what that leader knows (rule `decision-names-leader`).
 pub(super) type PreparedProposal = Result<(Option<LeaderId>, FailoverCommands), Rejection>;
 
 /// Validates an admin command and prepares its proposal. A failover depends on the leader's knowledge of the
@@ -203,16 +203,16 @@ async fn prepare_proposal(
     }
 }
 
-/// Returns the reply to a request that needs no proposal, or `None` if it needs one.
+/// Returns the reply to a request that has already been carried out, or `None` if it needs a proposal.
 async fn cached_reply(
     seated: &GroupMember,
     verb: &v1::Verb,
     id: &RequestId,
 ) -> Result<Option<v1::ProposeReply>, Status> {
     let raft = &seated.raft;
-    // These commands are decided afresh on each try, so their bodies can differ, and a known request id is
-    // answered from its remembered outcome. All other commands go through the log, which rejects a known id
-    // with a different body.
+    // The log rejects a known request id that comes with a different body. A failover or a declaration of
+    // loss is decided afresh on each try, so its body can differ. A retry of one is therefore answered here,
+    // from the remembered outcome. Retries of all other commands go through the log.
     let decided_anew = matches!(verb.verb, Some(v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_)));
     if let Some(known) = raft.state().outcome_of(id).filter(|_| decided_anew) {
         let ours = raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()));
@@ -222,13 +222,13 @@ async fn cached_reply(
     layout::known(seated, verb).await
 }
 
-/// Returns the outcome of the sender's own command, which is the last one in its log entry.
+/// Returns the outcome of the requested command, which is the last one if it was part of a `Body::Batch`.
 pub(super) fn own_outcome(raft: &MetaRaft, outcome: Outcome) -> Result<Outcome, Status> {
     match outcome {
         Outcome::Done { done: Done::Batch(mut outcomes), version } => {
             Ok(outcomes.pop().unwrap_or(Outcome::Done { version, done: Done::Updated }))
         }
-        // Nothing was applied or remembered, so the next leader can decide again.
+        // The leader changed and no outcome was stored, so the sender can retry with the next leader.
         Outcome::Rejected(Rejection::ForeignLeader { .. }) => {
             Err(redirect::not_leader(raft.leader_address().as_deref()))
         }
@@ -364,7 +364,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(known) = cached_reply(seated, &verb, &id).await? {
             return Ok(Response::new(known));
         }
-        // A command from a node's client is answered as Redis answers it: only after it has taken effect.
+        // A forwarded CLUSTER subcommand is answered only after it has taken effect, as in Redis.
         let asked = match &verb.verb {
             Some(v1::verb::Verb::Asked(asked)) => {
                 Some(read_asked(asked.clone()).map_err(invalid_argument)?.1)
@@ -399,8 +399,8 @@ impl v1::admin_server::Admin for AdminService {
         let spread = users::Propagation::of(&body);
         let command = match leader {
             None => command(id, None, body),
-            // Wrap the commands in one batch. If another leader's log entry carries it, the whole batch is
-            // rejected and nothing is remembered under the request id.
+            // Wrap the commands in one `Body::Batch`. If it is committed under another leader, it is rejected
+            // as a whole and no outcome is remembered for the request id, so the sender can retry.
             Some(_) => {
                 let first = first.map(|first| command(fresh(), leader, first));
                 let all = first.into_iter().chain([command(id, leader, body)]).collect();

@@ -31,11 +31,13 @@ const WATCHERS_MAX: usize = 8192;
 const GUEST_WATCHERS_MAX: usize = 512;
 /// The maximum number of events queued for one watcher.
 const QUEUED_EVENTS_MAX: usize = 16;
-/// No further change is added to an event once it has this many rows.
+/// The limit for combining changes of the cluster state into one watch event: no further change is added once
+/// the event has this many rows.
 const GATHERED_ROWS_MAX: usize = 4096;
 /// A watcher that accepts no event for this long is disconnected.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a server that is behind its watcher waits to catch up.
+/// How long a meta server waits to catch up when a watcher already has a newer version of the cluster state
+/// than the server.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -100,16 +102,17 @@ struct Watcher {
     raft: MetaRaft,
     /// The watching data node, or `None` for a tool, which gets each change as a separate event.
     node: Option<NodeId>,
-    /// The server's watcher permits. The number in use is the number of watchers with the cluster secret.
+    /// The server's permits for watchers with the cluster secret. The number in use determines how long
+    /// events are delayed.
     permits: Arc<Semaphore>,
     from: Option<Version>,
     reads: Level,
 }
 
 impl Watcher {
-    /// Returns the current feature level, or an error if the watcher cannot read it. Such a watcher would
-    /// skip rows that it must obey, and confirm a version that it has not understood (rule
-    /// `check-under-lane-lock`).
+    /// Returns the current feature level, or an error if the watcher's release cannot read that level. Such a
+    /// watcher would skip rows that it must obey, and then confirm a version of the cluster state that it has
+    /// not understood (rule `check-under-lane-lock`).
     fn level(&self) -> Result<Level, Status> {
         let level = self.raft.level();
         match level.refuses(self.reads) {
@@ -122,11 +125,13 @@ impl Watcher {
 
     /// Sends consecutive changes as one event.
     async fn send(&self, events: &Events, changes: &[Change], whole: bool) -> Result<(), Status> {
-        // Checked after the changes were applied, so that no change after a revocation is sent.
+        // `changes` are already applied on this server, so checking the credential now ensures that no change
+        // made after its revocation is sent.
         self.caller.is_valid()?;
         let rows = changes.iter().flat_map(|change| change.rows.iter().zip(change.encoded()));
         let event = v1::WatchEvent {
-            // Read after the changes were applied, so this is their feature level or a later one.
+            // `changes` are already applied on this server, so the current feature level is at least the one
+            // that they need.
             needs: self.level()?.0,
             version: changes.last().map(|last| (&last.version).into()),
             whole,
@@ -151,8 +156,8 @@ impl Watcher {
     }
 }
 
-/// Collects the changes that arrive during the delay `rest`. Returns early on an urgent change or at the row
-/// limit.
+/// Collects the changes that arrive during the delay `rest`, which is repeated during a burst. Returns early
+/// on a change that is urgent for the watching node, or at `GATHERED_ROWS_MAX` rows.
 async fn gather(
     live: &mut broadcast::Receiver<Change>,
     interest: &Interest,

@@ -1,4 +1,5 @@
-//! Decides which changes are sent to a data node at once, and which may be delayed and grouped. Pure.
+//! Decides which changes are sent to a data node at once, and which may be delayed and grouped. It does no
+//! I/O.
 //!
 //! When hundreds of nodes die, each death is a change that every remaining node must receive. So a server
 //! with many watchers delays each watcher's next event, and sends the changes of that period together. A
@@ -12,15 +13,16 @@ use std::time::Duration;
 
 /// With up to this many watchers, events are not delayed.
 const UNPACED_WATCHERS_MAX: usize = 32;
-/// The delay added for each further watcher. It limits a server to about 3,000 non-urgent events per second.
+/// The delay between a watcher's events grows by this much for each watcher beyond `UNPACED_WATCHERS_MAX`. It
+/// limits a server to about 3,000 non-urgent events per second.
 const DELAY_PER_WATCHER: Duration = Duration::from_micros(300);
-/// The maximum delay, regardless of the number of watchers.
+/// The maximum delay between a watcher's events, regardless of the number of watchers.
 const DELAY_MAX: Duration = Duration::from_millis(125);
-/// More rows than this within one delay indicate a burst that will continue. A few failovers or migrations
-/// change fewer rows.
+/// If more rows than this change while a watcher's event is delayed, a burst of changes is assumed and the
+/// event is delayed again. A few failovers or migrations change fewer rows.
 const BURST_ROWS: usize = 12;
-/// The maximum number of consecutive delays during a burst. They total at most half of the one second after
-/// which a node considers its server to be lagging.
+/// The maximum number of times in a row that a watcher's event is delayed during a burst of changes. The
+/// delays total at most 0.5 s, half of the time after which a node considers its meta server to be lagging.
 const BURST_DELAYS_MAX: u32 = 4;
 
 /// Returns the delay after each event for a server with `watchers` watchers, or `None` for no delay.
@@ -29,12 +31,13 @@ pub(super) fn event_delay(watchers: usize) -> Option<Duration> {
         .then(|| DELAY_PER_WATCHER.saturating_mul((watchers - UNPACED_WATCHERS_MAX) as u32).min(DELAY_MAX))
 }
 
-/// Returns whether to delay once more, after `rows` rows have arrived within `rests` delays.
+/// Returns whether to delay a watcher's next event once more, given that `rows` rows have changed during the
+/// `rests` delays so far.
 pub(super) const fn should_delay_again(rows: usize, rests: u32) -> bool {
     rows > BURST_ROWS && rests < BURST_DELAYS_MAX
 }
 
-/// The shard and migrations that a node takes part in.
+/// The shard and migrations that a watching node takes part in. Changes to them are sent to it without delay.
 #[derive(Debug)]
 pub(super) struct Interest {
     node: NodeId,
@@ -60,7 +63,8 @@ impl Interest {
             Row::NodeGone(node) | Row::Drain { node, .. } | Row::Staged { node, .. } => *node == self.node,
             Row::Shard(shard) => own(shard.id),
             Row::ShardGone(shard) | Row::Open { shard, .. } | Row::SlotVersion { shard, .. } => own(*shard),
-            // Only the new owner is checked. The old owner is woken by the row that ends the migration.
+            // Only the slots' new owner is checked. For the old owner, the row that ends the migration is
+            // urgent.
             Row::Slots(run) => run.owner.is_some_and(own),
             Row::Migration(migration) => own(migration.id.source) || migration.target.is_some_and(own),
             Row::MigrationGone(id) => own(id.source) || self.arriving.contains(id),

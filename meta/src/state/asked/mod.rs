@@ -64,7 +64,8 @@ pub enum ClusterRequest {
         /// The direction and the other primary, or `None` to close the slot.
         side: Option<OpenDirection>,
     },
-    /// This node has keys in slots of other shards. Marks each of those slots as IMPORTING from its owner.
+    /// Marks slots as IMPORTING from their owners. A node requests this when it has loaded keys that belong
+    /// to slots of other shards.
     Keep {
         /// The slots, each listed once.
         ranges: Vec<SlotRange>,
@@ -323,7 +324,8 @@ fn keep(state: &State, asked: &NodeRow, ranges: &[SlotRange]) -> Result<Change, 
 }
 
 /// Handles SETSLOT NODE. If another shard owns the slot, begins a migration that completes only if no keys
-/// are left there. Repeating the command on other nodes finds the change already made.
+/// are left there. When a client then repeats the command on other nodes, the slot already has its owner, and
+/// at most that shard's open mark is cleared.
 fn own(
     state: &State,
     asked: &NodeRow,

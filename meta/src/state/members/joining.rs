@@ -103,8 +103,8 @@ fn attach(state: &State, node: &NodeRow, id: ShardId) -> Result<(Vec<Row>, Shard
     Ok((rows, shard))
 }
 
-/// Makes `node` a replica of `shard`. The primary of a shard that is still needed is rejected, because it
-/// would first have to stop serving (rule `owner-stops-first`).
+/// Makes `node` a replica of `shard`. If `node` is the primary of a shard that still has slots, replicas or
+/// imports, this is rejected: it would first have to stop serving (rule `owner-stops-first`).
 pub(in crate::state) fn replicate(state: &State, node: NodeId, shard: ShardId) -> Result<Change, Rejection> {
     let row = state.live_node(node)?;
     state.shard(shard)?;

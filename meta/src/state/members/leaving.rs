@@ -53,7 +53,8 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     {
         return Err(Rejection::AttemptUnderWay { shard, attempt });
     }
-    // The sender may not have known that the primary has exited.
+    // If the primary has exited, this replica may have the last copy. Check that here, because the sender of
+    // the command may not have known of the exit.
     if state.node(old.primary).is_ok_and(|row| row.dead || row.incarnation != old.incarnation) {
         if state.topology.level >= Level::SIXTH {
             holders::may_leave_unserved(&state.topology, old, node, |_| true)?;
@@ -66,8 +67,9 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
     Ok(vec![Row::Shard(ShardRow { replicas, safety, ..old.clone() })])
 }
 
-/// Returns whether `node` has the last copy, by the rule of feature levels 4 and 5. At those levels all
-/// releases must decide alike (I1).
+/// Returns whether `node` is the only running in-sync replica of a shard that has slots. Feature levels 4 and
+/// 5 use this as the test for the last copy. It must not change, because all releases at those levels must
+/// decide alike (I1).
 fn is_only_synced_replica(state: &State, node: NodeId, shard: &ShardRow) -> bool {
     let replicas = shard.replicas.iter().filter_map(|id| state.topology.nodes.get(id));
     let heirs = replicas.filter(|row| row.whole && !row.dead);

@@ -67,8 +67,9 @@ impl Register {
     }
 }
 
-/// Validates a registration. It is a compare-and-set on the last incarnation, which must be proven to have
-/// stopped, and is idempotent by token (rule `death-needs-proof`).
+/// Validates a registration. It must name the node's current incarnation as its predecessor, and that
+/// incarnation must be proven to have stopped. Repeating it with the same token changes nothing (rule
+/// `death-needs-proof`).
 pub(super) fn register(
     state: &State,
     register: &Register,
@@ -122,9 +123,10 @@ pub(super) fn register(
     Ok(registered(state, row, evidence))
 }
 
-/// Returns the holder status of a restarted member, which remains a holder (rule `wait-for-holders`). A
-/// different lock file means a different data directory, whose WAL may be an older copy that looks intact.
-/// Only inodes are compared, because a reboot can renumber devices.
+/// Returns what is recorded about a member's copy on disk after its restart. It remains a holder (rule
+/// `wait-for-holders`), but is marked if its data directory was replaced, because the WAL there may be an
+/// older copy that looks intact. A directory is identified by the inode of its lock file; the device is
+/// ignored, because a reboot can renumber devices.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
     let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
@@ -134,8 +136,8 @@ fn holding_after_restart(state: &State, register: &Register) -> Holding {
     Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 
-/// Builds the change that stores the new incarnation's row, and aborts any failover to the previous
-/// incarnation.
+/// Builds the change that stores the new incarnation's row, and aborts a planned failover whose candidate was
+/// the previous incarnation.
 fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     let (node, incarnation) = (row.id, row.incarnation);
     let subject = Subject { shard: row.shard, nodes: vec![node] };
@@ -230,8 +232,8 @@ pub(super) fn dead(
     Ok(Change::with_event(done, vec![Row::Node(fresh)], told))
 }
 
-/// Removes a node that has no shard and is still in `incarnation`. The cluster does not depend on any data of
-/// such a node.
+/// Removes a node from the cluster state, provided that it has no shard and is still in `incarnation`. The
+/// cluster does not depend on any data of such a node.
 pub(super) fn evict(
     state: &State,
     node: NodeId,

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
-/// The format that includes slot versions, which exist from feature level 6 on.
+/// The format of an `AdoptionReport` that includes its `versions`: the releases and acquisitions of slots,
+/// which exist from feature level 6 on.
 const FORMAT_WITH_VERSIONS: u8 = 2;
 
 /// A node's report about itself, for `capstan adopt`.
@@ -23,12 +24,12 @@ const FORMAT_WITH_VERSIONS: u8 = 2;
 pub struct AdoptionReport {
     /// The meta group that last adopted the node.
     pub adopter: Option<GroupId>,
-    /// The meta group of the newest cluster state that the node knows.
+    /// The meta group from which the node's newest cluster state came.
     pub group: Option<GroupId>,
-    /// The version of that state.
+    /// The version of the newest cluster state that the node knows.
     pub version: Version,
-    /// Whether the current incarnation received that state from the meta group. A state loaded from disk may
-    /// be older than what the previous incarnation acted on.
+    /// Whether the current incarnation received the node's newest cluster state from the meta group. A state
+    /// loaded from disk may be older than what the previous incarnation acted on.
     #[serde(rename = "has_lived_on")]
     pub is_state_current: bool,
     /// Whether the node holds a lease.
@@ -37,7 +38,7 @@ pub struct AdoptionReport {
     pub leases_ms: u64,
     /// The shard whose log the node has.
     pub shard: Option<ShardId>,
-    /// The last position of that log.
+    /// The last position of the node's replication log.
     pub position: Position,
     /// The slots in which the node has keys.
     pub filled: Vec<SlotRange>,
@@ -61,7 +62,8 @@ impl AdoptionReport {
     }
 }
 
-/// Builds the node's report. It includes the cluster state if that is newer than `known`. Blocking.
+/// Builds the node's report for `capstan adopt`. It includes the node's cluster state if that is newer than
+/// `known`. Blocking.
 pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
     let (view, allegiance) = (core.engine.view_snapshot(), &core.engine.group_binding);
     let seen = allegiance.seen.get().map(|seen| Arc::clone(&seen.borrow()));

@@ -36,14 +36,16 @@ pub(super) struct Export<'a> {
     relay: Relay,
     /// The log has been exported up to this position.
     position: Position,
-    /// The log position at the last pause.
+    /// The log position at which the node was last paused for the backup. The export ends there.
     cut: Option<Position>,
-    /// During a pause: the sender that ends it, and the task that returns whether it lasted until then.
+    /// Set while the node is paused for the backup: the sender that ends the pause, and the task that holds
+    /// the lanes. The task returns whether the pause lasted until it was ended.
     hold: Option<(mpsc::Sender<()>, JoinHandle<bool>)>,
 }
 
 impl<'a> Export<'a> {
-    /// Starts an export of `slots`. The caller must have made the node keep a log (`count_readers`).
+    /// Starts an export of `slots`. The caller must already have registered as a reader of the replication
+    /// log (`count_readers`), so that the node keeps one.
     pub(super) fn begin(core: &'a Arc<Backups>, slots: SlotSet) -> Result<Self, Refusal> {
         let (copy, slots, epoch) =
             (core.engine.env.random.u64(), Arc::new(slots), core.engine.log.primary_epoch());
@@ -59,8 +61,8 @@ impl<'a> Export<'a> {
         self.lane == self.core.engine.lanes.count()
     }
 
-    /// Returns the next effects. The reply's `done` is set when the export has caught up with the log, or
-    /// with the cut.
+    /// Returns the next effects of the export. The reply's `done` is set once all slots are copied and the
+    /// export has reached the end of the log, or, after a pause, the position of that pause.
     pub(super) async fn next(&mut self) -> Result<Reply, Refusal> {
         let (log, clock) = (&self.core.engine.log, &self.core.engine.env.clock);
         let (end, until) = (self.cut.unwrap_or_else(|| log.last()), clock.boot().after(STEP_TIME));
@@ -84,7 +86,8 @@ impl<'a> Export<'a> {
 
     async fn follow(&mut self, load: &mut Vec<u8>) -> Result<(), Refusal> {
         let (log, position, cut) = (&self.core.engine.log, self.position, self.cut);
-        // If no batch arrives in time, the step ends.
+        // Wait briefly for a new batch. If none arrives, the caller's time is up and it replies with what it
+        // has.
         let _ =
             tokio::time::timeout(STEP_TIME, log.until(|log| (log.last() != position).then_some(()))).await;
         let frames = log.read_after(position, LOG_READ_BYTES)?;
@@ -95,7 +98,9 @@ impl<'a> Export<'a> {
         Ok(())
     }
 
-    /// Pauses the node for the cut, for at most `limit`. Returns once no command is executing.
+    /// Locks all lanes for at most `limit`, and fixes the log position at which the export ends. The CLI
+    /// pauses all primaries together, so that the backup is of one instant. Returns once no command is
+    /// executing.
     pub(super) async fn pause(&mut self, limit: Duration) -> Result<Reply, Refusal> {
         (self.is_copied() && self.hold.is_none()).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
         let (core, slots, epoch) = (Arc::clone(self.core), Arc::clone(&self.slots), self.epoch);
@@ -114,7 +119,8 @@ impl<'a> Export<'a> {
         Ok(Reply { keys, position, ..Reply::default() })
     }
 
-    /// Ends the pause, and returns whether it lasted until now.
+    /// Ends the pause. Returns `true` if it lasted until now without timing out, and the node is still the
+    /// primary.
     pub(super) async fn resume(&mut self) -> Result<bool, Refusal> {
         let (go, lasted) = self.hold.take().ok_or(Refusal::UnexpectedRequest)?;
         Ok(go.send(()).is_ok() && lasted.await.unwrap_or(false))
@@ -126,8 +132,8 @@ impl<'a> Export<'a> {
 fn keys_of(all: &[LaneGuard<'_>], slots: &SlotSet) -> Result<u64, Refusal> {
     let keys = all.iter().flat_map(|lane| lane.slots()).map(|(slot, table)| match slots.has(slot) {
         true if table.access() == Access::Mine => Ok(table.len() as u64),
-        // This slot is being imported, and the log after the cut would lack the keys that have already
-        // arrived.
+        // A migration is copying this slot to this node. The keys that have already arrived would be neither
+        // in the export nor in the log that follows it.
         false if table.access() == Access::Staged && !table.is_empty() => Err(Refusal::Slot(slot)),
         false if !table.access().is_served() => Ok(0),
         true | false => Err(Refusal::Slot(slot)),

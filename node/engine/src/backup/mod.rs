@@ -29,9 +29,11 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A step ends, and is answered, once it has processed this many bytes.
+/// The node answers a backup or restore request once it has processed this many bytes for it. The CLI then
+/// requests the next step.
 const STEP_BYTES: usize = 4 << 20;
-/// A step also ends after this time, because the other shards are waiting for their next step.
+/// The node answers a backup or restore request after about this time even if it has processed fewer than
+/// `STEP_BYTES`, because the other shards are waiting for their next request.
 const STEP_TIME: Duration = Duration::from_millis(50);
 
 /// The reason why the node refuses a request.
@@ -74,7 +76,7 @@ enum Refusal {
     Written(Slot),
 }
 
-/// Runs `call` off the I/O workers, because it may wait for lanes or hold one for a long time.
+/// Runs `call` outside the worker threads, because it may wait for lanes or hold one for a long time.
 async fn run_blocking<T: Send + 'static>(
     core: &Arc<Backups>,
     call: impl FnOnce(&Backups) -> Result<T, Refusal> + Send + 'static,

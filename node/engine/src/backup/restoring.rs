@@ -35,15 +35,16 @@ pub(super) struct Restoring {
     lead: Lead,
     slots: SlotSet,
     shadow: Shadow,
-    /// The slots that remain to be written, with the next one last. `bucket` is the next bucket of that slot.
+    /// The slots that remain to be written, with the next one last. The field `bucket` is the next hash table
+    /// bucket to write of that slot.
     remaining: Vec<Slot>,
     bucket: usize,
     keys_written: u64,
     /// The log position that includes all keys written so far.
     position: Position,
-    /// The size of the largest string or element that was received.
+    /// The size in bytes of the largest string or element received from the backup so far.
     largest_write_bytes: usize,
-    /// Set by the first put.
+    /// Holds eviction back while the keys are written into their slots. Set by the first call of `put`.
     placing: Option<Placing>,
     /// Excludes a second restore, which would leave a mix of both backups. Dropped last, after the shadow and
     /// `placing`.
@@ -73,7 +74,8 @@ impl Restoring {
         })
     }
 
-    /// Applies effects to the shadow. Slow, so do not call it on an I/O worker.
+    /// Applies the encoded effects in `load` to the shadow. This is slow, so do not call it on a worker
+    /// thread.
     pub(super) fn apply_to_shadow(mut self, core: &Backups, mut load: &[u8]) -> Result<Self, Refusal> {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
@@ -107,7 +109,7 @@ impl Restoring {
         }
     }
 
-    /// Returns the bytes that the shadow's keys will occupy in their slots.
+    /// Returns the bytes that the shadow's keys will occupy once they are written into the node's slots.
     fn bytes(&mut self) -> usize {
         self.remaining.iter().map(|slot| bytes_of_keys(self.shadow.lane(*slot).slot(*slot))).sum()
     }
@@ -123,8 +125,9 @@ impl Restoring {
         Reply { done, keys: self.keys_written, position: self.position, payload: load, ..Reply::default() }
     }
 
-    /// Orders the slots that shrink before those that grow. Wherever the restore is interrupted, the data
-    /// then never exceeds the larger of the old keys and the backup. Blocking.
+    /// Orders the slots so that those that the restore makes smaller are written before those that it makes
+    /// larger. Wherever the restore is interrupted, the data then never exceeds the larger of the old keys
+    /// and the backup. Blocking.
     fn order_slots(&mut self, core: &Backups) {
         self.remaining.sort_by_cached_key(|slot| {
             let present = bytes_of_keys(core.engine.lanes.lock(core.engine.lanes.of(*slot)).slot(*slot));
@@ -132,8 +135,8 @@ impl Restoring {
         });
     }
 
-    /// Writes the next keys into their slots. Returns when the disk and every replica that may be promoted
-    /// have them.
+    /// Writes the next keys from the shadow into their slots. Returns when the disk and every replica that
+    /// may be promoted have them.
     pub(super) async fn put(mut self, core: &Arc<Backups>, present: ExistingKeys) -> Result<Self, Refusal> {
         let putting = run_blocking(core, move |core| {
             if self.placing.is_none() {
@@ -160,7 +163,8 @@ impl Restoring {
         }
     }
 
-    /// Writes as many keys of `slot` as fit into one hold of the lane lock, and returns their size in bytes.
+    /// Locks the lane once and writes the next keys of `slot`, about `BYTES_PER_LOCK` at most. Returns their
+    /// size in bytes.
     fn put_some(&mut self, core: &Backups, slot: Slot, present: ExistingKeys) -> Result<usize, Refusal> {
         let clear = Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) };
         // Declared before the lane, so that the shadow's entries are freed after the lane is released.
@@ -168,8 +172,8 @@ impl Restoring {
         let mut lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
         check_serving(core, &lane, slot)?;
         if lane.is_stale() {
-            // The lease may reflect a change that the lane has not applied yet. The lane applies it when it
-            // is next locked.
+            // The lane has not applied the newest view yet, and the lease just checked may depend on that
+            // view. Write nothing now: the lane applies it when it is next locked.
             return Ok(0);
         }
         if self.bucket == 0 && !lane.slot(slot).is_empty() {
@@ -211,8 +215,9 @@ fn bytes_of_keys(table: &SlotTable) -> usize {
     if table.is_empty() { 0 } else { table.occupied() }
 }
 
-/// Estimates the size of the client write that produced `change`. A long string arrives as a `Room` (its full
-/// length) and then in parts, so its length counts instead of the encoded size.
+/// Estimates the size of the client write that produced `change`. A long string arrives as a `Room`, which
+/// announces its full length, and then in parts. So for strings the length counts, instead of the encoded
+/// size of one effect.
 fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
     if let Change::Key(KeyChange::Preallocate(Preallocation { kind: Kind::Text, size, .. })) = change {
         size as usize

@@ -33,7 +33,7 @@ pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
     let mut session = Session { core, keeps_log, export: giving, restoring, pause, cursor };
     let Err(ended) = session.run(Link(BufStream::new(stream))).await;
     let keeps_log = session.keeps_log;
-    // Drop the session first, because it may hold the lanes.
+    // Drop the session first: it may hold the lanes, which `count_readers` must lock.
     drop(session);
     if keeps_log {
         // This fails only if the node is shutting down.
@@ -86,7 +86,8 @@ impl Session<'_> {
                     }
                 }
             };
-            // A put may wait indefinitely for replicas or the disk, so cancel it when the CLI disconnects.
+            // `Request::Put` may wait indefinitely for replicas or the disk, so cancel it when the CLI
+            // disconnects.
             let may_hang = matches!(request, Request::Put(_));
             let reply = tokio::select! {
                 biased;

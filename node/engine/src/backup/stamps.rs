@@ -25,23 +25,24 @@ use tokio::sync::watch::Receiver;
 
 const FORMAT: u8 = 1;
 const MARKER: Change<'static> = Change::Key(KeyChange::Marker { copy: 0, piece: 0 });
-/// The interval between stamps while the log grows.
+/// The interval between the timestamps that a primary writes into its log while the log grows.
 const STAMP_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval between stamps in an idle log. Without them, an idle log would look like a truncated one.
+/// The interval between the timestamps that a primary writes into an idle log. Without them, a point-in-time
+/// restore could not tell an idle log from a truncated one.
 const IDLE_STAMP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of a shard at one moment.
+/// A timestamp in the replication log, for point-in-time restores: the state of a shard at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stamp {
     /// The time on the primary's clock.
     pub time: UnixMs,
-    /// The end of the log during that millisecond. The stamp itself is in a later batch.
+    /// The end of the log at `time`. The stamp itself is in a later batch.
     pub position: Position,
     /// The version of the cluster state in force.
     pub version: Version,
     /// The slots of which the shard had all keys.
     pub slots: Vec<SlotRange>,
-    /// Whether the shard had no slot, not even part of one.
+    /// Whether the shard had no slots: it owned none, had none open, and was not the target of a migration.
     pub is_bare: bool,
     /// The approximate number of keys in the shard.
     pub keys: u64,
@@ -87,8 +88,9 @@ pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result
     Ok(())
 }
 
-/// The previous stamp: its time, its version of the cluster state, and the total bytes logged if nothing has
-/// followed it.
+/// What `run` remembers of the last timestamp that it wrote: when it was written, the version of the cluster
+/// state, and in `grown` the total bytes logged up to and including it. If the total is still the same, the
+/// log is idle.
 #[derive(Clone, Copy, Default)]
 struct LastStamp {
     at: BootInstant,
@@ -96,7 +98,8 @@ struct LastStamp {
     total_bytes: u64,
 }
 
-/// Writes stamps while this node is a primary and `log-retention` is set. Runs until the node stops.
+/// Writes timestamps into the log while this node is a primary and `log-retention` is set. Runs until the
+/// node stops.
 pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Receiver<ShardRole>) {
     let mut last = LastStamp::default();
     loop {
@@ -104,7 +107,7 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
             let Ok(()) = in_force.changed().await else { return };
             continue;
         }
-        // Spawn a task, because the control thread must never lock a lane.
+        // Writing a timestamp locks a lane, which the control thread must never do. So spawn a task for it.
         let of = Arc::clone(&core);
         let stamping = core.spawn(async move { stamp(&of, last) });
         last = stamping.await.ok().flatten().unwrap_or(last);
@@ -112,10 +115,11 @@ pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Recei
     }
 }
 
-/// Writes a stamp. Returns `None` if none is due, or none can be written at this moment.
+/// Writes a timestamp into the log. Returns `None` if none is due, or none can be written at this moment.
 fn stamp(core: &Engine, last: LastStamp) -> Option<LastStamp> {
     let (clock, view) = (&core.env.clock, core.view_snapshot());
-    // During a planned failover, the log may already have its final batch (rule `commit-ends-attempt`).
+    // Write no timestamp during a planned failover: the primary may already have declared its log complete
+    // (rule `commit-ends-attempt`).
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase.planned().is_none())?;
     let version = view.topology().version;
     let is_idle = (core.log.last_and_total_bytes().1, version) == (last.total_bytes, last.version);
@@ -132,14 +136,16 @@ fn stamp(core: &Engine, last: LastStamp) -> Option<LastStamp> {
         (Effect { slot: lane.slot_at(0)?.0, db: 0, key: &key, change: MARKER }, Vec::new());
     lane.apply(&effect);
     drop(lane);
-    // No reply should wait for this batch.
+    // Discard this thread's record of the batch that it just logged to, so that no client's reply waits for
+    // it.
     take_logged();
     effects::encode(&effect, &mut bytes);
     Some(LastStamp { at, version, total_bytes: grown + (FRAME_HEADER_BYTES + bytes.len()) as u64 })
 }
 
-/// Returns the `slots` and `is_bare` fields of a stamp. Slots that are open at any shard are excluded,
-/// because their keys may be in two places.
+/// Returns the slots of which `shard` has all keys, and whether it has no slots at all, not even open or
+/// arriving ones. Slots that are open at any shard are excluded from the list, because their keys may be in
+/// two places.
 fn complete_slots(topology: &Topology, shard: ShardId) -> (Vec<SlotRange>, bool) {
     let mut slots = Vec::from_iter(
         topology.runs_of(shard).iter().map(|run| SlotRange { first: run.first, last: run.last }),

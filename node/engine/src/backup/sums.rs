@@ -16,9 +16,9 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A paused replica resumes by itself after this time.
+/// A replica that was paused for checksums resumes applying batches by itself after this time.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The time that a replica has to reach a position.
+/// The time that a replica has to reach the log position at which its primary took its checksums.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Checksumming unlocks the lane once it has covered this many bytes. It always finishes the current slot.
@@ -52,8 +52,8 @@ pub(super) fn next(core: &Backups, (number, mut at): Cursor) -> Result<(Reply, C
     Ok((Reply { done, position: core.engine.log.last(), sums, ..Reply::default() }, cursor))
 }
 
-/// Computes a replica's checksums of `slots` at `position`. The reply has none if the replica is past that
-/// position or does not reach it in time.
+/// Computes a replica's checksums of `slots` at `position`. The reply has no checksums if the replica is
+/// already past that position or does not reach it in time.
 pub(super) async fn at<'a>(
     core: &'a Arc<Backups>,
     mut pause: Option<Pause<'a>>,
@@ -63,8 +63,8 @@ pub(super) async fn at<'a>(
     let until = core.engine.now().after(CATCH_UP_TIMEOUT);
     while pause.is_none() || core.engine.log.last() < position && core.engine.now() < until {
         let before = core.engine.log.last();
-        // Queue for the lock again before releasing it. The lock is fair, so at most one batch is applied in
-        // between.
+        // Let the replica advance by one batch: queue for the lock that pauses it before releasing that lock.
+        // The lock is fair, so at most one batch is applied in between.
         let again = tokio::task::unconstrained(core.disk.between_batches());
         let (again, ()) = tokio::join!(biased; again, async move { drop(pause) });
         pause = Some(again);
@@ -76,7 +76,8 @@ pub(super) async fn at<'a>(
     let summing = run_blocking(core, move |core| {
         let sum = |slot| {
             let lane = core.engine.lanes.lock_long(core.engine.lanes.of(slot));
-            // Check under the lane lock, because a full sync ignores the pause.
+            // Check the position again under the lane lock, because a full sync replaces the data even while
+            // the replica is paused.
             (core.engine.log.last() == position).then(|| of_slot(slot, lane.slot(slot)))
         };
         let sums: Option<Vec<SlotChecksum>> = slots.into_iter().map(sum).collect();

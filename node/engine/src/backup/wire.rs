@@ -31,12 +31,12 @@ const PREALLOC_BYTES_MAX: u64 = 8 << 20;
 pub enum Request {
     /// Starts copying these slots, which must be all the slots that the node serves.
     Copy(Vec<SlotRange>),
-    /// Fetches the next effects of the copy. After a [`Self::Hold`], the copy ends at the position of that
-    /// pause.
+    /// Fetches the next effects of the copy that [`Self::Copy`] started. After a [`Self::Hold`], the copy
+    /// ends at the log position of that pause.
     Next,
     /// Pauses all commands until [`Self::Go`], but for at most this duration.
     Hold(Duration),
-    /// Ends the pause.
+    /// Ends the pause that [`Self::Hold`] began.
     Go,
     /// Starts a restore of these slots.
     Restore(Vec<SlotRange>),
@@ -49,8 +49,8 @@ pub enum Request {
     Sync(Position),
     /// Asks the primary of this shard for the start of each epoch, and for its wall-clock time.
     Epochs(ShardId),
-    /// Reads frames of this shard's WAL, starting at this position. The batch number in the reply is the
-    /// start of the next segment, or 0.
+    /// Reads frames of this shard's WAL, starting at this position. The batch number in the reply's
+    /// `position` is where the next WAL segment starts, or 0 if there is none.
     Log(ShardId, Position),
     /// Makes a replica stop applying batches until the next request, or until a short timeout.
     Pause,
@@ -68,7 +68,7 @@ pub enum Request {
 /// What a restore does with existing keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExistingKeys {
-    /// A conflict with existing keys aborts the restore.
+    /// Existing keys are never overwritten: a conflict with them aborts the restore.
     Kept,
     /// Existing keys are deleted.
     Replaced,
@@ -89,12 +89,14 @@ pub struct Greeting {
 /// The reply to a [`Request`]. Each request uses only some of the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reply {
-    /// Whether the request reached its goal: the copy has caught up, the pause did not time out, all keys are
-    /// restored, the last slot is checksummed, or the position was reached.
+    /// Whether the request reached its goal:
+    /// * `Next`: the copy has caught up. `Go`: the pause did not time out. `Put`: all keys are restored.
+    /// * `Sum`: the last slot is checksummed. `Sync` and `SumAt`: the position was reached.
     pub done: bool,
     /// The number of keys processed so far. For `Hold`, the total number of keys.
     pub keys: u64,
-    /// The log position of the pause, of the checksums, or of the restored keys.
+    /// A log position: of the export so far (`Next`), of the pause (`Hold`), of the checksums (`Sum`,
+    /// `SumAt`), or of the restored keys (`Put`).
     pub position: Position,
     /// Checksums of slots.
     pub sums: Vec<SlotChecksum>,
@@ -159,7 +161,7 @@ pub fn frames(load: Vec<u8>) -> impl Iterator<Item = Frame> {
     })
 }
 
-/// Either end of a connection.
+/// Either end of a connection between an admin subcommand and a node's peer port.
 #[allow(missing_debug_implementations)]
 pub struct Link(pub(super) BufStream<Stream>);
 

@@ -4,7 +4,7 @@ use super::load::Source;
 use super::{Config, Key, Mutability, Row, Scope};
 use capstan_proto::settings::ClusterSetting;
 
-/// A value from the file, the environment or a flag.
+/// A setting's value at startup, from the configuration file, the environment or a flag.
 pub(super) struct Configured {
     pub(super) source: Source,
     /// Where the value was set, for error messages.
@@ -33,7 +33,8 @@ impl Config {
         self.book.lock().configured.contains_key(&key)
     }
 
-    /// Replaces the default of a setting that nothing has configured. An invalid value changes nothing.
+    /// Changes the default of a setting to `text`, unless the configuration file, the environment or a flag
+    /// sets it. An invalid value changes nothing.
     pub fn preset(&self, key: Key, text: &str) {
         if let (false, Ok(value)) = (self.is_configured(key), self.read(key.row(), text)) {
             self.store(key, value);
@@ -48,7 +49,7 @@ impl Config {
         shared.map(|(key, configured)| (key.row().name, configured.value.clone())).collect()
     }
 
-    /// The cluster-wide settings for which the file has another value than the cluster.
+    /// Returns the cluster-wide settings whose value in the configuration file differs from the cluster's.
     pub(super) fn outdated_in_file(&self) -> Vec<&'static Row> {
         let book = self.book.lock();
         let outdated = book.configured.iter().filter(|(key, configured)| {

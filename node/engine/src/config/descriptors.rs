@@ -3,8 +3,8 @@
 
 use super::{Config, Key, Value};
 
-/// File descriptors reserved for the WAL, checkpoints, peers, the meta group and the runtime. At most half of
-/// the limit is reserved.
+/// File descriptors reserved for the WAL, checkpoints, peers, the meta group and the runtime. If the limit on
+/// open files is low, only half of that limit is reserved.
 const RESERVED_DESCRIPTORS: u64 = 256;
 
 /// How many clients fit into a limit on open files.

@@ -22,7 +22,8 @@ impl Config {
     /// operator has set it. Runs at the start and after each CONFIG SET, which may have turned the WAL off.
     pub(super) fn apply_default_save(&self) {
         let mut book = self.book.lock();
-        // CONFIG REWRITE empties `unsaved`, so the fact is recorded separately.
+        // Remember in `save_is_explicit` that an operator has set `save`, because CONFIG REWRITE empties
+        // `unsaved`.
         let is_set = book.configured.contains_key(&Key::Save) || book.unsaved.contains(&Key::Save);
         book.origin.save_is_explicit |= is_set;
         let has_directory = !self.text(Key::Dir).is_empty();
@@ -36,7 +37,8 @@ impl Config {
         self.number(Key::Appendonly) == 0 && self.text(Key::Save).is_empty()
     }
 
-    /// Returns the warning for a node that does not write its keys to disk by itself.
+    /// Returns a warning if the node does not write its keys to disk by itself: it has no data directory, or
+    /// both the WAL and automatic dumps are off.
     pub(super) fn persistence_warning(&self) -> Option<&'static str> {
         if self.text(Key::Dir).is_empty() {
             Some(
@@ -68,7 +70,8 @@ pub(crate) fn is_dump_due(text: &str, since: Duration, changed: u64) -> bool {
         .any(|[seconds, changes]| since.as_secs() >= seconds && changed >= changes)
 }
 
-/// The names of the other files in a data directory, up to the first dot.
+/// The names of the node's own files in a data directory, up to the first dot. `dbfilename` must not collide
+/// with them.
 const RESERVED_STEMS: &str = "adoption appendonly appendonlydir aside capstan cluster-state data functions identity lock reached secret users";
 
 /// Validates `dbfilename`. A dump must not overwrite another file in the data directory.

@@ -8,8 +8,8 @@ use super::toml::Pair;
 use super::{foreign, rows};
 use std::net::IpAddr;
 
-/// Ferrite's keys and the differently named settings that they map to. Other keys of `[server]` and
-/// `[cluster]` are looked up by their own name.
+/// The keys of Ferrite's TOML configuration, and the differently named Capstan settings that they map to.
+/// Other keys of `[server]` and `[cluster]` are looked up by their own name.
 const KEYS: [(&str, &str); 21] = [
     ("server.max_connections", "maxclients"),
     ("server.acl_file", "aclfile"),
@@ -46,7 +46,7 @@ const VALUE_ALIASES: [(&str, &str, &str); 8] = [
     ("log-format", "pretty", "text"),
 ];
 
-/// Ignored keys, each with the reason that the warning gives.
+/// Keys of a Ferrite configuration that are ignored, each with the reason that the warning gives.
 const REASONS: [(&str, &str); 7] = [
     ("cluster.bus_port_offset", foreign::PEER_PORT),
     ("cluster.config_file", foreign::CLUSTER_STATE),
@@ -57,11 +57,12 @@ const REASONS: [(&str, &str); 7] = [
     ("storage.backend", "all data is kept in memory"),
 ];
 
-/// The tables that are always read.
+/// The tables of a Ferrite configuration that are read without `enabled = true`. `[metrics]` is skipped if it
+/// has `enabled = false`.
 const TABLES: [&str; 7] =
     ["server", "cluster", "storage", "persistence", "replication", "logging", "metrics"];
-/// The tables that are read only with `enabled = true`. If a reason is given, enabling the table is a startup
-/// error.
+/// The tables of a Ferrite configuration that are read only with `enabled = true`. A table with a reason is
+/// unsupported, and enabling it is a startup error that gives that reason.
 const OPTIONAL: [(&str, Option<&str>); 5] = [
     ("tls", None),
     ("cloud", None),
@@ -74,20 +75,20 @@ const NODE_ADDR: &str = "cluster.node_addr";
 const TLS_ENABLED: &str = "tls.enabled";
 const CHECKPOINTS: &str = "persistence.checkpoint_enabled";
 
-/// One table of the file.
+/// One TOML table of a Ferrite configuration file.
 pub(super) struct Table {
     pub(super) header: Pair,
     pub(super) pairs: Vec<Pair>,
 }
 
-/// Returns whether the key's value maps directly to its setting, so that CONFIG REWRITE can replace it in
-/// place.
+/// Returns whether the value of the Ferrite key `written` maps directly to one setting, so that CONFIG
+/// REWRITE can replace it in place.
 pub(super) fn is_verbatim(written: &str) -> bool {
     ![NODE_ADDR, TLS_ENABLED, CHECKPOINTS].contains(&written)
 }
 
-/// Adds the entries of `tables` to `contents`. Implied values come first, so that any explicit key overrides
-/// them.
+/// Translates the `tables` of a Ferrite configuration into entries of `contents`. Settings that a key only
+/// implies, such as the port in `node_addr`, come first, so that any explicit key overrides them.
 pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(), FileError> {
     let find = |written: &str| tables.iter().flat_map(|it| &it.pairs).find(|pair| pair.written == written);
     let mut implied = match find(NODE_ADDR) {
@@ -106,7 +107,7 @@ pub(super) fn translate(tables: &[Table], contents: &mut Contents) -> Result<(),
                 ("cluster.bus_port_offset", _) if pair.text() == Some("10000") => {}
                 (CHECKPOINTS, _) if pair.text() == Some("yes") => {}
                 (CHECKPOINTS, _) if pair.text() == Some("no") => implied.push(pair.entry("save", "")),
-                // Ferrite's defaults.
+                // With TLS enabled, apply Ferrite's defaults for the TLS port and client certificates.
                 (TLS_ENABLED, _) => {
                     implied.extend([pair.entry("tls-port", "6380"), pair.entry("tls-auth-clients", "no")]);
                 }
@@ -157,7 +158,8 @@ fn setting(table: &str, pair: &Pair) -> Option<&'static str> {
     let row = match table {
         "cluster" => rows::find(&format!("cluster-{name}")).or_else(|| rows::find(&name)),
         "server" => rows::find(&name),
-        // A line that is added to the end of the file is in whichever table comes last.
+        // Accept these settings in any table, because a line that an operator appends to the file lands in
+        // whichever table comes last.
         _ => rows::find(&name).filter(|row| ["meta", "secret-file", "requirepass"].contains(&row.name)),
     };
     row.map(|row| row.name)

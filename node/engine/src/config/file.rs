@@ -9,7 +9,7 @@ use std::path::Path;
 /// The byte order mark of UTF-8.
 pub(super) const BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// The syntax and the vocabulary of a file.
+/// The format of a configuration file: its syntax and the names that it uses for settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Format {
     /// TOML with `name = value` at the top level.
@@ -52,7 +52,7 @@ pub struct FileError {
     pub why: String,
 }
 
-/// One directive or key. It has no `Debug`, because the value may be a password.
+/// One directive or key of a configuration file. It has no `Debug`, because the value may be a password.
 #[derive(Clone)]
 pub struct Entry {
     /// The name of the setting, in lower case.
@@ -80,7 +80,8 @@ pub struct Contents {
     pub format: Format,
     /// The entries in file order, including `include` lines.
     pub entries: Vec<Entry>,
-    /// Ferrite's keys that no setting corresponds to, each with the reason, if there is a particular one.
+    /// The keys of a Ferrite configuration that are ignored because no setting corresponds to them. Each has
+    /// a reason for the warning, which may be empty.
     pub ignored: Vec<(String, &'static str)>,
 }
 
@@ -127,8 +128,8 @@ pub(super) fn line_of(bytes: &[u8], offset: usize) -> usize {
 }
 
 impl Config {
-    /// Returns the contents `old` of the node's file with `settings` changed. Preserves the format, comments
-    /// and line endings.
+    /// Returns `old`, the contents of the node's configuration file, with the values of `settings` written
+    /// into it. Preserves the format, comments and line endings.
     pub fn rewritten(&self, old: &[u8], settings: &[(&'static Row, String)]) -> Result<Vec<u8>, String> {
         let origin = self.book.lock().origin.clone();
         let changes_list = settings.iter().any(|(row, _)| lists::is_list(row.name));

@@ -11,10 +11,11 @@ pub(super) const CLUSTER_STATE: &str = "the meta group keeps the cluster state";
 const CLUSTER_SECRET: &str = "nodes authenticate each other with the cluster secret (secret-file)";
 pub(super) const PROMOTION: &str = "any replica may be promoted, unless `capstan drain` has excluded it";
 
-/// The consequence of ignoring a directive.
+/// The consequence of ignoring a Redis or Valkey directive that is not a Capstan setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Omission {
-    /// The node starts and warns. The reason is empty if the directive only tunes Redis' internals.
+    /// The node starts and logs a warning. Contains the reason why the directive has no effect, which is
+    /// empty if it only tunes Redis' internals.
     Harmless(&'static str),
     /// Ignoring the directive would drop a protection or change which data is served, so the node does not
     /// start.
@@ -23,9 +24,9 @@ pub enum Omission {
 
 use Omission::{Harmless, Unsafe};
 
-/// The directives, grouped by consequence. An item is `name=value` if CONFIG GET shows it, and `name`
-/// otherwise. The value is Redis 7.2's default, unless that would promise a protection that Capstan does not
-/// provide.
+/// The Redis and Valkey directives that are not Capstan settings, grouped by the consequence of ignoring
+/// them. An item is `name=value` if CONFIG GET shows it, and `name` otherwise. The value is Redis 7.2's
+/// default, unless that would promise a protection that Capstan does not provide.
 const GROUPS: &[(Omission, &str)] = &[
     (
         Unsafe("the command would stay available. Remove the line, and deny the command with an ACL rule"),
@@ -106,8 +107,8 @@ const INTERNALS: &str = "\
     slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, \
     stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis, unixsocketperm=0";
 
-/// Directives of older Redis releases, of Redis up to 8.8 and of Valkey up to 9.1, and those that
-/// `CONFIG GET *` hides.
+/// Ignored directives that `CONFIG GET *` does not list in Redis 7.2: its hidden ones, and those of older
+/// Redis releases, of Redis up to 8.8 and of Valkey up to 9.1.
 const OTHER_VERSIONS: &str = "\
     active-defrag-cycle-us, aof-load-corrupt-tail-max-size, aof-rewrite-cpulist, array-slice-size, array-sparse-kmax, \
     array-sparse-kmin, availability-zone, bgsave-cpulist, bio-cpulist, cluster-blacklist-ttl, \
@@ -149,8 +150,9 @@ impl Directive {
         self.shown.is_some_and(|shown| shown.eq_ignore_ascii_case(value))
     }
 
-    /// Returns why CONFIG SET rejects `value`, or `None` if it is accepted. CONFIG SET accepts the default,
-    /// and any well-formed value of a tuning directive or of replication credentials.
+    /// Returns why CONFIG SET rejects `value`, or `None` if it is accepted. CONFIG SET accepts the default.
+    /// It also accepts any well-formed value if the directive only tunes Redis' internals or holds
+    /// replication credentials.
     pub(super) fn refusal(&self, value: &str) -> Option<String> {
         match self.omission {
             _ if self.is_default(value) => None,
@@ -170,7 +172,7 @@ fn listed() -> impl Iterator<Item = Directive> {
     })
 }
 
-/// Returns all listed directives that are not in the settings table.
+/// Returns the known Redis and Valkey directives that are not Capstan settings.
 pub fn all() -> impl Iterator<Item = Directive> {
     static ALL: std::sync::LazyLock<Vec<Directive>> =
         std::sync::LazyLock::new(|| listed().filter(|it| rows::find(it.name).is_none()).collect());

@@ -2,7 +2,8 @@
 
 use super::{Key, Kind, Mutability, Row, Scope};
 
-/// The largest maximum that is shown. A larger one is just the limit of the integer type.
+/// The largest upper bound of a setting that the help shows. A larger bound is just the limit of the integer
+/// type.
 const MAX_SHOWN: i64 = i32::MAX as i64 - 1;
 
 impl Row {

@@ -4,7 +4,7 @@
 use super::foreign::{self, Directive, Omission};
 use super::{Config, memory};
 
-/// Maximum length of a remembered value.
+/// Maximum length of a value that CONFIG SET accepts for a Redis directive that has no effect in Capstan.
 const VALUE_BYTES_MAX: usize = 1024;
 
 /// Directives that Redis reads only at its start.
@@ -23,7 +23,8 @@ const IMMUTABLE: [&str; 12] = [
     "unixsocketperm",
 ];
 
-/// Checks that a value has the type of the directive's default.
+/// Validates a CONFIG SET of a Redis directive that has no effect in Capstan. The directive must be
+/// changeable at runtime, and `value` must have the type of its default.
 pub(super) fn check(directive: &Directive, value: &str) -> Result<(), &'static str> {
     let is_one_of = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
     match (directive.name, directive.shown.unwrap_or_default()) {
@@ -41,14 +42,16 @@ pub(super) fn check(directive: &Directive, value: &str) -> Result<(), &'static s
     }
 }
 
-/// Returns the name that a directive shares with its older alias.
+/// Returns the directive's name with "slave" replaced by "replica", so that both spellings share one stored
+/// value.
 fn canonical_name(directive: Directive) -> String {
     directive.name.replace("slave", "replica")
 }
 
 impl Config {
-    /// Logs the directives without effect among the pairs of a successful CONFIG SET, and remembers them for
-    /// CONFIG GET.
+    /// Handles the name-value pairs of a successful CONFIG SET that name Redis directives without effect in
+    /// Capstan. Warns about each value that is not the default, and stores the values of tuning directives
+    /// for CONFIG GET.
     pub fn note_ignored(&self, pairs: &[(&[u8], &[u8])]) {
         for (name, value) in pairs {
             let Some(directive) = foreign::find(&String::from_utf8_lossy(name)) else { continue };
@@ -56,8 +59,8 @@ impl Config {
             if !value.eq_ignore_ascii_case(default) {
                 tracing::warn!(setting = directive.name, "this setting of Redis has no effect in Capstan");
             }
-            // `Harmless("")` marks a tuning directive. Other accepted values are defaults or credentials, and
-            // are not stored.
+            // Store only the values of directives that tune Redis' internals, which `Harmless("")` marks. Any
+            // other value that CONFIG SET has accepted is a default or a credential.
             if directive.omission(&value) != Omission::Harmless("") {
                 continue;
             }
@@ -70,7 +73,8 @@ impl Config {
         }
     }
 
-    /// Returns what CONFIG GET shows for a directive without effect.
+    /// Returns what CONFIG GET shows for a Redis directive that has no effect in Capstan: the value last set,
+    /// or else its default.
     pub(super) fn shown_ignored(&self, directive: Directive) -> Option<String> {
         let set = self.book.lock().ignored_values.get(&canonical_name(directive)).cloned();
         set.or_else(|| directive.shown.map(str::to_owned))

@@ -1,6 +1,6 @@
 //! The value types of settings: parsing and formatting, with Redis' error messages.
 //!
-//! Pure. [`super::Config`] decides whether a change is allowed in the node's current state.
+//! It does no I/O. [`super::Config`] decides whether a change is allowed in the node's current state.
 
 use super::memory;
 use super::output_limits::OutputLimits;
@@ -23,9 +23,9 @@ pub enum Kind {
     Choice {
         /// All values that Redis knows.
         all: &'static [&'static str],
-        /// The values that Capstan accepts.
+        /// The values of `all` that Capstan accepts.
         taken: &'static [&'static str],
-        /// The error message for the other values.
+        /// The error message for a value that Redis knows but Capstan does not accept.
         why: &'static str,
     },
     /// Any text.
@@ -34,9 +34,9 @@ pub enum Kind {
     Secret,
     /// Text that this function validates and converts to canonical form.
     Checked(fn(&str) -> Result<String, String>),
-    /// `client-output-buffer-limit`.
+    /// The value of `client-output-buffer-limit`: the limits of one or more client classes.
     OutputLimits,
-    /// Cannot be changed from its default. Holds the reason.
+    /// A setting that cannot be changed from its default. The string explains why.
     Fixed(&'static str),
 }
 
@@ -52,7 +52,7 @@ pub enum Value {
 const HOSTNAME_MAX: usize = 256;
 
 impl Kind {
-    /// Returns the kind of a cluster-wide setting.
+    /// Converts the `form` in which `capstan_proto` describes a cluster-wide setting's values to a `Kind`.
     #[must_use]
     pub const fn of(form: Form) -> Self {
         match form {
@@ -99,7 +99,7 @@ impl Kind {
                 .changed(text)
                 .map(|limits| Value::Text(limits.to_string()))
                 .map_err(Into::into),
-            // The caller compares the value with the row's default.
+            // Accept any text here. The caller checks whether it equals the setting's default.
             Self::Fixed(_) => Ok(Value::Text(text.into())),
         }
     }

@@ -3,10 +3,11 @@
 
 use super::{Config, Kind, Row, Value};
 
-/// Settings whose text has one line for each directive. CONFIG GET does not show them.
+/// Settings that are lists: each occurrence in the configuration adds one line to the value. CONFIG GET does
+/// not show them.
 const LISTS: [&str; 1] = ["user"];
 
-/// Directives that take more than one word, besides the lists.
+/// Directives that take more than one argument, in addition to those in `LISTS`.
 const SEVERAL_WORDS: [&str; 11] = [
     "admin-bind",
     "bind",
@@ -21,7 +22,7 @@ const SEVERAL_WORDS: [&str; 11] = [
     "slaveof",
 ];
 
-/// Whether each directive of this name is one line of the setting's text.
+/// Returns whether the setting `name` is a list, to which each occurrence in the configuration adds one line.
 #[must_use]
 pub fn is_list(name: &str) -> bool {
     LISTS.contains(&name)
@@ -34,15 +35,17 @@ pub fn takes_several_words(name: &str) -> bool {
 }
 
 impl Config {
-    /// Parses a configured value. `earlier` is the value that the same source has given this setting so far.
+    /// Parses `text` as a value of the setting `row`. `earlier` is the value that the same source (such as
+    /// the file) has already given it. For list settings and `save`, `text` is added to `earlier`; otherwise
+    /// it replaces it.
     pub(super) fn read_after(&self, row: &Row, earlier: Option<&str>, text: &str) -> Result<Value, String> {
         if is_list(row.name) && matches!(row.kind, Kind::Secret | Kind::Text) {
             text.lines().try_for_each(|line| row.kind.read(line).map(drop))?;
             let lines = earlier.unwrap_or_default().lines().chain(text.lines());
             return Ok(Value::Text(Vec::from_iter(lines.filter(|line| !line.is_empty())).join("\n")));
         }
-        // `save ""` drops the earlier pairs. Each line is checked alone, so that two halves do not make a
-        // pair.
+        // Repeated `save` lines accumulate, except that `save ""` drops the earlier ones. Check this line by
+        // itself first, so that two lines with one number each do not pass as a pair of seconds and changes.
         let value = self.read(row, text)?;
         match earlier.filter(|_| row.name == "save" && !text.trim().is_empty()) {
             Some(earlier) => self.read(row, &format!("{earlier} {text}")),

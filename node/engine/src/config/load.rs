@@ -1,7 +1,8 @@
 //! Loads a node's settings at startup from the file, the environment and the flags. Later sources take
 //! precedence.
 //!
-//! Pure: the caller supplies the inputs. An invalid value is an error that names its location. So is a name
+//! It does no I/O: the caller supplies the inputs. An invalid value is an error that names its location. So
+//! is a name
 //! that neither Capstan nor Redis knows, because a mistyped limit must not go unnoticed.
 
 use super::configured::Configured;
@@ -17,7 +18,7 @@ use std::path::Path;
 pub enum Source {
     /// The configuration file.
     File,
-    /// A variable `CAPSTAN_…`.
+    /// An environment variable `CAPSTAN_…`.
     Environment,
     /// `--name value`.
     Flag,
@@ -79,8 +80,8 @@ pub fn load_from(
     let flags: Vec<(String, String)> = flags.into_iter().collect();
     let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
     for row in ROWS.iter().filter(|row| !is_flag(row.key)) {
-        // Kubernetes sets CAPSTAN_PORT=tcp://... in every pod beside a service named capstan, and likewise
-        // for capstan-metrics.
+        // Ignore a port variable that Kubernetes has injected: if a service is named capstan (or
+        // capstan-metrics), every pod in its namespace gets CAPSTAN_PORT=tcp://... (or CAPSTAN_METRICS_PORT).
         let is_ours = |value: &String| !row.name.ends_with("port") || !value.starts_with("tcp://");
         if let Some((name, value)) = row
             .names()
@@ -112,7 +113,8 @@ fn set(config: &Config, (source, place): (Source, String), name: &str, text: &st
         let mut book = config.book.lock();
         book.origin.ignored.remove(row.name);
         if !text.eq_ignore_ascii_case(row.default) {
-            // Every fixed setting is a number or a truth value in Redis.
+            // The value is ignored, but must still be valid for Redis, where each of these settings is a
+            // number or yes/no.
             let kind = if row.default == "0" { Kind::Int { min: 0, max: i64::MAX } } else { Kind::YesNo };
             kind.read(text).map_err(|why| LoadError::Value { place, why })?;
             book.origin.ignored.insert(row.name.to_owned(), why);
@@ -169,7 +171,8 @@ fn check(config: &Config) -> Result<(), LoadError> {
         let why = "at least one address to listen on is needed".into();
         return Err(LoadError::Value { place: "bind".into(), why });
     }
-    // With configured users, the node checks the default user when it has read them.
+    // Without a password, allow only loopback addresses. If ACL users are configured, this check is made
+    // later, once the rules of the `default` user have been read.
     if [Key::Requirepass, Key::Aclfile, Key::User].iter().all(|key| config.text(*key).is_empty())
         && let Some((open, _)) = addresses
             .into_iter()

@@ -30,8 +30,8 @@ const POLICIES: [(Scope, Order); POLICY_NAMES.len() - 1] = [
     (Scope::AllKeys, Order::Lrm),
 ];
 
-/// The lowest effective `maxmemory-clients`, in bytes. As in Redis, a lower value is raised so that a client
-/// can still correct the setting.
+/// The lowest effective `maxmemory-clients`, in bytes. As in Redis, a lower value is raised to this one.
+/// Otherwise even a client that tries to correct the setting would be disconnected.
 const CLIENTS_LIMIT_MIN: u64 = 128 * 1024;
 
 /// The eviction policy in force; `None` for `noeviction`.

@@ -42,7 +42,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use tokio::sync::watch;
 
-/// Why a change was refused; nothing was changed.
+/// Why CONFIG SET was refused. No setting was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
     /// No such setting.
@@ -78,13 +78,13 @@ struct Cell {
 struct Bookkeeping {
     /// Where CONFIG REWRITE writes.
     file: Option<PathBuf>,
-    /// The format of the file, and the directives that were ignored.
+    /// The format of the configuration file, and the directives in it that were ignored.
     origin: origin::Origin,
-    /// Settings that were changed at runtime and not yet written to the file.
+    /// Settings that were changed at runtime and not yet written to the configuration file.
     unsaved: BTreeSet<Key>,
     /// Whether the cluster-wide settings have been applied at least once.
     follows_cluster: bool,
-    /// The values that CONFIG SET has given to directives without effect.
+    /// The values that CONFIG SET has given to Redis directives that Capstan accepts but ignores.
     ignored_values: BTreeMap<String, String>,
     /// The values that the node was started with.
     configured: BTreeMap<Key, configured::Configured>,
@@ -137,7 +137,8 @@ impl std::fmt::Debug for Config {
 }
 
 impl Config {
-    /// Returns a numeric setting, a boolean (0 or 1) or the index of a choice.
+    /// Returns the value of a setting as a number: the number itself, 0 or 1 for a boolean, or the index of a
+    /// choice.
     #[inline]
     #[must_use]
     pub fn number(&self, key: Key) -> i64 {
@@ -336,8 +337,8 @@ impl Config {
     /// Applies the cluster-wide settings from the meta group. A setting that is missing from `settings`
     /// returns to its default. If this version cannot parse a value, the setting keeps its current value.
     pub fn follow_cluster(&self, settings: &BTreeMap<String, String>) {
-        // The first call applies the cached state (or an empty one) over the configured values. That is not
-        // logged as a change.
+        // The first call, at startup, replaces the configured values with those of the cached cluster state
+        // (or the defaults). Do not log those as changes.
         let is_logged = std::mem::replace(&mut self.book.lock().follows_cluster, true);
         let mut changed = false;
         for row in ROWS.iter().filter(|row| row.scope == Scope::Cluster && row.when == Mutability::Running) {
@@ -411,8 +412,8 @@ impl Config {
     }
 
     /// Returns the settings that CONFIG REWRITE must write, with their canonical values: those changed at
-    /// runtime. In a cluster the meta group stores the cluster-wide settings, so they are included only if
-    /// the file has a different value for them.
+    /// runtime. In a cluster the meta group stores the cluster-wide settings, so one of those is included
+    /// only if the configuration file sets it to an outdated value.
     #[must_use]
     pub fn unsaved(&self) -> Vec<(&'static Row, String)> {
         let kept_elsewhere = |row: &Row| self.in_cluster() && row.scope == Scope::Cluster;
@@ -421,8 +422,8 @@ impl Config {
         rows.chain(self.outdated_in_file()).map(|row| (row, self.shown(row.key))).collect()
     }
 
-    /// Records that these values were written to the file. A setting that has changed again since stays
-    /// unsaved.
+    /// Records that these values were written to the configuration file. A setting that has changed again
+    /// since stays unsaved.
     pub fn mark_saved(&self, written: &[(&'static Row, String)]) {
         let mut book = self.book.lock();
         for (row, value) in written {

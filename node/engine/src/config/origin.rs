@@ -19,13 +19,16 @@ const NO_META_GROUP: &str = "the configuration enables a cluster but names no me
 #[derive(Debug, Clone, Default)]
 pub(super) struct Origin {
     pub(super) format: Format,
-    /// The names that have no effect, each with the reason if there is a particular one.
+    /// The configured directives that have no effect in Capstan, each with an explanation for the warning,
+    /// which may be empty.
     pub(super) ignored: BTreeMap<String, &'static str>,
-    /// The location of a list entry (a `user` line) in an included file, which CONFIG REWRITE cannot change.
+    /// The location of the first `user` line that comes from an included file, if any. CONFIG REWRITE cannot
+    /// change such a line.
     pub(super) included_list: Option<Place>,
     /// The `shutdown-on-*` directives that ask for a dump, each with its location.
     pub(super) dumps_at_exit: BTreeMap<&'static str, String>,
-    /// The configuration or a CONFIG SET has given `save` a value, so no default applies.
+    /// Whether the configuration or a CONFIG SET has given `save` a value. If so, the default dump schedule
+    /// is not applied.
     pub(super) save_is_explicit: bool,
 }
 
@@ -44,7 +47,8 @@ impl Origin {
     }
 }
 
-/// Applies the defaults of the server that the file was written for, where they differ from Capstan's.
+/// Applies the defaults of the server that the file was written for (Redis or Ferrite), where they differ
+/// from Capstan's. Also makes relative paths absolute, as that server would resolve them.
 pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path) {
     let absolute = |base: &Path, key: Key| {
         let path: PathBuf = base.join(&*config.text(key)).components().collect();
@@ -118,8 +122,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         let names = Vec::from_iter(others.iter().map(|(name, _)| name.as_str())).join(", ");
         warnings.push(format!("these settings have no effect in Capstan and are ignored: {names}"));
     }
-    // Without `bind`, Redis listens on all addresses, and serves other hosts if it has a password or is not
-    // protected.
+    // Warn if this file would have made Redis serve other hosts, which this node will not. Without `bind`,
+    // Redis does so if it has a password or protected mode is off.
     let has_login =
         [Key::Requirepass, Key::Aclfile, Key::User].iter().any(|key| !config.text(*key).is_empty());
     let was_open = has_login || origin.ignored.contains_key("protected-mode");

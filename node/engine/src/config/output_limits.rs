@@ -1,8 +1,8 @@
-//! `client-output-buffer-limit`: how many bytes of replies may be pending before a client is disconnected
-//! (I12).
+//! `client-output-buffer-limit`: how many bytes of replies may be pending before a client is disconnected.
+//! This bounds the memory that a slow reader can occupy (I12).
 //!
 //! Each of three client classes has a hard limit, and a soft limit that may be exceeded for some seconds.
-//! Pure; the connection calls [`Limit::check`] whenever a write leaves bytes unsent.
+//! This module does no I/O; the connection calls [`Limit::check`] whenever a write leaves bytes unsent.
 
 use super::memory;
 use super::units::Unit;
@@ -15,9 +15,10 @@ const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 /// The limits of one client class, in bytes. 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Limit {
-    /// A client that reaches this size is disconnected immediately.
+    /// A client with this many bytes of unsent replies is disconnected immediately.
     pub hard: u64,
-    /// A client that stays at or above this size for longer than `soft_seconds` is disconnected.
+    /// A client whose unsent replies stay at or above this many bytes for longer than `soft_seconds` is
+    /// disconnected.
     pub soft: u64,
     pub soft_seconds: u32,
 }

@@ -1,4 +1,4 @@
-//! The value of `latency-tracking-info-percentiles`: numbers from 0 to 100, separated by single spaces. Pure.
+//! The value of `latency-tracking-info-percentiles`: numbers from 0 to 100, separated by single spaces.
 
 /// Maximum number of percentiles. It is limited because INFO prints each one for every command.
 const COUNT_MAX: usize = 100;

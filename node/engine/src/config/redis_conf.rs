@@ -1,6 +1,7 @@
 //! The syntax of a redis.conf: one directive a line, its words quoted as in Redis' inline commands.
 //!
-//! Pure. It works on bytes, so a comment may have any encoding and survives a rewrite unchanged.
+//! This module does no I/O. It works on bytes, so a comment may have any encoding and survives a rewrite
+//! unchanged.
 
 use super::file::{BOM, Entry, FileError, Place};
 use super::{Key, Row, lists, rows};
@@ -58,7 +59,8 @@ pub(super) fn parse(file: &str, bytes: &[u8]) -> Result<Vec<Entry>, FileError> {
 
 fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileError> {
     let name = name.to_ascii_lowercase();
-    // Show only the part up to the invalid character: `requirepass=secret` is a single word.
+    // The error quotes the name only up to its first invalid character. The rest may be a password, as in
+    // `requirepass=secret`.
     let is_odd = |letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
     if let Some((at, odd)) = name.char_indices().find(|(_, letter)| is_odd(*letter)) {
         let (before, odd) = (&name[..at], odd.escape_default());
@@ -72,7 +74,7 @@ fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileEr
     let is_plain_log = name == "log-format" && ["legacy", "logfmt"].contains(&&*value.to_ascii_lowercase());
     let value = if is_plain_log { "text".to_owned() } else { value };
     let entry = Entry { written: name.clone(), name, value, place };
-    // An ACL rule may begin with '#'.
+    // Detect a trailing comment, except on a `user` line, where '#' begins a password hash.
     let has_comment = !lists::is_list(&entry.name) && arguments.iter().skip(1).any(|it| it.starts_with('#'));
     let takes_one = entry.name == INCLUDE
         || rows::find(&entry.name).is_some_and(|row| !lists::takes_several_words(row.name));
@@ -88,7 +90,7 @@ fn entry(place: Place, name: &str, arguments: &[String]) -> Result<Entry, FileEr
 /// Formats `word` as a directive's argument, in double quotes if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_graphic() && !"\"'\\".contains(letter);
-    // A file that begins with `name =value` would be read as TOML.
+    // Quote a word that begins with `=`, because a file that begins with `name =value` would be read as TOML.
     if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         return word.to_owned();
     }
@@ -104,7 +106,8 @@ fn quoted(word: &str) -> String {
     text + "\""
 }
 
-/// Returns the arguments of the directives that give a setting this value, one string per line.
+/// Formats `value` for a redis.conf. Returns one string for each line that the setting needs, without the
+/// directive's name.
 fn directives(row: &Row, value: &str) -> Vec<String> {
     if lists::is_list(row.name) {
         return value.lines().map(str::to_owned).collect();
@@ -142,8 +145,9 @@ impl Line {
     }
 }
 
-/// Returns the file with `settings` changed. A setting replaces its last line. It is appended instead if it
-/// has no line, or if a later `include` could override it.
+/// Returns the contents of the redis.conf `old` with `settings` changed. A new value is written in place of
+/// the setting's last line, or at the end if there is no such line or a later `include` could override it.
+/// The setting's other lines are removed.
 pub(super) fn rewritten(old: &[u8], settings: &[(&'static Row, String)]) -> Vec<u8> {
     let (bom, body) = old.split_at(if old.starts_with(BOM) { BOM.len() } else { 0 });
     let ending: &[u8] = match lines(body).next().unwrap_or_default() {
@@ -165,7 +169,7 @@ pub(super) fn rewritten(old: &[u8], settings: &[(&'static Row, String)]) -> Vec<
         let head = head.map_or_else(|| format!("{} ", row.name).into_bytes(), <[u8]>::to_vec);
         let mut arguments = directives(row, value);
         if row.key == Key::Save && include.is_some() && !value.is_empty() {
-            // The pairs of an included file would add to these.
+            // `save` lines accumulate, so first write `save ""` to discard those of included files.
             arguments.insert(0, quoted(""));
         }
         let after = all.split_off(last.unwrap_or(all.len()));

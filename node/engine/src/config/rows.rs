@@ -265,9 +265,9 @@ rows! {
 }
 
 impl Key {
-    /// Returns whether the setting is rejected on a standalone node, where it has no effect. The other
-    /// cluster-wide settings are accepted there, because Redis has them too and its tools set them on any
-    /// node.
+    /// Returns whether a standalone node rejects this setting, which has an effect only in a cluster. It
+    /// accepts the cluster-wide settings that are not listed here, mostly because Redis has them too and its
+    /// tools set them on any node.
     #[must_use]
     pub const fn needs_cluster(self) -> bool {
         matches!(

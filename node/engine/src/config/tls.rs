@@ -1,4 +1,4 @@
-//! The `tls-*` settings taken together: which credentials to load, and which combinations are invalid. Pure.
+//! The `tls-*` settings taken together: which credentials to load, and which combinations are invalid.
 
 use super::{Change, Config, Key, PEER_PORT_OFFSET};
 use capstan_io::tls::{ClientAuth, ClusterMode, Settings};
@@ -19,7 +19,7 @@ impl Config {
         self.number(Key::Port) != 0 || self.tls_port().is_none()
     }
 
-    /// `tls-cluster`.
+    /// Returns the setting `tls-cluster`: whether connections between servers use TLS.
     #[must_use]
     pub fn tls_cluster(&self) -> ClusterMode {
         ClusterMode::named(&self.shown(Key::TlsCluster))

@@ -1,7 +1,7 @@
 //! The TOML file: settings as `name = value` at the top level, and Ferrite's tables, which [`super::ferrite`]
 //! translates.
 //!
-//! Pure. A rewrite changes values, and leaves comments, order and line endings as they are.
+//! No I/O. A rewrite changes values, and leaves comments, order and line endings as they are.
 
 use super::file::{BOM, Contents, Entry, FileError, Format, Place, line_of};
 use super::{Row, ferrite, lists, rows};
@@ -27,7 +27,8 @@ impl Pair {
         }
     }
 
-    /// Creates an entry at this pair's location.
+    /// Creates a configuration entry that sets `name` to `value`, and that errors attribute to this pair's
+    /// key and line.
     pub(super) fn entry(&self, name: &str, value: &str) -> Entry {
         let (written, place) = (self.written.clone(), self.place.clone());
         Entry { name: name.to_owned(), written, value: value.to_owned(), place }
@@ -56,7 +57,8 @@ fn document<'t>(file: &str, bytes: &'t [u8]) -> Result<Document<&'t str>, FileEr
     let text = std::str::from_utf8(bytes).map_err(|error| {
         place(error.valid_up_to()).error("the line is not UTF-8 text: save the file as UTF-8")
     })?;
-    // The error's `Display` output quotes the line, which may contain a password.
+    // Use only the error's message, because its `Display` output quotes the line, which may contain a
+    // password.
     Document::parse(text).map_err(|error| {
         let why = error.message().trim().replace('\n', "; ");
         place(error.span().map_or(0, |span| span.start))

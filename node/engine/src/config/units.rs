@@ -9,8 +9,8 @@ use super::rows::{self, Row};
 
 const SECOND_US: u64 = 1_000_000;
 
-/// Suffixes of durations in microseconds, largest first. They are case-sensitive, because `1M` could mean a
-/// month.
+/// The suffixes of durations, each with its length in microseconds, largest first. They are case-sensitive,
+/// because `1M` could mean a month.
 const DURATIONS: &[(&str, u64)] = &[
     ("d", 86_400 * SECOND_US),
     ("h", 3600 * SECOND_US),
@@ -22,7 +22,7 @@ const DURATIONS: &[(&str, u64)] = &[
     ("us", 1),
 ];
 
-/// Suffixes of sizes in bytes that are also printed, largest first.
+/// The binary suffixes of sizes, each with its value in bytes, largest first. Sizes are formatted with these.
 const BINARY_SIZES: &[(&str, u64)] =
     &[("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
@@ -38,7 +38,8 @@ const REDIS_SIZES: &[(&str, u64)] = &[
     ("tb", 1 << 40),
 ];
 
-/// Most digits after the decimal point. With the largest suffix, the fraction still fits 128 bits.
+/// Maximum number of digits after the decimal point. It ensures that those digits, multiplied by the largest
+/// unit, fit in a `u128`.
 const DECIMALS_MAX: usize = 18;
 
 /// The unit of a number without a suffix in a setting or flag.
@@ -64,7 +65,7 @@ pub enum UnitError {
     /// The text is not a number with a known suffix.
     #[error("must be a number of {}, or have a unit as in {}", .0.plural(), .0.examples())]
     Malformed(Unit),
-    /// The value would have to be rounded.
+    /// The value is not a whole number of this unit, such as `500ms` for a setting in seconds.
     #[error("must be a whole number of {}", .0.plural())]
     NotWhole(Unit),
     /// The result does not fit a signed 64-bit integer.
@@ -98,7 +99,7 @@ impl Unit {
         }
     }
 
-    /// Returns the unit in microseconds, or 1 for bytes.
+    /// Returns the length of this unit in microseconds, or 1 for `Bytes`.
     const fn scale(self) -> u64 {
         match self {
             Self::Microseconds | Self::Bytes => 1,
@@ -118,7 +119,8 @@ impl Unit {
         found.map(|(_, scale)| *scale)
     }
 
-    /// Converts `text` to a number of this unit. A bare number is returned as it is. Nothing is rounded.
+    /// Parses `text`, such as `1h30m`, into a number of this unit. A number without a suffix is already in
+    /// this unit. A value that would need rounding is an error.
     pub fn parse(self, text: &str) -> Result<u64, UnitError> {
         if !has_suffix(text) {
             return text.parse().map_err(|error: std::num::ParseIntError| match error.kind() {
@@ -218,14 +220,15 @@ impl Row {
         }
     }
 
-    /// Returns whether reading `text` gave `value` by raising it to the setting's minimum.
+    /// Returns whether `text` was below the setting's minimum, and so was raised to `value` when it was
+    /// parsed.
     pub(super) fn was_raised(&self, text: &str, value: &Value) -> bool {
         matches!(self.kind, Kind::Floored { .. }) && self.without_unit(text) != Ok(self.kind.show(value))
     }
 }
 
-/// Formats the stored `value` of the setting `name` for people. A value that is no duration or size stays as
-/// it is.
+/// Formats the stored `value` of the setting `name` with a unit, such as `5s` for `5000`. A value that is not
+/// a duration or size is returned unchanged.
 #[must_use]
 pub fn with_unit(name: &str, value: &str) -> String {
     match rows::find(name).and_then(Row::base_unit).zip(value.parse().ok()) {

@@ -1,5 +1,6 @@
-//! The addresses that this node announces: the `cluster-announce-*` settings if set, otherwise the bound
-//! address. For a wildcard, it is the source address of connections to the meta group.
+//! The addresses that this node announces: the `cluster-announce-*` settings if set, otherwise the address
+//! that it listens on. A node that listens on a wildcard address announces the IP from which it connects to
+//! the meta group.
 //!
 //! The settings are read on every call, so changes take effect immediately.
 
@@ -43,7 +44,8 @@ pub fn announced(core: &Engine) -> Addresses {
         (None, 0) => bound_port,
         (None, announced) => announced,
     };
-    // An older meta group would drop the field, and then record a change of address with every heartbeat.
+    // Announce a TLS port in a cluster only from feature level 6. An older meta group would not store the
+    // port, and so would see a change of address in every heartbeat.
     let can_be_stored = !config.in_cluster() || core.topology().level >= Level::SIXTH;
     let peer_bound = core.peer_port();
     let peer_port = match number(Key::ClusterAnnounceBusPort) {
@@ -82,8 +84,9 @@ pub(crate) fn bound(core: &Engine) -> Vec<IpAddr> {
     core.local.bound.get().cloned().unwrap_or_else(named)
 }
 
-/// Chooses the address to announce. If the meta group is not on loopback, peers are assumed not to be either,
-/// so a non-loopback address is preferred.
+/// Chooses the IP to announce, given the `bound` addresses and `route`, the IP from which this node reaches
+/// the meta group. If `route` is not loopback, peers are assumed to be on other hosts too, so a non-loopback
+/// address is preferred.
 fn choose(bound: &[IpAddr], route: Option<IpAddr>) -> Option<IpAddr> {
     let named = || bound.iter().copied().filter(|ip| !ip.is_unspecified());
     let by_wildcard = route.filter(|route| is_in_wildcard(bound, *route));

@@ -1,32 +1,35 @@
-//! Batches reply writes: a worker executes the commands of all its ready connections, then writes their
-//! replies, then sleeps.
+//! Groups the writes of replies: a worker thread executes the commands of all its ready connections, then
+//! writes their replies, then sleeps.
 //!
 //! A reply that is written immediately wakes its client, whose next command arrives alone and wakes the
-//! worker again. When replies are written together, the next commands arrive together, and both sides sleep
+//! thread again. When replies are written together, the next commands arrive together, and both sides sleep
 //! less often. Redis does the same before it sleeps (`handleClientsWithPendingWrites`).
 //!
-//! A reply waits in its connection's [`Outbox`] until the worker parks or too many outboxes are waiting. The
-//! outbox checks the lease when the reply is sent (rule `reply-under-lease`); this module only affects
-//! timing. Only threads whose runtime calls [`flush_gathered`] before parking gather replies. Other threads
-//! write them immediately.
+//! A *gathered* reply waits in its connection's [`Outbox`] until the thread parks or too many outboxes are
+//! waiting. The outbox checks the lease when the reply is sent (rule `reply-under-lease`); this module only
+//! affects timing. Only threads whose runtime calls [`flush_gathered`] before parking gather replies. Other
+//! threads write them immediately.
 
 use super::outbox::Outbox;
 use crate::engine::Engine;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-/// A thread flushes once this many outboxes have gathered replies.
+/// A worker thread defers writing replies until it parks, or until this many outboxes are waiting.
 const GATHERED_OUTBOXES_MAX: usize = 32;
-/// Longer replies are written immediately, because copying them would cost more than gathering saves.
+/// The longest reply whose write is deferred until the worker thread parks. A longer one is written
+/// immediately, because copying it would cost more than deferring saves.
 const GATHERED_REPLY_BYTES_MAX: usize = 4096;
-/// Maximum number of outboxes whose pushes a worker writes itself. Others are left to the fan-out task.
+/// Maximum number of outboxes whose push messages a worker thread writes itself before it parks. Further
+/// outboxes are left to the background task of `FanOut`.
 const PUSH_OUTBOXES_MAX: usize = 8;
 
 #[derive(Default)]
 struct Gathered {
-    /// Whether this thread's runtime calls [`flush_gathered`].
+    /// Whether this thread may defer replies, because its runtime calls [`flush_gathered`] before it parks.
     is_enabled: bool,
-    /// Whether the thread may have stopped being a worker; see [`suspend`].
+    /// Whether replies must be written immediately, because this thread may no longer be a worker thread; see
+    /// [`suspend`].
     is_suspended: bool,
     core: Option<Arc<Engine>>,
     outboxes: Vec<Arc<Outbox>>,
@@ -39,26 +42,26 @@ thread_local! {
     static GATHERS_PUSHES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Enables gathering on this thread. Its runtime must call [`flush_gathered`] whenever the thread is about to
-/// park.
+/// Lets this thread defer the writing of replies, so as to write them together. Its runtime must call
+/// [`flush_gathered`] whenever the thread is about to park.
 pub fn gather_on_this_thread() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_enabled = true);
 }
 
-/// Flushes and stops gathering. Called when this thread hands its worker role to another thread, and so will
-/// not park as a worker.
+/// Writes this thread's deferred replies and stops deferring. Called before a worker thread hands its tasks
+/// to another thread, after which tokio's park hook would no longer write them.
 pub fn suspend() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = true);
     flush_gathered();
 }
 
-/// Undoes [`suspend`], if it was called: this thread is a worker.
+/// Lets this thread defer replies again after [`suspend`]. Call it only on a worker thread.
 #[inline]
 pub fn resume() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = false);
 }
 
-/// Returns whether a reply of `len` bytes may be gathered on this thread.
+/// Returns whether writing a reply of `len` bytes may be deferred until this thread parks.
 #[inline]
 #[must_use]
 pub fn gathers(len: usize) -> bool {
@@ -66,7 +69,8 @@ pub fn gathers(len: usize) -> bool {
         && GATHERED.with_borrow(|gathered| gathered.is_enabled && !gathered.is_suspended)
 }
 
-/// Defers writing the replies of `outbox` until this thread parks or has gathered too many.
+/// Defers writing the replies of `outbox` until this thread parks, or has `GATHERED_OUTBOXES_MAX` outboxes
+/// waiting.
 pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
     let (full, other_engine) = GATHERED.with_borrow_mut(|gathered| {
         let other_engine = gathered.core.as_ref().is_some_and(|of| !Arc::ptr_eq(of, core));
@@ -84,9 +88,9 @@ pub fn enlist(core: &Arc<Engine>, outbox: &Arc<Outbox>) {
     }
 }
 
-/// Runs a step of an async task, and lets its pushes wait until this worker parks. All other pushes go to the
-/// fan-out task, because the runtime initializes its blocking threads like workers, but those threads never
-/// park.
+/// Runs `step`, which must be part of an async task, and lets the push messages that it sends wait until this
+/// worker thread parks. Pushes sent outside such a call go to the `FanOut` task instead, because their thread
+/// could be one of tokio's blocking threads, which are initialized like worker threads but never park.
 #[inline]
 pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
     GATHERS_PUSHES.set(true);
@@ -95,8 +99,8 @@ pub fn gathering_pushes<T>(step: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Defers the pushes of `outbox` until this thread parks. Returns `false` if the thread is not gathering
-/// pushes or has reached its limit.
+/// Defers writing the push messages of `outbox` until this thread parks. Returns `false` if this thread
+/// cannot defer them, for example outside [`gathering_pushes`] or with too many outboxes waiting.
 pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     let enlisted = GATHERED.try_with(|gathered| {
         let mut gathered = gathered.borrow_mut();
@@ -113,7 +117,7 @@ pub(super) fn enlist_pushes(core: &Arc<Engine>, outbox: &Arc<Outbox>) -> bool {
     enlisted.unwrap_or(false)
 }
 
-/// Writes the pushes and replies gathered on this thread.
+/// Writes the push messages and replies that this thread has deferred.
 pub fn flush_gathered() {
     // Release the thread-local borrow before writing, because buffers and wakers may re-enter this module.
     let Ok((core, mut outboxes, mut pushed_to)) = GATHERED.try_with(|gathered| {
@@ -127,7 +131,8 @@ pub fn flush_gathered() {
         return;
     };
     let Some(core) = core else { return };
-    // Write pushes first, so that an invalidation is sent before the reply to the write that caused it.
+    // Write pushes first, so that a client-side cache gets its invalidation before the write that caused it
+    // is answered.
     pushed_to.drain(..).for_each(|outbox| outbox.write_pushes(&core));
     let sent = core.log.reply_gate();
     outboxes.drain(..).for_each(|outbox| outbox.release(&core, sent));

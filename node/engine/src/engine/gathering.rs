@@ -20,13 +20,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Maximum time that clients wait, however many keys remain. After that they are told to retry.
+/// Maximum time that clients wait while a tool moves a slot's keys to one node, however many keys remain.
+/// After that they are told to retry.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The slots whose keys are being gathered on this node, at most one per connection.
+/// The slots whose keys an external tool, such as `redis-cli --cluster fix`, is moving to one node. Each
+/// connection has at most one such slot.
 #[derive(Debug, Default)]
 pub struct Gatherings {
-    /// By gathering number: the slot, and whether a key has moved since the last check.
+    /// For each `Gathering`, by its sequence number: its slot, and whether a key of that slot has moved since
+    /// the last check for progress.
     slots: Mutex<BTreeMap<u64, (Slot, bool)>>,
     begun: AtomicU64,
 }
@@ -43,8 +46,8 @@ impl Gatherings {
         self.slots.lock().get_mut(&number).is_some_and(|(_, moved)| std::mem::take(moved))
     }
 
-    /// Marks the gathered slots as open in `table`: `Migrating` if this node owns the slot, and `Importing`
-    /// if another shard does.
+    /// Marks the slots whose keys a tool is moving as open in the access table `table`: `Migrating` if this
+    /// node owns the slot, and `Importing` if another shard does and this node is a serving primary.
     pub fn open(&self, view: &View, table: &mut [Access]) {
         for (slot, _) in self.slots.lock().values() {
             match table.get_mut(slot.index()) {
@@ -56,7 +59,8 @@ impl Gatherings {
     }
 }
 
-/// A connection's guard for one gathering, which ends when the guard is dropped.
+/// A guard that keeps a slot open while a tool's connection moves the slot's keys to one node. Dropping it
+/// ends that.
 #[derive(Debug)]
 pub struct Gathering {
     pub slot: Slot,
@@ -64,7 +68,8 @@ pub struct Gathering {
 }
 
 impl Gathering {
-    /// Starts a gathering, which is in effect when this returns. It has no effect on a standalone node.
+    /// Treats `slot` as open, so that commands for its missing keys wait, until the guard is dropped or no
+    /// key has moved for `hold-limit`. It has no effect on a standalone node.
     pub fn begin(core: &Arc<Engine>, slot: Slot) -> Self {
         let shared = Arc::clone(core);
         let number = core.gatherings.begun.fetch_add(1, Ordering::Relaxed);

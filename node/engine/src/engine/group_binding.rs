@@ -50,7 +50,7 @@ pub struct GroupBinding {
     pub adopter: watch::Sender<Option<GroupId>>,
     /// The channel for adoption requests, set once the control layer runs.
     pub requests: OnceLock<mpsc::Sender<AdoptionRequest>>,
-    /// The newest cluster state from the watch stream. Unset until this incarnation has registered.
+    /// The newest cluster state received from the meta group. Unset until this incarnation has registered.
     pub seen: OnceLock<watch::Receiver<Arc<Topology>>>,
     leases_end: AtomicU64,
 }
@@ -61,8 +61,9 @@ impl GroupBinding {
         *self.adopter.borrow()
     }
 
-    /// Returns the latest time at which any node's lease may expire, based on the lease durations that this
-    /// incarnation has seen (rule `delay-shorter-lease`).
+    /// Returns the time until which a lease of any node may last, judged by the lease durations that this
+    /// incarnation has seen. After the duration is lowered, leases of the old length may still be running
+    /// (rule `delay-shorter-lease`).
     pub(crate) fn leases_end(&self) -> BootInstant {
         BootInstant(self.leases_end.load(Relaxed))
     }
@@ -72,7 +73,7 @@ impl GroupBinding {
         self.leases_end.fetch_max(until.0, Relaxed);
     }
 
-    /// Builds the request field that restricts a request to the meta group `group`.
+    /// Builds the gRPC field by which a request demands to be answered only by the meta group `group`.
     pub fn expected_group(&self, group: GroupId) -> v1::Obeyed {
         v1::Obeyed { group: group.0.to_vec().into(), adopted: self.adopter().is_some() }
     }

@@ -62,15 +62,16 @@ pub struct Engine {
     pub scripts: ScriptCache,
     /// The replication log: changes to the data, as numbered batches.
     pub log: Arc<Log>,
-    /// Outboxes whose replies wait for a batch.
+    /// The clients' outboxes whose replies may not be sent until their batch has been replicated or logged.
     pub releases: ReleaseQueue,
-    /// Clients with pushes to be written.
+    /// The clients with push messages, such as pub/sub messages, that a background task is to write.
     pub fan_out: outbox::FanOut,
-    /// The primary's lease.
+    /// The lease under which this node may serve as a primary.
     pub serving: Serving,
     /// The newest cluster state that this node knows.
     topology: ArcSwap<Topology>,
-    /// The cluster state from this node's perspective, with the replies for clients. `install` replaces it.
+    /// This node's view of the cluster, including prepared replies to CLUSTER commands. `install` replaces
+    /// it.
     view: ArcSwap<View>,
     /// Wakes one task after the view has been replaced.
     view_changed: tokio::sync::Notify,
@@ -80,7 +81,7 @@ pub struct Engine {
     pub slot_handoff: SlotHandoff,
     /// Slots whose keys an external tool is consolidating on one node.
     pub gatherings: Gatherings,
-    /// The migrations to and from its shard that this node has observed.
+    /// The record of the slot migrations to and from this node's shard.
     moves: Mutex<Moves>,
     /// The meta group that this node belongs to.
     pub group_binding: GroupBinding,
@@ -99,7 +100,8 @@ pub struct Engine {
     port: OnceLock<u16>,
     /// The peer port, once it is bound.
     peer_port: OnceLock<u16>,
-    /// The addresses that a cluster node listens on, and its source address towards the meta group.
+    /// A cluster node's own IP addresses: those that it listens on, and the one from which it connects to the
+    /// meta group.
     pub local: addresses::LocalAddresses,
     runtime: OnceLock<tokio::runtime::Handle>,
     log_shard: Mutex<Option<ShardId>>,
@@ -185,7 +187,8 @@ impl Engine {
         self.lanes.by_database().iter().any(|database| database.keys > 0)
     }
 
-    /// Spawns a task on the worker runtime, so that data is never applied on the control thread.
+    /// Spawns a task on the worker threads' runtime, whichever thread calls this. That keeps work on keys off
+    /// the control path's thread.
     pub fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -198,8 +201,8 @@ impl Engine {
         }
     }
 
-    /// Records that this node's log belongs to `shard`. Returns `true` if it belonged to another shard, in
-    /// which case its positions are meaningless.
+    /// Records that this node's log now belongs to `shard`. Returns `true` if it belonged to a different
+    /// shard before, in which case the log's existing positions mean nothing in `shard`.
     pub fn set_log_shard(&self, shard: ShardId) -> bool {
         self.log_shard.lock().replace(shard).is_some_and(|before| before != shard)
     }
@@ -212,9 +215,9 @@ impl Engine {
 }
 
 impl Engine {
-    /// Replaces the node's view of the cluster, and then the access of its slots. Any command that locks a
-    /// lane after this returns sees the new access. A command that already held its lane may still be
-    /// running; `Lanes::settle_access` waits for those (rule `check-under-lane-lock`).
+    /// Replaces the node's view of the cluster, and then updates which slots commands may access. Any command
+    /// that locks a lane after this returns is checked against the new view. A command that already held its
+    /// lane may still be running; `Lanes::settle_access` waits for those (rule `check-under-lane-lock`).
     pub fn install(&self, view: View) {
         self.publish_view(view);
         match self.mode {
@@ -225,8 +228,8 @@ impl Engine {
         }
     }
 
-    /// Replaces the view without updating slot access. That is sufficient if the new view leaves access
-    /// unchanged.
+    /// Replaces the view, but unlike `install` does not update which slots commands may access. Use it when
+    /// the new view does not change that.
     pub fn publish_view(&self, view: View) {
         self.replace_topology(view.topology().clone());
         self.replace_view(Arc::new(view.after(&self.view.load())));

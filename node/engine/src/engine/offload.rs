@@ -27,7 +27,8 @@ impl Offload {
         }
     }
 
-    /// Starts a blocking call in the background, once the task `before` has finished.
+    /// Starts a blocking call in the background, once the task `before` has finished, and returns its task.
+    /// `Inline` runs the call immediately and returns `None`.
     pub fn start(
         self,
         before: Option<JoinHandle<()>>,

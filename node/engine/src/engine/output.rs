@@ -1,16 +1,18 @@
-//! A per-thread pool of reply buffers. A connection borrows one for the duration of a turn.
+//! A per-thread pool of reply buffers. A connection borrows one while it executes commands.
 
 use std::cell::RefCell;
 
 /// Replies are flushed once this many bytes have accumulated.
 pub const FLUSH_BYTES: usize = 256 * 1024;
 
-/// Maximum idle buffers per worker, sized for the number of connections whose replies wait for one batch.
+/// Maximum number of unused reply buffers in a thread's pool. It is sized for the number of connections whose
+/// replies wait for the same batch.
 const IDLE_BUFFERS_MAX: usize = 64;
-/// A buffer with a larger capacity counts as large.
+/// A reply buffer with a larger capacity counts against `IDLE_LARGE_BUFFERS_MAX` when it is pooled.
 const SMALL_BUFFER_BYTES: usize = 4096;
 const IDLE_LARGE_BUFFERS_MAX: usize = 8;
-/// Larger buffers are freed. A turn ends at [`FLUSH_BYTES`], so such a buffer held one huge reply.
+/// Larger reply buffers are freed instead of pooled. Replies are flushed at [`FLUSH_BYTES`], so only one huge
+/// reply makes a buffer this large.
 const POOLED_BUFFER_BYTES_MAX: usize = 4 * FLUSH_BYTES;
 
 thread_local! {

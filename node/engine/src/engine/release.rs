@@ -20,7 +20,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 /// Maximum number of outboxes dequeued under one lock acquisition.
 const DEQUEUE_MAX: usize = 256;
 
-/// The release queue: outboxes with the batch that each waits for, in arrival order.
+/// The outboxes whose replies wait for the log's gate, in arrival order, each with the batch that it waits
+/// for.
 #[derive(Debug, Default)]
 pub struct ReleaseQueue {
     waiting: Mutex<VecDeque<(u64, Arc<Outbox>)>>,
@@ -42,8 +43,8 @@ impl ReleaseQueue {
             let mut waiting = self.waiting.lock();
             up_to = core.log.reply_gate();
             if batch > up_to {
-                // If the batch was sent but the gate is closed, the outbox's earlier queue entry may already
-                // be gone.
+                // A sent batch can still be behind the gate, for example while the primary is isolated. The
+                // outbox's earlier entry for it may be gone by then, so queue it again.
                 if is_new || core.log.is_sent(batch) {
                     waiting.push_back((batch, outbox.clone()));
                 }
@@ -99,8 +100,8 @@ impl ReleaseQueue {
     }
 }
 
-/// The batcher task: seals a batch whenever effects were recorded, and releases the replies that waited for
-/// it. Runs until dropped.
+/// The batcher task: closes a batch whenever effects were recorded, passes it to the WAL and the replicas,
+/// and sends the replies that waited for it. Runs until dropped.
 pub async fn run_batcher(core: Arc<Engine>) {
     let tagging = core.lanes.open_batch().clone();
     loop {
@@ -111,7 +112,8 @@ pub async fn run_batcher(core: Arc<Engine>) {
         core.log.drain();
         core.log.wal().flush(flush::flush_gathered);
         core.releases.release(&core, core.log.sent());
-        // This worker does not park while batches keep coming, so flush the replies that it has gathered.
+        // A worker thread writes its deferred replies when it parks. A steady flow of batches keeps it from
+        // parking, so write them here.
         flush::flush_gathered();
     }
 }

@@ -33,11 +33,11 @@ pub struct SlotHandoff(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Copying migrations whose target has nearly caught up, each with the shard and epoch in which the pause
-    /// was requested. A request is void in any other epoch.
+    /// The migrations whose copy has nearly finished, so that their slots are to be paused. Each has the
+    /// shard and epoch in which that was requested, and is ignored in any other epoch.
     requested: BTreeMap<MigrationId, Lead>,
-    /// The migrations whose slots are paused for any command that locks a lane from now on, with this node's
-    /// shard and epoch. `None` if this node is not a primary.
+    /// This primary's shard and epoch, and the migrations whose slots are paused for every command that locks
+    /// a lane from now on. `None` if this node is not a primary.
     in_force: Option<(Lead, Vec<Migration>)>,
 }
 
@@ -55,7 +55,8 @@ impl State {
 }
 
 impl SlotHandoff {
-    /// Returns whether the slots of the copying migration `id` are paused in the epoch of `lead`.
+    /// Returns whether this node has paused the slots of migration `id` to finish copying them, in the shard
+    /// and epoch `lead`.
     #[must_use]
     pub(crate) fn is_paused(&self, id: MigrationId, lead: Lead) -> bool {
         self.0.lock().requested.get(&id) == Some(&lead)
@@ -63,8 +64,8 @@ impl SlotHandoff {
 }
 
 impl Engine {
-    /// Recomputes slot access from the current view and the paused slots. It applies to every later lock of a
-    /// lane.
+    /// Recomputes which slots commands may access, from the current view and the paused slots. The result
+    /// applies to every command that locks a lane afterwards.
     pub(super) fn update_slot_access(&self) {
         let mut state = self.slot_handoff.0.lock();
         let view = self.view_snapshot();
@@ -89,7 +90,8 @@ impl Engine {
     /// so migrations take turns.
     pub(crate) fn pause_for_migration(&self, migration: &Migration, lead: Lead) -> bool {
         let mut state = self.slot_handoff.0.lock();
-        // Check under the lock that `end` takes, so that a pause that `end` has cleared is not restored.
+        // Check under the lock that `end` also takes. Otherwise this could pause the slots again just after
+        // `end` has resumed them.
         if state.requested.values().any(|of| *of == lead)
             || !self.topology().migrations.contains_key(&migration.id)
         {
@@ -123,8 +125,8 @@ fn limit(topology: &Topology) -> Duration {
     Duration::from_millis(topology.setting_number(HOLD_LIMIT))
 }
 
-/// Pauses clients for the non-copying migrations in `topology` whose source or target this node leads. Called
-/// before that state takes effect.
+/// Pauses clients for the migrations in `topology` that copy no keys and only change the slots' owner, if
+/// this node is the primary of their source or target. Called before `topology` takes effect.
 pub fn begin(core: &Engine, topology: &Topology, me: NodeId) {
     let led = topology.led_by(me).map(|shard| shard.id);
     let concerned = |migration: &&Migration| {
@@ -158,20 +160,22 @@ pub fn end(core: &Engine, topology: &Topology) {
     state.requested.retain(|id, _| !over(id));
 }
 
-/// Locks every lane once, so that all previously admitted commands have finished, and then reports the paused
-/// slots as stopped. Blocking.
+/// Locks every lane once, so that commands that began before a pause have finished. Then reports to the meta
+/// group that the paused slots are no longer served, for migrations that copy no keys. Blocking.
 pub fn settle(core: &Engine) {
     let held = core.slot_handoff.0.lock().in_force.clone();
     core.lanes.settle_access();
     let Some((lead, held)) = held else {
-        // A newer state may have taken effect meanwhile, and its confirmation must not be cleared.
+        // This node was not a primary, so clear the report of stopped slots, unless it has become one
+        // meanwhile and may have made a new report.
         let state = core.slot_handoff.0.lock();
         if state.in_force.is_none() {
             core.report.set_stopped_serving(None);
         }
         return;
     };
-    // Skip copying migrations: their key counts are not needed, and counting is slow.
+    // Skip the migrations that copy keys: `confirm_stopped` reports those, and counting their keys here would
+    // be slow.
     let counted = held.iter().filter(|migration| migration.way != MigrationKind::Copied);
     report_stopped(
         core,
@@ -180,13 +184,15 @@ pub fn settle(core: &Engine) {
     );
 }
 
-/// Reports that a copying migration's slots are no longer served. The caller has locked each of their lanes
-/// since the pause began. `let_go` is the migration and its key count.
+/// Reports to the meta group that the slots of a migration that copies keys are no longer served. `let_go` is
+/// the migration and its key count. The caller must have locked each lane of these slots since their pause
+/// began.
 pub(crate) fn confirm_stopped(core: &Engine, lead: Lead, let_go: (MigrationId, u64)) {
     report_stopped(core, lead, vec![let_go]);
 }
 
-/// Cancels a pause that never took effect in the epoch of `lead`, and resumes its clients.
+/// Cancels the pause of migration `id` that was requested in the shard and epoch `lead` but never took
+/// effect, and resumes its clients.
 pub(crate) fn cancel_pause(core: &Engine, lead: Lead, id: MigrationId) {
     let mut state = core.slot_handoff.0.lock();
     if state.requested.get(&id) == Some(&lead) {
@@ -195,8 +201,9 @@ pub(crate) fn cancel_pause(core: &Engine, lead: Lead, id: MigrationId) {
     }
 }
 
-/// Adds migrations and their key counts to the heartbeat's report of stopped slots, and removes those that
-/// are no longer paused.
+/// Updates the heartbeat's list of migrations whose slots this node no longer serves. Adds `let_go`
+/// (migrations with their key counts) if `lead` is still current, and removes the migrations that are no
+/// longer paused.
 fn report_stopped(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
     let state = core.slot_handoff.0.lock();
     let Some((present, held)) = &state.in_force else { return core.report.set_stopped_serving(None) };
@@ -220,9 +227,9 @@ fn count_live_keys(core: &Engine, migration: &Migration) -> u64 {
     migration.slots.iter().flat_map(SlotRange::slots).map(live).sum()
 }
 
-/// Returns the slot versions that this node should bring its data to, or `None` if it must not write to its
-/// shard's log. During a planned failover the log may already have its final batch (rule
-/// `commit-ends-attempt`).
+/// Returns the cluster state's version of each slot of this shard, which tells a lane to free the keys of
+/// released slots. Returns `None` if releases are not in use, or this node must not write to the log: it is
+/// not the primary, or a planned failover may already have fixed the last batch (rule `commit-ends-attempt`).
 fn wanted_versions(core: &Engine, view: &View) -> Option<ShardVersions> {
     let shard = view.shard().filter(|shard| view.leads(shard) && shard.phase == ShardPhase::Steady)?;
     let topology = view.topology();

@@ -102,7 +102,8 @@ impl Engine {
         self.view.load_full()
     }
 
-    /// Replaces only the view, and wakes nobody. Outside of tests, use [`install`](Self::install).
+    /// Replaces only the view, without waking the task in `view_changed`. Outside of tests, use
+    /// [`install`](Self::install).
     pub fn replace_view(&self, view: Arc<View>) {
         self.view.store(view);
     }

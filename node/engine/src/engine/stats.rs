@@ -1,13 +1,14 @@
 //! Counters of the node and of each command, cheap enough for the hot path.
 //!
-//! Calls are added once per run of equal commands in a batch. Time is measured for one batch in
-//! [`SAMPLE_EVERY`] and shared out among its commands, because two clock reads a command would cost more than
-//! a command does.
+//! Consecutive calls of the same command in a pipeline are counted in one update. Only one group of commands
+//! in [`SAMPLE_EVERY`] is timed, and its time is divided among its commands, because reading the clock twice
+//! would cost more than a typical command does.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One in this many batches of commands is timed.
+/// For the command statistics, one in this many groups of commands is timed. A group is commands that are
+/// executed together.
 pub const SAMPLE_EVERY: u32 = 16;
 
 /// The counters of one command.
@@ -18,7 +19,7 @@ pub struct CommandStats {
     pub calls: AtomicU64,
     /// Total run time in nanoseconds, estimated from samples.
     pub nanos: AtomicU64,
-    /// Refused before it ran (arity, auth, OOM, redirect).
+    /// Calls that were refused without running, because of arity, authentication, OOM or a redirect.
     pub rejected: AtomicU64,
     /// Calls that ran and returned an error.
     pub failed: AtomicU64,
@@ -80,7 +81,8 @@ impl Stats {
         self.commands.iter().filter(|it| it.writes).map(|it| it.calls.load(Ordering::Relaxed)).sum()
     }
 
-    /// Whether this thread's next batch is to be timed.
+    /// Returns whether to time the next group of commands on this thread, which is so once in
+    /// [`SAMPLE_EVERY`] calls.
     #[inline]
     #[must_use]
     pub fn samples_now(&self) -> bool {

@@ -18,10 +18,10 @@ pub(crate) enum Stage {
     Exiting,
 }
 
-/// Whether SHUTDOWN came with NOW.
+/// How SHUTDOWN stops the node: `Immediate` with the option NOW, and otherwise `Graceful`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShutdownMode {
-    /// Replicas may catch up first.
+    /// A primary hands its role over to a replica before it exits.
     Graceful,
     /// The node exits without a handover.
     Immediate,
@@ -58,15 +58,15 @@ impl Stopping {
         self.raise(Stage::HandingOver);
     }
 
-    /// Records that the supervisor has exited, and starts an orderly shutdown, because no process could
-    /// report this worker's exit any more.
+    /// Records that the supervisor has exited, and starts a graceful shutdown. Without the supervisor, a
+    /// crash of this worker would not be reported to the meta group.
     pub fn orphan(&self) {
         self.orphaned.store(true, Ordering::Relaxed);
         self.hand_over_first();
     }
 
-    /// Requests a restart for an operator: the node hands over, and its supervisor then executes the binary
-    /// that is now at its path.
+    /// Requests a restart on behalf of an operator. The node hands over its role as primary and exits, and
+    /// its supervisor then re-executes the binary, which may have been upgraded.
     pub fn request_restart(&self) {
         self.restart_requested.store(true, Ordering::Relaxed);
         self.hand_over_first();

@@ -1,6 +1,7 @@
 //! An arena for frames. Segments are filled once, and reused when all their frames have been dropped.
 //!
-//! Touching fresh memory costs more than copying into it, so segments that the ring has released are reused,
+//! Touching fresh memory costs more than copying into it, so segments that the backlog has released are
+//! reused,
 //! oldest first. The memory kept for reuse is bounded. A frame is contiguous within one segment, and a long
 //! frame gets a larger segment.
 
@@ -11,8 +12,8 @@ use std::collections::VecDeque;
 /// The minimum size of a segment.
 pub(crate) const SEGMENT_BYTES: usize = 1 << 20;
 
-/// Memory kept beyond the log's budget: the next segment to be written, and one that is still being sent to
-/// replicas.
+/// Memory that the arena keeps beyond the backlog's size limit: one segment to write next, and one that is
+/// still being sent to replicas.
 const SPARE_BYTES: usize = 2 * SEGMENT_BYTES;
 
 /// A block of memory that is filled from start to end.
@@ -31,8 +32,8 @@ pub(crate) struct Arena {
     open: BytesMut,
     /// The size of the segment that contains `open`.
     open_size: usize,
-    /// The filled segments, oldest first. Each is an empty handle that can be reclaimed once its frames are
-    /// dropped.
+    /// The filled segments, oldest first. Their frames own the bytes; each entry is a handle through which
+    /// the memory can be reused once those frames are dropped.
     full: VecDeque<Segment>,
     /// The total size of `full`.
     full_bytes: usize,
@@ -41,13 +42,13 @@ pub(crate) struct Arena {
 }
 
 impl Arena {
-    /// Creates an arena for a log of `budget` bytes.
+    /// Creates an arena for a backlog of at most `budget` bytes.
     #[must_use]
     pub(crate) fn new(budget: usize) -> Self {
         Self { budget, ..Self::default() }
     }
 
-    /// Changes the budget, and frees memory that is no longer needed.
+    /// Sets the backlog's size limit in bytes, and frees memory that is no longer needed.
     pub(crate) fn set_budget(&mut self, budget: usize) {
         self.budget = budget;
         if self.open.is_empty() && self.open_size > budget.saturating_add(SPARE_BYTES) {
@@ -100,7 +101,8 @@ impl Arena {
         }
     }
 
-    /// Returns a segment of `size` bytes: the oldest whose frames were all dropped, or a new one.
+    /// Returns a segment of `size` bytes. Reuses the oldest one of that size whose frames were all dropped,
+    /// or else allocates one.
     fn segment(&mut self, size: usize) -> BytesMut {
         let is_free = |there: &mut Segment| there.size == size && there.rest.try_reclaim(size);
         let free = self.full.iter_mut().position(is_free).and_then(|at| self.full.remove(at));

@@ -1,10 +1,10 @@
-//! The batcher closes the open batch, drains the lanes that have effects in it, seals the frame and publishes
-//! it.
+//! The batcher closes the open batch, collects its effects from the lanes, encodes them as a frame and
+//! publishes it.
 //!
-//! There is one task per node, woken by the first lane that becomes dirty. It lets the ready connections run
-//! once (`yield_now`), so that one batch holds all their writes, like Redis' `beforeSleep`. A lane's recorded
-//! effects are stored outside its lock, so a drain never waits for a long command. `store/log.rs` explains
-//! the order of operations that makes batch tags exact.
+//! There is one task per node, woken by the first lane that records an effect. It lets the ready connections
+//! run once (`yield_now`), so that one batch holds all their writes, like Redis' `beforeSleep`. A lane's
+//! recorded effects are stored outside its lock, so collecting them never waits for a long command.
+//! `store/log.rs` explains how each effect gets the number of the batch that will contain it.
 
 use super::arena::Arena;
 use super::follower::{FollowerState, Pushed};
@@ -16,9 +16,9 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-/// The batcher's state between drains.
+/// The batcher's state, including the frame that it is assembling.
 pub(super) struct BatcherState {
-    /// The epoch of the frames being sealed.
+    /// The epoch that new frames get.
     pub(super) epoch: ShardEpoch,
     /// The number of the next frame.
     pub(super) next: u64,
@@ -28,7 +28,7 @@ pub(super) struct BatcherState {
     pub(super) wanted: LogWanted,
     /// The number of backups that read the log.
     pub(super) readers: usize,
-    /// Whether batch `next` is closed and being drained. If not, the arena has no open frame.
+    /// Whether batch `next` is closed and its effects are being collected into a frame in `arena`.
     begun: bool,
     entries: u32,
     /// The size of the batch's body in bytes. Bytes beyond the frame limit are counted but not stored.
@@ -95,19 +95,21 @@ enum Finished {
 pub enum Drained {
     /// All effects recorded before the call are in the log.
     All,
-    /// Another thread is draining, and will schedule the batcher again.
+    /// Another thread holds the batcher's lock. It will schedule the batcher again when it is done.
     Busy,
 }
 
 impl Log {
-    /// Seals batches until no effects are pending. Blocks at most while a worker copies its effects.
+    /// Collects all recorded effects from the lanes, and publishes them as batches. It never waits for a
+    /// command, only for a worker thread that is copying in its effects.
     pub fn drain(&self) -> Drained {
         let Some(mut drain) = self.drain.try_lock() else { return Drained::Busy };
         loop {
             self.seal_closed(&mut drain);
             let next = drain.next;
             if self.lanes.open_batch().open() != next {
-                // A node-wide change intervened, and has closed more batches.
+                // A change to all lanes, such as FLUSHALL, has closed further batches meanwhile. Publish
+                // those first.
                 continue;
             }
             match self.lanes.open_batch().close(next) {
@@ -118,7 +120,8 @@ impl Log {
         }
     }
 
-    /// Returns the newest sent batch if there is pending work, or `None` if the batcher is idle.
+    /// Returns the newest sent batch, as a measure of progress, while the batcher has effects to collect or a
+    /// worker thread is in a WAL write. Returns `None` otherwise.
     #[must_use]
     pub fn pending_work(&self) -> Option<u64> {
         (self.lanes.open_batch().has_work() || self.wal.is_blocking_a_worker()).then(|| self.sent.load(SeqCst))
@@ -135,7 +138,8 @@ impl Log {
         }
     }
 
-    /// Seals the batch that was drained, and any batches that a node-wide change has closed.
+    /// Publishes the batch whose effects were just collected, and any batches that a change to all lanes,
+    /// such as FLUSHALL, has closed.
     fn seal_closed(&self, drain: &mut BatcherState) {
         loop {
             let number = drain.next;
@@ -144,7 +148,8 @@ impl Log {
                     drain.begin();
                     drain.add(pending.entries, &pending.bytes);
                 }
-                // A node-wide change has a batch number of its own, so no frame can be open.
+                // A change to all lanes has a batch to itself, so there is no partly built frame to finish
+                // first.
                 Some(Part::NodeWide(record)) => {
                     let position = Position { epoch: drain.epoch, batch: BatchNumber(number) };
                     self.publish(drain, Frame::node_wide(position, record));
@@ -165,7 +170,8 @@ impl Log {
         }
     }
 
-    /// Locks every lane, seals all recorded effects, and then runs `change`. Blocking; not for I/O workers.
+    /// Locks every lane, appends all recorded effects to the log, and runs `change` while still holding the
+    /// locks. Blocking; not for worker threads.
     pub(super) fn with_all_sealed(&self, change: impl FnOnce(&mut BatcherState)) {
         // Lock the lanes first, so that the batcher can run while this waits for them.
         let mut all = self.lanes.lock_all();
@@ -173,12 +179,13 @@ impl Log {
         self.seal_all(&mut drain, &mut all);
         change(&mut drain);
         drop((all, drain));
-        // The batcher may have found the drain locked meanwhile, and replies may be ready to send.
+        // Wake the batcher: it may have given up while this call held its lock, and replies may be ready to
+        // send.
         self.lanes.open_batch().schedule();
     }
 
-    /// Locks every lane and seals all recorded effects. Returns the locks and the end of the log. Blocking;
-    /// not for I/O workers.
+    /// Locks every lane and appends all recorded effects to the log. Returns the locks and the log's last
+    /// position. Blocking; not for worker threads.
     pub(crate) fn lock_all_and_seal(&self) -> (Vec<LaneGuard<'_>>, Position) {
         let mut all = self.lanes.lock_all();
         self.seal_all(&mut self.drain.lock(), &mut all);
@@ -186,23 +193,24 @@ impl Log {
         (all, self.last())
     }
 
-    /// Seals all recorded effects into frames. The caller holds every lane, so no more can be recorded.
+    /// Appends all recorded effects to the log as frames. The caller holds every lane, so no more can be
+    /// recorded.
     fn seal_all(&self, drain: &mut BatcherState, all: &mut [LaneGuard<'_>]) {
         self.lanes.close_batch(all);
         self.seal_closed(drain);
         self.resume_numbering(drain);
     }
 
-    /// Continues batch numbering from the end of the ring, which may have advanced or been reset while this
-    /// node was a replica. No effects may be recorded concurrently.
+    /// Continues batch numbering from the end of the backlog, which may have advanced or been reset while
+    /// this node was a replica. No effects may be recorded concurrently.
     pub(super) fn resume_numbering(&self, drain: &mut BatcherState) {
         drain.next = self.shared.lock().ring.last().batch.0 + 1;
         self.lanes.open_batch().set_open(drain.next);
         self.sent.store(drain.next - 1, SeqCst);
     }
 
-    /// Appends a frame to the ring and the WAL, sends it to the streaming followers, and wakes the sessions
-    /// of the others.
+    /// Appends a frame to the backlog and the WAL, and sends it to the followers that have caught up. Wakes
+    /// the task of each follower that could not be sent all of it.
     pub(super) fn publish(&self, drain: &mut BatcherState, frame: Frame) {
         let (number, mut has_woken) = (frame.number(), false);
         let mut targets = std::mem::take(&mut drain.targets);
@@ -220,7 +228,7 @@ impl Log {
             }
             targets.extend(followers.iter().cloned());
         }
-        // The drain's lock, not the ring's, keeps the frames to each follower in order.
+        // The backlog's lock is no longer needed: holding `drain` keeps the frames to each follower in order.
         for slot in targets.drain(..) {
             match slot.push(&frame) {
                 Pushed::Written => {}
@@ -236,8 +244,8 @@ impl Log {
         self.sent.store(number, SeqCst);
         self.progress.notify_waiters();
         if has_woken && self.wal.is_on() {
-            // This worker writes the WAL next, which may hang. A session stuck behind it would block any
-            // handover.
+            // This worker thread writes the WAL next, which may hang. Let other threads run the follower's
+            // task that was just woken, because a handover needs that task.
             displace_lifo_task();
         }
     }
@@ -255,7 +263,8 @@ impl Log {
     }
 }
 
-/// Moves the most recently woken task out of tokio's LIFO slot, where other workers cannot steal it, by
+/// Moves the most recently woken task out of tokio's LIFO slot, where other worker threads cannot steal it,
+/// by
 /// spawning an empty task.
 pub(crate) fn displace_lifo_task() {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {

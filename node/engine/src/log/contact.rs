@@ -32,13 +32,13 @@ pub enum Successors {
     AllStopped,
 }
 
-/// When the replicas and the meta group last responded. Pure.
+/// The record of when the replicas and the meta group last responded to this primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct ContactState {
     /// Whether this node is the primary of a shard with replicas.
     has_replicas: bool,
     successors: Successors,
-    /// The oldest unacknowledged batch, and since when no replica has responded.
+    /// The oldest batch that awaits an acknowledgement, and the time since which no replica has responded.
     unacked: Option<(u64, BootInstant)>,
     /// The send time of the newest heartbeat that was answered with a grant.
     granted: BootInstant,
@@ -52,7 +52,8 @@ impl ContactState {
     }
 
     fn on_ack(&mut self, batch: u64, now: BootInstant) {
-        // An acknowledgement of an older batch also shows contact: the replica may be syncing, or busy.
+        // An acknowledgement of an older batch restarts the timer too. The replica is reachable, and merely
+        // busy or catching up.
         self.unacked = self.unacked.filter(|(asked, _)| *asked > batch).map(|(asked, _)| (asked, now));
     }
 
@@ -65,7 +66,8 @@ impl ContactState {
     }
 }
 
-/// Tracks whether this primary is isolated.
+/// Tracks whether this primary is isolated: neither a replica nor the meta group has responded for
+/// `ISOLATION_TIMEOUT`.
 #[derive(Debug)]
 pub struct Contact {
     rules: Rules,
@@ -115,7 +117,8 @@ impl Log {
         &self.contact
     }
 
-    /// Records that `batch` is about to count as sent, and awaits an acknowledgement.
+    /// Records that `batch` is being sent to the replicas. The time without a response from them counts from
+    /// now, unless an earlier batch is still unacknowledged.
     pub(super) fn expect_ack(&self, batch: u64) {
         let now = self.clock.boot();
         self.update_contact(now, |talk| talk.on_sent(batch, now));
@@ -150,7 +153,7 @@ impl Log {
 
     fn update_contact(&self, now: BootInstant, change: impl FnOnce(&mut ContactState)) {
         if self.contact.update(now, change) {
-            // The batcher sends the withheld replies.
+            // The primary is no longer isolated, so wake the batcher to send the withheld replies.
             self.lanes.open_batch().schedule();
         }
     }

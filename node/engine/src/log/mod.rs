@@ -1,8 +1,8 @@
 //! The shard's replication log on this node: numbered batches in memory, produced by a primary or received by
 //! a replica.
 //!
-//! 1. Lanes record effects, tagged with the number of the open batch (`store/log.rs`).
-//! 2. [`batcher`] closes the batch, drains the lanes and seals a [`frame`].
+//! 1. Lanes record effects, each with the number of the open batch (`store/log.rs`).
+//! 2. [`batcher`] closes the batch, collects the lanes' effects and encodes them as a [`frame`].
 //! 3. The frame goes to the [`ring`], the [`Wal`] and every [`follower`] that has caught up. Then the replies
 //!    that wait for it may be sent (`engine/release.rs`).
 //!
@@ -53,13 +53,13 @@ pub enum LogWanted {
     Yes,
 }
 
-/// The ring and its followers, under one briefly held lock.
+/// The backlog and the connected replicas, under one lock that is held only briefly.
 struct Shared {
     ring: Ring,
     followers: Vec<Arc<FollowerState>>,
-    /// The ring's size limit in bytes: (while it may have readers, while it has none).
+    /// The backlog's size limits in bytes: the normal one, and the one that applies while `is_unread` is set.
     budgets: (usize, usize),
-    /// Whether this node produces the log and only its WAL consumes it.
+    /// Whether this node produces the log, and no replica, migration or backup reads it.
     is_unread: bool,
 }
 
@@ -78,9 +78,9 @@ pub struct Log {
     clock: Arc<dyn Clock>,
     rules: Rules,
     drain: Mutex<BatcherState>,
-    /// Lock order: `drain` before `shared`.
+    /// The backlog and the followers. A thread that needs both locks takes `drain` first.
     shared: Mutex<Shared>,
-    /// The newest batch that was handed to every streaming replica.
+    /// The newest batch that was written or queued to the socket of every replica that has caught up.
     sent: AtomicU64,
     /// The epoch in which this node is the primary, or 0 if it is not.
     primary_epoch: AtomicU64,
@@ -89,7 +89,8 @@ pub struct Log {
     required: required::Cells,
     contact: Contact,
     in_sync: in_sync::InSync,
-    /// Receives each change to the ring, under the ring's lock.
+    /// The WAL writer. It receives each change to the backlog while `shared` is locked, so both see the same
+    /// order.
     wal: Wal,
 }
 
@@ -124,13 +125,13 @@ impl Log {
         &self.wal
     }
 
-    /// Replaces the ring with the one recovered from disk.
+    /// Replaces the backlog with the one that recovery has rebuilt from disk.
     pub(crate) fn restore(&self, ring: Ring) {
         self.shared.lock().ring = ring;
     }
 
-    /// Calls `switch` with the last position to turn the WAL on or off there. A primary or standalone node
-    /// then starts or stops recording effects accordingly. Blocking.
+    /// Turns the WAL on or off between two batches, by calling `switch` with the log's last position. A
+    /// primary or standalone node then starts or stops recording effects accordingly. Blocking.
     pub(crate) fn switch_wal(&self, mode: Mode, switch: impl FnOnce(Position)) {
         self.with_all_sealed(|drain| {
             let shared = self.shared.lock();
@@ -166,8 +167,8 @@ impl Log {
         ShardEpoch(self.primary_epoch.load(SeqCst))
     }
 
-    /// Returns whether the batch that this node once wrote at `position` is still part of the log. It is not
-    /// if the next primary never received it, and reused its number.
+    /// Returns whether the batch that this node once wrote at `position` is still part of the log. After a
+    /// failover it may not be: a new primary that never received the batch reuses its number.
     #[must_use]
     pub fn holds(&self, position: Position) -> bool {
         position.epoch == self.primary_epoch() || self.shared.lock().ring.has_prefix(position)
@@ -193,14 +194,15 @@ impl Log {
         (shared.ring.first(), shared.ring.bytes())
     }
 
-    /// Appends a frame that a replica has received, unchanged. It must have the next number, and no older
-    /// epoch (I5).
+    /// Appends a frame that this replica has received from its primary to the backlog and the WAL. Fails
+    /// unless the frame has the next batch number, and an epoch no older than the last frame's (I5).
     pub fn append_received(&self, frame: &Frame) -> Result<(), OutOfSequence> {
         let mut shared = self.shared.lock();
         shared.ring.append(frame.clone()).map(|()| self.wal.push(frame))
     }
 
-    /// Resets the log to start after `at`, following a full sync.
+    /// Empties the log and continues it from position `at`, after a full sync. `epochs` says where each
+    /// earlier epoch began.
     pub fn start_over(&self, at: Position, epochs: Vec<EpochStart>) {
         let mut shared = self.shared.lock();
         shared.ring.start_over(at, epochs);
@@ -212,14 +214,15 @@ impl Log {
         self.set_budgets(budget, budget);
     }
 
-    /// Like [`Self::set_budget`], with a smaller size `unread` for times when no replica, migration or backup
-    /// reads the log.
+    /// Sets the size of the backlog in bytes: `unread` while no replica, migration or backup reads the log,
+    /// and otherwise `budget`.
     pub fn set_budgets(&self, budget: usize, unread: usize) {
         let mut shared = self.shared.lock();
         shared.budgets = (budget, unread.min(budget));
         let budget = shared.apply_budget();
         drop(shared);
-        // If a drain is running, skip the arena; the next call will update it.
+        // Also resize the memory kept for new frames, unless the batcher holds its lock. The next call will
+        // then do it.
         if let Some(mut drain) = self.drain.try_lock() {
             drain.set_budget(budget);
         }
@@ -231,9 +234,9 @@ impl Log {
         shared.apply_budget();
     }
 
-    /// Opens a new primary's epoch with a batch, before it serves ([`ring::opening`], rule
-    /// `batch-opens-epoch`). Locks no lane: the node was not a primary until now, so no lane has recorded
-    /// effects, and a long read may continue.
+    /// Appends the batch that opens a new primary's epoch, before the node serves ([`ring::opening`], rule
+    /// `batch-opens-epoch`). It locks no lane, so a long read cannot delay it. That is safe because the node
+    /// was not a primary until now, so no lane has recorded effects.
     pub fn open_epoch(&self, epoch: ShardEpoch) {
         let mut drain = self.drain.lock();
         drain.epoch = epoch;
@@ -254,15 +257,15 @@ impl Log {
         self.reset_contact(wanted);
     }
 
-    /// Sets whether a serving primary records effects. Blocks until all lanes are free, so I/O workers must
-    /// not call it.
+    /// Sets whether other nodes need the log of this serving primary, and starts or stops recording effects
+    /// accordingly. Blocks until all lanes are free, so worker threads must not call it.
     pub fn set_wanted(&self, wanted: LogWanted) {
         self.with_all_sealed(|drain| self.update_recording(drain, wanted));
         self.reset_contact(wanted);
     }
 
-    /// Adjusts the number of backups that read the log by `more`. Effects are recorded while there is any.
-    /// Blocking; not for I/O workers.
+    /// Adds `more`, which may be negative, to the number of backups that read the log. Effects are recorded
+    /// while that number is above zero. Blocking; not for worker threads.
     pub(crate) fn adjust_readers(&self, more: isize) {
         self.with_all_sealed(|drain| {
             drain.readers = drain.readers.saturating_add_signed(more);
@@ -289,9 +292,9 @@ impl Log {
         self.lanes.set_logging(wanted);
     }
 
-    /// Ends this node's role as primary: seals the recorded effects, stops recording and disconnects the
-    /// followers. If the node has served without recording, its data has no position, and the log is reset.
-    /// Blocking; not for I/O workers.
+    /// Ends this node's role as primary: appends the recorded effects to the log, stops recording and
+    /// disconnects the followers. If the node has served without recording effects, no position describes its
+    /// data, so the log is reset. Blocking; not for worker threads.
     pub fn step_down(&self) {
         self.with_all_sealed(|drain| {
             self.lanes.set_logging(false);
@@ -307,24 +310,25 @@ impl Log {
         self.progress.notify_waiters();
     }
 
-    /// Seals all recorded effects and returns the end of the log. Blocking; not for I/O workers.
+    /// Appends all recorded effects to the log as batches, and returns its last position. Blocking; not for
+    /// worker threads.
     #[must_use]
     pub fn seal(&self) -> Position {
         self.with_all_sealed(|_| ());
         self.last()
     }
 
-    /// Returns whether all batches up to `batch` were handed to the streaming replicas. Replies wait for this
-    /// in asynchronous mode.
+    /// Returns whether all batches up to `batch` were written or queued to the sockets of the replicas that
+    /// have caught up. Replies wait for this in asynchronous mode.
     #[inline]
     #[must_use]
     pub fn is_sent(&self, batch: u64) -> bool {
         batch <= self.sent.load(SeqCst)
     }
 
-    /// Returns the newest batch whose replies may be sent. It must have been sent to the replicas, have
-    /// passed the WAL's gate and, in strict mode, be acknowledged by the in-sync set. Returns 0 while the
-    /// primary is isolated.
+    /// Returns the newest batch whose replies may be sent. It must have been sent to the replicas, be on disk
+    /// as `appendfsync` requires and, in strict mode, be acknowledged by the in-sync set. Returns 0 while the
+    /// primary can reach neither its replicas nor the meta group.
     #[inline]
     #[must_use]
     pub fn reply_gate(&self) -> u64 {

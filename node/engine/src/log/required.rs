@@ -59,7 +59,8 @@ impl Log {
         self.required.replicas.store(replicas, Relaxed);
     }
 
-    /// Returns whether there are too few replicas to accept writes, by these settings or by `min-in-sync`.
+    /// Returns whether there are too few replicas to accept writes, by `min-replicas-to-write` or by
+    /// `min-in-sync`.
     #[inline]
     #[must_use]
     pub fn lacks_replicas(&self) -> bool {

@@ -3,15 +3,15 @@
 //! The ring decides which positions are a prefix of this log (I6), and which frame may come next (I5): it
 //! must have the next number, and no older epoch. A position identifies everything before it. So if epoch e
 //! began at batch f, the log contains position (e, n) exactly if f <= n and n is before the start of the next
-//! epoch. Pure; the caller provides the locking.
+//! epoch. It does no I/O; the caller provides the locking.
 
 use crate::store::frame::Frame;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rules::{Rule, Rules};
 use std::collections::VecDeque;
 
-/// The number of epoch starts that are remembered. A position in an older epoch cannot be proven to be a
-/// prefix.
+/// The number of epochs whose first batch the log remembers. For a position in an older epoch, the log cannot
+/// tell whether it has diverged.
 pub const EPOCHS_MAX: usize = 64;
 
 /// Where an epoch began.
@@ -28,7 +28,7 @@ pub enum BacklogError {
     /// The backlog no longer holds the frames after this position, so a full sync is needed.
     #[error("the backlog no longer reaches back to {0}")]
     TooOld(Position),
-    /// The position belongs to a log that has diverged from this one (I6).
+    /// The position is not known to be part of this log, so the reader's log may have diverged from it (I6).
     #[error("{0} is not a prefix of this log")]
     Diverged(Position),
 }
@@ -43,9 +43,9 @@ pub struct OutOfSequence {
     pub got: Position,
 }
 
-/// Returns the position of the batch with which a new primary opens its epoch before it serves (rule
-/// `batch-opens-epoch`). The batch may be empty; it puts the primary's position above any position of earlier
-/// epochs. `next` is the next batch number.
+/// Returns the position of the batch with which a new primary opens its epoch before it serves, given the
+/// next batch number `next`. That batch puts the primary's position above any of earlier epochs, even before
+/// its first write. Returns `None` only if the rule `batch-opens-epoch` is disabled.
 #[must_use]
 pub const fn opening(epoch: ShardEpoch, next: BatchNumber, rules: Rules) -> Option<Position> {
     if rules.on(Rule::EpochOpensWithBatch) { Some(Position { epoch, batch: next }) } else { None }
@@ -115,7 +115,8 @@ impl Ring {
         self.trim();
     }
 
-    /// Whether the log up to `position` is a prefix of this one (I6).
+    /// Returns whether a log that ends at `position` is a prefix of this one. Comparing positions is enough,
+    /// because logs that share a position are identical up to it (I6).
     #[must_use]
     pub fn has_prefix(&self, position: Position) -> bool {
         if position == Position::default() {
@@ -180,7 +181,8 @@ impl Ring {
         self.reach(position);
     }
 
-    /// Resets the log to start after `at`, with `epochs` as its past epochs.
+    /// Drops all frames and continues the log from position `at`. `epochs` says where each epoch up to there
+    /// began.
     pub fn start_over(&mut self, at: Position, epochs: Vec<EpochStart>) {
         self.frames.clear();
         self.bytes = 0;
@@ -208,8 +210,8 @@ impl Ring {
         }
     }
 
-    /// Drops the oldest frames that exceed the budget. The newest frame stays whatever its size, because
-    /// streaming replicas have not received it yet.
+    /// Drops the oldest frames that exceed the budget. The newest frame stays whatever its size, because even
+    /// replicas that have caught up have not received it yet.
     fn trim(&mut self) {
         while self.bytes > self.budget && self.frames.len() > 1 {
             if let Some(gone) = self.frames.pop_front() {

@@ -1,4 +1,4 @@
-//! Decides whether the source accepts a target's request for slots. Pure.
+//! Decides whether the source accepts a target's request for slots. It does no I/O.
 //!
 //! The requester must be the primary of the target of a known migration, this node must be the primary of the
 //! source, and both must agree on the epochs of both shards. A target with an older or newer cluster state is
@@ -9,7 +9,8 @@ use crate::view::View;
 use crate::view::lease::Lead;
 use capstan_proto::migration::{Migration, MigrationKind};
 
-/// Validates a target's request. Returns the shard and epoch in which this node serves it, and the migration.
+/// Validates the request of a migration's target for the slots. Returns this primary's shard and epoch, and
+/// the migration.
 pub(super) fn admit(request: &MigrationRequest, view: &View) -> Result<(Lead, Migration), Refusal> {
     let topology = view.topology();
     if topology.group != Some(request.group) {

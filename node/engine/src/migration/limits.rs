@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most unused time that the throttle carries over as credit, to compensate for imprecise timers.
+/// The most idle time that the rate limiter lets a copy make up for by going faster. It compensates for
+/// timers that sleep too long.
 const THROTTLE_CREDIT_MAX: Duration = Duration::from_millis(20);
 
 /// The migration limits of one node.
@@ -57,8 +58,8 @@ impl Permits {
 }
 
 impl Permit<'_> {
-    /// Reserves `bytes` out of `free`, less the existing reservations. If they do not fit, the error is the
-    /// number of bytes available.
+    /// Reserves `bytes` of memory for this migration. `free` is the node's free memory, from which existing
+    /// reservations are subtracted. If `bytes` do not fit, the error is the number of bytes available.
     pub(super) fn reserve(&mut self, bytes: u64, free: u64) -> Result<(), u64> {
         let mut used = self.of.used.lock();
         let left = free.saturating_sub(used.reserved);
@@ -86,7 +87,7 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// A rate limiter that tracks how many bytes were copied ahead of schedule. Pure.
+/// A rate limiter that tracks how many bytes were copied ahead of schedule.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     ahead: f64,
@@ -94,7 +95,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Records `bytes` as copied and returns how long to pause to stay under `rate` (bytes per second, 0 for
+    /// Records `bytes` as copied and returns how long to sleep to stay under `rate` (bytes per second, 0 for
     /// no limit).
     pub(super) fn record_and_delay(&mut self, bytes: usize, rate: u64, now: BootInstant) -> Duration {
         let passed = now.since(std::mem::replace(&mut self.at, now)).as_secs_f64();

@@ -32,10 +32,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// Yields between two pieces of a copy, so that this worker's clients can run. Also flushes their replies,
-/// since the worker may not park for a long time.
+/// Yields between two pieces of a copy, so that other clients on this worker thread can run. Also writes
+/// their deferred replies, which would otherwise wait until the thread parks.
 pub(crate) async fn yield_to_clients() {
-    // The first yield only lets the runtime find out which connections are ready.
+    // Yield twice: the first yield only lets the runtime find out which connections are ready.
     for _ in 0..2 {
         tokio::task::yield_now().await;
         flush::flush_gathered();
@@ -53,7 +53,8 @@ impl Drop for Import {
     }
 }
 
-/// The running imports, by migration and by the shard and epoch in which this node is the target's primary.
+/// The tasks that import migrating slots into this node. Each is keyed by its migration, and by the shard and
+/// epoch in which this node is the primary.
 #[derive(Default)]
 pub struct Imports(BTreeMap<(MigrationId, Lead), Import>);
 

@@ -22,22 +22,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The initial threshold: after a round this short, clients may be paused for the remainder.
+/// A migration relays new writes in rounds. Once a round takes no longer than this, clients are paused and
+/// the remainder is sent. The threshold starts at this value and grows with each round.
 const SHORT_ROUND: Duration = Duration::from_millis(2);
-/// A round with fewer bytes was not prolonged by writers, so it does not raise the price.
+/// A catch-up round that sent fewer bytes was not slow because of clients' writes, so it does not raise the
+/// delay imposed on them.
 const FEW_BYTES: u64 = 16 * 1024;
-/// The initial delay per write, which allows 250,000 writes per second. It doubles with each increase.
+/// The first delay imposed on each write to migrating slots, which allows 250,000 writes per second. It
+/// doubles whenever the copy fails to gain on the writers.
 const PRICE_FIRST: Duration = Duration::from_micros(4);
-/// The maximum delay per write, which allows 1,000 writes per second.
+/// The maximum delay imposed on each write to migrating slots, which allows 1,000 writes per second.
 pub(super) const PRICE_MAX: Duration = Duration::from_millis(1);
-/// A command counts as one more write for each multiple of this size.
+/// A write to a migrating slot is charged one delay, plus one more for every this many bytes of its
+/// arguments.
 const BYTES_PER_WRITE: usize = 256;
-/// The timer resolution. A shorter delay is carried over to the next write.
+/// The shortest delay that is imposed on a reply, which is the timer resolution. A shorter one is carried
+/// over to the next write.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest delay of any reply.
+/// The longest that a reply is delayed to slow down writes to migrating slots.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// What to do after a round.
+/// What a migration's source does after one round of relaying clients' new writes to the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Pause the clients and send the remainder.
@@ -46,7 +51,7 @@ pub(super) enum Verdict {
     Again(Duration),
 }
 
-/// The state of the catch-up rounds. Pure.
+/// The state of a migration's catch-up rounds, each of which relays the writes made during the previous one.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     count: u32,
@@ -57,12 +62,14 @@ pub(super) struct Rounds {
 impl Rounds {
     /// Records a round that sent `bytes` in the time `took`, and decides what comes next.
     pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
-        // The threshold is 13 ms after ten rounds, 37 ms after twenty, and one second after eighty.
+        // Finish if the round was short enough. The threshold grows so that the migration always ends: it is
+        // 13 ms after ten rounds, 37 ms after twenty, and one second after eighty.
         if took <= SHORT_ROUND + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512)
         {
             return Verdict::CaughtUp;
         }
-        // A round that is a third shorter than the last is good progress.
+        // Slow the writers down further, unless this round was at least a third shorter than the last, or
+        // sent little data.
         if bytes >= FEW_BYTES && self.last.is_some_and(|last| took * 3 > last * 2) {
             self.price = (self.price * 2).clamp(PRICE_FIRST, PRICE_MAX);
         }
@@ -79,12 +86,14 @@ impl Rounds {
 /// The write delays of all outgoing migrations of a node.
 #[derive(Debug, Default)]
 pub struct Pressure {
-    /// Whether any migration is slowing writers. It rarely changes, and is all that the fast path reads.
+    /// Whether any migration is slowing writers. Normally none is, and a write then only reads this flag
+    /// instead of locking `slowed`.
     on: AtomicBool,
     slowed: Mutex<BTreeMap<MigrationId, Slowed>>,
 }
 
-/// The shared queue of delays for the writers of one migration's slots.
+/// The throttle for one migration's slots. The delays of all their writers add up, as if they stood in one
+/// queue.
 #[derive(Debug)]
 struct Slowed {
     slots: Arc<SlotSet>,
@@ -94,7 +103,7 @@ struct Slowed {
 }
 
 impl Slowed {
-    /// Charges `writes` more writes, and returns how long their replies must wait.
+    /// Adds the delay for `writes` more writes, and returns how long their replies must wait.
     fn charge(&mut self, writes: usize, now: BootInstant) -> Duration {
         let cost = self.price.saturating_mul(u32::try_from(writes).unwrap_or(u32::MAX));
         let pause = (self.paid_until.since(now) + cost).min(PAUSE_MAX);
@@ -114,7 +123,8 @@ impl Pressure {
         self.on.store(!slowed.is_empty(), Relaxed);
     }
 
-    /// Charges these write commands, and returns how long their replies must wait.
+    /// Returns how long the replies to the commands `writes` must wait because they write to migrating slots,
+    /// and counts them against the allowed write rate.
     #[inline]
     #[must_use]
     pub fn delay_for<'c>(

@@ -1,5 +1,5 @@
 //! Filters the log for a migration or backup: outputs the effects on the selected slots, with each piece of
-//! their copy inserted at its marker (rule `marker-begins-copy`). Pure: frames in, bytes out.
+//! their copy inserted at its marker (rule `marker-begins-copy`). It does no I/O.
 //!
 //! A receiver that applies the output in order always has what the slots held at that point of the log. Each
 //! slot starts with an effect that clears it. Earlier effects on the slot are omitted, because its pieces
@@ -14,11 +14,11 @@ use crate::store::{Change, Effect, codec};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
-/// The piece number of a lane's final marker, which has no piece: the lane runs no more commands on these
-/// slots.
+/// The piece number in the last marker that a lane logs for a migration. That marker has no piece; it means
+/// that the lane runs no more commands on the migrating slots.
 pub(super) const FINAL_MARKER: u64 = u64::MAX;
 
-/// The state of one copy in progress.
+/// Merges the pieces of a slot copy with the log's effects on those slots, in log order.
 #[derive(Debug)]
 pub(crate) struct Relay {
     copy: u64,

@@ -20,7 +20,8 @@ use capstan_proto::topology::Topology;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns whether the newest cluster state releases the slot's keys, but its lane has not freed them yet.
+/// Returns whether the newest cluster state records a release of `slot` from `shard` that the slot's `table`
+/// has not applied yet, so that its keys are about to be freed.
 pub fn is_due(core: &Engine, shard: ShardId, slot: Slot, table: &SlotTable) -> bool {
     core.env.rules.on(Rule::KeysGoByRelease)
         && table.version.is_released_by(core.topology().slot_versions.of(shard).of(slot))
@@ -34,12 +35,13 @@ pub fn is_explained(topology: &Topology, shard: ShardId, slot: Slot) -> bool {
         || topology.migration_of(slot).is_some_and(|migration| migration.target == Some(shard))
 }
 
-/// The slots that this node has seen being copied to or from its shard below feature level 6, where releases
-/// are not recorded. Pure.
+/// The slots that this node has seen migrate to or from its shard while the cluster is below feature level 6.
+/// The cluster state records no releases at those levels, so this set decides which leftover keys may be
+/// freed.
 #[derive(Debug, Default)]
 pub struct Unrecorded {
-    /// The shard, and the generation of its meta group. An adoption may undo migrations that had ended, so it
-    /// resets the set.
+    /// The shard that `slots` refers to, and the generation of its meta group. A new generation clears
+    /// `slots`, because adoption by a new group may undo migrations that had ended.
     of: Option<(ShardId, u64)>,
     slots: BTreeSet<Slot>,
 }
@@ -61,7 +63,8 @@ impl Unrecorded {
         self.slots.extend(ours.flat_map(|it| it.slots.iter().flat_map(SlotRange::slots)));
     }
 
-    /// Returns the slots whose migration has ended without leaving them at `shard`.
+    /// Returns the tracked slots whose migration has ended without leaving them at `shard`, so that their
+    /// keys can be freed.
     pub fn ended(&self, topology: &Topology, shard: ShardId) -> BTreeSet<Slot> {
         self.slots.iter().copied().filter(|slot| !is_explained(topology, shard, *slot)).collect()
     }
@@ -72,19 +75,20 @@ impl Unrecorded {
     }
 }
 
-/// Frees slots from [`Unrecorded`], one at a time. Returns `None` if it must be retried.
+/// Frees the keys that ended migrations left behind in `slots` (see [`Unrecorded`]), one slot at a time.
+/// Returns `None` if this node may not write at present, and the call must be retried.
 pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Option<()> {
     for slot in slots {
         with_lane(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
     }
-    // Request an fsync, because after a restart the node would not know that a migration had left these keys
-    // behind.
+    // Request an fsync of the deletions. If a crash brought these keys back, the node would no longer know
+    // that they may be freed.
     core.log.wal().request_fsync(core.lanes.open_batch().newest());
     Some(())
 }
 
-/// Empties a slot, unless the shard has a reason for its keys by now. Returns `None` if this node may not
-/// write at present.
+/// Deletes the keys of `slot`, unless the shard owns the slot again, has it open or is importing it. Returns
+/// `None` if this node may not write at present.
 fn empty(core: &Engine, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<()> {
     if lane.slot(slot).is_empty() || is_explained(&core.topology(), lead.shard, slot) {
         return Some(());

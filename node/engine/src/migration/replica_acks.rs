@@ -17,18 +17,19 @@ use capstan_proto::rules::Rule;
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
-/// How often to re-read the cluster state, which may have fewer replicas to wait for.
+/// How often the wait for replicas re-reads the cluster state, in case a replica has stopped or left.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits until an import is durable here and present on every promotable replica, and returns the position
-/// from which the log contains it. `batch` is the newest batch of the import, or 0 if no log was kept;
-/// replicas that joined later then got the data by full sync.
+/// Waits until imported data is durable here and present on every promotable replica. Returns the floor: the
+/// first position that includes all of that data. `batch` is the newest batch of the import, or 0 if no log
+/// was kept; replicas that joined later then got the data by full sync.
 pub(crate) async fn floor(core: &Engine, lead: Lead, batch: u64) -> Position {
     let floor = match batch {
         0 => core.log.last(),
         _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },
     };
-    // The source is about to free what may be the only copy on any disk.
+    // Wait for the fsync, because the source will free its keys next, and they may be the only copy on any
+    // disk.
     core.log.wal().until_durable(floor.batch.0).await;
     until_replicated(core, lead.shard, floor.batch.0).await;
     floor

@@ -37,20 +37,21 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::sync::Notify;
 
-/// How long to wait for a newer cluster state before refusing a target, which may be ahead of this node.
+/// How long the source waits for a newer cluster state before it refuses a target's request. The target may
+/// have learned of the migration first.
 const ADMISSION_WAIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How often a throttled copy relays new writes from the log.
+/// How often clients' new writes are relayed to the target while the copy sleeps to obey `migration-rate`.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
-/// A connected target that confirms nothing for this long is dropped, because it holds a permit and slows
-/// down writers.
+/// The source disconnects a target that confirms no data for this long, because the connection counts against
+/// `migrations-per-node` and may be slowing down writers.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// Bytes of the log read at a time.
 const LOG_READ_BYTES: usize = 256 * 1024;
 /// Effects are sent once this many bytes have accumulated.
 const PART_BYTES: usize = 64 * 1024;
 
-/// Why a session ended.
+/// Why the source's connection to a migration's target ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SourceError {
     #[error(transparent)]
@@ -117,7 +118,8 @@ pub(crate) async fn serve(
         ended = session.send_keepalives() => ended,
     };
     core.pressure.set(id, &session.slots, Duration::ZERO);
-    // Below feature level 4, a target closes the connection once it has everything, so that is not a failure.
+    // If the connection was lost while the slots are paused, report the migration as broken. Not below
+    // feature level 4, where a target closes the connection once it has everything.
     if session.has_paused.load(Relaxed)
         && core.engine.slot_handoff.is_paused(id, lead)
         && core.engine.topology().level >= Level::FOURTH
@@ -173,7 +175,7 @@ struct Session<'a> {
     /// Bytes of effects that the target has confirmed as safely stored.
     confirmed_bytes: AtomicU64,
     ack_received: Notify,
-    /// Whether this session has paused the slots.
+    /// Whether the slots were paused for this connection's copy, to send the last effects.
     has_paused: AtomicBool,
 }
 
@@ -279,8 +281,9 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Waits as long as `migration-rate` requires after a piece of `bytes`. Clients' writes do not count, and
-    /// are relayed meanwhile; otherwise a migration with a low rate would never finish.
+    /// Waits as long as `migration-rate` requires after copying a piece of `bytes`. Clients' writes are
+    /// relayed meanwhile, and do not count against the rate; otherwise a migration with a low rate might
+    /// never finish.
     async fn throttle(&self, course: &mut SendProgress, mut bytes: usize) -> Result<(), SourceError> {
         loop {
             let (rate, now) =
@@ -330,7 +333,8 @@ impl Session<'_> {
         self.send(course).await
     }
 
-    /// Sends the buffered effects, and waits while more than one window is unconfirmed.
+    /// Sends the buffered effects, and waits while more than `COPY_WINDOW_BYTES` are unconfirmed by the
+    /// target.
     async fn send(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         if course.ready.is_empty() {
             return Ok(());
@@ -356,8 +360,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Sets the write delay from the last round, or to the maximum if this session is about to fall out of
-    /// the backlog.
+    /// Sets the delay imposed on writes to the migrating slots: the one that the catch-up rounds have
+    /// reached, or the maximum if batches that are still to be relayed risk being dropped from the backlog.
     fn update_pressure(&self, course: &mut SendProgress) {
         let log = &self.core.engine.log;
         let ((first, bytes), last) = (log.backlog(), log.last().batch.0);
@@ -370,7 +374,8 @@ impl Session<'_> {
         }
     }
 
-    /// Relays in rounds until the remainder is small enough, and then pauses the slots.
+    /// Relays new writes in rounds, each waiting for the target's confirmation, until a round is short
+    /// enough. Then pauses the slots.
     async fn catch_up_and_pause(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         loop {
@@ -396,8 +401,8 @@ impl Session<'_> {
         self.has_paused.store(true, Relaxed);
         // Stop delaying writers: they are paused now, and will be redirected.
         course.rounds = Rounds::default();
-        // Run this in its own task: the meta group must get the confirmation to end the pause, even if this
-        // session fails.
+        // Use a separate task, which survives a failure of this connection. The meta group can end the pause
+        // only after `settle` has confirmed that the slots are no longer served.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
         let settling = settle(core, (self.lead, self.migration.id), lanes, slots, copy);
         let settled = self.core.engine.spawn(settling).await;
@@ -409,8 +414,9 @@ impl Session<'_> {
     }
 }
 
-/// Locks each lane of the paused slots once, logs its final marker, and confirms that the slots are no longer
-/// served. Returns `false` if they are still served, because this node's role has just changed.
+/// Confirms to the meta group that the paused slots are no longer served. First it locks each of their lanes
+/// once, so that running commands finish, and logs a final marker there. Returns `false` if the slots are
+/// still served, because this node's role has just changed.
 async fn settle(
     core: Arc<Migrations>,
     (lead, id): (Lead, MigrationId),

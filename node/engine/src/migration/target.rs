@@ -2,7 +2,8 @@
 //!
 //! Incoming data is applied to this shard's tables as ordinary effects, so it reaches the log and the
 //! replicas. Clients cannot see it while the slots are staged ([`Access::Staged`]). A broken connection, a
-//! promotion on either side, or a node-wide change restarts the import, and each slot is cleared first.
+//! promotion on either side, or a change such as FLUSHALL restarts the import, and each slot is cleared
+//! first.
 //!
 //! The import is complete when every promotable replica has everything up to the source's end marker (rule
 //! `target-has-all-data`). By then, clients that learn of the new owner before this node does are already
@@ -42,7 +43,7 @@ const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 const BACK_OFF_MAX: Duration = Duration::from_secs(2);
 /// The longest interval between progress reports to the source.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest interval between attempts to get a permit.
+/// The longest that an import queued behind `migrations-per-node` waits before it tries to start again.
 const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why an import failed.
@@ -101,7 +102,8 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
     }
 }
 
-/// Waits until the promotable replicas have caught up. Retrying earlier would only put load on the source.
+/// Waits until this shard's promotable replicas have caught up. An import cannot complete without them, so
+/// retrying it earlier would only put load on the source.
 async fn until_replicas_ready(core: &Migrations, migration: &Migration, lead: Lead) {
     let batch = core.engine.log.last().batch.0;
     while tokio::time::timeout(ECHO_INTERVAL, replica_acks::until_replicated(&core.engine, lead.shard, batch))
@@ -133,7 +135,7 @@ async fn acquire_permit<'c>(core: &'c Migrations, migration: &Migration, lead: L
             migration.id,
             ImportProgress { is_queued: true, ..ImportProgress::default() },
         );
-        // The limit may rise meanwhile.
+        // Use a timeout, because `migrations-per-node` may be raised without any permit being released.
         let _ = tokio::time::timeout(PERMIT_RETRY_INTERVAL, turns.ended()).await;
     }
 }
@@ -171,8 +173,8 @@ async fn import(
         ended = &mut acknowledging => return ended,
     };
     tracing::info!(migration = core.engine.topology().migration_name(migration.id), %position, "imported all keys: the slots can change their owner");
-    // Keep the connection open, because the source treats its end as a failure. On this side, losing it no
-    // longer matters.
+    // Keep the connection open, because the source would report its loss as a failed migration. If it breaks
+    // anyway, ignore that: this node has all the data.
     tokio::select! {
         biased;
         ended = import.watch_source_epoch() => ended,
@@ -223,7 +225,8 @@ struct Import<'a> {
     migration: &'a Migration,
     lead: Lead,
     request: MigrationRequest,
-    /// Each lane's count of node-wide changes when the import began.
+    /// For each lane, its count of changes to all keys (such as FLUSHALL) when the import began. A later one
+    /// interrupts the import.
     node_wide_changes: Vec<u32>,
     slots: SlotSet,
     progress: Mutex<ReceiveProgress>,
@@ -232,7 +235,7 @@ struct Import<'a> {
 
 impl Import<'_> {
     /// Applies incoming effects up to the source's end marker, and waits until the promotable replicas have
-    /// them. Returns the position from which the log contains the import.
+    /// them. Returns the first position of this shard's log that includes the whole import.
     async fn receive(
         &self,
         mut read: ReadHalf<Stream>,
@@ -287,7 +290,8 @@ impl Import<'_> {
         }
     }
 
-    /// Reserves `bytes` for the slots, if they fit beside the reservations of other migrations.
+    /// Reserves `bytes` of memory for the incoming slots. Fails if they do not fit under `maxmemory` beside
+    /// the reservations of other migrations.
     async fn admit(&self, bytes: u64, turn: &mut Permit<'_>) -> Result<(), TargetError> {
         let (lanes, memory) = (&self.core.engine.lanes, &self.core.engine.memory);
         if memory.limit().is_none() {
@@ -315,9 +319,9 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns whether the import may still write to `slot`: this node holds the lease of the same epoch, no
-    /// node-wide change has occurred, and the slot is staged and not about to be freed (rule
-    /// `free-on-release`). Called under the lane lock (rule `check-under-lane-lock`).
+    /// Returns whether the import may still write to `slot`. This node must hold a lease in the import's
+    /// epoch, no change such as FLUSHALL may have occurred, and the slot must be staged and not about to be
+    /// freed (rule `free-on-release`). Called under the lane lock (rule `check-under-lane-lock`).
     fn may_change(&self, lane: &Lane, slot: Slot) -> bool {
         let serving = &self.core.engine.serving;
         let now = serving.now(&*self.core.engine.env.clock);
@@ -328,7 +332,8 @@ impl Import<'_> {
             && self.node_wide_changes.get(lane.number()) == Some(&lane.node_wide_changes())
     }
 
-    /// Keeps reporting to the source how many bytes are safely stored.
+    /// Keeps reporting to the source how many imported bytes are fsynced here and present on the promotable
+    /// replicas.
     async fn acknowledge(&self, mut write: WriteHalf<Stream>) -> Endless {
         loop {
             let (applied, batch, held) = {
@@ -339,8 +344,8 @@ impl Import<'_> {
                 if applied == held {
                     self.progressed.notified().await;
                 } else {
-                    // Wait for this node's disk too. Otherwise its backlog would be fsynced while clients are
-                    // paused.
+                    // Confirm the data only once it is fsynced here. Otherwise unsynced data could pile up,
+                    // and the final fsync would prolong the clients' pause.
                     self.core.engine.log.wal().until_durable(batch).await;
                     replica_acks::until_replicated(&self.core.engine, self.lead.shard, batch).await;
                     self.progress.lock().confirmed = applied;
@@ -364,7 +369,8 @@ impl Import<'_> {
             return Err(TargetError::UnexpectedMessage);
         }
         for slot in self.slots.slots() {
-            // From now on, a node-wide change waits for the end of the migration.
+            // Check that nothing, such as FLUSHALL, has interrupted the import in any slot. With the slots
+            // now paused, a later one waits until the migration ends.
             let lane = self.core.engine.lanes.of(slot);
             let is_whole = with_lane(&self.core.engine.lanes, lane, |lane| self.may_change(lane, slot));
             if !is_whole.await {
@@ -377,8 +383,8 @@ impl Import<'_> {
         Ok(position)
     }
 
-    /// Fails when the source gets a new primary, whose data for the slots may differ. If the migration ends
-    /// first, the import task is aborted.
+    /// Returns an error when the source gets a new primary, whose data for the slots may differ from what was
+    /// imported. Otherwise it runs until the import task is aborted.
     async fn watch_source_epoch(&self) -> Endless {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -31,7 +31,8 @@ use std::time::Duration;
 
 /// Pieces are written once this many bytes have accumulated.
 const WRITE_BYTES: u64 = 1 << 20;
-/// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
+/// The checkpoint is fsynced each time this many bytes have been written, so that the WAL's fsyncs never
+/// queue behind much more.
 const SYNC_BYTES: u64 = 8 << 20;
 /// While clients are active, the checkpoint alternates between working for `WORK_SLICE` and sleeping for
 /// `REST_SLICE`.
@@ -53,7 +54,8 @@ pub(super) enum CheckpointError {
 pub(super) async fn write(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, CheckpointError> {
     let written = attempt(core, dir).await;
     if matches!(written, Err(CheckpointError::Io(_))) {
-        // If this was the stream's first checkpoint, the retry needs none of the WAL written so far.
+        // If the WAL has no checkpoint yet, start it over so that its segments can be deleted. The next
+        // checkpoint will not need them.
         core.engine.log.wal().change(|State { watermarks: ledger, .. }| {
             ledger.durable().is_none().then(|| ledger.restart_stream(ledger.current.last))
         });
@@ -94,7 +96,8 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
     writing.copy().await?;
     let CheckpointWriter { file, manifest, .. } = writing;
     monitored_io(core, move || file.sync()).await?;
-    // The pieces form a consistent state only together with the WAL up to the last piece.
+    // The pieces were copied at different times, and are consistent only together with the WAL up to the last
+    // of them. So fsync that much of the WAL before writing the manifest.
     journal.request_fsync(manifest.to);
     let logged = journal.until(|journal| {
         let state = journal.state.lock();
@@ -103,7 +106,8 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
             (history, _) if history.synced >= manifest.to || !Safeguard::AwaitLog.is_enabled() => {
                 Some(Ok(()))
             }
-            // Give up, because the checkpoint itself may have taken the space that the WAL needs.
+            // If a WAL write has failed, abort the checkpoint, because it may have taken the disk space that
+            // the WAL needs.
             (_, failure) => failure.clone().map(|why| Err(io::Error::other(why).into())),
         }
     });
@@ -123,7 +127,7 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
         state.watermarks.commit(stream, manifest.to, needless);
         state.checkpointing.failure.take_if(|_| state.watermarks.phase == StreamPhase::Active);
     });
-    // The batcher releases the replies that waited for the checkpoint.
+    // Wake the batcher to send the replies that waited for the checkpoint.
     core.engine.lanes.open_batch().schedule();
     Ok(manifest)
 }
@@ -140,8 +144,8 @@ async fn monitored_io<T: Send + 'static>(
     done
 }
 
-/// Deletes obsolete files, except for segments under retention and up to `spares_max` segments for reuse.
-/// Blocking.
+/// Deletes obsolete checkpoints and WAL segments. Keeps the segments that `log-retention` covers, and up to
+/// `spares_max` others whose files can be reused. Blocking.
 pub(super) fn delete_obsolete(core: &Persistence, dir: &WalDir, spares_max: usize) -> io::Result<()> {
     let state = &core.engine.log.wal().state;
     let mut needless = dir.obsolete_files(|| state.lock().watermarks.current.stream)?;
@@ -162,15 +166,17 @@ struct CheckpointWriter<'a> {
     manifest: Manifest,
     waiting: Vec<Bytes>,
     written: u64,
-    /// The start of the current work slice, and the count of processed commands at that time.
+    /// When the writer last had a chance to sleep, and the node's count of processed commands then. A changed
+    /// count means that clients are active.
     rested: (BootInstant, u64),
 }
 
-/// A lane's next piece (if any), the WAL stream, and the position at which it was taken.
+/// A lane's next piece (`None` if the lane is finished), with the WAL's stream id and last position when the
+/// piece was copied.
 type Piece = (Option<SlotPiece>, u64, Position);
 
-/// Takes a lane's next piece. Returns `None` if the lane has effects in a batch that another thread is
-/// sealing right now.
+/// Copies a lane's next piece, once all of the lane's effects are in the log. Returns `None` if another
+/// thread is still appending them, and the caller must retry.
 fn take(core: &Persistence, lane: &mut Lane, place: &mut StreamCursor, budget: Budget) -> Option<Piece> {
     if lane.gathered().newest() > core.engine.log.last().batch.0 {
         let drained = core.engine.log.drain();
@@ -195,7 +201,8 @@ impl CheckpointWriter<'_> {
                 return Err(CheckpointError::Cancelled);
             }
             let Some(taken) = taken else { continue };
-            // Rotate between lanes, so that recovery can use all cores. A large slot is finished first.
+            // Alternate between lanes, so that recovery can apply consecutive pieces on different cores. Stay
+            // on this lane while it continues a slot that spans several pieces.
             lanes.insert(if taken.begins.is_empty() { 0 } else { lanes.len() }, (lane, place));
             self.add(&taken, at)?;
             if self.manifest.tally.bytes >= self.written + WRITE_BYTES {
@@ -234,8 +241,8 @@ impl CheckpointWriter<'_> {
 
     fn add(&mut self, taken: &SlotPiece, at: Position) -> io::Result<()> {
         let mut bytes = vec![0; FRAME_HEADER_BYTES];
-        // A slot need not be cleared at the checkpoint's starting position, where recovery finds it empty
-        // anyway.
+        // Start each slot with an effect that clears it. Omit that if no batch was logged since the
+        // checkpoint began, because recovery then finds the slot empty anyway.
         for &slot in taken.begins.iter().filter(|_| at != self.manifest.from) {
             codec::encode(
                 &Effect { slot, db: 0, key: b"", change: Change::Key(KeyChange::Clear) },

@@ -21,14 +21,16 @@ use std::sync::Arc;
 
 /// The auxiliary field that marks a file as written by Capstan.
 pub(super) const VERSION_FIELD: &str = "capstan-ver";
-/// The auxiliary field that records where the WAL ended when the dump began, and the end that it was about to
-/// reach.
+/// The RDB auxiliary field that records where the WAL ended when the dump began, or was about to end. At
+/// startup it shows whether the dump or the WAL is newer.
 pub(super) const LOG_FIELD: &str = "capstan-log";
-/// The target size of a piece. A piece may exceed it by one slot.
+/// The target size of one chunk of a dump. A chunk may exceed it by one slot.
 const PIECE_BYTES: usize = 256 * 1024;
-/// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
+/// A dump is fsynced each time this many bytes have been written, so that the WAL's fsyncs never queue behind
+/// much more.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
-/// Maximum attempts at a dump. It restarts after a node-wide change (FLUSHALL, SWAPDB or a full sync).
+/// Maximum number of times that writing a dump is started. It restarts when, for example, FLUSHALL, SWAPDB or
+/// a full sync intervenes.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Whether all slots in a dump are from the same instant.
@@ -50,10 +52,11 @@ pub struct Dump {
     slot: usize,
     keys: u64,
     frozen: Arc<Frozen>,
-    /// The slot versions recorded in the header, if any.
+    /// The slots' version numbers as written to the dump's header, if any. After loading, they show which
+    /// slots have since been released.
     versions: Option<ShardVersions>,
-    /// Whether a slot was released and refilled since the header was written. Loading this dump would wrongly
-    /// free its keys.
+    /// Whether a slot was released and then refilled after the header was written. The header then has the
+    /// slot's old version number, so a node that loads this dump would wrongly free the new keys.
     is_outdated: bool,
 }
 
@@ -108,7 +111,8 @@ impl Dump {
         self.writing.is_none()
     }
 
-    /// Returns the next piece. `held` contains either every lane or none. Blocking.
+    /// Returns the next chunk of the RDB file. `held` has the guards of all lanes if the caller has locked
+    /// them; if it is empty, each lane is locked as needed. Blocking.
     pub fn piece(&mut self, lanes: &Lanes, held: &[LaneGuard<'_>]) -> Vec<u8> {
         let Some(mut writing) = self.writing.take() else { return Vec::new() };
         while writing.size() < PIECE_BYTES {

@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// Maximum bytes that an I/O worker copies for one command.
+/// Maximum bytes of old values that a worker thread copies for one command, to preserve them for a running
+/// dump.
 const WORKER_COPY_BYTES_MAX: usize = 128 * 1024;
-/// The memory overhead of each preserved key name.
+/// The bookkeeping bytes counted for each key that is preserved for a running dump, in addition to its name.
 const NAME_OVERHEAD_BYTES: usize = 96;
-/// Preserved key names may use this many bytes plus the size of the data. Values need no limit: each is
-/// preserved at most once.
+/// The names of the keys preserved for a running dump may take this many bytes, plus the size of the node's
+/// data. Their values need no limit, because each is preserved at most once.
 const NAMES_BYTES_MAX: usize = 256 << 20;
 
 /// A lane number and slot. A dump copies slots in this order.
@@ -32,7 +33,8 @@ struct Kept {
     bytes: usize,
 }
 
-/// The keys preserved for the running dump. There is one dump at a time.
+/// The old values of keys that multi-key writes have changed before the running dump reached them. There is
+/// one dump at a time.
 #[derive(Debug, Default)]
 pub struct Frozen {
     is_wanted: AtomicBool,
@@ -52,8 +54,8 @@ impl Frozen {
         self.is_wanted.swap(false, SeqCst)
     }
 
-    /// Preserves `keys`, whose lanes are locked, before one command changes them. Returns `None` if the copy
-    /// is too large for an I/O worker.
+    /// Saves the current values of `keys` for the running dump, if any, before a command changes them. Their
+    /// lanes must be locked. Returns `None` if they are too large to copy on a worker thread.
     #[inline]
     pub fn keep<'k>(
         &self,

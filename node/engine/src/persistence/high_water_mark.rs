@@ -24,8 +24,8 @@ pub(super) fn reached(dir: &WalDir, shard: Option<ShardId>) -> Option<Position> 
     record(dir, 0, shard)
 }
 
-/// Like [`reached`], but only if the node had no keys at that position, which a second, identical record
-/// indicates. Blocking.
+/// Like [`reached`], but returns `None` unless the node had no keys at that position. The file indicates that
+/// by holding the record twice. Blocking.
 pub(super) fn was_empty(dir: &WalDir, shard: ShardId) -> Option<Position> {
     reached(dir, Some(shard)).filter(|first| record(dir, PADDED_BYTES as u64, Some(shard)) == Some(*first))
 }
@@ -43,12 +43,12 @@ fn durable(core: &Engine) -> Option<(u64, Reached)> {
         (ledger.current.stream, ledger.shard, BatchNumber(ledger.durable()?))
     };
     let epoch = core.log.epochs().iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
-    // If the stream has changed meanwhile, the epochs belong to another one.
+    // Return `None` if the WAL has started over meanwhile, because `epoch` may then not belong to `batch`.
     (state.lock().watermarks.current.stream == stream)
         .then(|| (stream, (shard, Position { epoch: epoch.unwrap_or_default(), batch })))
 }
 
-/// Fsyncs the sync mark, and records the current durable position.
+/// Fsyncs the sync mark, and writes the position up to which the WAL is durable to the file `reached`.
 pub(super) async fn persist(core: &Engine, dir: &WalDir) -> io::Result<()> {
     let (Some((_, reached)), dir) = (durable(core), dir.clone()) else { return Ok(()) };
     // A simulated node has no directory on the real file system.

@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The format of `identity` and `adoption`.
+/// The format version of the files `identity` and `adoption`.
 const FORMAT: u8 = 1;
 /// Maximum number of unconfirmed registration attempts that are remembered. The oldest are dropped first.
 const ATTEMPTS_MAX: usize = 64;
@@ -35,8 +35,8 @@ pub struct Identity {
     pub group: Option<GroupId>,
     /// The last incarnation that is known to have been registered.
     pub last: Option<Incarnation>,
-    /// The tokens of later incarnations that tried to register. Any of them may have succeeded without
-    /// receiving the reply.
+    /// The random tokens that identify the worker processes that have tried to register since `last`. Any of
+    /// them may have been registered without receiving the reply.
     pub attempts: Vec<SpawnToken>,
 }
 
@@ -58,8 +58,8 @@ impl Identity {
         self.attempts.push(token);
     }
 
-    /// Handles the meta group's report of the registered incarnation. Returns whether it was started from
-    /// this data directory, in which case the next incarnation succeeds it.
+    /// Handles the meta group's report that `registered` is this node's current incarnation. Returns whether
+    /// it was started from this data directory, and if so records it as `last`.
     pub fn learn(&mut self, registered: Incarnation) -> bool {
         let ours = self.attempts.contains(&registered.token);
         if ours {
@@ -68,7 +68,8 @@ impl Identity {
         ours
     }
 
-    /// Records that `incarnation` is registered, and clears the earlier attempts.
+    /// Records that `group` has registered `incarnation`, and forgets the unconfirmed registrations in
+    /// `attempts`.
     pub fn registered(&mut self, group: GroupId, incarnation: Incarnation) {
         self.group = Some(group);
         self.last = Some(incarnation);
@@ -189,16 +190,17 @@ impl DataDir {
     /// Replaces the cached cluster state. Blocking.
     pub fn save_cluster_state(&self, topology: &Topology) -> Result<(), DataDirError> {
         if let Some(dir) = self.dir.as_ref().filter(|_| topology.users.iter().next().is_some()) {
-            // The file is about to hold password hashes, and an earlier release may have created it with
-            // wider permissions.
+            // Restrict the file's permissions, because it is about to hold ACL users' password hashes. Older
+            // software may have created it with wider ones.
             let path = dir.join(CLUSTER_STATE);
             self.env.disk.restrict(&path).map_err(|error| DataDirError::Io { path, error })?;
         }
         self.write(CLUSTER_STATE, || saved::write(topology))
     }
 
-    /// Returns the machine, boot, PID namespace and directory of this process, as far as they are known (rule
-    /// `death-needs-proof`). Blocking.
+    /// Returns the machine id, boot id, PID namespace and data directory inode of this process, as far as
+    /// they are known. The meta group compares them between incarnations for proof that the earlier one has
+    /// exited (rule `death-needs-proof`). Blocking.
     #[must_use]
     pub fn place(&self) -> ProcessPlace {
         use std::os::unix::fs::MetadataExt;
@@ -211,7 +213,8 @@ impl DataDir {
         let machine =
             Some(text("/etc/machine-id")).filter(|id| !id.is_empty()).unwrap_or_else(|| boot.clone());
         ProcessPlace {
-            // Without a data directory there is no lock, so running in the same place proves nothing.
+            // Report no machine without a lock on a data directory. Only that lock proves that an earlier
+            // process on the same machine has exited.
             machine: if self.lock.is_some() { machine } else { String::new() },
             boot,
             pid_namespace: std::fs::metadata("/proc/self/ns/pid").map(|meta| meta.ino()).unwrap_or_default(),

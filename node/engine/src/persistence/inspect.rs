@@ -91,7 +91,8 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
     let part = |dir: &Path, about: &str| {
         Ok((dir.to_owned(), inspect_dir(env, dir)?.into_iter().filter(|it| it.about == about).collect()))
     };
-    // The files of a WAL, and the files in a Redis manifest, can only be checked together.
+    // For a file that belongs to a WAL or to a Redis append-only directory, inspect that whole directory,
+    // because its files can only be checked together.
     match &*name {
         "data" if within.iter().any(|name| persistence::is_own_name(name)) => part(above, "data"),
         _ if is_dir && !within.iter().any(|name| name.ends_with(".manifest")) => {

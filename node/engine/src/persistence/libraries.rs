@@ -17,16 +17,19 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(super) const NAME: &str = "functions";
-/// Imported libraries that the cluster has refused, as a payload for FUNCTION RESTORE.
+/// The name of the file that keeps the imported function libraries that the cluster has refused, as a payload
+/// for FUNCTION RESTORE.
 const REFUSED: &str = "functions.refused";
-/// Records the libraries that a cluster node has imported from files that it reads at every start.
+/// The name of the file in which a cluster node without a WAL records the function libraries that it has
+/// imported, so that it does not import them again at every start.
 const IMPORTED: &str = "functions.imported";
 
 #[derive(Debug)]
 pub(super) struct LibraryFile {
     /// The contents of the file, or `None` if they are unknown. The lock is held during a change.
     contents: Mutex<Option<Libraries>>,
-    /// The next write may drop libraries that no client has deleted, so it must set them aside first.
+    /// Whether the next write of the file may drop libraries that no client has deleted, as after loading a
+    /// dump. If so, they are first saved to a separate file.
     may_drop_libraries: AtomicBool,
 }
 
@@ -39,7 +42,7 @@ impl Default for LibraryFile {
 /// Why a change to the libraries of a standalone node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The change conflicts with the rules for libraries.
+    /// The change is not allowed, for example because a library or function of that name exists.
     #[error(transparent)]
     Conflict(#[from] Conflict),
     /// The file could not be replaced.
@@ -47,7 +50,7 @@ pub enum ChangeError {
     Disk(#[from] io::Error),
 }
 
-/// Returns the path of the file, or `None` if the node has no data directory or is simulated.
+/// Returns the path of the file `functions`, or `None` if the node has no data directory or is simulated.
 fn path(core: &Persistence) -> Option<PathBuf> {
     let dir = core.engine.config.text(Key::Dir);
     (!dir.is_empty() && !core.engine.env.disk.inline()).then(|| Path::new(&*dir).join(NAME))
@@ -57,14 +60,14 @@ fn is_used(core: &Persistence) -> bool {
     core.engine.mode == Mode::Cluster || maintenance::is_wal_configured(core)
 }
 
-/// Decodes the file. The error text includes advice for the operator.
+/// Decodes the contents of the file `functions`. The error text includes advice for the operator.
 pub(super) fn parse(bytes: &[u8]) -> Result<Libraries, String> {
     library::decode(bytes).map_err(|why| {
         format!("cannot read the {why}. Put a copy in its place, or remove it and load the libraries again")
     })
 }
 
-/// Reads the file at startup. Blocking.
+/// Reads the function libraries from the file `functions` at startup. Blocking.
 pub(super) fn open(core: &Persistence) -> Result<(), DiskError> {
     let Some(path) = path(core) else { return Ok(()) };
     let read = core.engine.env.disk.read(&path).map_err(|error| error.to_string());
@@ -89,7 +92,8 @@ fn write(core: &Persistence, kept: &mut Option<Libraries>, libraries: &Libraries
     if kept.as_ref() == Some(libraries) {
         return Ok(());
     }
-    // The contents are unknown if the write fails, because it may fail after the rename.
+    // Mark the file's contents as unknown until the write succeeds. A failed write may or may not have
+    // replaced the file.
     *kept = None;
     core.engine.env.disk.replace(&path, &library::encode(libraries))?;
     *kept = Some(libraries.clone());
@@ -123,8 +127,8 @@ pub fn change(core: &Persistence, change: &LibraryChange) -> Result<(), ChangeEr
     Ok(())
 }
 
-/// Brings the file of a standalone node up to date, because the WAL may have been off during a change.
-/// Blocking.
+/// Writes a standalone node's current function libraries to the file `functions`. The file may be outdated,
+/// because it is not written while the WAL is off. Blocking.
 pub(super) fn sync(core: &Persistence) -> io::Result<()> {
     let mut kept = core.library_file.contents.lock();
     match core.engine.mode {
@@ -133,8 +137,8 @@ pub(super) fn sync(core: &Persistence) -> io::Result<()> {
     }
 }
 
-/// Installs the libraries `found` in the imported `source`. A cluster node queues them for the meta group
-/// instead. Blocking.
+/// Installs the function libraries `found` in the imported `source`. A cluster node instead stores them until
+/// they can be proposed to the meta group. Blocking.
 pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Result<(), ImportError> {
     let load = |policy| LibraryChange::Load { libraries: found.iter().cloned().collect(), policy };
     let taken = match core.engine.mode {
@@ -148,14 +152,14 @@ pub fn imported(core: &Persistence, found: &Libraries, source: &Source) -> Resul
     taken.map_err(|why| ImportError::Libraries(source.path().to_owned(), why))
 }
 
-/// Returns the path of the file in which a node without a WAL, which reads the same files at every start,
-/// records the libraries that it has imported.
+/// Returns the path of the file that records which function libraries were already imported. A node without a
+/// WAL needs it because it loads the same dump at every start.
 fn imported_path(core: &Persistence) -> Option<PathBuf> {
     path(core).map(|path| path.with_file_name(IMPORTED))
 }
 
-/// Returns whether this node has already offered the libraries `found` to its cluster. Offering them again
-/// would bring back libraries that were deleted since.
+/// Returns whether this node has already proposed the function libraries `found` to its cluster. Proposing
+/// them again would bring back libraries that were deleted since.
 fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool {
     let topology = core.engine.topology();
     let is_member = |me: &&_| topology.nodes.get(*me).is_some_and(|row| row.shard.is_some());
@@ -173,7 +177,8 @@ fn were_offered(core: &Persistence, found: &Libraries, source: &Source) -> bool 
     is_noted
 }
 
-/// Adds libraries to the pending ones, which are to be offered to the cluster.
+/// Adds imported function libraries to the file `functions`, where they wait to be proposed to the meta
+/// group.
 fn offer(core: &Persistence, found: &Libraries, load: &LibraryChange) -> Result<(), ChangeError> {
     let mut kept = core.library_file.contents.lock();
     let next = kept.clone().unwrap_or_default().after(load, Scope::Standalone)?;

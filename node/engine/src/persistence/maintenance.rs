@@ -30,16 +30,18 @@ const FAILED_QUEUE_BYTES_MAX: usize = 256 << 20;
 /// A WAL with any writes gets a checkpoint this long after the last one, so that deleted data eventually
 /// leaves the disk.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(6 * 3600);
-/// The pause before an automatic checkpoint, as a multiple of the duration of the previous one.
+/// The minimum wait between a checkpoint and the next automatic one, as a multiple of the time that the
+/// checkpoint took.
 const CHECKPOINT_PAUSE_FACTOR: u32 = 4;
-/// Upper limit of that pause. It is skipped once the WAL exceeds twice the largest of the last checkpoint's
-/// size, `auto-aof-rewrite-min-size` and `SKIP_PAUSE_BYTES`.
+/// The longest wait that is imposed between a checkpoint and the next automatic one. There is no wait after a
+/// successful checkpoint once the WAL exceeds twice the largest of that checkpoint's size,
+/// `auto-aof-rewrite-min-size` and `SKIP_PAUSE_BYTES`.
 const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_secs(60);
 const SKIP_PAUSE_BYTES: u64 = 128 << 20;
 /// A node writes a checkpoint at shutdown if its WAL is larger than both this and the last checkpoint.
 const SHUTDOWN_CHECKPOINT_BYTES: u64 = 16 << 20;
-/// Maximum attempts to make the data durable at shutdown. Switching the WAL off and on again ends three WAL
-/// histories, each of which can cost an attempt.
+/// Maximum number of tries to make the data durable at shutdown. A try is wasted if the WAL starts over
+/// during it, which can happen three times when the WAL is switched off and on again.
 const SHUTDOWN_ATTEMPTS_MAX: usize = 8;
 
 /// Returns whether the settings ask for a WAL: `appendonly yes` and a data directory.
@@ -121,7 +123,8 @@ pub async fn close(core: &Persistence) -> Closed {
     journal.change(|state| state.watermarks.policy = FsyncPolicy::Always);
     journal.alarm.send_replace(());
     if journal.disk_failure().is_none() || journal.durable().is_none() {
-        // A first checkpoint may be the only copy, so wait for it as long as it makes progress.
+        // Wait for the final fsync or checkpoint. If the WAL has no checkpoint yet, nothing on disk is
+        // recoverable without one, so wait for as long as it makes progress.
         let mut copied = None;
         while tokio::time::timeout(SHUTDOWN_GRACE, &mut task).await.is_err() && journal.durable().is_none() {
             let now = core.checkpoints.lock().under_way.map(|progress| progress.last_advanced);
@@ -136,7 +139,8 @@ pub async fn close(core: &Persistence) -> Closed {
         && journal.durable() < Some(core.engine.log.last().batch.0)
     {
         tracing::warn!(synced = journal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
-        // A replica in a full sync has nothing on its disk either, but that is not a failure.
+        // Report a failure only if the disk caused it. A replica in a full sync also lacks its data on disk,
+        // but that is expected.
         closed.failure = match journal.disk_failure() {
             None if core.checkpoints.lock().failures > 0 => Some("no checkpoint could be written".into()),
             None if closed.is_busy => Some("the last sync or checkpoint did not end in time".into()),
@@ -148,7 +152,8 @@ pub async fn close(core: &Persistence) -> Closed {
 
 fn perform(core: &Persistence, job: Job) {
     core.engine.log.wal().perform(job);
-    // Release the replies on this thread, which is cheaper than waking a worker.
+    // Send the replies that waited for this job from this thread, which is cheaper than waking a worker
+    // thread.
     core.engine.releases.release(&core.engine, core.engine.log.sent());
 }
 
@@ -182,7 +187,7 @@ async fn run_disk_jobs(core: &Arc<Persistence>) -> Infallible {
     std::future::pending().await
 }
 
-/// Waits for an alarm or, while the WAL is on, for the next tick.
+/// Waits until `alarm` signals an urgent WAL event or, while the WAL is on, at most for `TICK`.
 async fn next_check(core: &Persistence, alarm: &mut watch::Receiver<()>) {
     // `core` owns the sender, so the channel cannot close.
     match core.engine.log.wal().is_on() {
@@ -191,8 +196,9 @@ async fn next_check(core: &Persistence, alarm: &mut watch::Receiver<()>) {
     }
 }
 
-/// Returns why the disk counts as failed, if it does: an operation has failed or has run for `limit`. Time
-/// before `awake` is not counted, so that a suspended process does not blame its disk.
+/// Returns why the disk counts as failed, if it does: an operation has failed or has run for `limit`. `awake`
+/// is when this process last resumed from a suspension; earlier time is not the disk's fault and is not
+/// counted.
 fn disk_failure(state: &State, limit: Duration, awake: BootInstant, now: BootInstant) -> Option<String> {
     let works: &[_] = match state.watermarks.phase {
         StreamPhase::Off | StreamPhase::Enabling => &[],
@@ -252,8 +258,8 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
             let (of, footing) =
                 (Arc::clone(core), if journal.is_on() { StreamPhase::Off } else { StreamPhase::Enabling });
             if footing == StreamPhase::Off && journal.disk_failure().is_none() {
-                // The files are about to become stale, so first remove their claim to hold every acknowledged
-                // write.
+                // The WAL is about to be switched off, so first update the sync mark to stop guaranteeing
+                // that the WAL holds every acknowledged write.
                 journal.change(|state| state.watermarks.withdraw_promise());
                 let said =
                     journal.until(|journal| (!journal.state.lock().watermarks.is_mark_outdated()).then_some(()));
@@ -270,8 +276,9 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
         }
         let (sick, fails, queued) = {
             let mut state = journal.state.lock();
-            // The watchdog has replaced the stuck worker and this task still runs, so the node need not give
-            // up its lease.
+            // A worker thread stuck in a WAL write counts as a stalled batcher, which would cost the node its
+            // lease. Stop counting it once the watchdog thread has started a replacement batcher, since this
+            // task evidently still runs.
             state.worker_is_writing &= state.replaced_write_since != state.writing.since;
             (
                 disk_failure(&state, limit, awake, now),
@@ -297,8 +304,9 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
         if sick.is_some() {
             core.engine.releases.abandon(&core.engine);
         }
-        // `change` also wakes the disk threads, for frames that a replication link delivered before it broke.
-        // No disk I/O happens here.
+        // Drop the queue of a failed disk if it has grown too large. Even if not, `change` wakes the disk
+        // threads, which then write any frames that a broken replication connection left queued. No disk I/O
+        // happens here.
         if is_stuck || queued > 0 {
             journal.change(|State { watermarks: ledger, .. }| {
                 (is_stuck && queued > FAILED_QUEUE_BYTES_MAX)
@@ -366,15 +374,16 @@ async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
     }
     check_files().await;
     make_durable(core, dir).await;
-    // A failure is harmless, because the previous high-water mark is still valid.
+    // Ignore a failure to record how far the WAL is durable, because the previously recorded position is
+    // still true.
     let _ = high_water_mark::persist(&core.engine, dir).await;
 }
 
 /// Makes all data durable at shutdown: with an fsync, and with a checkpoint if there is none or the WAL is
 /// long.
 ///
-/// The WAL history may end at any step, because the WAL is still being switched or an fsync fails. Memory
-/// then has the only copy, so this retries.
+/// The WAL may start over at any step, because it is still being switched on or off, or an fsync fails. It
+/// then needs a new checkpoint, so this retries.
 pub(super) async fn make_durable(core: &Arc<Persistence>, dir: &WalDir) {
     let journal = core.engine.log.wal();
     for _ in 0..SHUTDOWN_ATTEMPTS_MAX {

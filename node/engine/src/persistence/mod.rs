@@ -57,7 +57,8 @@ pub(crate) fn is_own_name(name: &str) -> bool {
 
 /// What persistence needs from the layers above it.
 pub trait Frontend: Send + Sync {
-    /// Loads Redis files into an empty node. Only the command table can run their commands. Blocking.
+    /// Loads Redis files into an empty node. An upper layer does this, because replaying an append-only file
+    /// needs the command handlers. Blocking.
     fn import(&self, source: &import::sources::Source) -> Result<(), import::ImportError>;
     /// Whether a client is connected.
     fn has_clients(&self) -> bool;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The error is logged once per this many polls, which is once a minute.
+/// The error about a missing `identity` file is logged once per this many polls, which is once a minute.
 const POLLS_PER_LOG: u64 = 240;
 
 /// Returns the shard whose data is in the directory, if the identity file is missing. Read errors give
@@ -24,8 +24,8 @@ fn ownerless(core: &Persistence) -> Option<ShardId> {
     identity.is_none().then(|| wal_dir.manifest(&wal_dir.list().ok()?).ok()??.shard)?
 }
 
-/// Returns when the node may start. Until then it changes no file, does not register, and answers clients
-/// with LOADING.
+/// Waits while the data directory has a shard's data but no `identity` file. Meanwhile the node changes no
+/// file, does not register, and answers clients with LOADING.
 pub async fn until_owned(core: &Arc<Persistence>) {
     for poll in 0u64.. {
         let of = Arc::clone(core);

@@ -39,10 +39,11 @@ pub struct Recovered {
     pub position: Position,
     /// The number of keys. If the files were only verified, the approximate number in the checkpoint.
     pub keys: u64,
-    /// The files hold every write acknowledged by the incarnation that last wrote to them.
+    /// Whether the files are known to hold every write acknowledged by the incarnation that last wrote to
+    /// them.
     pub complete: bool,
-    /// More may be missing than a power failure explains: the WAL was switched off, was truncated within its
-    /// synced part, or is an older copy.
+    /// Whether more writes may be missing than a power failure explains: the WAL was switched off, was
+    /// truncated within its fsynced part, or is an older copy.
     pub stale: bool,
     /// The damage at which the WAL was truncated, or `None` if it ended cleanly.
     pub cut: Option<Damage>,
@@ -76,9 +77,10 @@ pub(super) struct StoredLog {
     listing: Listing,
     pub(crate) manifest: Manifest,
     mark: Option<SyncMark>,
-    /// The byte ranges that were read but are not known to be synced.
+    /// The byte ranges that recovery has read but that are not known to be fsynced. They are rewritten and
+    /// fsynced before the WAL continues.
     unsynced: RefCell<BTreeMap<FileName, Range<u64>>>,
-    /// The segments that were read.
+    /// The segments that recovery has read, recorded so that the node can later check that they still exist.
     pub(crate) needed: RefCell<NeededFiles>,
 }
 
@@ -140,7 +142,7 @@ impl StoredLog {
         last.map_or(self.manifest.first_of(name).map_or(from, |first| first - 1), |frame| frame.number())
     }
 
-    /// Returns an in-memory log that ends where the checkpoint begins.
+    /// Returns a backlog of at most `budget` bytes that ends at the position where the checkpoint began.
     pub(super) fn ring(&self, budget: usize) -> Ring {
         let mut ring = Ring::new(budget);
         if self.load_backlog(&mut ring).is_none() {
@@ -149,8 +151,8 @@ impl StoredLog {
         ring
     }
 
-    /// Fills `ring` with the batches just before the checkpoint. Returns `None` if they are unavailable,
-    /// which is harmless.
+    /// Fills `ring` with the batches just before the checkpoint, for partial syncs of replicas. Returns
+    /// `None` if they are unavailable; recovery does not need them.
     fn load_backlog(&self, ring: &mut Ring) -> Option<()> {
         let (name, starts) = (self.manifest.recent(self.listing.keys().copied())?, self.manifest.starts());
         let batch = BatchNumber(self.manifest.first_of(name)?.checked_sub(1)?);
@@ -216,8 +218,8 @@ impl StoredLog {
     fn next_batch(&self, segment: &mut Option<Reader>, ring: &mut Ring) -> Result<Option<Frame>, DiskError> {
         let last = ring.last().batch.0;
         let name = self.segment(last.saturating_add(1));
-        // Each incarnation starts a new segment, which supersedes any batches that the previous segment has
-        // from that number on.
+        // If a segment starts with the next batch, switch to it even if the current one has more frames. Each
+        // incarnation starts a new segment, and such frames are leftovers from before its start.
         let begins = self.listing.contains_key(&name);
         if begins {
             *segment = Some(Reader::open(&self.dir, &self.listing, name)?);
@@ -242,7 +244,8 @@ impl StoredLog {
         }))
     }
 
-    /// Returns an error unless the WAL may be truncated after batch `last`.
+    /// Checks that the WAL may be truncated at `damage`, after batch `last`. The checkpoint must not need
+    /// later batches, and discarding fsynced batches requires `--recover truncate-tail`.
     fn check_truncation(&self, damage: &Damage, last: u64, mode: RecoveryMode) -> Result<(), DiskError> {
         if last < self.manifest.to {
             return Err(damage.clone().into());

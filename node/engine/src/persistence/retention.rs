@@ -21,11 +21,12 @@ use std::time::Duration;
 use tokio::sync::watch::Receiver;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Retained segments are deleted to keep this much disk space free. It is what the WAL and a checkpoint write
-/// between two checks at 1 GB/s.
+/// Retained WAL segments are deleted to keep this much disk space free. That is enough for the WAL and a
+/// checkpoint to write at 1 GB/s until the next check.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// A WAL segment. Retained segments sort in the order in which they are deleted.
+/// A WAL segment file. The field order sorts the segments kept for `log-retention` in the order in which they
+/// are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
     /// When recovery stopped needing the segment, or `None` if it is still needed.
@@ -59,9 +60,10 @@ fn label(dir: &WalDir, (stream, shard): (u64, ShardId)) -> PathBuf {
     dir.root.join(format!("stream-{stream:016x}-{shard}"))
 }
 
-/// Returns all segments, sorted, and the shard of each labelled stream. Blocking.
+/// Returns all WAL segments, sorted, and a map from WAL stream id to shard, read from the names of the
+/// `stream-*` label files. Blocking.
 fn list(core: &Persistence, dir: &WalDir) -> io::Result<(Vec<Segment>, BTreeMap<u64, ShardId>)> {
-    // A file that is renamed during the listing might appear under neither name.
+    // Lock out renames, because a file that is renamed during the listing might appear under neither name.
     let _alone = core.retention_lock.lock();
     let files = dir.files.list(&dir.root)?;
     let mut segments = Vec::from_iter(files.iter().filter_map(|(name, len)| Segment::parse(name, *len)));
@@ -73,8 +75,8 @@ fn list(core: &Persistence, dir: &WalDir) -> io::Result<(Vec<Segment>, BTreeMap<
     Ok((segments, labels.collect()))
 }
 
-/// Retains the segments in `obsolete` that belong to a labelled stream, and removes them from that list.
-/// Blocking.
+/// Keeps obsolete WAL segments for `log-retention`, by renaming them and removing them from `obsolete`. That
+/// applies to the segments whose stream has a `stream-*` label file. Blocking.
 pub(super) fn retain_obsolete(core: &Persistence, dir: &WalDir, obsolete: &mut Listing) -> io::Result<()> {
     let ((mut segments, labels), since) = (list(core, dir)?, Some(core.engine.wall_time()));
     segments.retain(|it| {
@@ -102,7 +104,8 @@ impl Limits {
         segment.since.is_some_and(|since| now.0.saturating_sub(since.0) >= self.age_ms)
     }
 
-    /// Returns the segments to delete, given `free_bytes` of free disk space.
+    /// Returns the retained segments to delete, oldest first: those that have expired, and as many more as
+    /// the size limit and `FREE_BYTES_MIN` require. `free_bytes` is the free disk space.
     fn surplus(self, segments: &[Segment], free_bytes: u64, now: UnixMs) -> Vec<Segment> {
         let kept = segments.iter().copied().filter(|segment| segment.since.is_some());
         let bytes = kept.clone().map(|segment| segment.len).fold(0, u64::saturating_add);
@@ -116,7 +119,8 @@ impl Limits {
     }
 }
 
-/// Deletes the segments beyond the limits, and labels the stream that is being written. Blocking.
+/// Deletes the retained segments beyond `limits`. Also creates the label file that marks the current WAL's
+/// segments for retention, and removes unused label files. Blocking.
 fn enforce_limits(core: &Persistence, limits: Limits) -> io::Result<()> {
     let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
     let (journal, files, now, is_on) =
@@ -171,17 +175,18 @@ pub async fn run(
         }
         (is_clean, has_failed) = (tended.is_ok() && seconds == 0, tended.is_err());
         if !is_clean {
-            // A new stream or a failed write raises the alarm.
+            // Check again after the interval, or earlier if the WAL starts over or a write to it fails.
             let _ = tokio::time::timeout(CHECK_INTERVAL, alarm.changed()).await;
         }
     }
 }
 
-/// Returns the valid frames of `shard`'s log from `from` to the end of that segment (empty if this node does
-/// not have them), and the first batch of the next segment. Blocking.
+/// Reads the WAL of `shard` for a point-in-time restore. Returns the valid frames from position `from` to the
+/// end of its segment (empty if this node does not have them), and the first batch of the next segment, if
+/// any. Blocking.
 pub(crate) fn read(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(Vec<u8>, Option<u64>)> {
     let found = read_once(core, shard, from)?;
-    // Retry once, because the segment may just have been renamed.
+    // Retry once, because the segment may have been renamed for retention between listing and opening it.
     if found.0.is_empty() { read_once(core, shard, from) } else { Ok(found) }
 }
 
@@ -194,7 +199,7 @@ fn read_once(core: &Persistence, shard: ShardId, from: Position) -> io::Result<(
     segments.sort_by_key(|segment| segment.first);
     let (before, behind) =
         segments.split_at(segments.partition_point(|segment| segment.first <= from.batch.0));
-    // The last such segment of each stream.
+    // For each WAL stream, find the last segment that begins at or before `from`.
     let mut lasts = BTreeMap::new();
     lasts.extend(before.iter().map(|segment| (segment.stream, segment)));
     let mut lasts = Vec::from_iter(lasts.into_values());

@@ -1,9 +1,9 @@
 //! Schedules dumps and records their outcome: SAVE, BGSAVE, the `save` setting and shutdown. Only one dump is
 //! written at a time.
 //!
-//! Changes are derived from existing counters, so commands pay nothing extra: the number of write commands,
-//! or of batches if that is larger. No dump is written before the node has loaded its data, because a partial
-//! dump would replace a complete one.
+//! The number of unsaved changes is derived from existing counters, so commands pay nothing extra: it is the
+//! number of write commands, or of batches if that is larger. No dump is written before the node has loaded
+//! its data, because a partial dump would replace a complete one.
 
 use super::Persistence;
 use super::dump::{self, DumpConsistency};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// Delay before `save` retries after a failure.
+/// After a failed dump, the `save` setting starts no other dump for this long.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A node exits without its final dump if the dump makes no progress for this long.
 const FINAL_DUMP_STALL_MAX: Duration = Duration::from_secs(60);
@@ -56,7 +56,8 @@ pub enum ShutdownSave {
 pub struct Saves {
     turn: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<SaveState>,
-    /// Old values that the running dump still needs.
+    /// The old values of keys that multi-key writes have changed before the running dump reached them. The
+    /// dump writes these instead.
     pub frozen: Arc<Frozen>,
 }
 
@@ -70,7 +71,7 @@ struct SaveState {
     under_way: Option<Progress>,
     /// The number of changes that are not in a dump yet.
     changes: u64,
-    /// The count of write commands and the log position up to which `changes` is current.
+    /// The count of write commands and the log position when `changes` was last updated.
     counted: (u64, Position),
     /// FLUSHALL has run since the last dump began.
     is_flushed: bool,
@@ -164,7 +165,7 @@ pub(super) fn path(core: &Persistence) -> Option<PathBuf> {
     (!dir.is_empty()).then(|| Path::new(&*dir).join(&*core.engine.config.text(Key::Dbfilename)))
 }
 
-/// Enables dumps once the data has been loaded. The loaded data counts as saved.
+/// Enables dumps once the data has been loaded, and starts the count of unsaved changes at zero.
 pub(super) fn allow(core: &Persistence) {
     let mut book = core.saves.state.lock();
     book.changes(core);

@@ -1,16 +1,17 @@
-//! Detects a primary whose disk has stalled: writers have waited for it for `disk-patience`, while a replica
-//! has long since synced the batch that they wait for. No I/O.
+//! Detects a primary whose disk has stalled: writing clients have waited for the disk for `disk-patience`,
+//! while a replica fsynced the same batch a while ago. It does no I/O.
 //!
 //! Elapsed time alone cannot distinguish a hung disk from a brief stall of storage that all nodes share, and
-//! a failover helps only with the former. A replica's write to its page cache proves nothing either. So
-//! replicas are asked to fsync, and must stay ahead for a while, because one disk is always first to recover
-//! from a shared stall.
+//! a failover helps only with the former. A replica's write to its page cache proves nothing either, so
+//! replicas are asked to fsync. A replica must also stay ahead for a while, because after a shared stall one
+//! disk is always the first to recover.
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use std::time::Duration;
 
-/// A replica must be ahead in this many consecutive checks, and for a third of `disk-patience`.
+/// The primary's disk counts as stalled only if a replica has fsynced the awaited batch in this many
+/// consecutive checks, which must also span a third of `disk-patience`.
 const AHEAD_CHECKS_MIN: u32 = 3;
 
 /// The disk operation for which a primary's writers are waiting.
@@ -34,13 +35,14 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct StallDetector {
     wait: Option<Wait>,
-    /// Since when a replica has been ahead, and in how many checks.
+    /// Since when, and in how many consecutive checks, a replica has had the batch on disk that the primary
+    /// is still waiting for.
     ahead: Option<(BootInstant, u32)>,
 }
 
 impl StallDetector {
-    /// Records one check and returns what to do. `ahead` lists the replicas that have synced the awaited
-    /// batch.
+    /// Records one check of the primary's disk and returns what to do. `ahead` lists the replicas that have
+    /// already fsynced the batch in `wait`.
     pub(super) fn check(
         &mut self,
         wait: Option<Wait>,

@@ -1,10 +1,10 @@
-//! The *stamp* in a dump, which records the state of the WAL so that a later start can tell which of the two
-//! is newer. Reading the WAL's end blocks on disk I/O.
+//! The *stamp* in a dump, which records the state of the WAL so that a later start can tell whether the dump
+//! or the WAL is newer. Reading the WAL's end blocks on disk I/O.
 //!
 //! The stamp is a list of words, and a reader skips words that it does not know:
 //!
-//! * `STREAM-BATCH`: where the WAL on disk ended. While the WAL is on, a second one gives where it was about
-//!   to end.
+//! * `STREAM-BATCH`: the stream id and last batch of the WAL on disk. While the WAL is on, a second such word
+//!   gives its end once the queued batches are written.
 //! * `node=ID`: the node that wrote the dump.
 //! * `ahead`: the data started from the WAL on disk, but later writes did not go to that WAL.
 //! * `at=SHARD:EPOCH:BATCH`: the dump contains the shard's log at least up to this position.
@@ -29,13 +29,14 @@ fn word((stream, batch): End) -> String {
     format!("{stream:016x}-{batch}")
 }
 
-/// Returns the end of the WAL on disk as a stamp word. Two results are equal only if nothing was logged in
-/// between.
+/// Returns the end of the WAL on disk as `STREAM-BATCH`, the form used in a dump's `Stamp`. Two calls return
+/// the same text only if nothing was logged in between.
 pub(crate) fn log_end(core: &Persistence) -> Option<String> {
     end_on_disk(core).map(word)
 }
 
-/// Returns the words of the stamp for a dump that starts now.
+/// Returns the words of the `Stamp` for a dump that starts now. They let a later start compare the dump with
+/// the WAL.
 pub(crate) fn stamp_words(core: &Persistence) -> Vec<String> {
     let (on_disk, journal) = (end_on_disk(core), core.engine.log.wal());
     let next = journal.is_on().then(|| {
@@ -46,8 +47,8 @@ pub(crate) fn stamp_words(core: &Persistence) -> Vec<String> {
     });
     let mut words = Vec::from_iter(on_disk.into_iter().chain(next).map(word));
     words.extend(core.engine.id().map(|node| format!("node={node}")));
-    // While the WAL is on, writers wait for a new stream's first checkpoint, unless the WAL has just been
-    // switched on.
+    // The data can be ahead of the WAL on disk in two cases: the WAL is off, or it has just been switched on
+    // and its first checkpoint is not finished. Otherwise writers wait for that checkpoint (the gate is 0).
     let is_left_behind = next.is_none() || journal.durable().is_none() && journal.gate() != 0;
     if on_disk.is_some() && is_left_behind && !core.ignores_log.load(Relaxed) {
         words.push("ahead".into());
@@ -77,7 +78,7 @@ pub(crate) enum Age {
     Unrelated,
 }
 
-/// The stamp read from a dump in the data directory.
+/// The header field of a dump that records the state of the WAL when the dump was written.
 #[derive(Debug, Default)]
 pub(crate) struct Stamp(String);
 
@@ -94,7 +95,7 @@ impl Stamp {
         self.has(&format!("node={node}"))
     }
 
-    /// Returns the shard and log position that the dump contains.
+    /// Returns the shard that the dump belongs to, and the position up to which it contains that shard's log.
     pub(crate) fn origin(&self) -> Option<Origin> {
         let mut parts = self.0.split(' ').find_map(|word| word.strip_prefix("at="))?.split(':');
         let (shard, epoch, batch) =

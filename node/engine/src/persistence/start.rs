@@ -1,5 +1,5 @@
 //! Startup: loads the files of the previous incarnation and switches the WAL on. One thread reads and
-//! validates, and all cores apply.
+//! validates the batches, and several threads apply them.
 //!
 //! The data is built in a shadow, so a refused start has exposed no data to clients and has changed no file.
 
@@ -28,8 +28,8 @@ const QUEUED_CHUNKS_MAX: usize = 32;
 /// Maximum number of threads that apply the stored data at startup. Each decodes every batch, so more threads
 /// would mostly repeat that work.
 const THREADS_MAX: usize = 16;
-/// An import advances the log position by this many batches. That is more than a replica can have received
-/// beyond this node's WAL (I6).
+/// Loading a dump or Redis files advances the log position by this many batches. A replica may have received
+/// batches that never reached this node's WAL, but never this many, so no position is used twice (I6).
 const IMPORT_BATCHES: u64 = 1_000_000_000;
 
 /// Loads the data of the previous incarnation, and starts the WAL if it is configured. The data directory
@@ -57,16 +57,16 @@ pub fn has_data(core: &Persistence) -> bool {
     listing.is_some_and(|listing| listing.contains_key(&FileName::Manifest))
 }
 
-/// Returns the shard and epoch of which this node was the primary, according to its saved cluster state.
+/// Returns the shard that this node was the primary of, and the epoch, according to its saved cluster state.
 fn led_shard(core: &Persistence) -> Option<(ShardId, ShardEpoch)> {
     core.engine.topology().led_by(*core.engine.id()?).map(|shard| (shard.id, shard.epoch))
 }
 
-/// Returns the position that the imported data follows, if the import can count as the last write of the
-/// epoch that this node led.
+/// Returns the shard and log position after which imported data (a dump or Redis files) can be placed, as the
+/// last write of the epoch in which this node was the primary.
 ///
-/// That requires that no other copy of the epoch has more data. It is known for a dump that the node wrote at
-/// shutdown, and for Redis files in a shard that was empty.
+/// That is allowed only if no other node has more writes of that epoch, as for a dump that this node wrote at
+/// shutdown, or for Redis files in a shard that was empty.
 fn import_follows(
     core: &Persistence,
     dir: &WalDir,
@@ -83,15 +83,16 @@ fn import_follows(
     origin.filter(|(of, position)| (*of, position.epoch) == (shard, epoch))
 }
 
-/// Records the dump's log position, so that a full sync need not set aside data that is part of the primary's
-/// log. Not on a standalone node, which changes the data at once.
+/// Records the log position of the loaded dump, so that a later full sync need not set the keys aside if the
+/// primary's log contains that position. A standalone node records none, because its own writes would soon
+/// make the position wrong.
 fn remember_origin(core: &Persistence, outcome: &ImportOutcome) {
     let origin = outcome.stamp.as_ref().and_then(Stamp::origin);
     core.aside.remember(origin.filter(|_| core.engine.mode == Mode::Cluster));
 }
 
-/// Continues the epoch after a primary without a WAL has loaded the dump that it wrote at shutdown. The
-/// replicas' copies of that epoch are contained in the dump, so they need not be set aside.
+/// Lets a primary without a WAL continue its epoch, if the dump that it has loaded is the one that it wrote
+/// at shutdown. That dump has every write that the replicas have, so they need not set their keys aside.
 fn continue_epoch(core: &Persistence, outcome: &ImportOutcome) {
     let last = outcome.stamp.as_ref().filter(|stamp| stamp.has("last")).and_then(Stamp::origin);
     let Some((shard, mut position)) = last.filter(|(shard, at)| {
@@ -105,8 +106,8 @@ fn continue_epoch(core: &Persistence, outcome: &ImportOutcome) {
     core.engine.set_log_shard(shard);
 }
 
-/// Assigns a log position to imported data that replaces the recovered `log`. If the import follows no known
-/// position, it gets none, and every other copy is preferred to it.
+/// Assigns a log position to imported data that replaces the recovered `log`. If the data is not known to be
+/// the shard's newest (`import_follows`), the log starts empty, so a promotion prefers any other copy.
 fn place_import(core: &Persistence, dir: &WalDir, outcome: &ImportOutcome, log: Option<Recovered>) {
     let Some((shard, mut position)) = import_follows(core, dir, outcome, log.as_ref()) else {
         if led_shard(core).is_some() {
@@ -119,8 +120,8 @@ fn place_import(core: &Persistence, dir: &WalDir, outcome: &ImportOutcome, log: 
         return core.engine.log.start_over(Position::default(), Vec::new());
     };
     position.batch.0 = position.batch.0.saturating_add(IMPORT_BATCHES);
-    // Without a WAL, no earlier epochs are known. A replica that does have keys finds no common prefix, and
-    // sets them aside.
+    // If there was no WAL, the log knows no earlier epochs. A replica that has keys then finds no prefix in
+    // common with this log, and sets its keys aside.
     core.engine.log.start_over(position, core.engine.log.epochs());
     core.engine.log.wal().set_shard(shard);
     core.engine.set_log_shard(shard);
@@ -167,8 +168,8 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
         return Ok(outcome);
     };
     let end = recovered.position.batch.0;
-    // Record staleness on disk. It outlasts this incarnation, and the next one can learn of it only from the
-    // files.
+    // If the WAL may lack acknowledged writes (`stale`), record that on disk. It stays true after a restart,
+    // and the next incarnation can learn it only from the files.
     let ended = found
         .truncate_after(end)
         .and_then(|()| if recovered.stale { found.mark_incomplete(end) } else { Ok(()) });
@@ -270,12 +271,13 @@ fn replay(
                 return Ok(());
             }
             core.loaded(bytes as u64);
-            // A large chunk is followed by empty ones, so that it takes several places in the queue.
+            // Follow an oversized chunk with empty ones, so that the queue's length limit also limits its
+            // bytes.
             (0..(std::mem::take(&mut bytes) / CHUNK_BYTES).min(QUEUED_CHUNKS_MAX))
                 .try_for_each(|_| hand_out(std::mem::take(&mut chunk)))
         });
         let read = read.and_then(move |recovered| hand_out(chunk).map(|()| recovered));
-        // Prefer a failed apply thread's error, which has the real cause.
+        // If an apply thread failed, reading failed only as a consequence, so return the thread's error.
         for thread in threads {
             thread
                 .join()

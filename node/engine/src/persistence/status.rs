@@ -22,7 +22,8 @@ use tokio::task::JoinHandle;
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// At startup, clients wait up to this long for loading to finish before they get LOADING errors.
 const LOAD_GRACE_PERIOD: Duration = Duration::from_millis(200);
-/// How long writers pause after each turn while the disk is far behind.
+/// How long a writing client or a replica's link sleeps between rounds of work while the WAL's writes are far
+/// behind.
 const THROTTLE_DELAY: Duration = Duration::from_millis(50);
 
 bitflags::bitflags! {
@@ -90,7 +91,7 @@ pub(super) struct Checkpoints {
     pub(super) failures: u32,
     /// The size of the current checkpoint.
     pub(crate) bytes: u64,
-    /// The duration of the last attempt.
+    /// How long the last checkpoint took, whether or not it succeeded.
     pub(super) took: Option<Duration>,
     pub(super) ended: BootInstant,
 }
@@ -118,18 +119,19 @@ pub struct Persistence {
     pub unreadable: OnceLock<String>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     batches: tokio::sync::Mutex<()>,
-    /// Held while listing or renaming the segments that `retention.rs` manages. I/O workers never take it.
+    /// Held while listing or renaming the WAL segments that `retention.rs` manages. Worker threads never take
+    /// it.
     pub(super) retention_lock: Mutex<()>,
-    /// Shutdown was requested, and the checkpoint loop in `maintenance.rs` has not noticed yet.
+    /// Shutdown was requested, and the checkpoint loop in `maintenance.rs` has not seen the request yet.
     pub(super) close_requested: AtomicBool,
     /// The number of running dumps that BGREWRITEAOF started instead of a checkpoint, because there is no
     /// WAL.
     rewrite_dumps: AtomicU8,
     /// The node started without loading the WAL in its data directory.
     pub(super) has_unread_wal: AtomicBool,
-    /// The node loaded neither that WAL nor a dump that contains its data.
+    /// The data directory has a WAL, but the node loaded neither the WAL nor a dump that contains its data.
     pub(crate) ignores_log: AtomicBool,
-    /// The state of set-aside data.
+    /// Tracks the keys that this node has set aside, or is setting aside now.
     pub aside: Aside,
     pub(super) maintenance_task: Mutex<Option<JoinHandle<()>>>,
 }
@@ -167,7 +169,8 @@ impl Persistence {
         })
     }
 
-    /// Returns whether the node is loading, or its disk has failed or is behind. Costs one atomic load.
+    /// Returns whether the node is loading, or its disk has failed or cannot keep up with writes. Costs one
+    /// atomic load.
     #[inline]
     pub fn is_troubled(&self) -> bool {
         self.conditions.load(Relaxed) != 0
@@ -199,8 +202,8 @@ impl Persistence {
         self.has(Trouble::SICK)
     }
 
-    /// Returns how long a writing client or a replica's link should pause. Zero unless the disk is far
-    /// behind.
+    /// Returns how long a writing client or a replica's link should sleep to let the disk catch up. Zero
+    /// unless the disk is far behind.
     pub fn throttle_delay(&self) -> Duration {
         if self.has(Trouble::BEHIND) { THROTTLE_DELAY } else { Duration::ZERO }
     }
@@ -255,8 +258,9 @@ impl Persistence {
         let _ = self.phase.subscribe().wait_for(|phase| *phase >= wanted).await;
     }
 
-    /// Waits until clients may be accepted. A standalone node first finds out whether there is data to load,
-    /// because it would otherwise serve them from an empty store.
+    /// Waits until clients may be accepted: when loading has finished, or after `LOAD_GRACE_PERIOD`. A
+    /// standalone node first waits until it knows whether there is data to load, so that it does not serve
+    /// clients from an empty store.
     pub async fn until_accepting_clients(&self, mode: Mode) {
         if mode == Mode::Emulated {
             self.reached(Phase::Loading).await;
@@ -264,8 +268,8 @@ impl Persistence {
         let _ = tokio::time::timeout(LOAD_GRACE_PERIOD, self.until_open()).await;
     }
 
-    /// Takes the lock that keeps checkpoint pieces between batches. A replica holds it from appending a batch
-    /// until that is applied, and a checkpoint holds it while it takes a piece.
+    /// Takes the lock that keeps a checkpoint from copying a half-applied batch. A replica holds it from
+    /// appending a batch until the batch is applied, and a checkpoint holds it while it takes a piece.
     pub async fn between_batches(&self) -> tokio::sync::MutexGuard<'_, ()> {
         match self.batches.try_lock() {
             Ok(between) => between,
@@ -280,8 +284,8 @@ impl Persistence {
     }
 }
 
-/// Implements BGREWRITEAOF. As in Redis, a node without a WAL writes files that a start with `appendonly yes`
-/// would load, which here is a dump.
+/// Implements BGREWRITEAOF, normally by requesting a checkpoint. If the node has never used a WAL, it writes
+/// a dump instead, so that, as in Redis, a restart with `appendonly yes` finds the data.
 pub fn rewrite(core: &Persistence) -> Result<(), Error> {
     let disk = core;
     if maintenance::is_wal_configured(core) {
@@ -328,8 +332,8 @@ pub fn refusal(
     }
 }
 
-/// Returns the persistence fields of INFO. Redis' append-only file corresponds to WAL plus checkpoint, and
-/// its rewrite to a checkpoint.
+/// Returns the persistence fields of INFO. The `aof_*` fields describe the WAL and its checkpoint, and a
+/// checkpoint counts as an AOF rewrite.
 pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
     let (journal, now, mut facts) = (core.engine.log.wal(), core.engine.now(), Vec::new());
     let mut add = |name, value: &dyn ToString| facts.push((name, value.to_string()));

@@ -1,8 +1,9 @@
-//! Stores slot versions (rule `free-on-release`) in a header field of a dump, which Redis ignores.
+//! Stores each slot's `SlotVersion` in a header field of a dump, which Redis ignores. The versions record
+//! when a slot left or joined the shard, and decide whether its keys may be freed (rule `free-on-release`).
 //!
 //! The field is a shard id followed by `FIRST-LAST:RELEASED:ACQUIRED` for each range of slots that has moved.
-//! It is `none` in a dump that does not belong to a shard. Only the same shard uses the versions. Any other
-//! node treats the keys as imported.
+//! It is `none` in a dump that does not belong to a shard. A node of another shard ignores the versions, and
+//! treats the keys as imported.
 
 use super::import::sources::{Source, long_aux_field};
 use crate::config::Mode;
@@ -11,9 +12,9 @@ use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardVersions, SlotVersion};
 
-/// The name of the header field.
+/// The name of the dump's header field that holds the slot versions.
 pub(super) const FIELD: &str = "capstan-slots";
-/// The field's value in a dump that does not belong to a shard.
+/// The value of the header field `FIELD` in a dump that does not belong to a shard.
 pub(super) const NONE: &str = "none";
 
 /// Returns this node's shard according to its newest cluster state.
@@ -21,7 +22,7 @@ pub(super) fn shard(core: &Engine) -> Option<ShardId> {
     core.topology().nodes.get(core.id()?)?.shard.filter(|_| core.mode == Mode::Cluster)
 }
 
-/// Formats the value of the field.
+/// Formats the slot versions of `shard` for the header of a dump.
 pub(super) fn write(shard: ShardId, versions: &ShardVersions) -> String {
     let runs =
         versions.runs().iter().map(|(SlotRange { first, last }, SlotVersion { released, acquired })| {
@@ -30,7 +31,8 @@ pub(super) fn write(shard: ShardId, versions: &ShardVersions) -> String {
     shard.to_string() + &runs.collect::<String>()
 }
 
-/// Parses the field. Returns `None` if it is malformed or does not belong to `shard`.
+/// Parses the slot versions from a dump's header field. Returns `None` if the field is malformed or does not
+/// belong to `shard`.
 fn read(field: &[u8], shard: Option<ShardId>) -> Option<ShardVersions> {
     let mut words = std::str::from_utf8(field).ok()?.split(' ');
     // Accept any shard if `shard` is `None`: a node that has lost its copy of the cluster state is still in
@@ -53,8 +55,8 @@ pub fn assign(core: &Engine, source: &Source) {
             .map_or(Some(ShardVersions::default()), |field| read(&field, shard(core))),
         Source::AppendOnly(_) | Source::Dump(_) => None,
     };
-    // A standalone node keeps the versions from a shard's dump, in case it returns to that shard. It sets no
-    // other versions.
+    // A standalone node keeps the slot versions from a shard's dump, in case it returns to that shard. If the
+    // source has none, it leaves the slots as they are.
     if core.mode != Mode::Cluster && versions.is_none() {
         return;
     }

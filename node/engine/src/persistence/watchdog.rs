@@ -1,12 +1,12 @@
-//! Replaces an I/O worker that is stuck in a write to the WAL.
+//! Replaces a worker thread that is stuck in a write to the WAL.
 //!
-//! A write to the page cache can hang without warning (`fsfreeze`, NFS) and cannot be cancelled. The batcher
-//! is stuck along with the worker, and possibly no worker is left to poll for events. So a watchdog thread
-//! starts another batcher. The worker that wakes up for it takes over the stuck worker's tasks, except those
-//! that the stuck worker was about to run.
+//! A write to the page cache can hang without warning (`fsfreeze`, NFS) and cannot be cancelled. The batcher,
+//! which made the write, is stuck too, and possibly no thread is left to poll for events. So a watchdog
+//! thread spawns another batcher. That wakes another worker thread, which also takes over the stuck thread's
+//! tasks, except those that the stuck thread was about to run.
 //!
-//! A node with one worker has a spare for this purpose, which sleeps inside a task. Once woken, the spare
-//! stays awake, because it could not go back to sleep without blocking other tasks.
+//! A node with one worker thread keeps a spare one for this purpose, which sleeps inside a task. Once woken,
+//! the spare stays awake, because it could not go back to sleep without blocking other tasks.
 
 use crate::engine::Engine;
 use crate::engine::run_batcher;
@@ -16,30 +16,32 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// A worker is stuck once this many checks have seen the same write. Checks are counted instead of time, so
-/// that a suspended process does not blame its disk.
+/// A worker thread counts as stuck once this many checks have found it in the same WAL write. Checks are
+/// counted instead of time, so that a process that was suspended does not mistake that for a hung disk.
 const STUCK_CHECKS: u32 = 3;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The spare worker sleeps until this sender is dropped.
+/// The spare worker thread (see `keep_spare`) sleeps until this sender is dropped.
 static SPARE: Mutex<Option<mpsc::SyncSender<()>>> = Mutex::new(None);
 
-/// Puts one worker to sleep as the spare. `runtime` must have two workers and no tasks yet. Blocking.
+/// Puts one worker thread to sleep, as a spare for the case that the other gets stuck in a WAL write.
+/// `runtime` must have two worker threads and no tasks yet. Blocking.
 pub fn keep_spare(runtime: &Handle) {
     let (spare, asleep) = mpsc::sync_channel(0);
     runtime.spawn(async move { asleep.into_iter().count() });
-    // Returns once the worker has received the message.
+    // Returns once the spare thread has received the message, and thus is running the task.
     let _ = spare.send(());
     *SPARE.lock() = Some(spare);
 }
 
-/// Returns the number of workers, not counting a sleeping spare.
+/// Returns the number of worker threads, not counting the spare that `keep_spare` put to sleep.
 pub fn workers() -> usize {
     let all = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
     (all - usize::from(SPARE.lock().is_some())).max(1)
 }
 
-/// Runs the watchdog. Blocks until the node shuts down.
+/// Starts a replacement batcher whenever a worker thread is stuck in a WAL write. Blocks until the node shuts
+/// down.
 pub(super) fn watch(core: &Arc<Engine>) {
     let (mut seen, mut checks) = (None, 0);
     loop {
@@ -66,7 +68,7 @@ async fn stand_in(core: Arc<Engine>, began: BootInstant) {
         () = journal.until(|journal| (journal.state.lock().writing.since != Some(began)).then_some(())) => {}
         () = tokio::task::unconstrained(run_batcher(Arc::clone(&core))) => {}
     }
-    // This batcher may have consumed a wake-up without handling it.
+    // The replacement batcher may have consumed a wake-up without handling it, so wake the regular one again.
     tagging.unschedule();
     tagging.schedule();
 }

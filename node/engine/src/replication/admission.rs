@@ -1,4 +1,4 @@
-//! Decides whether a connecting node is accepted as a replica. No I/O.
+//! Decides whether a connecting node is accepted as a replica. It does no I/O.
 //!
 //! The node must be a replica of this primary's shard, in its current incarnation, and both must agree on the
 //! shard's epoch (I5). A replica with an older or newer epoch is refused and retries shortly.
@@ -8,7 +8,8 @@ use crate::view::View;
 use crate::view::lease::Lead;
 use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 
-/// Checks a replica's hello. Returns the shard and epoch in which this node may serve it as the primary.
+/// Checks whether this node may serve the replica that sent `hello`. If so, returns the shard and epoch in
+/// which this node is its primary.
 pub(crate) fn admit(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
     if view.topology().group != Some(hello.group) {
         return Err(Refusal::OtherGroup);
@@ -32,7 +33,8 @@ pub(crate) fn is_ahead(hello: &Hello, view: &View) -> bool {
         && topology.shards.get(&hello.shard).is_none_or(|shard| shard.epoch < hello.epoch)
 }
 
-/// Returns whether a session that was admitted under `lead` would still be admitted in `view`.
+/// Returns whether the replica that sent `hello` would still be admitted in `view`, for the same shard and
+/// epoch (`lead`) as before.
 #[must_use]
 pub(crate) fn is_still_admitted(hello: &Hello, lead: Lead, view: &View) -> bool {
     admit(hello, view) == Ok(lead)

@@ -20,7 +20,8 @@ use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Maximum bytes of frames that are kept for this node's own log.
+/// Maximum bytes of the newest frames that a full sync keeps. They become this node's log when the sync
+/// completes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
 /// Interval between progress messages in the log.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
@@ -79,7 +80,8 @@ impl IncomingFullSync {
         if piece.copy != self.copy || piece.number < self.pieces_applied {
             return Err(LinkError::OutOfPlace("a piece of another copy"));
         }
-        // The primary stays within the window, except that the last piece may exceed it.
+        // The primary stops sending once it has exceeded the flow-control window, so only one piece may go
+        // beyond it.
         if self.waiting_bytes > COPY_WINDOW_BYTES {
             return Err(LinkError::OutOfPlace("more pieces than the window takes"));
         }

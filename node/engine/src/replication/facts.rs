@@ -41,7 +41,8 @@ pub struct ReplicationFacts {
     pub backlog_size: u64,
     /// The connected replicas, ordered by node id.
     pub followers: Vec<FollowerFacts>,
-    /// On a replica: the link is up and reads are served. Clients that wait for the first rely on the second.
+    /// On a replica: the link is up and the replica serves reads. It requires both, because clients that wait
+    /// for the link to be up expect reads to work then.
     pub link_up: bool,
     /// On a replica: the progress of a running full sync.
     pub copying: Option<CopyProgress>,
@@ -49,8 +50,8 @@ pub struct ReplicationFacts {
     pub since_last_io: Option<Duration>,
     /// On a replica: time since the link went down.
     pub down: Option<Duration>,
-    /// On a replica: an upper bound for its lag. It has every write that was acknowledged longer ago than
-    /// this.
+    /// On a replica: an upper bound for its lag. The replica has every write that was acknowledged longer ago
+    /// than this.
     pub lag: Option<Duration>,
     /// On a replica: reads are refused because of `replica-max-lag`.
     pub is_too_stale: bool,

@@ -23,8 +23,8 @@ use capstan_proto::slot::Slot;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, ReadHalf};
 
-/// The largest value that a rewind copies under one lock hold. With small elements this takes a millisecond
-/// or two.
+/// The largest value that a rewind copies, since it keeps the lane locked for the whole value. A collection
+/// of this size with small elements takes a millisecond or two.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// A key with its slot and database.
@@ -33,12 +33,13 @@ type KeyId = (Slot, u8, Bytes);
 /// A rewind that a replica has agreed to.
 pub(super) struct Rewind {
     fork: Fork,
-    /// The requested keys, indexed by lane.
+    /// The keys that the replica has requested, indexed by lane.
     keys: Vec<Vec<KeyId>>,
 }
 
-/// Returns the last position that two logs share (I6). Each log is given as the starts of its epochs and its
-/// last batch.
+/// Returns the last position that two logs share, or `None` if they have no epoch in common. Each log is
+/// given as the starts of its epochs and its last batch. That suffices because batches with the same position
+/// are identical (I6).
 pub(super) fn common_position(ours: (&[Start], u64), theirs: (&[Start], u64)) -> Option<Position> {
     let end = |(starts, last): (&[Start], u64), epoch| {
         let at = starts.iter().position(|start| start.0 == epoch)?;
@@ -127,8 +128,9 @@ impl Session<'_> {
     }
 }
 
-/// Pops as many `keys` as one lock hold allows, and encodes for each a deletion followed by its current
-/// value, if any. Returns `None` if a value is too large.
+/// Builds one piece of a rewind and logs its marker. Pops `keys` until the budget for one piece is used up,
+/// and encodes for each a deletion followed by its current value, if any. Returns `None` if a value is too
+/// large.
 fn take(lane: &mut Lane, keys: &mut Vec<KeyId>, mark: (u64, u64)) -> Option<Bytes> {
     let mut effects = Vec::new();
     for _ in 0..Budget::STANDARD.steps {

@@ -22,8 +22,8 @@ use std::sync::Arc;
 enum State {
     /// The primary has not answered yet.
     AwaitingAnswer,
-    /// Frames are appended and applied. The replica is in sync for this epoch once it reaches `synced_at`,
-    /// which is `None` after that has been reported.
+    /// Frames are appended to the log and applied. The replica is in sync for this epoch once its log reaches
+    /// `synced_at`. After the replica has reported that it is in sync, `synced_at` is `None`.
     Following { synced_at: Option<Position> },
     /// A full sync is running, and frames go to its shadow.
     Copying(Box<IncomingFullSync>),
@@ -48,15 +48,15 @@ impl<'a> Intake<'a> {
         Self { core, target, state: State::AwaitingAnswer, copied: 0, ack_requested: false, reply: None }
     }
 
-    /// Returns the acknowledgement to send. A batch counts only if it is applied to the live data and the WAL
-    /// allows acknowledging it.
+    /// Returns the acknowledgement to send. It covers a batch only if the batch is applied to the data that
+    /// clients see, and has been written or fsynced to the WAL as far as the settings require.
     pub(super) fn ack(&self) -> Ack {
         let number = self.applied().min(self.core.engine.log.wal().gate());
         Ack { number, clock_ms: super::status::clock_ms(&self.core.engine), copied: self.copied }
     }
 
-    /// Returns the last batch applied to the live data, regardless of the WAL. It is 0 unless the link is
-    /// following the log.
+    /// Returns the last batch applied to the data that clients see, whether or not it is in the WAL yet. It
+    /// is 0 before the primary's answer, and during a full sync or a rewind.
     pub(super) fn applied(&self) -> u64 {
         match &self.state {
             State::Following { .. } => self.core.engine.log.last().batch.0,
@@ -131,7 +131,7 @@ impl<'a> Intake<'a> {
                 self.report_if_synced();
             }
             Answer::Copy { copy, from, starts, keys } => {
-                // The old data is still served here, but it does not match the primary's.
+                // The old data is served until the full sync completes, but it no longer counts as in sync.
                 self.core.engine.report.set_synced_with(None);
                 replaced::before_full_sync(self.core, self.target.shard, (&starts, from)).await?;
                 let now = self.core.engine.now();
@@ -146,8 +146,9 @@ impl<'a> Intake<'a> {
         Ok(())
     }
 
-    /// Answers a rewind offer: requests the keys of this node's tail, or else a full sync, which the primary
-    /// starts with another answer.
+    /// Prepares the reply to the primary's offer of a rewind: a request for the keys that this node's tail
+    /// has touched or, if a rewind is not possible, for a full sync. In that case the primary sends a second
+    /// `Answer`.
     async fn forked(&mut self, fork: Fork) -> Result<(), LinkError> {
         replaced::set_aside_on_link(self.core, Loss::After(fork.at)).await?;
         let core = Arc::clone(self.core);
@@ -256,7 +257,7 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// Swaps in the data of the full sync, if it is complete.
+    /// Replaces this node's data with the copy from the full sync, if that copy is complete.
     async fn complete(&mut self) -> Result<(), LinkError> {
         if !matches!(&self.state, State::Copying(copying) if copying.is_complete()) {
             return Ok(());

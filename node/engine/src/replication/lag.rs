@@ -17,9 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How many times per `replica-max-lag` the primary sends the replica's timestamp back (an echo), from which
-/// the replica measures its lag. An idle replica measures one to two echo intervals, which leaves the rest of
-/// the limit for the network and for applying batches.
+/// The number of echoes that a replica requests per `replica-max-lag`. An idle replica measures a lag of one
+/// to two echo intervals, so at least half of the limit is left for the network and for applying batches.
 const ECHOES_PER_BOUND: u64 = 4;
 /// The shortest interval between echoes that a replica can request.
 const ECHO_INTERVAL_MS_MIN: u64 = 2;
@@ -53,20 +52,23 @@ impl EchoTimer {
     }
 }
 
-/// A replica's clock in milliseconds, and the newest batch that the primary had sent when it read that value.
+/// A clock reading received from a replica, in milliseconds, and the newest batch of the primary's log that
+/// had been sent when the primary looked at that reading.
 type ClockSample = (u64, u64);
 
 /// Chooses the clock values that a primary echoes to one replica.
 #[derive(Debug, Default)]
 pub(super) struct Echoes {
-    /// A sample whose batch has not been sent to the replica yet, because the replica is catching up.
+    /// A clock reading that cannot be echoed yet, because the replica is catching up and has not been sent
+    /// the batch that goes with it.
     waiting: Option<ClockSample>,
 }
 
 impl Echoes {
     /// Returns the clock value to echo now, or 0 if there is none.
     pub(super) fn next(&mut self, core: &Engine, follower: &Follower) -> u64 {
-        // The order matters: lease and log must be read after the replica's clock had this value.
+        // Read the replica's clock value first. Its echo promises all writes acknowledged before that time,
+        // so the lease and the log must be read afterwards.
         let clock_ms = follower.clock_ms();
         let sample = core.serving.covers(core.env.clock.boot()).then(|| (clock_ms, core.log.sent()));
         self.choose(sample, follower.queued_up_to().0)
@@ -81,20 +83,22 @@ impl Echoes {
 }
 
 impl Replication {
-    /// Returns whether echoes can be used to measure lag. Below feature level 6 the primary may run a version
-    /// whose echoes overtake batches and whose echo interval is fixed.
+    /// Returns whether echoes can be used to measure lag. Below feature level 6 the primary may run older
+    /// software, which sends echoes ahead of earlier batches and at a fixed interval.
     fn trusts_echoes(&self) -> bool {
         self.engine.lanes.open_batch().level() >= Level::SIXTH
     }
 
-    /// Records an echo. Everything received before it must have been applied to the live data.
+    /// Records that the primary has echoed this node's clock reading `clock_ms`. Everything received before
+    /// the echo must already be applied to the data that clients see.
     pub(super) fn echoed(&self, clock_ms: u64) {
         if self.trusts_echoes() && clock_ms <= super::status::clock_ms(&self.engine) {
             self.echoed_ms.fetch_max(clock_ms, SeqCst);
         }
     }
 
-    /// Makes the lag unknown, because earlier echoes no longer describe the data.
+    /// Makes the lag unknown until the next echo. Call it when the log starts over, because earlier echoes
+    /// then say nothing about the data.
     pub(super) fn forget_echoes(&self) {
         self.echoed_ms.store(0, SeqCst);
     }
@@ -123,8 +127,9 @@ impl Replication {
         bound != 0 && self.lag(now).is_none_or(|lag| lag > Duration::from_millis(bound))
     }
 
-    /// Returns the lag for the heartbeat: this node's log has every write that was acknowledged at least this
-    /// many milliseconds ago. Call it before reading the position.
+    /// Returns the lag to report in a heartbeat: this node's log has every write that was acknowledged at
+    /// least this many milliseconds ago. Call it before reading the log position for the same heartbeat, so
+    /// that the position includes those writes.
     ///
     /// A primary reports 0 while it holds its lease and logs its writes, and `None` otherwise.
     #[must_use]

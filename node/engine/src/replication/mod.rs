@@ -43,11 +43,12 @@ pub const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 pub const ECHO_INTERVAL: Duration = Duration::from_millis(500);
 /// Several echoes must fit into the link timeout.
 const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_INTERVAL.as_millis());
-/// Maximum bytes of pieces that have been sent and that the receiver has not applied yet.
+/// The flow-control window of a copy: the most bytes of pieces that may be sent but not yet applied by the
+/// receiver.
 pub const COPY_WINDOW_BYTES: u64 = 4 << 20;
 
-/// Returns the message that makes a replica fsync what it has applied, or `None` below the feature level that
-/// has it.
+/// Returns the message that makes a replica fsync what it has applied, or `None` below feature level 5, which
+/// introduced that message.
 #[must_use]
 pub fn fsync_request(core: &crate::engine::Engine) -> Option<bytes::Bytes> {
     let is_known = core.lanes.open_batch().level() >= capstan_proto::level::Level::FIFTH;

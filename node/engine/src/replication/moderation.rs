@@ -1,30 +1,31 @@
-//! Decides when a replica lets its socket fill up instead of waking for every batch. No I/O.
+//! Decides when a replica lets its socket fill up instead of waking for every batch. It does no I/O.
 //!
 //! This works like interrupt moderation in a network card. If clients send one command at a time, batches are
-//! tiny, and a wake-up per batch costs more than applying it. After a run of small reads in quick succession,
-//! the replica sleeps for a millisecond between reads. The data waits in the replica's own socket, so it
-//! survives the primary's failure, and a promotion reads it first.
+//! tiny, and a wake-up per batch costs more than applying it. After a series of small reads in quick
+//! succession, the replica sleeps for a millisecond between reads. The data waits in the replica's own
+//! socket, so it survives the primary's failure, and the replica reads it before it is promoted.
 //!
-//! Clients that wait for acknowledgements must not be delayed, so there are no pauses for a second after an
-//! acknowledgement was requested.
+//! Clients that wait for acknowledgements must not be delayed, so the replica does not sleep for a second
+//! after an acknowledgement was requested.
 
 use capstan_proto::env::BootInstant;
 use std::time::Duration;
 
-/// A read larger than this is worth its wake-up.
+/// A socket read of at most this many bytes counts as small: waking up for it costs more than applying it.
 const SMALL_READ_BYTES: usize = 2048;
-/// Reads count as quick if they are at most this far apart, so that a pause would combine several.
+/// Socket reads count as quick if they are at most this far apart, so that one sleep would combine several of
+/// them.
 const QUICK_READ_GAP: Duration = READ_DELAY;
-/// The number of consecutive quick, small reads before the first pause.
+/// After this many consecutive quick, small socket reads, the replica starts to sleep between reads.
 const READS_BEFORE_PAUSE: u32 = 16;
-/// How long pauses are disabled after a request for an acknowledgement.
+/// After the primary requests an acknowledgement, the replica does not sleep between reads for this long.
 const NO_PAUSE_AFTER_REQUEST: Duration = Duration::from_secs(1);
-/// The length of a pause.
+/// How long the replica sleeps between socket reads, to let several small batches accumulate.
 pub(super) const READ_DELAY: Duration = Duration::from_millis(1);
-/// Once the replica sleeps between reads, reads count as quick if they are at most this far apart.
+/// A replica that sleeps between socket reads stops doing so if two reads are further apart than this.
 const PAUSED_READ_GAP: Duration = Duration::from_millis(5);
 
-/// The recent read pattern of a link.
+/// Tracks a replica's recent socket reads, to decide whether it should sleep between them.
 #[derive(Debug, Default)]
 pub(super) struct Moderation {
     in_a_row: u32,
@@ -33,15 +34,16 @@ pub(super) struct Moderation {
 }
 
 impl Moderation {
-    /// Records a read of `bytes`, and returns whether to pause before the next one. `asked` is whether an
-    /// acknowledgement was requested.
+    /// Records a socket read of `bytes`, and returns whether to sleep before the next one. `asked` is whether
+    /// an acknowledgement was requested.
     pub(super) fn sleeps_after(&mut self, now: BootInstant, bytes: usize, asked: bool) -> bool {
         if asked {
             self.asked = Some(now);
         }
         let paused = self.in_a_row >= READS_BEFORE_PAUSE;
         let since = self.last.replace(now).map(|last| now.since(last));
-        // A read after a pause includes everything that arrived meanwhile, so the limits are wider.
+        // A read after a sleep is later, and includes everything that arrived meanwhile, so the limits are
+        // wider.
         let (quick, small) = if paused {
             (PAUSED_READ_GAP, 16 * SMALL_READ_BYTES)
         } else {

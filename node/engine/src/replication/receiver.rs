@@ -40,11 +40,13 @@ const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 /// A stopping receiver keeps reading until no data arrives for this long.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(5);
-/// Limit on the total time for that draining, because a promotion waits for it.
+/// The longest time that a stopping receiver keeps reading what the primary has sent. A promotion waits for
+/// this.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
-/// Minimum interval between unrequested acknowledgements. Each costs both sides a system call and a wake-up.
+/// Minimum interval between acknowledgements that the primary has not requested. Each costs both sides a
+/// system call and a wake-up.
 const ACK_INTERVAL: Duration = Duration::from_millis(1);
-/// After this much uninterrupted work, the receiver yields to the clients of its worker.
+/// After this much uninterrupted work, the receiver yields, so that its worker thread can serve clients.
 const WORK_MAX: Duration = Duration::from_millis(1);
 /// If an acknowledgement cannot be written within this time, the link sends no more acknowledgements.
 const ACK_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,14 +100,15 @@ pub(crate) enum LinkError {
     /// This node does not know its own identity or its primary's address yet.
     #[error("this node does not know how to reach its primary")]
     Unknown,
-    /// The receiver reconnects once the data has been set aside.
+    /// The link was closed because setting the old data aside takes long. The receiver reconnects when that
+    /// is done.
     #[error("data that the primary may lack is being set aside")]
     SettingAside,
     #[error("the node is stopping")]
     Stopping,
 }
 
-/// A running receiver.
+/// A handle to the task that keeps a replica connected to its primary and applies what it receives.
 #[derive(Debug)]
 pub struct Receiver {
     target: Target,
@@ -183,8 +186,8 @@ async fn stop_requested(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Returns the address of the primary's peer port. A node that announces no IP address listens on loopback
-/// only.
+/// Returns the address of the primary's peer port. If the primary announces no IP address, it listens on
+/// loopback only, so 127.0.0.1 is used.
 pub(crate) fn address(core: &Replication, primary: NodeId) -> Option<String> {
     address_in(&core.engine.topology(), primary)
 }
@@ -210,8 +213,8 @@ fn hello(core: &Replication, target: Target) -> Option<Hello> {
     })
 }
 
-/// Connects and runs one link until it breaks. Returns `Ok` if it was asked to stop, once everything received
-/// is applied.
+/// Connects to the primary and runs the link until it breaks, which is an error. If `stop` is set first,
+/// applies everything received and returns `Ok`.
 async fn follow(
     core: &Arc<Replication>,
     target: Target,
@@ -235,7 +238,7 @@ async fn follow(
     Link::new(core, target, stream).run(stop).await
 }
 
-/// Returns the last batch that the WAL allows to be acknowledged, and the last batch that is synced.
+/// Returns the last batch that the WAL allows to be acknowledged, and the last batch that is fsynced.
 fn on_disk(journal: &Wal) -> (u64, Option<u64>) {
     (journal.gate(), journal.durable())
 }
@@ -244,7 +247,8 @@ fn on_disk(journal: &Wal) -> (u64, Option<u64>) {
 pub(super) struct Link<'a> {
     core: &'a Arc<Replication>,
     read: ReadHalf<capstan_proto::env::Stream>,
-    /// `None` once an acknowledgement could not be sent. Incoming data is still read to its end.
+    /// The write half of the connection, for acknowledgements. `None` after a write has failed; incoming data
+    /// is then still read to its end.
     acks: Option<WriteHalf<capstan_proto::env::Stream>>,
     inbox: Inbox,
     intake: Intake<'a>,
@@ -252,7 +256,8 @@ pub(super) struct Link<'a> {
     /// Data has arrived that is not acknowledged yet.
     ack_pending: bool,
     last_ack: BootInstant,
-    /// The result of `on_disk` at the last acknowledgement.
+    /// The WAL's progress when the last acknowledgement was sent: the last batch that could be acknowledged,
+    /// and the last fsynced batch.
     on_disk: (u64, Option<u64>),
     reported_synced: u64,
     /// The echo interval last requested from the primary.
@@ -351,8 +356,8 @@ impl<'a> Link<'a> {
             now = clock.boot();
             if now.since(self.busy_since) >= WORK_MAX {
                 tokio::task::yield_now().await;
-                // Pending client replies are sent when a worker goes idle, and this one may stay busy as long
-                // as data arrives.
+                // Replies to clients are normally sent when the worker thread goes idle. It may stay busy as
+                // long as data arrives, so send them now.
                 flush::flush_gathered();
                 self.busy_since = clock.boot();
             }
@@ -381,8 +386,8 @@ impl<'a> Link<'a> {
             ack = [ack, Message::Applied(self.intake.applied()).to_bytes()?].concat().into();
         }
         let pause_ms = self.core.wanted_echo_interval_ms();
-        // Only once the link follows the log: a primary that offers a rewind expects nothing but the list of
-        // keys.
+        // Request a new echo interval only once the link follows the log. Before that, the primary may be
+        // waiting for the keys of a rewind, and would treat the request as an error.
         if pause_ms != self.echo_interval_ms && self.intake.applied() != 0 {
             self.echo_interval_ms = pause_ms;
             ack = [ack, Message::EchoEvery(pause_ms).to_bytes()?].concat().into();

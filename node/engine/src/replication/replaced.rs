@@ -1,7 +1,7 @@
 //! Determines what a node would lose when its data is replaced or dropped, and sets that aside first (rule
 //! `set-aside-only-copy`).
 //!
-//! Nothing is lost if the node's log is a prefix of the log of a primary that responds (I6). That holds for a
+//! Nothing is lost if the node's log is a prefix of the log of a running primary (I6). That holds for a
 //! lagging replica, and for a replica that is removed from a shard that continues to run. In every other
 //! case, some keys may exist nowhere else.
 
@@ -22,12 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How long an open link waits for data to be set aside before it disconnects and retries. Short, because a
-/// promotion waits for the link.
+/// How long a replica keeps its connection to the primary open while it waits for data to be set aside. After
+/// that it disconnects and retries. This is short because a promotion must first wait for the link to stop.
 const SET_ASIDE_WAIT: Duration = Duration::from_millis(500);
-/// Timeout for probing the primary of a former shard.
+/// Timeout for asking the primary of this node's former shard whether it still has this node's data.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many times a former shard's primary is probed before the keys are set aside.
+/// How many times a node that has left its shard asks that shard's primary to confirm that it has the data.
+/// Without a confirmation, the node sets its keys aside.
 const PROBES_MAX: usize = 4;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const _: () = assert!(SET_ASIDE_WAIT.as_millis() + PROBE_TIMEOUT.as_millis() < LINK_TIMEOUT.as_millis());
@@ -66,16 +67,16 @@ pub(super) async fn before_full_sync(
     }
 }
 
-/// Sets `loss` aside while the primary waits for a reply. Fails if that does not finish within
-/// `SET_ASIDE_WAIT`.
+/// Sets the data in `loss` aside while the primary waits for this replica's reply. Fails if that does not
+/// finish within `SET_ASIDE_WAIT`.
 pub(super) async fn set_aside_on_link(core: &Arc<Replication>, loss: Loss) -> Result<(), LinkError> {
     aside::begin(&core.disk, loss);
     let is_passed = tokio::time::timeout(SET_ASIDE_WAIT, core.disk.aside.until_safe_to_replace()).await;
     if is_passed == Ok(true) { Ok(()) } else { Err(LinkError::SettingAside) }
 }
 
-/// Called when the node has left its shard. If its data is to be dropped, waits without a time limit until
-/// that is safe.
+/// Prepares the data of a node that has left its shard. If the data is to be dropped, waits without a time
+/// limit until the shard's primary is known to have it, or it has been set aside.
 pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: DataOnLeave) {
     match data {
         DataOnLeave::Kept => {}
@@ -86,7 +87,7 @@ pub async fn before_leaving(core: &Arc<Replication>, topology: &Topology, data: 
 
 async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     if let Some(origin) = aside::origin(&core.disk) {
-        // Retry, because a successor may not know of its promotion yet, or may be briefly slow.
+        // Retry, because a new primary may not know of its promotion yet, or may be briefly slow.
         for _ in 0..PROBES_MAX {
             if !core.engine.has_keys() || is_held_by_primary(core, topology, origin).await {
                 return;
@@ -101,16 +102,18 @@ async fn before_dropping(core: &Arc<Replication>, topology: &Topology) {
     }
 }
 
-/// Asks the primary that wrote the log up to `last` whether it is still the primary in that epoch. The
-/// cluster state is not enough, because it lists a failed primary until another node is promoted.
+/// Returns whether a running primary of `shard` has the log up to `last`, by asking the node whether it is
+/// still the primary in that epoch. The cluster state is not enough, because it lists a failed primary until
+/// another node is promoted.
 async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, last): Origin) -> bool {
-    // A removed primary may leave before it has received a batch from its successor.
+    // If this node handed its shard over at `last`, ask about its successor's epoch. This node may have left
+    // before it received any batch of that epoch.
     let successor = core.handed_over.lock().filter(|(position, _)| *position == last);
     let epoch = successor.map_or(last.epoch, |(_, epoch)| epoch);
     let ask = async {
         let primary = topology.shards.get(&shard).filter(|row| row.epoch == epoch)?.primary;
-        // No incarnation has this number, so no session starts. The primary checks it after shard and epoch,
-        // so `NoReplica` confirms both.
+        // Send an incarnation that cannot exist, so that the primary refuses and no session starts. It checks
+        // the incarnation after the shard and the epoch, so the refusal `NoReplica` confirms those two.
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
         let (group, node) = (topology.group?, *core.engine.id().filter(|node| **node != primary)?);
         let hello = Hello { group, shard, node, incarnation, epoch, position: None, starts: Vec::new() };

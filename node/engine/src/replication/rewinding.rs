@@ -19,7 +19,8 @@ use capstan_proto::ids::Position;
 use capstan_proto::rules::Rule;
 use std::collections::BTreeSet;
 
-/// Maximum bytes of buffered pieces and frames: twice the default size of the backlog.
+/// Maximum bytes of pieces and frames that a rewind buffers before it fails: twice the default size of the
+/// backlog.
 const BUFFERED_BYTES_MAX: usize = 128 << 20;
 
 /// A rewind in progress.
@@ -38,7 +39,7 @@ pub(crate) struct Rewinding {
 impl Rewinding {
     /// Starts a rewind, and returns it with the encoded keys to request. Returns `None` if a rewind was
     /// already tried at this position, or the log cannot provide the keys. This reads the whole tail, so do
-    /// not call it on an I/O worker.
+    /// not call it on a worker thread.
     pub(super) fn begin(core: &Replication, fork: Fork) -> Option<(Self, Bytes)> {
         let last = core.engine.log.last();
         if std::mem::replace(&mut *core.tried_rewind.lock(), last) == last {
@@ -50,8 +51,8 @@ impl Rewinding {
             for effect in effects_of(frame).ok()? {
                 let effect = effect.ok()?;
                 let other = match effect.change {
-                    // The primary logs the same version itself. A slot that was freed because of it appears
-                    // as `Clear` below.
+                    // A change of a slot's version needs no repair, because the primary logs the same change
+                    // itself. If the change freed the slot's keys, that appears as `Clear` below.
                     Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
                     Change::Key(KeyChange::Clear) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),
@@ -136,7 +137,8 @@ impl Rewinding {
             .transpose()
     }
 
-    /// Returns whether all pieces and their markers have arrived. Fails if wrong keys remain at that point.
+    /// Returns whether all pieces and their markers have arrived. Fails if some keys would even then differ
+    /// from the primary's (`wrong`).
     pub(super) fn is_complete(&self) -> Result<bool, LinkError> {
         match self.has_all_pieces && self.markers == self.pieces.len() {
             true if !self.wrong.is_empty() => Err(LinkError::NoRewind("a key of its tail was renamed")),
@@ -165,7 +167,8 @@ impl Rewinding {
     }
 }
 
-/// Returns the effects in `frame`. Fails for a node-wide change, which names no keys.
+/// Returns the effects in `frame`. Fails for a change to the whole node, which names no keys and so cannot be
+/// rewound.
 fn effects_of(frame: &Frame) -> Result<impl Iterator<Item = Result<Effect<'_>, LinkError>>, LinkError> {
     match frame.kind() {
         Kind::Effects | Kind::EpochOpened => Ok(frame.entries().map(|effect| Ok(effect?))),

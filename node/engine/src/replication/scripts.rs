@@ -15,15 +15,16 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-/// The message kind on the wire.
+/// The kind of a script update in the header of a peer message.
 pub(super) const KIND: u16 = 56;
-/// Maximum message length in bytes, which exceeds any script that compiles.
+/// Maximum length of a script update in bytes. It is larger than any script that compiles.
 pub(super) const LENGTH_MAX: usize = 32 << 20;
-/// The sender pauses after this many EVAL scripts. An application that embeds values in its scripts creates
-/// an endless stream of them.
+/// The sender sleeps after sending this many scripts that were added by EVAL. This limits the traffic from an
+/// application that embeds values in its scripts, and so creates an endless stream of new ones.
 const EVALUATED_BURST: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
-/// Maximum bytes of scripts sent to a migration target, because every migration sends them again.
+/// Maximum bytes of scripts sent to a migration target. The limit exists because every migration sends the
+/// cache again.
 const TARGET_BYTES_MAX: usize = 16 << 20;
 
 const FLUSH: u8 = 0;
@@ -71,7 +72,8 @@ impl ScriptUpdate {
     pub(crate) fn apply(&self, core: &Engine) {
         match self {
             Self::Flush => core.scripts.flush(),
-            // If the cache is full, a client gets NOSCRIPT and then learns the reason from SCRIPT LOAD.
+            // Ignore a full cache. A client that needs the script gets NOSCRIPT, and its SCRIPT LOAD then
+            // reports that the cache is full.
             Self::Add(origin, sha, body) => drop(core.scripts.insert(*sha, body, *origin)),
         }
     }
@@ -82,11 +84,12 @@ impl ScriptUpdate {
 pub(crate) enum Recipient {
     /// A replica, which mirrors the cache.
     Replica,
-    /// The target of a migration. It is the primary of another shard, so flushes are not sent to it.
+    /// The target of a migration. It is the primary of another shard and has scripts of its own, so SCRIPT
+    /// FLUSH is not sent to it.
     Target,
 }
 
-/// Sends the cache and then its changes, until the connection fails.
+/// Sends the script cache and then its changes to a peer, until the connection fails.
 pub(crate) async fn send<E: From<io::Error>>(
     core: &Engine,
     out: &FollowerOut,
@@ -110,7 +113,8 @@ pub(crate) async fn send<E: From<io::Error>>(
                 ScriptUpdate::Add(origin, script.sha, Bytes::copy_from_slice(&script.body))
             }
         };
-        // An older peer would close the link on an unknown message.
+        // Wait for feature level 6. A peer with older software does not know this message, and would close
+        // the link.
         while core.topology().level < Level::SIXTH {
             tokio::time::sleep(ECHO_INTERVAL).await;
         }

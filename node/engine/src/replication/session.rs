@@ -29,10 +29,12 @@ use tokio::sync::{Notify, SemaphorePermit};
 
 /// An authenticated peer must send its hello within this time.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a newer cluster state before refusing a replica that knows a newer epoch. A refusal
-/// makes the replica back off, which also delays the clients that its old role has paused.
+/// How long to wait for a newer cluster state before refusing a replica that knows a newer epoch. A refused
+/// replica backs off before it retries. If it is the former primary, that also delays the clients that it has
+/// paused.
 const NEWER_STATE_WAIT: Duration = Duration::from_millis(500);
-/// Interval between checks for that newer state.
+/// Interval between checks for a newer cluster state, while a replica that knows a newer epoch waits to be
+/// admitted.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Bytes of frames that are read from the backlog at a time while a replica catches up.
 pub(super) const CATCH_UP_BYTES: usize = 1 << 20;
@@ -151,7 +153,8 @@ impl Session<'_> {
         self.core.engine.topology().node_name(self.hello.node)
     }
 
-    /// Processes acknowledgements for as long as the peer is still a valid replica (I5).
+    /// Processes the replica's acknowledgements. Fails once the view no longer shows the peer as this
+    /// primary's replica in the same epoch (I5), or the connection ends.
     async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox, mut view: Arc<View>) -> Endless {
         loop {
             let mut newest = None;
@@ -191,7 +194,8 @@ impl Session<'_> {
     fn record_ack(&self, ack: Ack) {
         let (log, member) =
             (&self.core.engine.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
-        // Release replies first, so that they are gone when `acked` wakes a planned failover.
+        // Release the replies that waited for this acknowledgement first, so that they have been sent when
+        // `acked` wakes a planned failover.
         if log.record_in_sync_ack(self.lead.epoch, member, ack.number) {
             self.core.engine.releases.release(&self.core.engine, log.sent());
         }
@@ -275,8 +279,8 @@ impl Session<'_> {
         }
     }
 
-    /// Sends periodic echoes. They keep the link alive and, while the lease is valid, return the replica's
-    /// clock.
+    /// Sends periodic echoes. They keep the link alive and, while the lease is valid, return a reading of the
+    /// replica's clock to it.
     async fn send_echoes(&self) -> Endless {
         let mut echoes = Echoes::default();
         loop {

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a copy works before it pauses.
+/// How long a slot stream works before it may sleep to leave CPU time for clients.
 const WORK_SLICE: Duration = Duration::from_millis(1);
-/// The longest pause, even if the work before it took long.
+/// The longest that a slot stream sleeps between two periods of work.
 const REST_MAX: Duration = Duration::from_millis(4);
 
 /// The id of a copy and the number of one of its pieces.
@@ -46,7 +46,7 @@ impl SlotSelection {
     }
 }
 
-/// Takes the pieces of one copy, and paces the work.
+/// Takes the pieces of one slot stream, and sleeps in between to leave CPU time for clients.
 pub(crate) struct PieceTaker<'a> {
     core: &'a Arc<Engine>,
     copy: u64,
@@ -63,8 +63,8 @@ impl<'a> PieceTaker<'a> {
         Self { core, copy, slots: which, since: core.env.clock.boot(), processed: 0 }
     }
 
-    /// Takes the next piece of `lane` and logs its marker, numbered `piece`, under the same lock hold.
-    /// Returns `None` when the lane is finished.
+    /// Takes the next piece of `lane` and, before unlocking the lane, logs its marker with the number
+    /// `piece`. Returns `None` when the lane is finished.
     pub(crate) async fn next(&self, lane: usize, place: &mut StreamCursor, piece: u64) -> Option<SlotPiece> {
         let mark = (self.copy, piece);
         let under_hold = self.core.env.rules.on(Rule::MarkerBeginsCopy);
@@ -83,8 +83,8 @@ impl<'a> PieceTaker<'a> {
         Some(taken)
     }
 
-    /// Like [`Self::next`], for a value that cannot be copied in parts. Runs off the I/O workers with a long
-    /// hold of the lane.
+    /// Like [`Self::next`], for a large value that cannot be copied in parts. This keeps the lane locked for
+    /// a long time, so it does not run on a worker thread.
     async fn next_long(
         &self,
         number: usize,
@@ -109,8 +109,8 @@ impl<'a> PieceTaker<'a> {
         taken
     }
 
-    /// Pauses for twice the time worked, up to `REST_MAX`, if clients ran commands meanwhile. An unpaced copy
-    /// would finish sooner, but would delay clients.
+    /// Sleeps for twice the time worked, up to `REST_MAX`, once the copy has worked for `WORK_SLICE` and if
+    /// clients ran commands meanwhile. Without this the copy would finish sooner, but would delay clients.
     pub(crate) async fn rest(&mut self) {
         let (clock, stats) = (&self.core.env.clock, &self.core.stats);
         let worked = clock.boot().since(self.since);
@@ -135,8 +135,8 @@ pub async fn with_lane<T>(lanes: &Lanes, number: usize, act: impl FnOnce(&mut La
     }
 }
 
-/// Takes the next piece and logs its marker. No marker is logged if the piece needs a long hold and was not
-/// taken.
+/// Takes the next piece and logs its marker. If the next value is too large for `budget`, the result says so
+/// (`needs_long_budget`), and no marker is logged.
 fn take_marked(
     lane: &mut Lane,
     place: &mut StreamCursor,
@@ -153,7 +153,7 @@ fn take_marked(
 
 /// Logs the marker that records where a piece was taken.
 pub(crate) fn put_mark(lane: &mut Lane, (copy, piece): Mark) {
-    // Any slot of the lane will do, because a piece belongs to its lane.
+    // An effect must name a slot. Any slot of the lane will do, because a marker applies to the whole lane.
     let slot = lane.slot_at(0).map_or_else(|| Slot::of_key(b""), |(slot, _)| slot);
     lane.mark(slot, copy, piece);
 }

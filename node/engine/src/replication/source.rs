@@ -80,12 +80,13 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Sends the new frames of the log, and waits while more than a window of pieces is in flight.
+    /// Sends the new frames of the log, and waits until the replica has applied all but `COPY_WINDOW_BYTES`
+    /// of the pieces sent.
     async fn keep_window(&self, progress: &mut Progress) -> Result<(), SessionError> {
         loop {
             progress.position = self.catch_up(progress.position).await?;
             if progress.bytes - self.copied.load(Relaxed).min(progress.bytes) <= COPY_WINDOW_BYTES {
-                // Let other tasks on this worker run between two pieces.
+                // Let other tasks on this worker thread run between two pieces.
                 tokio::task::yield_now().await;
                 return Ok(());
             }

@@ -53,10 +53,11 @@ pub struct Replication {
     secret: OnceLock<Secret>,
     link: Mutex<LinkStatus>,
     served: Mutex<BTreeMap<NodeId, SessionPhase>>,
-    /// This node's log position at its last attempt to rewind.
+    /// This node's log position when it last tried a rewind. A rewind is not tried twice from the same
+    /// position.
     pub(super) tried_rewind: Mutex<Position>,
-    /// This node's log position when it last handed over its shard, and the epoch of the successor, which had
-    /// the whole log.
+    /// This node's log position when it last gave up its shard in a planned failover, and the epoch of the
+    /// new primary, which had the log up to that position.
     pub(super) handed_over: Mutex<Option<(Position, ShardEpoch)>>,
     /// When the receiver began to apply the current frame or message, on the boot clock. 0 while it is idle.
     pub(super) applying_since: AtomicU64,
@@ -67,7 +68,7 @@ pub struct Replication {
     pub full_syncs: AtomicU64,
     /// The number of partial syncs and rewinds served as a primary.
     pub partial_syncs: AtomicU64,
-    /// The number of replicas whose position did not allow a partial sync.
+    /// How often, as a primary, this node has refused a partial sync because of the replica's position.
     pub partial_syncs_refused: AtomicU64,
 }
 
@@ -89,8 +90,9 @@ impl Replication {
         }
     }
 
-    /// Sets the cluster secret for connecting to peers, and records the current runtime as the one that
-    /// applies data. Until this is called there is no secret, and tasks run on the caller's runtime.
+    /// Sets the cluster secret for connecting to peers, and makes the current tokio runtime the one on which
+    /// the engine spawns its tasks. Until this is called there is no secret, and tasks run on the caller's
+    /// runtime.
     pub fn prepare(&self, secret: Secret) {
         // Only tests with two servers in one process call this twice. The first value stays.
         let _ = self.secret.set(secret);
@@ -100,7 +102,7 @@ impl Replication {
     }
 
     /// Returns when the replica began to apply the current frame or message, or `None` if it is idle.
-    /// Applying takes long if a lane is held.
+    /// Applying can take long if a slow command has locked a lane.
     #[must_use]
     pub fn applying_since(&self) -> Option<BootInstant> {
         Some(BootInstant(self.applying_since.load(Relaxed))).filter(|since| since.0 != 0)

@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use tokio::sync::watch;
 
-/// Maximum number of EVAL scripts, as in Redis 7.4.
+/// Maximum number of cached scripts that were added only by EVAL, as in Redis 7.4.
 const EVALUATED_MAX: usize = 500;
-/// Maximum total size of the EVAL scripts.
+/// Maximum total size of the cached scripts that were added only by EVAL.
 const EVALUATED_BYTES_MAX: usize = 64 << 20;
 /// Maximum total size of the scripts added by SCRIPT LOAD.
 const LOADED_BYTES_MAX: usize = 512 << 20;
@@ -57,10 +57,10 @@ pub struct Script {
     is_cached: AtomicBool,
     /// The value of `clock` when the script was last used.
     used: AtomicU64,
-    /// The cache's LRU clock. It advances only when a script is added, so that `used` of a busy script is
-    /// rarely written.
+    /// The cache's LRU clock. It advances only when a script is added, so a script that runs often rarely has
+    /// to update `used`.
     clock: Arc<AtomicU64>,
-    /// A [`Reach`].
+    /// The widest [`Reach`] that a run of this script has had, as a `u8`.
     reach: AtomicU8,
 }
 
@@ -76,7 +76,7 @@ pub enum Reach {
 }
 
 impl Script {
-    /// Returns the widest reach that has been recorded.
+    /// Returns how many slots the script's runs on this node have used, at most.
     #[inline]
     #[must_use]
     pub fn reach(&self) -> Reach {
@@ -87,10 +87,10 @@ impl Script {
         }
     }
 
-    /// Records the reach of a run, unless a wider one is recorded.
+    /// Records how many slots a run of the script has used, unless a wider `Reach` is already recorded.
     #[inline]
     pub fn record_reach(&self, reach: Reach) {
-        // The load keeps the threads that run a busy script from writing to one cache line.
+        // Check before writing, so that threads that run the same script do not contend for this cache line.
         if self.reach.load(Relaxed) < reach as u8 {
             self.reach.fetch_max(reach as u8, Relaxed);
         }
@@ -122,7 +122,7 @@ impl Script {
 pub enum Update {
     /// The cache was flushed.
     Flush,
-    /// A script was added, or SCRIPT LOAD has pinned it.
+    /// A script was added, or SCRIPT LOAD has exempted a cached script from eviction.
     Add(Arc<Script>, Origin),
 }
 
@@ -130,7 +130,7 @@ pub enum Update {
 #[derive(Debug)]
 pub struct Cursor {
     flushes: u64,
-    /// The number of the first addition that the peer lacks.
+    /// Scripts are numbered as they are added. This is the lowest number that the peer has not been sent.
     next: u64,
     changed: watch::Receiver<()>,
 }
@@ -146,7 +146,7 @@ impl Cursor {
 
 #[derive(Debug, Default)]
 struct Content {
-    /// Each script with the number of its addition, which is its key in one of the two maps below.
+    /// Each script with its sequence number, which is its key in either `loaded` or `evaluated`.
     by_sha: HashMap<Sha, (Arc<Script>, u64)>,
     loaded: Group,
     evaluated: Group,
@@ -154,7 +154,7 @@ struct Content {
     evicted: u64,
 }
 
-/// The scripts of one origin.
+/// The scripts that were added in the same way: by SCRIPT LOAD, or by EVAL.
 #[derive(Debug, Default)]
 struct Group {
     by_number: BTreeMap<u64, Arc<Script>>,
@@ -173,7 +173,8 @@ impl Group {
 }
 
 impl Content {
-    /// Returns the script, if adding it with `origin` would change nothing. Counts as a use.
+    /// Returns the script if it is cached and need not be added again, and marks it as recently used. A
+    /// script that only EVAL has added must be added again by SCRIPT LOAD.
     fn has(&self, sha: &Sha, origin: Origin) -> Option<Arc<Script>> {
         let (script, number) = self.by_sha.get(sha)?;
         script.touch();
@@ -181,7 +182,8 @@ impl Content {
             .then(|| Arc::clone(script))
     }
 
-    /// Evicts EVAL scripts until one of `bytes` fits. Returns whether any were evicted.
+    /// Evicts scripts that only EVAL has added, until a new script of size `bytes` fits. Returns whether any
+    /// were evicted.
     fn evict_for(&mut self, bytes: usize) -> bool {
         let before = self.evicted;
         while self.evaluated.by_number.len() >= EVALUATED_MAX
@@ -208,7 +210,8 @@ pub struct ScriptCache {
 }
 
 impl ScriptCache {
-    /// Adds a script that has compiled, unless it is already cached. Only [`Origin::Loaded`] can fail.
+    /// Adds a script that has compiled, unless it is already cached. If the cache is full, [`Origin::Loaded`]
+    /// fails, whereas EVAL evicts older scripts.
     pub fn insert(&self, sha: Sha, body: &[u8], origin: Origin) -> Result<Arc<Script>, CacheFull> {
         if let Some(known) = self.content.read().has(&sha, origin) {
             return Ok(known);
@@ -244,7 +247,7 @@ impl ScriptCache {
         Ok(script)
     }
 
-    /// Returns the script with this SHA-1. Counts as a use.
+    /// Returns the script with this SHA-1, and marks it as recently used.
     #[must_use]
     pub fn get(&self, sha: &Sha) -> Option<Arc<Script>> {
         self.content.read().has(sha, Origin::Evaluated)

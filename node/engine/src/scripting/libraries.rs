@@ -1,6 +1,6 @@
-//! The function libraries that are in force on this node.
+//! The function libraries that are currently loaded on this node.
 //!
-//! A cluster member takes them from the cluster state. A standalone node changes them itself
+//! A node in a cluster takes them from the cluster state. A standalone node changes them itself
 //! (`persistence/libraries.rs`).
 
 use arc_swap::{ArcSwap, Guard};
@@ -15,25 +15,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Maximum number of names of deleted libraries that are remembered.
 const DELETED_MAX: usize = 256;
 
-/// The libraries in force. Readers take no lock.
+/// This node's current function libraries. Readers take no lock.
 #[derive(Debug, Default)]
 pub struct LibraryStore {
     current: ArcSwap<Libraries>,
     version: AtomicU64,
-    /// Libraries that the cluster has deleted and that no client has deleted on this node yet, oldest first.
+    /// The names of libraries that were deleted from the cluster state, and for which no client has sent
+    /// FUNCTION DELETE to this node yet, oldest first.
     deleted: Mutex<VecDeque<String>>,
 }
 
 impl LibraryStore {
-    /// Returns the libraries in force.
+    /// Returns the current libraries.
     #[inline]
     #[must_use]
     pub fn load(&self) -> Guard<Arc<Libraries>> {
         self.current.load()
     }
 
-    /// Returns a counter that increases with every change. A [`Self::load`] after this call sees that version
-    /// or a later one.
+    /// Returns a counter that increases with every change. A [`Self::load`] after this call sees at least the
+    /// changes counted so far.
     #[inline]
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -46,8 +47,8 @@ impl LibraryStore {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Takes the libraries from the cluster state. A node without a shard has none, because
-    /// `redis-cli --cluster add-node` requires that.
+    /// Takes the libraries from the cluster state. A node without a shard gets none, because
+    /// `redis-cli --cluster add-node` requires a new node to have no functions.
     pub fn follow(&self, topology: &Topology, me: NodeId) {
         let is_member = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
         let next = if is_member { topology.libraries.clone() } else { Libraries::default() };
@@ -62,8 +63,8 @@ impl LibraryStore {
         self.set(next);
     }
 
-    /// Returns `true`, once, if this library was deleted through another node. This lets clients send
-    /// FUNCTION DELETE to every primary.
+    /// Returns whether library `name` was deleted through another node, and forgets that. A client that sends
+    /// FUNCTION DELETE to every primary can thus succeed once on each.
     pub fn take_deleted(&self, name: &str) -> bool {
         let mut deleted = self.deleted.lock();
         let found = deleted.iter().position(|other| other == name);

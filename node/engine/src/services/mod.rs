@@ -11,7 +11,8 @@ use crate::persistence::{Frontend, Persistence};
 use crate::replication::{Replication, urge_replicas};
 use std::sync::{Arc, Weak};
 
-/// Everything of a node below the control path.
+/// The parts of a data node that the control path builds on: the engine, persistence, replication, migration
+/// and backup.
 #[allow(missing_debug_implementations)]
 pub struct Services {
     /// The data, the log and the view.

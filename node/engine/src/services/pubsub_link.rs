@@ -12,17 +12,18 @@ use std::io;
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 
-/// The first message of a pub/sub link: kind 64, without a body. Requires feature level 6.
+/// The first message of a pub/sub link between two nodes: a peer message of kind 64, without a body. Requires
+/// feature level 6.
 pub(super) const OPENING: [u8; 8] = [VERSION, 0xC9, 64, 0, 0, 0, 0, 0];
 
 /// Handles the messages that other nodes publish.
 pub trait Subscribers: Send + Sync {
     /// Serves an authenticated connection, and returns why it ended. `read` holds the bytes already received
-    /// after the opening.
+    /// after the first message (`OPENING`).
     fn serve(self: Arc<Self>, stream: Stream, read: BytesMut) -> BoxFuture<'static, io::Error>;
 }
 
-/// Connects to the peer port of a node, authenticates, and writes the opening.
+/// Opens a pub/sub link to `node`: connects to its peer port, authenticates, and sends `OPENING`.
 pub async fn dial(core: &Services, node: NodeId) -> io::Result<Stream> {
     let address = receiver::address(&core.replication, node)
         .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;

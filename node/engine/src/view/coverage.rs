@@ -1,4 +1,4 @@
-//! Counts the slots that are assigned, and those that no node could serve. No I/O.
+//! Counts the slots that are assigned, and those that no node could serve. It does no I/O.
 //!
 //! It is updated incrementally: a new version rechecks only the shards that were failed or whose rows have
 //! changed.
@@ -33,7 +33,7 @@ impl FailedShards {
         Self(doubtful.filter(|shard| has_failed(now, *shard)).collect())
     }
 
-    /// Returns the coverage of `runs`.
+    /// Counts the slots in `runs`, and how many of them belong to a failed shard.
     pub(super) fn coverage(&self, runs: &[SlotRun]) -> Coverage {
         let len = |run: &SlotRun| run.last.number() - run.first.number() + 1;
         let failed = runs.iter().filter(|run| run.owner.is_some_and(|owner| self.0.contains(&owner)));
@@ -41,8 +41,8 @@ impl FailedShards {
     }
 }
 
-/// Returns whether `shard` has no node that could serve it. A shard that is waiting for a promotion counts as
-/// covered (docs/compatibility.md).
+/// Returns whether `shard` has no node that could serve it. A shard that is only waiting for a replica to be
+/// promoted has not failed (docs/compatibility.md).
 fn has_failed(topology: &Topology, shard: ShardId) -> bool {
     let Some(shard) = topology.shards.get(&shard) else { return false };
     let replicas = || shard.replicas.iter().filter_map(|id| topology.nodes.get(id));

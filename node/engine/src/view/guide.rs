@@ -1,4 +1,4 @@
-//! Lets a node that has left its cluster keep redirecting clients. No I/O.
+//! Lets a node that has left its cluster keep redirecting clients. It does no I/O.
 //!
 //! Some clients refresh their slot map only after a redirection. If told that a slot is not served, they fail
 //! until their own timer expires. So the node answers redirections, CLUSTER SLOTS and CLUSTER SHARDS like a
@@ -16,8 +16,8 @@ impl View {
         self.cached.guide.as_deref().filter(|guide| guide.is_up()).unwrap_or(self)
     }
 
-    /// Prepares this view to replace `before`, and adds the view for redirections if the node has left its
-    /// cluster. Staging slots for a new join ends the redirections.
+    /// Prepares this view to replace `before`. If the node has left its cluster, adds a second view with
+    /// which it keeps redirecting clients, until slots are assigned to it for joining a cluster again.
     pub(crate) fn after(mut self, before: &Self) -> Self {
         let was_member = before.shard().is_some() || before.cached.guide.is_some();
         if was_member && self.shard().is_none() && self.staged().is_none() {
@@ -26,8 +26,9 @@ impl View {
         self
     }
 
-    /// Returns a view in which this node's row names a shard that does not list it. The node then sees the
-    /// whole cluster, but is neither primary nor replica.
+    /// Returns a view in which this node appears to belong to an arbitrary shard, without being its primary
+    /// or a replica. With that view, a node that has left still sees the whole cluster and can redirect
+    /// clients.
     fn as_a_member(&self) -> Option<Self> {
         let (row, any) = (self.topology.nodes.get(&self.me)?, self.topology.shards.values().next()?);
         let mut topology = Topology::clone(&self.topology);

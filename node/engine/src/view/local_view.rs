@@ -1,4 +1,4 @@
-//! The part of the cluster state that affects commands on this node. No I/O.
+//! The part of the cluster state that affects commands on this node. This module does no I/O.
 //!
 //! In a large cluster, most changes to the cluster state concern other shards and leave this part unchanged.
 //! The node installs such a change without locking any lane (rule `check-under-lane-lock`), and need not tell
@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 /// Settings that only control durations and rates, and do not affect which commands are admitted.
 const PACING_SETTINGS: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
 
-/// Two views with equal `LocalView`s admit the same commands.
+/// The part of a view that affects commands on this node. Two views with equal `LocalView`s admit the same
+/// commands.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LocalView {
     node: Option<NodeRow>,
@@ -23,16 +24,16 @@ pub struct LocalView {
     settings: BTreeMap<String, String>,
     level: Level,
     is_up: bool,
-    /// The access of the assigned slots, merged into the fewest runs. Which other shard owns a slot is
-    /// ignored.
+    /// What this node may do with each range of assigned slots. Adjacent ranges with the same access are
+    /// merged, even if different shards own them.
     access: Vec<(SlotRun, Access)>,
-    /// The slot versions of this node's shard, which record the slots that it has released.
+    /// The `SlotVersion`s of this node's shard, which record which slots have left the shard.
     versions: Option<ShardVersions>,
 }
 
 impl LocalView {
-    /// Extracts the local part of `view`. Returns `None` while slots are moving to or from this node's shard,
-    /// because every version matters then.
+    /// Extracts the part of `view` that affects this node. Returns `None` while slots are moving to or from
+    /// this node's shard, because any change of the cluster state may matter then.
     pub fn of(view: &View) -> Option<Self> {
         let (topology, own) = (view.topology(), view.shard().map(|shard| shard.id));
         let moves = topology.migrations.values().any(|it| Some(it.id.source) == own || it.target == own);

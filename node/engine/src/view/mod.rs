@@ -1,7 +1,8 @@
 //! This node's view of the cluster at one version: who owns each slot, what this node may do with it, whether
 //! the cluster is up, and cached replies to frequent CLUSTER commands.
 //!
-//! A [`View`] is built from a topology and the node's identity, and is immutable. The control layer installs
+//! A [`View`] is built from the cluster state and the node's identity, and is immutable. The control path
+//! installs
 //! a new one with `Engine::install`. A view knows nothing of the lease, which is checked when a command runs
 //! (rule `check-under-lane-lock`).
 
@@ -41,12 +42,13 @@ use offsets::Offsets;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// Where a view's topology came from, which determines how far it can be trusted.
+/// Where a view's cluster state came from, which determines how far it can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ViewSource {
     /// A standalone node, which is the whole cluster.
     Alone,
-    /// Read from disk, or empty. It shows which nodes to ask, but never allows serving a slot.
+    /// Read from disk, or empty. Such a view may be out of date, so it tells which nodes to contact but never
+    /// allows serving a slot.
     Saved,
     /// From the meta group.
     Live,
@@ -66,7 +68,7 @@ pub struct View {
     cached: Cached,
 }
 
-/// Replies and indexes that are the same for every client until the next version.
+/// Replies and indexes that are computed once per view, and shared by all clients.
 #[derive(Debug, Default)]
 struct Cached {
     /// On a node that has left its cluster, the view used for redirections (`guide.rs`).
@@ -90,7 +92,8 @@ impl View {
         Self::unknown(me, installed).next(topology, me, incarnation, source, installed)
     }
 
-    /// Like `new`, but faster: it checks for failure only the shards that have changed or had already failed.
+    /// Creates the view that follows this one. It is faster than `new`, because it checks for failure only
+    /// the shards that have changed or had already failed.
     #[must_use]
     pub fn next(
         &self,
@@ -179,7 +182,7 @@ impl View {
         self.incarnation
     }
 
-    /// Returns where the topology came from.
+    /// Returns where this view's cluster state came from.
     #[must_use]
     pub const fn source(&self) -> ViewSource {
         self.source
@@ -197,13 +200,13 @@ impl View {
         self.coverage
     }
 
-    /// Returns the runs of assigned slots that this node shows to clients, in order.
+    /// Returns the ranges of assigned slots that this node shows to clients, in order.
     #[must_use]
     pub fn runs(&self) -> &[SlotRun] {
         shown_runs(&self.topology, self.me)
     }
 
-    /// Returns the runs of slots that `shard` owns.
+    /// Returns the ranges of slots that `shard` owns.
     #[must_use]
     pub fn runs_of(&self, shard: ShardId) -> &[SlotRun] {
         let by_owner = self.cached.runs.get_or_init(|| {
@@ -236,9 +239,9 @@ impl View {
         node.is_failed() && node.id != self.me
     }
 
-    /// Returns the primary that clients are shown for `node`, or `None` if it is shown as a primary. As in
-    /// Redis, a failed former primary is shown as a primary without slots until it returns, so that no client
-    /// reads from it.
+    /// Returns the node that clients are shown as the primary of `node`, or `None` if `node` itself is shown
+    /// as a primary. As in Redis, a failed former primary is shown as a primary without slots until it
+    /// returns, so that no client reads from it.
     #[must_use]
     pub fn shown_primary_of(&self, node: &NodeRow) -> Option<NodeId> {
         let primary = self.shard_of(node)?.primary;
@@ -303,8 +306,8 @@ impl View {
             .is_some_and(|row| row.dead && Some(row.incarnation) == self.incarnation)
     }
 
-    /// Returns whether the cluster is up according to its state. This is `cluster_state` of CLUSTER INFO,
-    /// except that the lease is ignored.
+    /// Returns whether the cluster is up, judging by the cluster state. This is `cluster_state` of CLUSTER
+    /// INFO, except that the lease is ignored.
     #[must_use]
     pub fn is_up(&self) -> bool {
         match self.source {
@@ -327,9 +330,9 @@ impl View {
             && !self.shard().is_some_and(|shard| self.topology.is_strict(shard))
     }
 
-    /// Returns what this node may do with `slot`, for [`crate::store::Lanes::set_access`]. The node's own
-    /// slot is not `Mine` while the cluster is down or its shard awaits a promotion. [`route::decide`] then
-    /// chooses the error.
+    /// Returns what this node may do with `slot`, for [`crate::store::Lanes::set_access`]. Even a slot of
+    /// this primary's own shard is not `Mine` while the cluster is down or the shard awaits a promotion.
+    /// [`route::decide`] then chooses the error for the client.
     #[must_use]
     pub fn access(&self, slot: Slot) -> Access {
         let access = self.access_if_closed(slot);
@@ -384,7 +387,8 @@ impl View {
         }
     }
 
-    /// Returns the endpoint type that this node prefers in replies. Each node follows its own configuration.
+    /// Returns whether this node's replies name nodes by IP address, by hostname or not at all. This is a
+    /// setting of each node.
     #[must_use]
     pub fn preferred(&self) -> EndpointType {
         self.topology.nodes.get(&self.me).map_or(EndpointType::Ip, |row| row.addresses.preferred)
@@ -441,15 +445,16 @@ impl View {
     }
 }
 
-/// Returns the runs of slots that node `me` shows. A node that has not joined a shard shows none, whatever
-/// else is registered.
+/// Returns the ranges of assigned slots that node `me` shows to clients. A node that has not joined a shard
+/// shows none, even if other nodes own slots.
 fn shown_runs(topology: &Topology, me: NodeId) -> &[SlotRun] {
     let joined = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
     if joined { topology.owned() } else { &[] }
 }
 
-/// Returns the access of every slot, as in [`View::access`], with slots that are being copied here marked
-/// `Staged`. It is computed once per run of slots, and per slot only for open and arriving slots.
+/// Returns the access of every slot, as in [`View::access`], except that slots that a migration is copying
+/// here are `Staged`. For speed, it fills in whole ranges of slots, and visits only open and staged slots one
+/// by one.
 pub(super) fn access_table(view: &View) -> Vec<Access> {
     let mut table = vec![Access::Unassigned; usize::from(SLOTS)];
     let own = view.shard().map(|shard| shard.id);

@@ -1,8 +1,9 @@
-//! This node's record of the copied slot migrations to and from its shard. No I/O.
+//! This node's record of the slot migrations to and from its shard. Open slots, which move key by key, are
+//! not included. It does no I/O.
 //!
 //! The cluster state drops a migration when it ends, but tools poll both primaries for the outcome. Neither
-//! primary can miss a successful migration, because it needs their confirmation. As in Redis, the record
-//! lasts only as long as the process.
+//! primary can miss a successful migration, because it cannot complete without their confirmation. As in
+//! Redis, the record lasts only as long as the process.
 
 use super::View;
 use capstan_proto::env::UnixMs;
@@ -82,12 +83,12 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Updates the record from a view that is in force.
+    /// Records the migrations that have begun or ended according to `view`, which must be the installed view.
     pub fn follow(&mut self, view: &View) {
         let (topology, now, own) = (view.topology(), view.installed(), view.shard().map(|shard| shard.id));
         for over in self.under_way.extract_if(.., |it| !topology.migrations.contains_key(&it.migration.id)) {
-            // Decide by whether this shard owns the slots. Ownership among other shards may have changed
-            // again since.
+            // Judge the outcome by whether this node's shard owns the slots. A source does not look for the
+            // target, because the slots may have moved on to a third shard since.
             let owner = over.migration.slots.first().and_then(|run| topology.owner(run.first));
             let has_arrived = match over.side {
                 Side::Source => owner != Some(over.migration.id.source),

@@ -1,5 +1,5 @@
-//! Maintenance notifications (CLIENT MAINT_NOTIFICATIONS) about slot migrations and planned failovers. No
-//! I/O.
+//! Maintenance notifications (CLIENT MAINT_NOTIFICATIONS) about slot migrations and planned failovers. This
+//! module does no I/O.
 //!
 //! A node has one [`Board`], which holds what is in progress in its shard and the slots that most recently
 //! changed primary. Nothing is queued per client. A client is sent the difference between the board and its
@@ -14,18 +14,20 @@ use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{ShardPhase, ShardRow};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of owner changes to remember. A client that has missed more learns the rest through MOVED.
+/// Maximum number of recent changes of slot owners that are kept for notifying clients. A client that has
+/// missed more learns the rest through MOVED.
 const OWNER_CHANGES_MAX: usize = 32;
 
-/// Moved slots, keyed by their old and new address.
+/// Slots that have moved to another primary, keyed by the addresses of the old and the new primary.
 type Moved = BTreeMap<[Address; 2], Vec<SlotRange>>;
-/// `host:port` for plain and for TLS connections.
+/// A node's `host:port`, first for plain and then for TLS connections.
 type Address = [String; 2];
 
-/// The current state of all notifications.
+/// What maintenance notifications currently have to announce: running migrations, a planned failover, and
+/// slots that recently moved.
 #[derive(Debug, Default)]
 pub struct Board {
-    /// The index of the last cluster state that changed the board.
+    /// The index of the version of the cluster state that last changed this `Board`.
     index: u64,
     /// The number of this node's shard.
     shard: u32,
@@ -33,14 +35,14 @@ pub struct Board {
     leaving: Vec<SlotRange>,
     /// During a planned failover of this shard: the longest pause of clients, in seconds.
     failing_over: Option<u64>,
-    /// Owner changes, oldest first. Each has the index of its cluster state, by which a client recognizes a
-    /// change that another node has already reported.
+    /// The recent changes of slot owners, oldest first. Each has the index of the version that made it, by
+    /// which a client recognizes a change that another node has already reported.
     moved: VecDeque<(u64, Moved)>,
     /// The total number of entries ever added to `moved`.
     posted: usize,
 }
 
-/// What one client has been sent from the board.
+/// Tracks which maintenance notifications one client has been sent.
 #[derive(Debug)]
 pub struct NoticeCursor {
     /// The client uses TLS, and is sent the TLS ports.
@@ -51,7 +53,8 @@ pub struct NoticeCursor {
 }
 
 impl Board {
-    /// Updates the board with the changes from `before` to `after`. Returns whether it changed.
+    /// Records the migrations, planned failovers and owner changes between the views `before` and `after`.
+    /// Returns whether there is anything new to tell clients.
     pub fn follow(&mut self, before: &View, after: &View) -> bool {
         if after.source() != ViewSource::Live {
             return false;
@@ -79,7 +82,8 @@ impl Board {
         NoticeCursor { is_tls: false, posted: self.posted, migrating: false, failing_over: false }
     }
 
-    /// Writes FAILED_OVER if it is due, and one SMIGRATED for all owner changes that the client has not seen.
+    /// Writes the notifications that end a maintenance: FAILED_OVER if a failover that was announced to the
+    /// client has ended, and one SMIGRATED for all owner changes that it has not seen.
     pub fn write_ends(&self, cursor: &mut NoticeCursor, out: &mut Reply) {
         if cursor.failing_over && self.failing_over.is_none() {
             cursor.failing_over = false;
@@ -98,7 +102,8 @@ impl Board {
         }
     }
 
-    /// Writes SMIGRATING and FAILING_OVER if they are due.
+    /// Writes SMIGRATING if a migration is running and FAILING_OVER if a planned failover is, unless the
+    /// client has already been told.
     pub fn write_starts(&self, cursor: &mut NoticeCursor, out: &mut Reply) {
         if !self.leaving.is_empty() && !cursor.migrating {
             cursor.migrating = true;
@@ -144,17 +149,18 @@ fn address(view: &View, shard: &ShardRow) -> Address {
     [false, true].map(|is_tls| format!("{host}:{}", node.addresses.port_for(is_tls)))
 }
 
-/// Returns the owner changes between two views that clients are notified of.
+/// Returns the owner changes between two views that clients should be notified of.
 ///
-/// Clients respond to each by fetching the whole slot map from some node. So this omits a slot that has moved
-/// key by key, because thousands more follow, and the loss of a primary, which may be the node that clients
-/// would ask.
+/// A client responds to each notification by fetching the whole slot map from some node, so two cases are
+/// omitted. One is a single slot that has moved key by key, because thousands more usually follow. The other
+/// is an unplanned failover, because clients might ask the failed primary for the map.
 fn moved(before: &View, after: &View) -> Moved {
     let mut moved = Moved::new();
     let written = before.topology().shards.written_since(&after.topology().shards);
     let planned: Vec<_> =
         written.filter(|shard| shard.phase != ShardPhase::Steady).map(|shard| Some(shard.id)).collect();
-    // Most versions share their slot runs with the previous one, and end no planned failover.
+    // Skip the comparison in the common case: both views share the same slot ranges, and no planned failover
+    // has changed.
     let is_still = planned.is_empty() && std::ptr::eq(before.runs(), after.runs());
     for old in if is_still { &[] } else { before.runs() } {
         let from_here = after.runs().iter().skip(after.runs().partition_point(|new| new.last < old.first));

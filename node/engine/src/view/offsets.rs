@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// One table shared by all views of a node, because offsets change without a new version of the cluster
-/// state.
+/// The replication offset of each node. All views of this node share the table, because offsets change
+/// without a new version of the cluster state.
 pub(super) type Offsets = Arc<Mutex<BTreeMap<NodeId, u64>>>;
 
 impl View {
-    /// Records the offsets in a heartbeat reply. When the table outgrows the topology, unknown nodes are
-    /// removed.
+    /// Records the replication offsets from a heartbeat reply. If the table then has more entries than the
+    /// cluster has nodes, the entries of unknown nodes are removed.
     pub fn note_offsets(&self, received: &[v1::Offset]) {
         let nodes = &self.topology.nodes;
         let mut offsets = self.offsets.lock();

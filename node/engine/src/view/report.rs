@@ -1,4 +1,4 @@
-//! The status that this node reports to the meta group in its heartbeats: hand-overs, sync state, migration
+//! The status that this node reports to the meta group in its heartbeats: handovers, sync state, migration
 //! progress and requests.
 //!
 //! The log, replication, role changes and the supervisor write it, and the heartbeat reads it. The only
@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A primary has stopped serving for a planned failover, and the candidate has everything up to `position`
-/// (rule `commit-ends-attempt`).
+/// The report that this primary has stopped serving for a planned failover, and that the chosen replica has
+/// its log up to `position` (rule `commit-ends-attempt`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandedOver {
     pub attempt: AttemptId,
@@ -31,17 +31,18 @@ pub struct SyncedWith {
     pub epoch: ShardEpoch,
 }
 
-/// How long a planned failover paused this node's clients. It is reported once they are released.
+/// How long a planned failover paused this node's clients. It is reported to the meta leader when the pause
+/// has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailoverPause {
     pub shard: ShardId,
     pub attempt: AttemptId,
-    /// The time from the first paused command to the release.
+    /// The time from the first paused command to the end of the pause.
     pub duration: Duration,
 }
 
-/// The migrations whose slots this primary has stopped serving, each with its number of remaining keys (rule
-/// `owner-stops-first`).
+/// This primary's shard and epoch, and the migrations whose slots it has stopped serving, each with the
+/// number of keys that it still holds in them (rule `owner-stops-first`).
 pub type StoppedServing = (Lead, Vec<(MigrationId, u64)>);
 
 /// The progress of a migration on the target's primary (rule `target-has-all-data`).
@@ -72,9 +73,9 @@ pub struct ImportProgress {
 /// The part of the report that every heartbeat copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reported {
-    /// Set from the hand-over until the node sees the attempt end.
+    /// Set from the handover of a planned failover until the node sees that attempt end.
     pub handed_over: Option<HandedOver>,
-    /// Set while this node has a complete copy.
+    /// The shard and epoch of the primary that this replica is in sync with, or `None` if it is not in sync.
     pub synced_with: Option<SyncedWith>,
     /// The most recent pause for a planned failover.
     pub last_pause: Option<FailoverPause>,
@@ -87,23 +88,24 @@ pub struct Reported {
 pub struct Report {
     reported: Mutex<Reported>,
     stopped_serving: Mutex<Option<StoppedServing>>,
-    /// The migration whose link has broken. One is enough, because a source stops serving copied slots for
-    /// one migration at a time.
+    /// The migration whose connection to the target broke after this primary stopped serving its slots. One
+    /// entry is enough, because a source stops serving for only one copied migration at a time.
     broken: Mutex<Option<(MigrationId, Lead)>>,
     imports: Mutex<BTreeMap<MigrationId, (Lead, ImportProgress)>>,
     unexplained: Mutex<Option<(Lead, v1::Unexplained)>>,
     wants_handover: AtomicBool,
-    /// The epoch whose first command has not run yet, or 0.
+    /// The epoch in which this node has become the primary, until its first command has run. 0 otherwise.
     unserved: AtomicU64,
-    /// The number of completed full syncs, and the number of those after which this node's cluster state was
-    /// confirmed as current.
+    /// Two counts: the full syncs that this node has completed, and how many of them were complete when its
+    /// cluster state was last confirmed as current. While they differ, the data may be newer than the cluster
+    /// state.
     copies: [AtomicU64; 2],
     urgent: Notify,
 }
 
 impl Report {
-    /// Records that the data of a full sync is about to be swapped in. It lacks any slots that have left the
-    /// shard, even if this node's cluster state does not show that yet.
+    /// Records that the data of a full sync is about to replace this node's. That data may be newer than this
+    /// node's cluster state, and lack slots that have left the shard: see `copy_may_be_ahead`.
     pub fn record_full_sync(&self) {
         self.copies[0].fetch_add(1, Ordering::SeqCst);
     }
@@ -113,39 +115,42 @@ impl Report {
         self.copies[0].load(Ordering::SeqCst)
     }
 
-    /// Records that a heartbeat sent after `copies` full syncs was answered with a version that is in force
-    /// here.
+    /// Records that this node's cluster state is at least as new as the data from its first `copies` full
+    /// syncs. Call it when a heartbeat that was sent after those syncs is answered with a version that this
+    /// node has applied.
     pub fn set_current_after(&self, copies: u64) {
         self.copies[1].fetch_max(copies, Ordering::SeqCst);
     }
 
-    /// Returns whether the data may be newer than this node's cluster state.
+    /// Returns whether the data from the last full sync may be newer than this node's cluster state. If so, a
+    /// slot may be empty because it has left the shard.
     pub fn copy_may_be_ahead(&self) -> bool {
         self.copies[1].load(Ordering::SeqCst) < self.full_syncs()
     }
 
-    /// Records a hand-over, or `None` once the attempt has ended. Reported immediately.
+    /// Records the handover of a planned failover, or `None` once the attempt has ended. This triggers an
+    /// immediate heartbeat.
     pub fn set_handed_over(&self, handed_over: Option<HandedOver>) {
         self.reported.lock().handed_over = handed_over;
         self.urgent.notify_one();
     }
 
-    /// Records that this node has a complete copy, or with `None` that it no longer has one. Reported
-    /// immediately.
+    /// Records that this replica is in sync with a primary, or with `None` that it no longer is. This
+    /// triggers an immediate heartbeat.
     pub fn set_synced_with(&self, synced_with: Option<SyncedWith>) {
         self.reported.lock().synced_with = synced_with;
         self.urgent.notify_one();
     }
 
-    /// Records a pause that has ended. Reported immediately, because the requester of the failover waits for
-    /// it.
+    /// Records how long a planned failover paused clients. This triggers an immediate heartbeat, because the
+    /// operator who requested the failover is waiting for the result.
     pub fn set_last_pause(&self, held: FailoverPause) {
         self.reported.lock().last_pause = Some(held);
         self.urgent.notify_one();
     }
 
-    /// Replaces the list of migrations whose slots this primary has stopped serving. A change is reported
-    /// immediately.
+    /// Replaces the list of migrations whose slots this primary has stopped serving. A change triggers an
+    /// immediate heartbeat.
     pub fn set_stopped_serving(&self, let_go: Option<StoppedServing>) {
         let before = std::mem::replace(&mut *self.stopped_serving.lock(), let_go.clone());
         if before != let_go {
@@ -153,7 +158,8 @@ impl Report {
         }
     }
 
-    /// Returns the migrations whose slots this node has stopped serving under the leadership `claim`.
+    /// Returns the migrations whose slots this node has stopped serving as the primary of the shard and epoch
+    /// in `claim`.
     #[must_use]
     pub fn stopped_serving(&self, claim: Option<Lead>) -> Vec<(MigrationId, u64)> {
         let let_go = self.stopped_serving.lock();
@@ -161,8 +167,8 @@ impl Report {
         ours.map(|(_, let_go)| let_go.clone()).unwrap_or_default()
     }
 
-    /// Records that the link to the target broke after this node stopped serving the slots. Reported
-    /// immediately, because clients are paused.
+    /// Records that the connection to a migration's target broke after this node stopped serving the slots.
+    /// This triggers an immediate heartbeat, because clients stay paused until the migration ends.
     pub fn set_broken(&self, id: MigrationId, lead: Lead) {
         *self.broken.lock() = Some((id, lead));
         self.urgent.notify_one();
@@ -175,7 +181,7 @@ impl Report {
         claim.is_some_and(|lead| *self.broken.lock() == Some((id, lead)))
     }
 
-    /// Records the progress of an incoming migration. Completion is reported immediately.
+    /// Records the progress of an incoming migration. A complete one triggers an immediate heartbeat.
     pub fn set_import_progress(&self, lead: Lead, id: MigrationId, taken: ImportProgress) {
         let is_complete = taken.complete_at.is_some();
         self.imports.lock().insert(id, (lead, taken));
@@ -189,7 +195,8 @@ impl Report {
         self.imports.lock().retain(|id, _| kept(id));
     }
 
-    /// Returns the progress of the incoming migrations under the leadership `claim`.
+    /// Returns the progress of the migrations that this node is receiving as the primary of the shard and
+    /// epoch in `claim`.
     #[must_use]
     pub fn imports(&self, claim: Option<Lead>) -> Vec<(MigrationId, ImportProgress)> {
         let taken_in = self.imports.lock();
@@ -197,8 +204,7 @@ impl Report {
         ours.map(|(id, (_, taken))| (*id, taken.clone())).collect()
     }
 
-    /// Records this primary's count of keys in foreign slots that no migration or release explains. A changed
-    /// count is reported immediately.
+    /// Records this primary's count of unexplained keys. A changed count triggers an immediate heartbeat.
     pub fn set_unexplained(&self, lead: Lead, counted: v1::Unexplained) {
         let keys = counted.keys;
         let before = self.unexplained.lock().replace((lead, counted));
@@ -207,13 +213,13 @@ impl Report {
         }
     }
 
-    /// Returns the unexplained keys counted under the leadership `claim`.
+    /// Returns the unexplained keys that this node counted as the primary of the shard and epoch in `claim`.
     pub fn unexplained(&self, claim: Option<Lead>) -> Option<v1::Unexplained> {
         self.unexplained.lock().clone().filter(|(lead, _)| Some(*lead) == claim).map(|(_, counted)| counted)
     }
 
-    /// Requests a planned failover because this primary is about to stop, or withdraws the request. Reported
-    /// immediately.
+    /// Requests a planned failover because this primary is about to stop, or withdraws the request. This
+    /// triggers an immediate heartbeat.
     pub fn set_wants_handover(&self, wants: bool) {
         self.wants_handover.store(wants, Ordering::Release);
         self.urgent.notify_one();
@@ -232,7 +238,8 @@ impl Report {
         self.unserved.store(epoch.0, Ordering::Release);
     }
 
-    /// Records that a command was executed under a lease. Costs one load of a value that rarely changes.
+    /// Records that a command was executed at `now`, so that the time of an epoch's first command can be
+    /// reported. For later commands this costs one atomic load.
     #[inline]
     pub fn served(&self, now: BootInstant) {
         if self.unserved.load(Ordering::Relaxed) != 0 {
@@ -255,7 +262,7 @@ impl Report {
         *self.reported.lock()
     }
 
-    /// Waits until something must be reported immediately.
+    /// Waits until a change calls for an immediate heartbeat.
     pub async fn until_urgent(&self) {
         self.urgent.notified().await;
     }

@@ -1,4 +1,4 @@
-//! This incarnation's role in its shard, and the steps of a role change. No I/O.
+//! This incarnation's role in its shard, and the steps of a role change. This module does no I/O.
 //!
 //! This module decides the order of the steps, and `control/install.rs` performs them. A new primary first
 //! applies everything that it has received, then opens its epoch in the log (rule `batch-opens-epoch`), then
@@ -22,7 +22,7 @@ pub struct Attempt {
     pub catch_up: CatchUp,
 }
 
-/// Whether the candidate catches up before its primary gives up its lease.
+/// Whether, in a planned failover, the chosen replica must catch up before the primary gives up its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CatchUp {
     /// The candidate must have the whole log first.
@@ -31,7 +31,8 @@ pub enum CatchUp {
     Skipped,
 }
 
-/// The primary that a replica follows (I5).
+/// The primary that a replica follows. The replica accepts batches only from this node, and none of a newer
+/// epoch (I5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Source {
     pub shard: ShardId,
@@ -43,8 +44,8 @@ pub struct Source {
 /// The role that the cluster state gives an incarnation in its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ShardRole {
-    /// No role: the node has no shard, this incarnation is dead or superseded, or an earlier incarnation is
-    /// still recorded as the primary.
+    /// No role: the node has no shard, this incarnation is recorded as dead or a newer one has registered, or
+    /// an earlier incarnation is still recorded as the primary.
     #[default]
     Nothing,
     Primary {
@@ -140,8 +141,9 @@ fn attempt(shard: &ShardRow) -> Option<Attempt> {
 
 /// Returns whether any replica could take over from the primary `node`.
 ///
-/// A replica that is recorded as dead cannot take over until its next incarnation has been synced, and this
-/// node syncs only incarnations that it knows of. So its own copy of the cluster state is enough to decide.
+/// The answer is safe even if `topology` is out of date. A replica that is recorded as dead must restart and
+/// sync before it can take over, and this primary accepts the new incarnation only once its own cluster state
+/// lists it.
 #[must_use]
 pub fn successors(topology: &Topology, node: NodeId) -> Successors {
     let replicas = topology.led_by(node).map(|shard| &shard.replicas[..]).unwrap_or_default();
@@ -158,7 +160,7 @@ pub enum Step {
     StopReceiver,
     /// Open the epoch in the log (rule `batch-opens-epoch`).
     OpenEpoch(ShardEpoch),
-    /// Start or stop recording effects.
+    /// Start or stop recording effects in the log.
     SetRecording(LogWanted),
     /// Like `SetRecording`, for a primary that keeps serving. It runs in the background, because it must wait
     /// for every lane.
@@ -167,10 +169,11 @@ pub enum Step {
     Pause(AttemptId),
     /// Pause commands until the first lease of the new epoch arrives.
     AwaitLease,
-    /// Put the new state in force for the next holder of any lane (rule `check-under-lane-lock`).
+    /// Make the new cluster state apply to every command that locks a lane from now on (rule
+    /// `check-under-lane-lock`).
     UpdateLanes,
-    /// Close the log after the last executed command. Replies that wait for it are dropped, and their
-    /// connections closed (rule `reply-under-lease`).
+    /// Close the log after the last executed command. Replies that still wait for their batch are dropped,
+    /// and their connections closed (rule `reply-under-lease`).
     StepDown,
     /// Follow a primary.
     Receive(Source),
@@ -194,11 +197,12 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
     let left = before.shard().filter(|shard| after.shard() != Some(*shard));
     match (left, after) {
         (None, _) => steps_within(before, after),
-        // Data that only the former primary has is set aside by the full sync from its new primary.
+        // A primary that becomes a replica in another shard needs no step to leave. Before the full sync
+        // replaces its data, it sets aside any keys that exist nowhere else.
         (Some(_), ShardRole::Replica(_)) if before.lead().is_some() => steps_within(before, after),
         (Some(_), ShardRole::Nothing) => steps_out(before),
-        // Leave the old shard first, as if the intermediate state had been seen. The new shard might promote
-        // this node without ever syncing it.
+        // Leave the old shard first, as if the node had been without a shard in between. The new shard might
+        // promote this node without ever syncing it, and would then serve the old shard's keys.
         (Some(_), ShardRole::Primary { .. } | ShardRole::Replica(_)) => {
             steps_out(before).into_iter().chain(steps_within(&ShardRole::Nothing, after)).collect()
         }
@@ -221,8 +225,8 @@ fn steps_within(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
     match after.lead() {
         Some(lead) if left != taken => {
             if left.is_some() {
-                // The old epoch's lease is void, so nothing executes even though the lanes are not updated
-                // yet.
+                // It is safe to close the log before the lanes are updated: the old epoch's lease is void, so
+                // no command executes.
                 steps.push(Step::StepDown);
             }
             steps.push(Step::OpenEpoch(lead.epoch));
@@ -234,8 +238,8 @@ fn steps_within(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
         if left != taken {
             steps.push(Step::SetRecording(wanted));
         } else if before.wanted() != Some(wanted) {
-            // A log that starts late has a gap, and records that. Replicas then get a full sync, so this is
-            // safe.
+            // Recording may start late without harm. If writes were missed meanwhile, the log notes the gap,
+            // and replicas get a full sync.
             steps.push(Step::SetRecordingInBackground(wanted));
         }
     }
@@ -271,7 +275,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Returns the role's name in newer replies: `master` or `replica`.
+    /// Returns the role's name for replies that use Redis' newer term: `master` or `replica`.
     #[must_use]
     pub const fn text(&self) -> &'static str {
         match self {

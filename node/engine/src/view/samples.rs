@@ -1,4 +1,4 @@
-//! Sample cluster states for the unit tests of this crate and of the crate above it.
+//! Sample cluster states for the unit tests of this crate and of the node crate that builds on it.
 
 use super::{View, ViewSource};
 use capstan_proto::env::UnixMs;
@@ -67,7 +67,7 @@ pub fn shard_row(byte: u8, primary: u8, replicas: &[u8]) -> ShardRow {
 }
 
 /// Returns a cluster in which shard 1 (primary 1, replica 4) and shard 2 (primary 2) own all slots, shard 2
-/// in two runs. Node 5 has no shard.
+/// in two separate ranges. Node 5 has no shard.
 pub fn cluster() -> Topology {
     let mut topology = Topology::default();
     topology.version = Version { generation: 0, index: 9 };

@@ -1,8 +1,10 @@
-//! Encodes and decodes the copy of the cluster state that a node keeps in its data directory. No I/O.
+//! Encodes and decodes the copy of the cluster state that a node keeps in its data directory. This module
+//! does no I/O.
 //!
-//! Format 1 is readable by the first release, and is written until the feature level allows format 2, which
-//! is an extensible protobuf message. The watch may resume from the copy only if its writer supported the
-//! same newest level as this program. Another version may have skipped rows that this one knows.
+//! Format 1 is readable by the first Capstan release, and is written until the feature level allows format 2,
+//! which is an extensible protobuf message. A node may fetch only the changes since the copy if the software
+//! that wrote it had the same newest feature level as this one. Other software may have skipped rows that
+//! this one knows.
 
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::ids::Version;
@@ -20,7 +22,8 @@ const FORMAT_2: u8 = 2;
 pub struct Saved {
     /// The state. It may be shown to clients, but never allows serving a slot.
     pub topology: Topology,
-    /// The copy has every row that this program would have kept, so only later changes are missing.
+    /// The copy has every kind of row that this software knows, so the node need only fetch the changes
+    /// since.
     pub complete: bool,
 }
 
@@ -50,10 +53,11 @@ pub fn write(topology: &Topology) -> Result<Vec<u8>, CodecError> {
     Ok(bytes)
 }
 
-/// Decodes the output of [`write()`] from this or an earlier release.
+/// Decodes the output of [`write()`] from this or an earlier software version.
 pub fn read(bytes: &[u8]) -> Result<Saved, SavedStateError> {
     let (version, rows, complete) = match bytes {
-        // Format 1 does not record its writer, so it is unknown which rows were left out.
+        // Format 1 does not record which software wrote it, so rows that were unknown to the writer may be
+        // missing.
         [FORMAT_1, ..] => {
             let (version, rows): (Version, Vec<Row>) = codec::decode(FORMAT_1, bytes)?;
             (version, rows, Level::NEWEST == Level::FIRST)

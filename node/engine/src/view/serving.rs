@@ -1,14 +1,14 @@
 //! The lease as connections see it: whether this node may serve right now (docs/internals/leases.md).
 //!
-//! This module makes no decisions. The control layer stores the end of the lease that `view/lease/` computes,
+//! This module makes no decisions. The control path stores the end of the lease that `view/lease/` computes,
 //! and connections check it. A standalone node has a lease that never ends.
 
 use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::ShardEpoch;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One uninterrupted lease. A lease that expires and is granted again is a new tenure, even in the same
-/// epoch, because the meta group may have decided anything in between.
+/// One uninterrupted period in which this node holds a lease. If the lease expires and is granted again, a
+/// new tenure begins, even in the same epoch, because the meta group may have decided anything in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tenure {
     /// The shard epoch that is served under this lease.
@@ -17,14 +17,14 @@ pub struct Tenure {
     pub number: u64,
 }
 
-/// The lease, in the form that the hot path reads.
+/// The node's lease as atomics, so that every command can check it without a lock.
 #[derive(Debug)]
 pub struct Serving {
     /// The end of the lease, in nanoseconds on `CLOCK_BOOTTIME`. [`u64::MAX`] if it never ends.
     lease_until: AtomicU64,
     /// The epoch that is being served, or 0 if there is none.
     epoch: AtomicU64,
-    /// The number of tenures so far, including the current one.
+    /// The number of uninterrupted leases (`Tenure`s) so far, including the current one.
     number: AtomicU64,
 }
 
@@ -51,12 +51,13 @@ impl Serving {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
-    /// Sets the lease. A new tenure begins if the epoch has changed, or if an expired lease becomes valid
+    /// Sets the lease. A new [`Tenure`] begins if the epoch has changed, or if an expired lease becomes valid
     /// again. Calls must not be concurrent.
     pub fn set_lease(&self, epoch: ShardEpoch, until: BootInstant, now: BootInstant) {
         let same = self.newest().epoch == epoch;
         if !same || (until > now && !self.covers(now)) {
-            // End the old lease first, so that no reader mistakes one tenure for the other.
+            // End the old lease first, so that no reader sees a valid lease together with a mix of the old
+            // and the new epoch and number.
             self.set_until(BootInstant(0));
             self.set_epoch(epoch);
             self.number.fetch_add(1, Ordering::AcqRel);
@@ -64,7 +65,7 @@ impl Serving {
         self.set_until(until);
     }
 
-    /// Returns the newest tenure, expired or not. The fields are read in the reverse order of their writes,
+    /// Returns the newest `Tenure`, expired or not. The fields are read in the reverse order of their writes,
     /// so a new number never comes with an old epoch.
     #[inline]
     fn newest(&self) -> Tenure {
@@ -72,26 +73,29 @@ impl Serving {
         Tenure { epoch: ShardEpoch(self.epoch.load(Ordering::Acquire)), number }
     }
 
-    /// Returns the tenure for a command that starts at `now`: the current one, or the next one if there is no
-    /// valid lease. Replies produced under an earlier tenure are never sent (rule `reply-under-lease`).
+    /// Returns the `Tenure` (uninterrupted lease) for a command that starts at `now`: the current one, or the
+    /// next one if there is no valid lease. Replies produced under an earlier one are never sent (rule
+    /// `reply-under-lease`).
     #[inline]
     #[must_use]
     pub fn tenure(&self, now: BootInstant) -> Tenure {
         loop {
             let newest = self.newest();
             let number = newest.number + u64::from(!self.covers(now));
-            // Retry if the tenure has changed meanwhile.
+            // Retry if a new lease has begun between the reads.
             if self.newest() == newest {
                 return Tenure { number, ..newest };
             }
         }
     }
 
-    /// Returns whether `tenure` has continued without a gap and covers `now`.
+    /// Returns whether the lease that `tenure` identifies has continued without a gap and is still valid at
+    /// `now`.
     #[inline]
     #[must_use]
     pub fn still_covers(&self, tenure: Tenure, now: BootInstant) -> bool {
-        // Read the end first: if that already belongs to the next tenure, the new number is visible too.
+        // Check the expiry first. If it already belongs to a newer lease, that lease's number is visible too,
+        // and the comparison fails.
         self.covers(now) && self.newest() == tenure
     }
 

@@ -1,7 +1,7 @@
 //! Pauses client commands during a change of role or slot owner. Nothing executes, and commands wait for a
 //! limited time (rule `commit-ends-attempt`).
 //!
-//! A command that finds its slot [`Held`](crate::store::Access::Held) under the lane lock returns to its
+//! A command that finds its slot [`Paused`](crate::store::Access::Paused) under the lane lock returns to its
 //! connection, which waits here and then runs the command again. After the time limit, commands fail instead
 //! of waiting, but the pause lasts until its reason ends. One pause can cover the whole node, and any number
 //! can cover specific slots.
@@ -21,15 +21,16 @@ use tokio::sync::watch;
 /// The event that ends a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PauseUntil {
-    /// This planned failover has ended, and clients can be redirected. The end of an earlier attempt does not
-    /// end the pause.
+    /// The planned failover with this attempt id has ended, and clients can be redirected. The end of an
+    /// earlier attempt does not end the pause.
     HandedOver(AttemptId),
     /// A newly promoted primary gets its first lease. Without the pause, redirected clients would get
     /// CLUSTERDOWN while the heartbeat is in flight.
     FirstLease,
     /// This migration has ended.
     Migrated(MigrationId),
-    /// The gathering of a slot's keys with this number has ended (`engine/gathering.rs`).
+    /// An external tool, such as `redis-cli --cluster fix`, has finished gathering a slot's keys on this
+    /// node. The number identifies that operation (`engine/gathering.rs`).
     Gathered(u64),
 }
 
@@ -37,7 +38,7 @@ pub enum PauseUntil {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ActivePause {
     since: BootInstant,
-    /// Commands wait no later than this.
+    /// The time after which commands fail instead of waiting for the pause to end.
     limit: BootInstant,
     until: PauseUntil,
 }
@@ -137,7 +138,8 @@ impl SlotPauses {
         all.fold(PauseAction::NotPaused, |patience, on| patience.and(on.action(now)))
     }
 
-    /// Returns whether `slot` is paused because its keys are being gathered.
+    /// Returns whether `slot` is paused because an external tool, such as `redis-cli --cluster fix`, is
+    /// gathering its keys on this node.
     #[must_use]
     pub fn gathers(&self, slot: Slot) -> bool {
         let on = self.active.borrow();

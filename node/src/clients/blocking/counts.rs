@@ -23,7 +23,7 @@ pub struct Counts {
 }
 
 impl Blocking {
-    /// Counts the blocked clients and their keys. Takes no lane.
+    /// Counts the blocked clients and their keys. Locks no lane.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let waiters: Vec<_> = self.waiting.lock().values().cloned().collect();

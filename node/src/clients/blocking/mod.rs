@@ -36,8 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// Tries to serve a waiter from a key of the wanted type, and writes the reply. Returns `false` if the key
-/// has too little to serve it.
+/// Tries to serve a blocked client from a key of the wanted type, and writes the reply. Returns `false` if
+/// the key has too few elements to serve it.
 pub type ServeFn = Box<dyn Fn(&mut Data<'_>, &mut Reply, Key<'_>) -> Result<bool, Error> + Send + Sync>;
 
 /// What a client waits for.
@@ -68,11 +68,12 @@ pub struct Waiter {
     wanted: Wanted,
     terms: EndConditions,
     reply_slot: Mutex<ReplySlot>,
-    /// Asks a stream reader to check its keys again.
+    /// Notified to make a client that is blocked in XREAD or XREADGROUP check its keys again.
     nudged: Notify,
 }
 
-/// The exclusive right to answer a waiter.
+/// Holds the channel for a blocked client's answer. Taking the channel out gives a task the exclusive right
+/// to answer.
 struct ReplySlot {
     /// The channel to the client. A task takes it out while it tries to serve the waiter.
     sender: Option<oneshot::Sender<Answer>>,
@@ -109,8 +110,8 @@ impl Waiter {
         self.reply_slot.lock().sender.take()
     }
 
-    /// Puts back the sender after a failed attempt, and returns `true`. If the wait was dismissed meanwhile,
-    /// sends that result instead and returns `false`.
+    /// Puts back the sender after the client could not be served, and returns `true`. If `dismiss` ended the
+    /// wait meanwhile, sends that timeout or error instead and returns `false`.
     fn give_back(&self, sender: oneshot::Sender<Answer>) -> bool {
         let mut right = self.reply_slot.lock();
         match right.end.take() {
@@ -125,8 +126,9 @@ impl Waiter {
         }
     }
 
-    /// Ends the wait as a timeout (`Ok`) or with an error. If another task has the sender, leaves the result
-    /// for `give_back`. Returns whether this call answered the client.
+    /// Ends the wait as a timeout (`Ok`) or with an error. If another task has taken the sender to serve the
+    /// client, stores the result, which `give_back` sends if serving fails. Returns whether this call
+    /// answered the client.
     fn dismiss(&self, end: Result<(), Error>) -> bool {
         let mut right = self.reply_slot.lock();
         match right.sender.take() {
@@ -189,7 +191,7 @@ impl Blocking {
     }
 }
 
-/// Why `release_all` ends waits.
+/// Why `release_all` unblocks clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleaseReason {
     /// The role of this node has changed: all waits end.
@@ -205,8 +207,8 @@ pub fn role_changed() -> Error {
     Error::Custom(text.into())
 }
 
-/// Ends the waits that this node can no longer serve. May block briefly on a lane, so do not call this on an
-/// I/O worker.
+/// Unblocks, with an error, the blocked clients that this node can no longer serve. May block briefly on a
+/// lane, so do not call this on a worker thread.
 pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
     let waiting: Vec<_> = blocking.waiting.lock().values().cloned().collect();
     for waiter in waiting {
@@ -226,8 +228,8 @@ pub fn release_all(core: &Engine, blocking: &Blocking, why: ReleaseReason) {
 /// node.
 fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Error> {
     let access = core.lanes.lock(core.lanes.of(slot)).slot(slot).access();
-    // A slot that is paused for a hand-over still belongs to this node, and may stay here. An open slot still
-    // serves its waiters.
+    // The client keeps waiting if the slot is served here, even as an open slot, or is paused: a paused slot
+    // still belongs to this node, and may stay here.
     if access.is_served() || access == Access::Paused {
         return None;
     }
@@ -321,8 +323,8 @@ async fn until_served(
         Some(timeout) => match tokio::time::timeout(timeout, &mut receiver).await {
             Ok(served) => served,
             Err(_) => {
-                // If another task is serving the waiter right now, its result is the answer. If that attempt
-                // fails, the timeout is.
+                // If another task is serving the client right now, the answer is that task's result, or the
+                // timeout if it finds nothing to serve.
                 place.waiter.dismiss(Ok(()));
                 receiver.await
             }
@@ -332,8 +334,8 @@ async fn until_served(
     served.unwrap_or_else(|_| ended(Ok(())))
 }
 
-/// Serves the waiters of the keys that the last command made ready, while its lanes are still locked. Then
-/// releases the lanes and sends the answers.
+/// Serves the clients that are blocked on keys to which the last command added elements, while its lanes are
+/// still locked. Then unlocks the lanes and sends the answers.
 #[cold]
 pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
     let (mut served, mut elsewhere) = (Vec::new(), Vec::new());
@@ -359,8 +361,8 @@ pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
 /// An answer to send once the lanes are released.
 type PendingAnswer = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>);
 
-/// Serves the waiters of one key. If the next waiter needs a destination slot whose lane is not locked, stops
-/// and returns that slot.
+/// Serves the clients that are blocked on one key. If the next one writes to a destination key (as in BLMOVE)
+/// whose lane is not locked, stops and returns the destination's slot.
 fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) -> Option<Slot> {
     let key = ready.key();
     loop {

@@ -30,11 +30,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The parameters of a blocking stream read.
 #[allow(missing_debug_implementations)]
 pub struct Reader {
-    /// How to serve the reader. The attempt must handle a key of any type, and a missing key.
+    /// How to serve the blocked client. `wanted.attempt` must handle a key of any type, and a missing key.
     pub wanted: Wanted,
     /// Whether serving the reader changes the stream.
     pub writes: bool,
-    /// If set, the reader checks its keys at this interval even without a nudge.
+    /// If set, the reader checks its keys at this interval, even if it is not notified of a change.
     pub every: Option<Duration>,
     /// Returns whether writes are paused at the given time.
     pub is_paused: Box<dyn Fn(BootInstant) -> bool + Send + Sync>,
@@ -64,7 +64,7 @@ pub fn wait<'k>(
     })
 }
 
-/// Offers a stream to all its readers, in arrival order.
+/// Tries to serve each client that is blocked reading the stream `ready`, in arrival order.
 pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) {
     let key = ready.key();
     let readers = data.lane(key.slot).waiting.all(ready.db, key.bytes).filter(|it| it.kind() == Kind::Stream);
@@ -77,7 +77,8 @@ pub(super) fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<Pen
 /// Tries to serve a reader from one key.
 fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<PendingAnswer> {
     let Some(sender) = waiter.claim() else {
-        // Another task may be trying a different key and fail, so make the reader check again.
+        // Another task has the right to answer this reader. It may be trying a different key and find
+        // nothing, so make the reader check its keys again.
         waiting::Waiter::nudge(waiter);
         return None;
     };
@@ -94,7 +95,8 @@ fn offer(data: &mut Data<'_>, waiter: &Waiter, key: Key<'_>) -> Option<PendingAn
     Some((sender, reply))
 }
 
-/// Checks a reader's keys when it is nudged.
+/// Checks the keys of a client that is blocked in XREAD or XREADGROUP, when notified of a change or at an
+/// interval.
 struct KeyPoller {
     engine: Arc<Engine>,
     waiter: Arc<Waiter>,
@@ -120,8 +122,9 @@ impl KeyPoller {
         }
     }
 
-    /// Checks one key, under the same conditions as a command (rule `check-under-lane-lock`). Returns `None`
-    /// if they do not hold at present.
+    /// Tries to serve the reader from one key, after the checks of slot and lease that a command makes under
+    /// the lane lock (rule `check-under-lane-lock`). Returns `None` if that is not possible now and should be
+    /// retried.
     fn poll_key(&self, key: Key<'_>) -> Option<()> {
         let (engine, lanes) = (&*self.engine, &*self.engine.lanes);
         waiting::Waiter::is_waiting(&*self.waiter).then_some(())?;
@@ -160,9 +163,9 @@ impl KeyPoller {
         Some(())
     }
 
-    /// Returns the error that a new command would get, given that `missing` is absent from a slot that
-    /// migrates key by key. The stream may be on the target, so its absence does not mean that the group is
-    /// gone.
+    /// Returns the redirection or other error that a new command would get, given that the key `missing` is
+    /// absent from a MIGRATING slot. The stream may have moved to the target, so its absence here does not
+    /// mean that its consumer group is gone.
     ///
     /// Returns `None` for an XREAD that can go on waiting for its other streams.
     fn redirection(&self, data: &mut Data<'_>, missing: Key<'_>) -> Option<Error> {

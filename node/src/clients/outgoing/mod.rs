@@ -33,7 +33,8 @@ const LINE_MAX: u64 = 4096;
 const INFO_MAX: usize = 64 * 1024;
 /// An INFO field that only a Capstan node with a WAL reports. Such a node fsyncs at once for WAITAOF.
 const WAL_INFO_FIELD: &[u8] = b"\ncapstan_synced_offset:";
-/// The bytes written in one step, to which the timeout applies.
+/// Data is written to the target in chunks of this many bytes. MIGRATE's timeout applies to each chunk
+/// separately.
 const STEP_BYTES: usize = 64 * 1024;
 
 /// The target of a MIGRATE, with its database and credentials. Never print it, because it holds a password.
@@ -138,7 +139,8 @@ impl Target {
                 return Err(refusal);
             }
         }
-        // The target has replied, so if it is this node, the connection is in the client list by now.
+        // Refuse a MIGRATE to this node itself. The target has replied, so if it is this node, the connection
+        // is in the client list by now.
         if ends.is_some_and(|ends| is_self_connection(clients, ends)) {
             return Err(step(Step::Reading).into());
         }
@@ -155,7 +157,7 @@ impl Target {
     }
 
     /// Makes the target fsync everything that was sent, if it is a Capstan node with a WAL. Other targets are
-    /// skipped, because Redis would wait for its next periodic fsync.
+    /// skipped, because on Redis the WAITAOF would wait for the next periodic fsync.
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
         if memchr::memmem::find(&self.persistence().await?, WAL_INFO_FIELD).is_none() {
             return Ok(());

@@ -20,7 +20,8 @@ impl Default for Resolver {
 }
 
 impl Resolver {
-    /// Resolves `host`. A numeric address needs no lookup, and so no permit.
+    /// Resolves `host`. A numeric address is returned at once; a name waits its turn among the limited number
+    /// of concurrent lookups.
     pub(super) async fn addresses(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);

@@ -68,7 +68,7 @@ fn find_validator(args: Args<'_>) -> Option<(&'static str, Validator)> {
 }
 
 impl ChangeRequest<'_> {
-    /// Builds the admin command that applies `ask` to this node.
+    /// Builds the request to the meta group that makes the change `ask` for this node.
     pub(super) fn for_this_node(&self, ask: Ask) -> MetaRequest {
         MetaRequest::Ask { node: self.view.me(), ask }
     }
@@ -110,9 +110,9 @@ fn is_registering(core: &NodeCore) -> bool {
     view.source() == ViewSource::Saved && view.shard().is_none()
 }
 
-/// Waits up to `REGISTRATION_TIMEOUT` for the node to register, then runs the subcommand. Failing at once
-/// would leave slots without an owner, because `redis-cli --cluster create` ignores the error of an early
-/// ADDSLOTS.
+/// Waits up to `REGISTRATION_TIMEOUT` for the node to register with the meta group, then runs the subcommand.
+/// Failing at once would leave slots without an owner, because `redis-cli --cluster create` ignores the error
+/// of an early ADDSLOTS.
 async fn once_registered(
     core: Arc<NodeCore>,
     (name, judge): (&str, Validator),
@@ -152,7 +152,7 @@ async fn propose_all(admin: &Proposer, name: &str, verbs: Vec<MetaRequest>) -> R
     Ok(done)
 }
 
-/// Starts a `Gathering`, which pauses the slot, if the subcommand suggests that `redis-cli --cluster fix` is
+/// Pauses a slot, by starting a `Gathering`, if the subcommand suggests that `redis-cli --cluster fix` is
 /// about to move that slot's keys to one node. Called before a subcommand runs, or before a transaction that
 /// starts with it.
 pub(crate) fn may_gather(ctx: &mut Ctx<'_>, args: Args<'_>) {
@@ -248,8 +248,8 @@ pub(super) mod tests {
     use capstan_proto::env::Env;
     use capstan_proto::topology::Topology;
 
-    /// Validates `line` on an empty node. Returns the admin commands to propose, or as `Err` the immediate
-    /// reply (an error or a `+` status).
+    /// Validates `CLUSTER <line>` on an empty node whose id is built from `byte`. Returns the admin commands
+    /// to propose, or as `Err` the immediate reply (an error or a `+` status).
     pub(in crate::commands::cluster) fn validated(
         byte: u8,
         topology: &Topology,

@@ -12,8 +12,8 @@ use crate::view::View;
 use capstan_proto::ids::ShardId;
 use std::time::Duration;
 
-/// Maximum time to delay a planned failover while this replica is still writing its copy to disk. The request
-/// would be refused during that time.
+/// The longest that CLUSTER FAILOVER delays its request while this replica is still writing its first
+/// checkpoint. A planned failover would be refused during that time.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

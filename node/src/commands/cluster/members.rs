@@ -14,8 +14,8 @@ use capstan_proto::topology::{ShardRow, Topology};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// `CLUSTER MEET ip port [cluster-bus-port]`. Does not connect to the other node, because both nodes are
-/// registered with the meta group.
+/// `CLUSTER MEET ip port [cluster-bus-port]`. Does not connect to the other node: both nodes are already
+/// registered with the meta group, which makes the change.
 pub(super) fn meet(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
     let args = request.args;
     let shown = |i: usize| String::from_utf8_lossy(&args.at(i)[..args.at(i).len().min(128)]).into_owned();
@@ -48,8 +48,8 @@ pub(super) fn replicate(request: &ChangeRequest<'_>) -> Result<ChangeAction, Err
     Ok(ChangeAction::Propose(vec![MetaRequest::Replicate { node: view.me(), shard: shard.id }]))
 }
 
-/// Returns whether this node has keys that are not a copy of a primary's. A replica that was just forgotten
-/// is about to drop its copy, so those keys do not count.
+/// Returns whether this node has keys that are not a copy of a primary's. A replica that CLUSTER FORGET has
+/// just removed from its shard is about to drop its copy, so those keys do not count.
 fn has_own_keys(request: &ChangeRequest<'_>) -> bool {
     let is_copy = match request.view.shard() {
         Some(shard) => shard.primary != request.view.me(),

@@ -113,8 +113,8 @@ fn count_failure_reports(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `CLUSTER SAVECONFIG` has nothing to do: whatever the node needs at its next start is on disk before a
-/// version of the cluster state takes effect.
+/// `CLUSTER SAVECONFIG`. There is nothing to save: before the node acts on a version of the cluster state, it
+/// writes to disk what it needs from that version at its next start.
 fn ok(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.ok();
     Ok(())

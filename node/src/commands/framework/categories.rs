@@ -9,43 +9,28 @@ bitflags::bitflags! {
     pub struct Categories: u32 {
         /// Commands that work on keys of any type.
         const KEYSPACE = 1;
-        /// `@read`
         const READ = 1 << 1;
-        /// `@write`
         const WRITE = 1 << 2;
         const SET = 1 << 3;
         const SORTED_SET = 1 << 4;
         const LIST = 1 << 5;
-        /// `@hash`
         const HASH = 1 << 6;
-        /// `@string`
         const STRING = 1 << 7;
-        /// `@bitmap`
         const BITMAP = 1 << 8;
-        /// `@hyperloglog`
         const HYPERLOGLOG = 1 << 9;
-        /// `@geo`
         const GEO = 1 << 10;
-        /// `@stream`
         const STREAM = 1 << 11;
-        /// `@pubsub`
         const PUBSUB = 1 << 12;
         const ADMIN = 1 << 13;
-        /// `@fast`
         const FAST = 1 << 14;
-        /// `@slow`
         const SLOW = 1 << 15;
-        /// `@blocking`
         const BLOCKING = 1 << 16;
         /// Commands that can disrupt other clients or expose sensitive information.
         const DANGEROUS = 1 << 17;
         /// Commands that affect the connection, or that client libraries need.
         const CONNECTION = 1 << 18;
-        /// `@transaction`
         const TRANSACTION = 1 << 19;
-        /// `@scripting`
         const SCRIPTING = 1 << 20;
-        /// `@array`
         const ARRAY = 1 << 21;
     }
 }
@@ -99,8 +84,8 @@ impl Categories {
         by_flags.into_iter().filter(|(is, _)| *is).fold(own | speed, |all, (_, more)| all | more)
     }
 
-    /// Returns the categories implied by the command's group. A container that cannot run without a
-    /// subcommand has none.
+    /// Returns the categories implied by the command's group. A command that cannot run without a subcommand,
+    /// such as CLIENT, has none.
     fn of_group(spec: &Spec) -> Self {
         if !spec.subcommands.is_empty() && !spec.runs_alone(1) {
             return Self::empty();

@@ -20,10 +20,11 @@ pub struct Ctx<'a> {
     pub session: &'a mut Session,
     /// The reply.
     pub out: &'a mut Reply,
-    /// The keyspace. The lanes of the command's keys are already locked; other lanes are visited one at a
-    /// time.
+    /// The keyspace. The lanes of the command's keys are already locked; a command without keys locks lanes
+    /// one at a time.
     pub data: Data<'a>,
-    /// The wall clock, the same for a whole batch (and so for a whole transaction).
+    /// The wall-clock time. It is the same for all commands that a connection runs together, and so for a
+    /// whole transaction.
     pub now: UnixMs,
     /// Where the command comes from: directly from the connection, a transaction or a script.
     pub within: Within,
@@ -37,12 +38,13 @@ impl<'a> Ctx<'a> {
         DataCtx { out, data, now: *now, within: *within, core, table, session }
     }
 
-    /// Changes the protocol version for all further output. Switching to RESP2 also ends maintenance
-    /// notifications, which it does not support.
+    /// Changes the protocol version for all further output. Switching to RESP2 also turns off the client's
+    /// maintenance notifications, which need RESP3.
     pub fn set_resp(&mut self, resp: Resp) {
         if let Some(client) = self.session.client.as_ref().filter(|_| resp != self.session.resp) {
             let earlier = client.set_push_resp(resp);
-            // Pushes in the old version cannot be inserted into the reply of EXEC.
+            // Send the pushes that are still encoded in the old version first. Inside EXEC they are dropped,
+            // because they cannot be inserted into its reply.
             if self.within == Within::Connection {
                 self.out.raw(&earlier);
             }

@@ -43,7 +43,7 @@ pub(crate) struct StreamWait {
     pub(crate) writes: bool,
     /// How often to try again even if no entry was added.
     pub(crate) poll_interval: Option<Duration>,
-    /// `None` waits for ever.
+    /// The maximum time to wait, or `None` for no limit.
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -59,7 +59,7 @@ impl<'a> DataCtx<'_, 'a> {
         &*self.core.engine.env.random
     }
 
-    /// See [`value_bytes_max`].
+    /// Returns the length of the longest string that a command may create; see [`value_bytes_max`].
     pub(crate) fn value_bytes_max(&self) -> u64 {
         value_bytes_max(self.core)
     }
@@ -93,7 +93,8 @@ impl<'a> DataCtx<'_, 'a> {
         self.session.later = Some(blocking::wait(node, client, self.data, keys, wanted, timeout));
     }
 
-    /// Blocks the client until one of the command's streams can serve it. The caller checks that it may wait.
+    /// Blocks the client until one of the command's streams can serve it. The caller must have checked that
+    /// the command may block, which it may not inside a transaction.
     pub(crate) fn block_on_streams(&mut self, args: Args<'_>, wait: StreamWait) {
         let attempt = permit::guarded(self, args, wait.attempt);
         let core = self.core.me.clone();

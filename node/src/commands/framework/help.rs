@@ -4,7 +4,7 @@
 use super::table::{Arg, ArgKind, Spec};
 use super::{Args, DataCtx, Outcome};
 
-/// Implements HELP for every container command.
+/// Implements HELP for every command that has subcommands.
 pub(crate) fn show(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let container = ctx.table.command(args.at(0)).map_or(&Spec::DEFAULT, |command| command.spec);
     ctx.out.array(1 + 2 * container.subcommands.len());
@@ -23,7 +23,7 @@ fn usage(row: &Spec) -> String {
     [row.name.to_uppercase()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the usage syntax of an argument: `<name>`, `CONNECTION_COMMAND`, `(ONE|OTHER)` or `[optional]`.
+/// Returns the usage syntax of an argument: `<name>`, `TOKEN`, `(ONE|OTHER)` or `[optional]`.
 fn syntax(arg: &Arg) -> String {
     let parts = |between: &str| arg.args.iter().map(syntax).collect::<Vec<_>>().join(between);
     let value = match arg.kind {

@@ -116,7 +116,7 @@ pub enum KeyPositions {
     Searched(fn(Args<'_>) -> Option<u32>),
     /// The positions of the keys, if there are any, depend on other arguments.
     Chosen {
-        /// The approximation that COMMAND INFO reports.
+        /// The approximate positions that COMMAND INFO reports, since it has no command line to examine.
         advertised: Advertised,
         /// Returns the actual positions of the keys.
         find: fn(Args<'_>) -> Range<usize>,
@@ -134,8 +134,8 @@ pub enum Advertised {
     After(&'static str, u16),
     /// The argument at the given position.
     At(u16),
-    /// All arguments after the given keyword, which is searched for from the end. The match may be a value
-    /// rather than the keyword, so a client may find too many keys.
+    /// All arguments after the given keyword, which is searched for from the end. The search may hit another
+    /// argument that is spelled like the keyword, so a client may get the wrong keys.
     AllAfter(&'static str),
     /// The first half of the arguments after the given keyword, which is searched for from the given
     /// position.
@@ -146,9 +146,9 @@ pub enum Advertised {
 #[derive(Debug, Clone, Copy)]
 pub struct KeySpec {
     pub place: KeyPositions,
-    /// The broadest use that the command can make of these keys.
+    /// The broadest way in which the command can use these keys, whatever its options.
     pub usage: KeyUse,
-    /// Computes the use for a specific command line, if it depends on the options.
+    /// Computes how one command line uses the keys, if that depends on its options.
     pub exact: Option<fn(Args<'_>) -> KeyUse>,
 }
 

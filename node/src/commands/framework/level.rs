@@ -13,8 +13,8 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
 impl DataCtx<'_, '_> {
-    /// Returns whether the command is being replayed from an append-only file. An import runs with the
-    /// keyspace clock at 0.
+    /// Returns whether the command is being replayed from an imported append-only file. An import is
+    /// recognized by its clock, which it sets to 0.
     pub(crate) fn is_import(&self) -> bool {
         self.data.now() == UnixMs(0)
     }
@@ -30,9 +30,9 @@ impl DataCtx<'_, '_> {
         Err(self.level_too_low(level, needed, what))
     }
 
-    /// Builds the error for `require_level`. A new cluster raises its level within seconds, so the code is
-    /// TRYAGAIN, which cluster clients retry. A script or a transaction gets ERR instead, because it may
-    /// already have written and must not be retried.
+    /// Builds the error for `require_level`. A new cluster raises its feature level within seconds, so there
+    /// the code is TRYAGAIN, which cluster clients retry. The code is ERR if an upgrade is unfinished, and in
+    /// a script or a transaction, which may already have written and must not be retried.
     #[cold]
     fn level_too_low(&self, level: Level, needed: Level, what: &str) -> Error {
         let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
@@ -47,8 +47,8 @@ impl DataCtx<'_, '_> {
     }
 }
 
-/// Refuses a file from another server if it contained a value that needs a higher feature level than the
-/// cluster has. Blocking.
+/// Fails if the keys imported from another server's file include a value that needs a higher feature level
+/// than the cluster has. Blocking.
 ///
 /// A node that is in no shard is not checked, because its keys can join a cluster only at level 6 or higher.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), ImportError> {

@@ -1,7 +1,7 @@
-//! Determines a connection's user: when it connects, when it logs in, and when the users change.
+//! Determines a connection's ACL user: when it connects, when it logs in, and when the ACL users change.
 //!
-//! A login that was checked against users which the meta leader had not confirmed is checked again after the
-//! confirmation.
+//! A client may log in while the meta leader has not confirmed that this node's ACL users are current. Such a
+//! login is checked again after the confirmation.
 
 use super::session::Session;
 use super::{Args, Ctx, permit};
@@ -19,20 +19,23 @@ use capstan_proto::users::{DEFAULT_USER, Stage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A value that matches no generation, and so forces a refresh before the next chunk of commands.
+/// A value for `Login::seen` that matches no generation of the ACL user table. It forces the connection to
+/// look up its user again before its next commands.
 const UNSEEN: u64 = u64::MAX;
 
-/// A connection's cached user. The default value is right for a node whose users have never changed.
+/// A connection's cached ACL user. The default value is right for a node whose ACL users have never changed.
 #[derive(Debug, Default)]
 pub struct Login {
-    /// Whether commands need an ACL check, because the user is restricted or the users cannot be trusted.
+    /// Whether commands need an ACL check, because the user is restricted or because this node's copy of the
+    /// ACL users may be outdated.
     pub is_checked: bool,
     /// The user, or `None` for the unrestricted default user.
     pub(crate) user: Option<Arc<User>>,
     pub(crate) trust: Trust,
-    /// The generation of the user table from which `user` was taken.
+    /// The generation (change counter) of the ACL user table from which `user` was taken.
     pub(crate) seen: u64,
-    /// The credential of a login that must be checked again once the users are confirmed.
+    /// The credential of a login made while this node's ACL users may have been outdated. It is checked again
+    /// once the meta leader has confirmed them.
     unconfirmed: Option<Credential>,
 }
 
@@ -62,8 +65,8 @@ impl Login {
     }
 }
 
-/// Updates a connection's cached user. This runs after the commands were read, so it sees every change that
-/// had been acknowledged when they were sent.
+/// Updates a connection's cached ACL user if it may be outdated. This runs after commands were read from the
+/// socket, so they are subject to every ACL change that was acknowledged before they were sent.
 #[inline]
 pub(crate) fn refresh(core: &NodeCore, session: &mut Session, now: BootInstant) {
     if !core.acl.is_current(session.login.seen, now) {
@@ -137,12 +140,13 @@ fn switch_user(
     if let Some(client) = &session.client {
         client.rename(|names| {
             names.user.clone_from(&user.name);
-            // RESET does not extend the time for a login.
+            // Keep an existing `anonymous_since`, so that RESET does not extend the deadline for logging in.
             names.anonymous_since = (!session.authenticated).then(|| names.anonymous_since.unwrap_or(now));
         });
     }
-    // This must follow the update of the client's record, so that a concurrent deletion of the user either
-    // finds the record or is seen here.
+    // This must come after the user's name is stored in the `Client` above. If the user is deleted
+    // concurrently, either the deletion finds that name and closes the connection, or `renew` sees the
+    // deletion.
     renew(core, session, now);
 }
 
@@ -170,7 +174,7 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
         return Ok(true);
     }
     let error = match trust {
-        // The password may be newer than this node's users.
+        // The password may be correct, but too new for this node's copy of the ACL users.
         Trust::Lapsed | Trust::Unknown => permit::untrusted(trust),
         Trust::Confirmed | Trust::Assumed | Trust::CutOff => Error::WrongPass,
     };

@@ -15,10 +15,10 @@ pub struct Command {
 
 /// Maximum length of a command name, in bytes.
 pub(crate) const NAME_MAX: usize = 24;
-/// The size of the hash table. The 252 commands of Redis 8 fill at most a quarter of it.
+/// The size of the hash table of command names. The 252 commands of Redis 8 fill at most a quarter of it.
 const BUCKETS: usize = 1024;
 
-/// A folded name and the id of its row.
+/// A command's name, lower-cased and packed into three words, and the id of its row.
 type Named = ([u64; 3], usize);
 
 /// The rows of all commands, by name and by id.
@@ -26,7 +26,7 @@ type Named = ([u64; 3], usize);
 pub struct CommandTable {
     buckets: Box<[Option<Named>]>,
     commands: Vec<Command>,
-    /// The folded names and ids of each command's subcommands, indexed by the command's id.
+    /// The lower-cased, packed names and the ids of each command's subcommands, indexed by the command's id.
     subcommands: Vec<Vec<Named>>,
 }
 

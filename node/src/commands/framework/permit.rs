@@ -85,8 +85,9 @@ fn check_selector(selector: &Selector, Command { spec, id }: Command, args: Args
     refused.map_or(Ok(()), |at| Err(Denial { reason: Reason::Channel, at }))
 }
 
-/// The fast path of [`check`], for a command whose keys have been found. Returns `true` if the root selector
-/// allows the command and full access to its keys; `false` is inconclusive.
+/// The fast path of [`check`], for a command whose keys have been found. Returns `true` if the user's root
+/// selector allows the command and full access to its keys. After `false`, the caller must run the full
+/// check.
 #[inline]
 fn is_plainly_allowed(user: &User, command: Command, args: Args<'_>) -> bool {
     user.root.allows_row(command.id)
@@ -104,7 +105,8 @@ fn denied<'s>(session: &'s Session, command: Command, args: Args<'_>) -> Option<
     check(user, command, args).err().map(|denial| (user, denial))
 }
 
-/// Checks a command of a client that has not logged in, or whose login has `is_checked` set.
+/// Checks that a client may run a command. Called if the client has not logged in, or if its commands need an
+/// ACL check (`Login::is_checked`).
 #[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let login = &session.login;
@@ -114,7 +116,8 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: 
     if is_admitted { Ok(()) } else { admit_or_refuse(core, session, command, args) }
 }
 
-/// Checks every reason for a refusal, in Redis' order.
+/// Checks authentication, then that this node's ACL users are current, then the user's permissions. Errors
+/// take precedence in the same order as in Redis.
 #[inline(never)]
 fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let (flags, trust) = (command.spec.flags, session.login.trust);
@@ -138,8 +141,8 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
     }
 }
 
-/// Returns whether a command changes nothing outside its connection, and reveals no keys, arguments or
-/// passwords.
+/// Returns whether a command is safe to allow while the ACL users may be outdated: it changes nothing outside
+/// its connection, and reveals no keys, arguments or passwords.
 fn is_diagnostic(spec: &Spec) -> bool {
     matches!(
         (spec.container, spec.name),
@@ -170,7 +173,8 @@ fn noperm(text: &str) -> Error {
     Error::Custom(format!("NOPERM {text}").into())
 }
 
-/// Checks a command again at EXEC, because the rules may have changed since it was queued.
+/// Checks a queued command's permissions again at EXEC, because the ACL rules may have changed since it was
+/// queued.
 #[inline]
 pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
@@ -186,7 +190,7 @@ pub(crate) fn permit_queued(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> 
     )))
 }
 
-/// Checks a script's command against the rules that were in force when the script began.
+/// Checks a script's command against the ACL rules that were in force when the script began.
 #[inline]
 pub(crate) fn permit_scripted(ctx: &Ctx<'_>, command: Command, args: Args<'_>) -> Outcome {
     let Some((user, denial)) = denied(ctx.session, command, args) else { return Ok(()) };
@@ -200,8 +204,8 @@ pub(crate) fn may_run(session: &Session, command: Command, args: Args<'_>) -> bo
     user.is_none_or(|user| check(user, command, args).is_ok())
 }
 
-/// Returns whether one selector of the connection's user allows both the command in `args` and reading every
-/// key.
+/// Returns whether the connection's user may read any key with the command in `args`, as SORT's patterns
+/// require. A single ACL selector must allow both the command and reading all keys.
 pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     let login = &ctx.session.login;
     let Some(user) = login.user.as_deref().filter(|_| login.is_checked) else { return true };
@@ -211,8 +215,8 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     })
 }
 
-/// Wraps the `attempt` of a blocked command, so that the command is checked again if the users have changed
-/// while it waited.
+/// Wraps `attempt`, the closure that tries to serve a blocked command, so that it first checks the command's
+/// permissions again if the ACL users have changed during the wait.
 pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: ServeFn) -> ServeFn {
     let (core, client, args) = (ctx.core.me.clone(), ctx.session.client.clone(), args.to_owned());
     let (user, seen) = (ctx.session.login.user.clone(), ctx.session.login.seen);
@@ -249,8 +253,8 @@ fn permit_blocked(
     })
 }
 
-/// Checks the client's subscriptions again if the users have changed, because a concurrent change may have
-/// missed a new subscription.
+/// Checks the client's subscriptions again if the ACL users have changed since the command was admitted. An
+/// ACL change checks all subscriptions itself, but may have missed one that was being added.
 pub(crate) fn after_subscribing(ctx: &Ctx<'_>, client: &Client) {
     if ctx.core.acl.generation() != ctx.session.login.seen {
         let table = ctx.core.acl.table();
@@ -258,7 +262,7 @@ pub(crate) fn after_subscribing(ctx: &Ctx<'_>, client: &Client) {
     }
 }
 
-/// Returns the context of a client's command for ACL LOG.
+/// Returns the `context` field of ACL LOG for a client's command.
 pub(crate) fn context(session: &Session, within: Within) -> &'static str {
     if session.multi.is_some() || within == Within::Exec { "multi" } else { "toplevel" }
 }

@@ -7,7 +7,8 @@ use crate::config::{Kind, foreign, rows};
 /// people swap them with passwords.
 pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
     match (spec.container, spec.name) {
-        // A container command gets here only with a mistyped subcommand.
+        // A bare ACL or CONFIG matches here only if its subcommand is mistyped, so any argument may be a
+        // password.
         ("", "auth" | "acl" | "config") => (1..args.len()).collect(),
         ("config", "set") if args.len().is_multiple_of(2) => {
             (2..args.len()).step_by(2).flat_map(|at| at + public_words(args.at(at))..at + 2).collect()
@@ -15,7 +16,7 @@ pub(crate) fn positions(spec: &Spec, args: Args<'_>) -> Vec<usize> {
         ("config", "set") | ("acl", "setuser" | "getuser" | "deluser" | "dryrun") => {
             (2..args.len()).collect()
         }
-        // This also covers a malformed HELLO.
+        // Hide the two arguments after any AUTH, wherever it is, so that a malformed HELLO is covered too.
         ("", "hello") => {
             (2..args.len()).filter(|at| args.is(at - 1, "auth") || args.is(at - 2, "auth")).collect()
         }

@@ -46,10 +46,11 @@ pub struct Spec {
     pub deprecated: Option<(&'static str, &'static str)>,
     /// The rows of a container's subcommands.
     pub subcommands: &'static [Spec],
-    /// Estimates the work for one key, if that depends on the value. A call with much work runs like a
-    /// [`Flags::LONG`] command.
+    /// Estimates how much work the command does on one key, if that depends on the key's value. A call with a
+    /// high estimate is treated like a [`Flags::LONG`] command.
     pub work: Option<Work>,
-    /// Finds its passwords, if that takes the command's own parser. `secrets.rs` knows the other cases.
+    /// Finds the arguments that are passwords, for a command whose options must be parsed to find them.
+    /// `secrets.rs` handles the other commands.
     pub secrets: Option<FindSecrets>,
     /// The handler.
     pub run: Handler,
@@ -58,9 +59,10 @@ pub struct Spec {
 /// The function of a command. The variant decides how much of the node the function can reach.
 #[derive(Debug, Clone, Copy)]
 pub enum Handler {
-    /// Gets the keyspace and the reply. Every data-type command is of this kind.
+    /// A handler that can use the keyspace and write the reply. The commands of the data types are of this
+    /// kind.
     Data(fn(&mut DataCtx<'_, '_>, Args<'_>) -> Outcome),
-    /// Gets the whole node and the session.
+    /// A handler that can use the whole node and the session.
     Node(fn(&mut Ctx<'_>, Args<'_>) -> Outcome),
 }
 
@@ -76,7 +78,7 @@ impl Handler {
 }
 
 impl Spec {
-    /// For `..Spec::DEFAULT` in rows.
+    /// The default field values, which rows of the command table include with `..Spec::DEFAULT`.
     pub const DEFAULT: Self = Self {
         name: "",
         container: "",
@@ -113,7 +115,8 @@ impl Spec {
 }
 
 impl Spec {
-    /// Returns whether this is a container called without a subcommand, and is valid that way, like COMMAND.
+    /// Returns whether a call with `argc` arguments has no subcommand, and this container command allows
+    /// that, as COMMAND does.
     #[must_use]
     pub const fn runs_alone(&self, argc: usize) -> bool {
         argc == 1 && self.arity == -1
@@ -165,13 +168,13 @@ bitflags::bitflags! {
         /// Allowed while a script is busy.
         const ALLOW_BUSY = 1 << 16;
         /// Runs immediately inside MULTI instead of being queued (EXEC, DISCARD, MULTI, WATCH, QUIT, RESET).
-        /// Internal.
+        /// Not reported to clients.
         const UNQUEUED = 1 << 24;
-        /// May take more than a millisecond, so it runs off the I/O workers. Internal.
+        /// May take more than a millisecond, so it runs outside the worker threads. Not reported to clients.
         const LONG = 1 << 25;
-        /// Accesses the whole node, so EXEC locks every lane for it. Internal.
+        /// Accesses the whole node, so EXEC locks every lane for it. Not reported to clients.
         const WHOLE_NODE = 1 << 26;
-        /// Marks EXEC itself, which locks the lanes of all queued commands. Internal.
+        /// Marks EXEC itself, which locks the lanes of all queued commands. Not reported to clients.
         const EXEC = 1 << 27;
         /// Runs a script, which may touch keys that it does not declare, and may write unless it is
         /// `READONLY`.

@@ -12,7 +12,7 @@ use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 
 impl Importer<'_> {
-    /// Deletes the fields whose deadlines have passed.
+    /// Deletes the expired hash fields in `slot`.
     pub(super) fn expire_fields(&mut self, slot: Slot, now: UnixMs) {
         let mut hashes = Vec::new();
         for entry in self.ctx.data.lane(slot).slot(slot).entries() {

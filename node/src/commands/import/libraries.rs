@@ -27,8 +27,8 @@ impl Importer<'_> {
         self.change_libraries(change, args.get(about).unwrap_or_default());
     }
 
-    /// Applies `change`. A failure is reported along with the unsupported keys, identified by the first line
-    /// of `about`.
+    /// Applies `change` to the imported function libraries. A failure is added to the report of unsupported
+    /// keys, with the first line of `about` in place of a key name.
     fn change_libraries(&mut self, change: Result<LibraryChange, Error>, about: &[u8]) {
         let libraries = &mut self.result.libraries;
         let changed = change.map_err(|error| error.to_string()).and_then(|change| {

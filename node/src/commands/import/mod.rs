@@ -46,11 +46,11 @@ const LISTED_KEYS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
 /// Commands that Redis logs although they change no key.
 const IGNORED_COMMANDS: [&str; 5] = ["SCRIPT", "PUBLISH", "SPUBLISH", "PING", "REPLCONF"];
-/// The suffix of a placeholder's description if the last command may have removed the key's last element, and
-/// thus the key.
+/// Appended to the description in a placeholder (the stand-in for a key of an unsupported type) if the last
+/// command on the key may have removed its last element, which would have deleted the key.
 const MAYBE_GONE: &str = ", unless it was emptied";
 
-/// Replays, in the selected database, a command that the normal handlers cannot run.
+/// A function that replays, in the selected database, a logged command that the normal handlers cannot run.
 type Replay = fn(&mut Importer<'_>, Args<'_>) -> Outcome;
 
 /// A way to avoid losing the keys that `--leave-out-unknown` would drop.
@@ -114,9 +114,10 @@ struct Importer<'a> {
     ctx: Ctx<'a>,
     /// The database that the file has selected, which may not exist on this node.
     db: i64,
-    /// A random prefix that distinguishes placeholders from real values.
+    /// A random prefix that distinguishes real values from placeholders, the strings that stand in for keys
+    /// of unsupported types.
     placeholder_prefix: [u8; 16],
-    /// Whether any placeholder has been marked [`MAYBE_GONE`].
+    /// Whether any placeholder for an unsupported key has been marked as possibly deleted ([`MAYBE_GONE`]).
     has_maybe_gone: bool,
     /// The slots of each Valkey slot import that has started but not finished, by job name.
     imports: BTreeMap<Vec<u8>, Vec<SlotRange>>,
@@ -188,7 +189,7 @@ impl Importer<'_> {
     }
 
     /// Returns whether a key has expired and is in a database that this node lacks. Such a key is dropped
-    /// silently; a later command that uses it gets it reported.
+    /// silently, and is reported as unsupported only if a later command in the file uses it.
     fn is_expired_in_missing_db(&self, db: u8, expires: Option<UnixMs>) -> bool {
         let core = self.ctx.core;
         usize::from(db) >= core.lanes().databases() && expires.is_some_and(|at| at < core.engine.wall_time())
@@ -236,7 +237,7 @@ impl Importer<'_> {
     }
 
     /// Returns the entry of a source key that a replayed command reads. Fails with WRONGTYPE if the key is a
-    /// placeholder.
+    /// placeholder for an unsupported type.
     fn source(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
         self.drop_if_emptied(key);
         if self.is_placeholder(key) {
@@ -245,8 +246,9 @@ impl Importer<'_> {
         Ok(self.ctx.data.peek(self.key(key)))
     }
 
-    /// Deletes `key` if it is a placeholder marked `MAYBE_GONE`. A command for another type has succeeded on
-    /// the key, so the original value must have been emptied.
+    /// Deletes `key` if it is a placeholder for an unsupported value that may have been emptied
+    /// (`MAYBE_GONE`). Called when the file has a command for another type on this key. That command
+    /// succeeded, so the old value was indeed gone.
     fn drop_if_emptied(&mut self, key: &[u8]) {
         if !self.has_maybe_gone {
             return;
@@ -351,8 +353,8 @@ impl Importer<'_> {
             .is_some_and(|entry| placeholder_text(entry, &self.placeholder_prefix).is_some())
     }
 
-    /// Removes the expired keys and the placeholders from `slot`, reports the placeholders as unsupported,
-    /// and counts the remaining keys.
+    /// Removes from `slot` the expired keys, and the placeholders that stand in for unsupported keys. Adds
+    /// the latter to the report, and counts the remaining keys.
     fn sweep(&mut self, slot: Slot, now: UnixMs) {
         let (lane, mut gone) = (self.ctx.data.lane(slot), Vec::new());
         for entry in lane.slot(slot).entries() {
@@ -379,7 +381,8 @@ fn placeholder_text<'e>(entry: &'e Entry, prefix: &[u8]) -> Option<&'e [u8]> {
 /// Returns the position of the first key and the replay function for a command that needs special handling,
 /// or `None` for any other command.
 fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
-    // Longer than any name below. It is on the stack because this runs for every command in a file.
+    // The buffer is longer than any name below. It is on the stack because this runs for every command in a
+    // file.
     let mut buffer = [0; 24];
     let name = buffer.get_mut(..args.at(0).len())?;
     name.copy_from_slice(args.at(0));
@@ -405,8 +408,9 @@ fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
     Some((args.get(at)?, what))
 }
 
-/// Returns whether a command must run at the real time instead of at 0, because it gives a relative TTL.
-/// Older servers log such commands, and count the TTL from the time that they load the file.
+/// Returns whether a replayed command needs the real time, rather than the import's clock of 0, because it
+/// gives a relative TTL or is a stream command. Older servers log relative TTLs, and count them from the time
+/// that they load the file.
 fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     let has = |from, word| (from..args.len()).any(|at| args.is(at, word));
     match spec.name {
@@ -419,7 +423,7 @@ fn counts_from_now(spec: &Spec, args: Args<'_>) -> bool {
     }
 }
 
-/// Loads the node's data from one file, or from the files of a manifest. Blocking.
+/// Imports the node's data from `source`: a single file, or the files that an AOF manifest lists. Blocking.
 pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
     let (from, began) = (source.path(), core.now());
     core.disk.begin_loading(source.bytes()?);

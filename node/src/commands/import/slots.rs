@@ -1,4 +1,5 @@
-//! Replays the commands that an atomic slot migration logs in the files of its source and its target.
+//! Replays the commands that an atomic slot migration of Redis or Valkey logs in the append-only files of its
+//! source and its target.
 
 use super::Importer;
 use crate::commands::{Args, Outcome};
@@ -24,8 +25,8 @@ impl Importer<'_> {
         }
     }
 
-    /// Tracks the start and the end of a slot import, which Valkey logs. If an import fails, Valkey also logs
-    /// the deletion of its keys.
+    /// Tracks the start and the end of a slot import, which Valkey logs. A failed import needs no special
+    /// handling, because Valkey also logs the deletion of its keys.
     fn follow_import(&mut self, args: Args<'_>) {
         let after = |word| (3..args.len()).find(|at| args.is(*at, word)).map(|at| at + 1);
         let Some(name) = after("NAME").map(|at| args.at(at)) else { return };

@@ -14,7 +14,7 @@ use crate::store::{Entry, SHORT_MAX};
 /// A collection with more elements than this is reported as unpacked regardless of the thresholds, which
 /// bounds the time spent inspecting it.
 const INSPECTED_ELEMENTS_MAX: usize = 8192;
-/// The overhead of a listpack in bytes: its header, and (next constant) each element.
+/// The size in bytes of a listpack's header. `LISTPACK_ELEMENT` is the overhead of each element.
 const LISTPACK_HEAD: usize = 7;
 const LISTPACK_ELEMENT: usize = 2;
 /// The default of `list-max-listpack-size`, which means 8 KiB.
@@ -105,8 +105,9 @@ impl Bounds {
         Self { elements: bound(elements).min(INSPECTED_ELEMENTS_MAX), text: bound(text) }
     }
 
-    /// Returns whether Redis would keep `len` elements with the lengths `texts` packed. `outgrew` is true if
-    /// the collection has ever exceeded Capstan's own packed form.
+    /// Returns whether Redis would use its packed encoding for a collection of `len` elements, whose lengths
+    /// are `texts`. `outgrew` is true if the collection has ever been too large for Capstan's own packed
+    /// form.
     fn admit(&self, len: usize, outgrew: bool, texts: impl Iterator<Item = usize>) -> bool {
         if len > self.elements {
             return false;

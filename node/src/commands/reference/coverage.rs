@@ -6,8 +6,8 @@ use crate::commands::table;
 
 const LIST: &str = include_str!("missing.txt");
 
-/// Parses each line of `missing.txt` into the command names, whether they are refused rather than unknown,
-/// and the reason.
+/// Parses each line of `missing.txt` into the command names, whether they get a specific error rather than
+/// "unknown command", and the reason.
 fn lines() -> impl Iterator<Item = (Vec<&'static str>, bool, &'static str)> {
     LIST.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let (names, rest) = line.split_once(" | ")?;

@@ -75,7 +75,8 @@ async fn acknowledged(
 ) -> Result<usize, Error> {
     let count = |log: &Log| {
         let count = log.count_acked(batch);
-        // The epoch is checked after counting, so every counted replica has followed this epoch.
+        // Check the epoch after counting. If it is unchanged, all counted acknowledgements refer to this
+        // epoch's log.
         if log.primary_epoch() == epoch { Ok(count) } else { Err(role_changed()) }
     };
     let enough = log.until_acked(batch, |log| match count(log) {
@@ -88,8 +89,8 @@ async fn acknowledged(
     }
 }
 
-/// Returns the batch with this connection's last write. Returns `None` if that write was lost with an earlier
-/// epoch, so that no replica will ever have it.
+/// Returns the number of the batch with this connection's last write. Returns `None` if that write was made
+/// in an earlier epoch and lost in a failover, so that no replica will ever have it.
 fn last_written(ctx: &Ctx<'_>) -> Option<u64> {
     let written = ctx.session.written;
     match logged() {
@@ -130,8 +131,8 @@ fn wait(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: the nodes that it waits for fsync at once, regardless of their
-/// fsync policy.
+/// `WAITAOF numlocal numreplicas timeout`. The nodes that the command waits for are asked to fsync now,
+/// regardless of their fsync policy.
 fn waitaof(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let local = args.int(1)?;
     if !(0..=1).contains(&local) {

@@ -2,7 +2,7 @@
 //!
 //! A change to a cluster-wide setting is proposed to the meta group. The reply is deferred until the commit,
 //! and no lane is locked in the meantime. On a standalone node such settings are local. REWRITE may block on
-//! disk I/O, so it runs off the I/O workers.
+//! disk I/O, so it runs outside the worker threads.
 
 use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::help;
@@ -131,8 +131,8 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// failure nothing is changed.
 fn apply(ctx: &Ctx<'_>, changes: Vec<Change>) -> Outcome {
     let name = changes.iter().map(|change| change.key.row().name).find(|name| name.starts_with("tls-"));
-    // Serialize TLS changes. Two concurrent ones would each load without the other's settings, and the port
-    // would then disagree with CONFIG GET.
+    // Allow one TLS change at a time. Two concurrent changes would each load the certificates without the
+    // other's settings, and the TLS configuration in use would then disagree with CONFIG GET.
     let _alone = name.map(|_| ctx.core.changing_tls.lock());
     if let (Some(name), Some(tls)) = (name, ctx.core.engine.env.net.tls())
         && let Some(settings) = ctx.core.config().tls_settings(&changes)

@@ -100,8 +100,8 @@ fn show_info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `LOLWUT [VERSION version]`: every version has the same drawing. Client libraries look for `Redis ver.` in
-/// the reply.
+/// `LOLWUT [VERSION version]`. The drawing is the same for every `version`. The reply contains `Redis ver.`,
+/// because client libraries look for that text.
 fn lolwut(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     const DRAWING: &str = r"       _____
 o=====[_____]=====o
@@ -183,7 +183,8 @@ fn shutdown(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     };
     let hurry = if now { ShutdownMode::Immediate } else { ShutdownMode::Graceful };
     if let Some(core) = ctx.core.me.upgrade().filter(|core| dump.saves(&core.disk) && !force) {
-        // The dump waits for the lanes of a script, which may become overdue meanwhile.
+        // Writing the dump must wait for lanes that a script holds. If the script runs past
+        // `busy-reply-threshold` meanwhile, give up and reply with BUSY.
         let answer = async move {
             tokio::select! {
                 biased;

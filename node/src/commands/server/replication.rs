@@ -101,8 +101,8 @@ fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if replicaof::is_allowed(ctx) { replicaof::run(ctx, args) } else { not_in_a_cluster(ctx, args) }
 }
 
-/// Returns the error of Redis in cluster mode, or an explanation if the node presents itself as a plain
-/// Redis.
+/// Refuses a replication command with the error that Redis gives in cluster mode. With `cluster-enabled no`,
+/// the error explains instead that only nodes of a cluster replicate.
 fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let name = String::from_utf8_lossy(args.at(0)).to_ascii_uppercase();
     if ctx.core.config().is_plain() {
@@ -119,8 +119,8 @@ fn no_stream(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ))
 }
 
-/// Accepts what `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and `rdb-only` need no
-/// action, because SYNC always sends a file of unknown length and no stream.
+/// `REPLCONF`: accepts the options that `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and
+/// `rdb-only` need no action, because SYNC always sends an EOF-delimited RDB file and no replication stream.
 fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.len() < 3 {
         return no_stream(ctx, args);

@@ -63,8 +63,8 @@ fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `SAVE`. A standalone node dumps all slots at one instant, because only there can one command change
-/// several slots.
+/// `SAVE`. A standalone node dumps all slots at one instant, because a command there can change several
+/// slots, and the dump must not contain only part of it. A cluster node dumps slot by slot.
 fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let moment = match ctx.core.engine.mode {
         Mode::Emulated => DumpConsistency::PointInTime,
@@ -77,8 +77,8 @@ fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Writes a dump and then shuts down. If the dump fails, the node keeps running. Writes that follow the dump
-/// are saved just before the exit.
+/// Writes a dump and then shuts down. If the dump fails, the node keeps running. If clients write after the
+/// dump, another one is written just before the exit.
 pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: ShutdownMode) -> Answer {
     let saved = async { SavePermit::acquire(&core.disk).await?.save(DumpConsistency::PerSlot).await }.await;
     if saved.is_ok() {

@@ -18,23 +18,26 @@
 
 use capstan_proto::slot::{SLOTS, Slot};
 
-/// The number of restarts after which a table is visited in one call.
+/// How often the scan of a hash table may restart because its entries have moved. At this count the table is
+/// visited in one call, so that the iteration ends.
 pub(crate) const RESTARTS_MAX: u8 = 3;
-/// Maximum number of steps in the table of a slot.
+/// Maximum number of steps into which the scan of a slot's hash table is divided. A step is one or more
+/// buckets, and a cursor points at a step.
 pub(crate) const SLOT_STEPS: usize = 27_000;
-/// Maximum number of steps in the table of a collection. A collection's cursor needs no slot, so `place`
-/// holds the high part of the step.
+/// Maximum number of steps (groups of buckets) into which the scan of a hash, set or sorted set is divided.
+/// Such a cursor needs no slot, so `Cursor::place` holds the high part of the step number.
 pub(crate) const COLLECTION_STEPS: usize = SLOT_STEPS * SLOTS as usize;
 /// The exclusive upper bound of an encoded cursor.
 const NUMBER_LIMIT: u64 = 100_000_000_000_000;
 
 const PLACE_BITS: u32 = 14;
 const TAGS: u64 = 1 << u16::BITS;
-/// The number of distinct cursors. No cursor stores [`RESTARTS_MAX`] restarts, because that restart finishes
-/// the table.
+/// The number of distinct cursors. A cursor's restart count is always below [`RESTARTS_MAX`], because the
+/// call that reaches that count finishes the table.
 const CURSORS: u64 = COLLECTION_STEPS as u64 * RESTARTS_MAX as u64 * TAGS;
 
-/// The width of a cursor's low part, which takes one of the `LOW_VALUES` values from `LOW_MIN` upwards.
+/// The number of bits in the low part of an encoded cursor. That part is at least `LOW_MIN`, which
+/// distinguishes it from a cursor of release 0.2.0.
 const LOW_BITS: u32 = 31;
 const LOW_MIN: u64 = 1 << 28;
 const LOW_VALUES: u64 = (1 << LOW_BITS) - LOW_MIN;
@@ -51,16 +54,18 @@ pub(crate) fn step_length(buckets: usize, steps_max: usize) -> usize {
     buckets.div_ceil(steps_max).max(1)
 }
 
-/// The position at which an iteration continues.
+/// The point at which a SCAN, HSCAN, SSCAN or ZSCAN continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Cursor {
-    /// The slot's index in the visiting order.
+    /// The slot's index in the order in which SCAN visits slots. In the scan of a collection, the high part
+    /// of the step number.
     pub(crate) place: u16,
-    /// How often the scan of this table was restarted.
+    /// How often the scan of the current hash table was restarted because its entries had moved.
     pub(crate) restarts: u8,
-    /// The tag of the table's layout at the last call.
+    /// Identifies the hash table's bucket layout at the last call. A different value means that entries may
+    /// have moved.
     pub(crate) tag: u16,
-    /// The first step that has not been visited, below [`SLOT_STEPS`].
+    /// The first step (group of buckets) that has not been visited. It is below [`SLOT_STEPS`].
     pub(crate) step: u16,
 }
 
@@ -76,17 +81,20 @@ impl Cursor {
         Self { place, restarts: 0, tag: 0, step: 0 }
     }
 
-    /// Returns the cursor for a `position` below [`COLLECTION_STEPS`].
+    /// Returns the cursor that continues the scan of a collection at step `position`, which must be below
+    /// [`COLLECTION_STEPS`].
     pub(crate) const fn at_position(position: usize, restarts: u8, tag: u16) -> Self {
         Self { place: (position / SLOT_STEPS) as u16, restarts, tag, step: (position % SLOT_STEPS) as u16 }
     }
 
-    /// Returns place and step as one number. In a collection this is the next step.
+    /// Combines `place` and `step` into one number. In the scan of a collection, this is the next step (group
+    /// of buckets) to visit.
     pub(crate) const fn position(self) -> usize {
         self.place as usize * SLOT_STEPS + self.step as usize
     }
 
-    /// Returns the number for the client, which is 0 only at the beginning and at the end.
+    /// Encodes the cursor as the number that the client gets, which is 0 only at the beginning and at the
+    /// end.
     pub(crate) fn encode(self) -> u64 {
         if self.place >= SLOTS || self.position() == 0 {
             return 0;
@@ -106,12 +114,12 @@ impl Cursor {
         Self::at_position((rest / radix) as usize, (rest % radix) as u8, (index % TAGS) as u16)
     }
 
-    /// Decodes a cursor of release 0.2.0 as the start of its table, because its bucket refers to the layout
-    /// in another process.
+    /// Decodes a cursor of release 0.2.0. The scan restarts at the beginning of the cursor's hash table,
+    /// because its bucket number is valid only in the process that issued it.
     ///
-    /// Release 0.2.0 sees a restart count of zero in the current format, so the count that it returns never
-    /// exceeds one. If the cursor has any restart, the table is therefore returned in one call. Otherwise the
-    /// scan of a collection would never end for a client that alternates between an old and a new replica.
+    /// If the cursor has restarted before, the table is returned in one call. Release 0.2.0 reads the restart
+    /// count of a current cursor as zero, so the count would never reach its limit, and the scan of a
+    /// collection would never end for a client that alternates between an old and a new replica.
     fn decode_old(number: u64) -> Self {
         let has_restarted = !(number >> OLD_RESTARTS_SHIFT).is_multiple_of(4);
         let place = (number >> OLD_PLACE_SHIFT) as u16 % SLOTS;

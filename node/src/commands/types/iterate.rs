@@ -14,7 +14,8 @@ use crate::store::object::Places;
 const COUNT_DEFAULT: u64 = 10;
 /// The cap on COUNT, which bounds the work of one call.
 const COUNT_MAX: u64 = 8192;
-/// The number of positions that one call may examine per unit of COUNT. Tables may be sparse.
+/// The number of storage positions that one call may examine per unit of COUNT. It is more than one because
+/// many positions of a hash table may be empty.
 const PROBES_PER_COUNT: u64 = 10;
 
 /// The parsed arguments of a scan.
@@ -56,7 +57,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Parses the cursor, which is validated before the key and the options.
+/// Parses the cursor argument. It is separate from the options, because it is validated before the key is
+/// looked up.
 pub(super) fn cursor(args: Args<'_>) -> Result<Cursor, Error> {
     Cursor::parse(args.at(2)).ok_or_else(|| Error::err("invalid cursor"))
 }

@@ -5,8 +5,8 @@ use crate::store::object::Places;
 use capstan_proto::env::Random;
 use std::collections::BTreeSet;
 
-/// Maximum number of elements for a negative count, which allows repeats and so is not bounded by the
-/// collection's size (I12).
+/// Maximum number of random elements that a negative count may ask for. Such a count allows repeats, so the
+/// collection's size does not bound the reply (I12).
 const REPEATED_COUNT_MAX: u64 = 1 << 24;
 
 /// How many random elements a command asks for.
@@ -30,19 +30,20 @@ impl Count {
     }
 }
 
-/// Returns the place (see `Places`) of one random element. The collection must not be empty.
+/// Returns the storage position (see `Places`) of one random element. The collection must not be empty.
 pub(super) fn place<P: Places>(places: P, random: &dyn Random) -> usize {
     let total = places.places().max(1) as u64;
     loop {
         let at = (random.u64() % total) as usize;
-        // Tables shrink, so at least an eighth of the places are occupied and this loop ends quickly.
+        // A table shrinks as it empties, so at least an eighth of its positions are occupied and this loop
+        // ends quickly.
         if places.count() == 0 || places.at_place(at).is_some() {
             return at;
         }
     }
 }
 
-/// Returns the places of `count` random elements.
+/// Returns the storage positions (see `Places`) of `count` random elements.
 pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) -> Vec<usize> {
     let len = places.count();
     if len == 0 {
@@ -74,8 +75,8 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) ->
 }
 
 fn occupied<P: Places>(places: P) -> impl Iterator<Item = usize> {
-    // Accessing a place in a small collection needs a linear scan, so skip the check if all places are
-    // occupied. In a small collection they are, unless fields have expired.
+    // Checking whether a position is occupied needs a linear scan in a small collection, so skip the check if
+    // all are occupied. In a small collection they are, unless hash fields have expired.
     let is_full = places.count() == places.places();
     (0..places.places()).filter(move |at| is_full || places.at_place(*at).is_some())
 }

@@ -20,7 +20,8 @@ pub(super) fn read(args: Args<'_>, i: usize) -> Result<Option<Duration>, Error> 
     Ok((milliseconds > 0.0).then(|| Duration::from_millis(milliseconds as u64)))
 }
 
-/// Roughly 2^63 minus the milliseconds since 1970. A double of this size is only exact to a multiple of 1024.
+/// The limit for a timeout: roughly 2^63 minus the milliseconds since 1970, so that the deadline fits in an
+/// `i64`. It is approximate, because a double of this size is only exact to a multiple of 1024.
 const MILLISECONDS_MAX: f64 = 9_223_370_000_000_000_000.0;
 
 #[test]

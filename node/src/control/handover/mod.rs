@@ -31,12 +31,14 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often to check whether clients can resume, or replies have arrived.
+/// How often a handover checks whether clients can resume, and whether pending replies have reached their
+/// outboxes.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum wait for the new primary to accept this node as its replica. After that it may have failed, and
 /// clients resume anyway.
 const NEW_PRIMARY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Replies get `hold-limit` divided by this number to reach their outboxes.
+/// Before it releases its lease, a primary waits at most `hold-limit` divided by this number for the replies
+/// of executed commands to reach their outboxes.
 const REPLY_WAIT_DIVISOR: u32 = 4;
 
 /// Runs a hand-over for each planned failover attempt, until the incarnation ends.
@@ -110,9 +112,9 @@ async fn hand_over(
     }
 }
 
-/// Seals the log, waits for the candidate, and releases the lease. Returns the log's final position. Returns
-/// `None` if the log could not be sealed, or if the lease already shows that the attempt has ended, which the
-/// lanes will see shortly.
+/// Closes the log to further writes, waits for the replica that is to be promoted, and releases the lease.
+/// Returns the log's final position. Returns `None` if the log could not be closed, or if a cluster state
+/// that ends `attempt` is already being applied.
 async fn release_lease(incarnation: &Arc<IncarnationContext>, attempt: Attempt) -> Option<Position> {
     let core = Arc::clone(&incarnation.core);
     let sealed = incarnation.offload.run(move || {
@@ -126,7 +128,8 @@ async fn release_lease(incarnation: &Arc<IncarnationContext>, attempt: Attempt) 
         log.until(|log| (log.in_sync().gate() >= position.batch.0).then_some(())).await;
     }
     log.wal().until_passed(position.batch.0).await;
-    // All batches that replies wait for have been sent. Send those replies while the lease is still held.
+    // Every batch that a reply was waiting for has now been sent. Send those replies while the lease is still
+    // held.
     release_replies(incarnation).await;
     incarnation.with_lease(|lease, _| lease.hand_over(attempt.id)).then_some(())?;
     incarnation.core.engine.report.set_handed_over(Some(HandedOver { attempt: attempt.id, position }));
@@ -134,9 +137,9 @@ async fn release_lease(incarnation: &Arc<IncarnationContext>, attempt: Attempt) 
     Some(position)
 }
 
-/// Sends the replies of all executed commands. A worker may not have produced a reply yet, or may buffer it
-/// until it parks. A reply that misses the lease closes its connection (rule `reply-under-lease`), and most
-/// clients would then send the command again.
+/// Sends the replies of all executed commands. A worker thread may not have produced a reply yet, or may
+/// buffer it until it goes idle. A reply that is still unsent when the lease ends closes its connection (rule
+/// `reply-under-lease`), and most clients would then send the command again.
 async fn release_replies(incarnation: &IncarnationContext) {
     let core = &incarnation.core;
     let clients = core.clients.list();
@@ -145,7 +148,7 @@ async fn release_replies(incarnation: &IncarnationContext) {
         while core.blocking.has_undelivered_answer() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // Later turns are paused, so it is enough to observe each client once between two turns.
+        // New commands are paused, so a client that once has no reply outstanding need not be checked again.
         for outbox in outboxes() {
             while outbox.awaits_replies() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -158,7 +161,7 @@ async fn release_replies(incarnation: &IncarnationContext) {
     core.engine.releases.release_all(&core.engine).await;
 }
 
-/// Returns whether the candidate has caught up far enough for the lease to be released.
+/// Returns whether the replica that is to be promoted has caught up far enough for the lease to be released.
 fn may_release_lease(log: &Log, attempt: Attempt, position: Position) -> bool {
     let followers = log.followers();
     let acked =
@@ -166,7 +169,7 @@ fn may_release_lease(log: &Log, attempt: Attempt, position: Position) -> bool {
     outcome::may_release_lease(attempt, acked.max(), position.batch.0)
 }
 
-/// Waits until `can_resume` is true, but no longer than paused clients wait.
+/// Waits until `can_resume` returns `true`, or until the clients' pause has ended or reached its time limit.
 async fn wait_while_paused(
     incarnation: &IncarnationContext,
     can_resume: impl Fn(&IncarnationContext) -> bool,

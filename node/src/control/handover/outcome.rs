@@ -35,8 +35,8 @@ pub fn of(attempt: Attempt, lead: Option<Lead>, duty: &ShardRole) -> AttemptOutc
     }
 }
 
-/// Returns whether the lease may be released: the candidate has acknowledged batch `last`, or an operator has
-/// agreed to lose the writes that it lacks.
+/// Returns whether the lease may be released: the replica to be promoted has acknowledged batch `last`, or an
+/// operator has agreed to lose the writes that it lacks.
 #[must_use]
 pub fn may_release_lease(attempt: Attempt, acked: Option<u64>, last: u64) -> bool {
     match attempt.catch_up {

@@ -33,11 +33,13 @@ use tokio::task::AbortHandle;
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two attempts to connect to a node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
-/// How long messages wait for feature level 6, which a new cluster reaches in its first seconds.
+/// How long messages for other nodes wait for feature level 6, which pub/sub between nodes needs. A new
+/// cluster reaches it in its first seconds.
 const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(5);
 const LEVEL_POLL: Duration = Duration::from_millis(20);
 
-/// The links of one scope.
+/// The connections on which this node forwards published messages to other nodes, for either ordinary
+/// channels or shard channels.
 pub(super) struct Outgoing {
     scope: Scope,
     links: ArcSwap<Links>,
@@ -45,7 +47,7 @@ pub(super) struct Outgoing {
     updating: Mutex<()>,
 }
 
-/// The links for one version of the topology.
+/// The pub/sub links to the other nodes, as of one version of the cluster state.
 #[derive(Default)]
 struct Links {
     topology: Option<Arc<Topology>>,
@@ -163,8 +165,8 @@ impl Link {
         }
     }
 
-    /// Connects whenever a message waits. A failed attempt drops the messages that were published before it
-    /// began.
+    /// Connects to the other node whenever a message is waiting. If the node does not answer, drops the
+    /// messages that were published before that try began.
     async fn run(self: Arc<Self>) {
         loop {
             while !self.queue.lock().has_output() {
@@ -245,7 +247,8 @@ impl Link {
                     tokio::time::timeout(left, self.has_output.notified()).await?;
                 }
             }
-            // The other ready connections of this worker publish first, and share the write.
+            // Yield, so that the other ready clients of this worker thread can publish first, and their
+            // messages go out in the same write.
             tokio::task::yield_now().await;
         }
     }

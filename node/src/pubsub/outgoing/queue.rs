@@ -1,4 +1,5 @@
-//! One remote node's interests, and the messages queued for that node. Pure.
+//! The channels and patterns that one remote node subscribes to (its *interests*), and the messages queued
+//! for that node. This module does no I/O.
 //!
 //! The list of interests is leased: once a ping is answered, the list is valid for [`LEASE`] from the time
 //! that the ping was sent. The remote node confirms a subscription only after this node has acknowledged it
@@ -13,9 +14,10 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-/// How long a list of interests is valid.
+/// How long this node may rely on its list of another node's subscriptions, counted from the ping that
+/// renewed it.
 pub(in crate::pubsub) const LEASE: Duration = Duration::from_secs(1);
-/// A node that publishes renews the lease when this much of it is left.
+/// A node that publishes renews its list of another node's subscriptions when this much of `LEASE` is left.
 const RENEW_AT: Duration = Duration::from_millis(500);
 /// While this many bytes are queued for a node, further messages for it are dropped.
 pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -43,7 +45,8 @@ impl Message {
     }
 }
 
-/// A node's interests, each with the number of names that map to it.
+/// The channel hashes and patterns that a remote node subscribes to, each with the number of its subscribed
+/// names that map to it.
 #[derive(Debug, Default)]
 struct Interests {
     channels: HashMap<u64, usize>,
@@ -91,7 +94,8 @@ pub(super) enum Offered {
     Dropped,
 }
 
-/// The publishing end of a link.
+/// The publisher's state for one remote node: what that node subscribes to, and the messages that wait to be
+/// sent to it.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     interests: Interests,
@@ -100,7 +104,8 @@ pub(super) struct Queue {
     pinged: Option<BootInstant>,
     wants_lease: bool,
     unacknowledged: Option<u64>,
-    /// Messages that match the node's interests. They are older than all messages in `held`.
+    /// Messages that the node is known to subscribe to, ready to be written. They are older than all messages
+    /// in `held`.
     ready: VecDeque<Message>,
     held: VecDeque<Message>,
     size: usize,
@@ -197,8 +202,9 @@ impl Queue {
         self.held.shrink_to(RETAINED_CAPACITY);
     }
 
-    /// Resets the queue after its connection has ended: discards the interests, and holds all unwritten
-    /// messages for the next connection. Returns whether the node had answered a ping on this connection.
+    /// Resets the queue after its connection has ended: forgets the node's subscriptions, and keeps all
+    /// unwritten messages for the next connection. Returns whether the node had answered a ping on this
+    /// connection.
     pub(super) fn disconnect(&mut self) -> bool {
         let Self { mut ready, mut held, size, lease_end, .. } = std::mem::take(self);
         ready.append(&mut held);
@@ -206,7 +212,8 @@ impl Queue {
         lease_end != BootInstant::default()
     }
 
-    /// Drops the held messages that were published up to `until`, and returns their number.
+    /// Drops the messages published up to `until` that still wait to be matched against the node's
+    /// subscriptions, and returns their number.
     pub(super) fn drop_held(&mut self, until: BootInstant) -> u64 {
         let mut count = 0;
         while let Some(message) = self.held.pop_front_if(|message| message.published <= until) {

@@ -37,7 +37,8 @@ pub(super) fn identity(page: &mut Page, core: &NodeCore) {
     page.gauge("capstan_feature_level", "The active feature level", core.lanes().open_batch().level().0);
 }
 
-/// Takes the figures from the text of CLUSTER INFO, so that the two cannot differ.
+/// Adds the cluster state and slot metrics. They are parsed from the text of CLUSTER INFO, so that the two
+/// cannot differ.
 pub(super) fn state(page: &mut Page, core: &NodeCore) {
     let lease = if core.engine.serving.covers(core.now()) { Lease::Valid } else { Lease::Expired };
     let text = info::text(&core.engine.view(), lease);
@@ -75,8 +76,8 @@ pub(super) fn shard(page: &mut Page, core: &NodeCore) {
     );
 }
 
-/// Adds the metrics of a primary's replicas. `lag` maps an acknowledged batch number to the age of the next
-/// batch.
+/// Adds the metrics of a primary's replicas. Given the batch that a replica has acknowledged, `lag` returns
+/// the age of the first batch that it lacks.
 pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u64) -> Duration) {
     let followers = &facts.followers;
     let label = |it: &FollowerFacts| match it.ip.contains(':') {

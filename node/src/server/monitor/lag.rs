@@ -1,12 +1,12 @@
 //! Converts a replica's position to a lag in seconds, by recording when the log reached each batch number.
-//! Pure.
+//! This module does no I/O.
 
 use capstan_proto::env::BootInstant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Enough samples for ten minutes of ticks during which the log grew. A longer lag is reported as the age of
-/// the oldest sample.
+/// Maximum number of samples in a `Timeline`, enough for ten minutes of continuous writes. A longer lag is
+/// reported as the age of the oldest sample.
 const SAMPLES_MAX: usize = 6000;
 
 /// Batch numbers in ascending order, each with the time at which it was first seen as the newest.

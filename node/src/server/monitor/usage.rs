@@ -7,7 +7,7 @@ use crate::commands::table;
 use crate::core::NodeCore;
 use capstan_io::metrics::Page;
 
-/// Samples of one label with fixed values.
+/// Converts pairs of a label value and a number to the samples of a metric with one label.
 fn by<const N: usize>(samples: [(&str, u64); N]) -> [([String; 1], u64); N] {
     samples.map(|(label, value)| ([label.to_owned()], value))
 }

@@ -49,7 +49,7 @@ const OP_RENAME: u8 = 6;
 const OP_CLEAR: u8 = 7;
 const OP_ROOM: u8 = 8;
 const OP_VERSION: u8 = 9;
-/// Set apart from the ops that change data, which are numbered from 1.
+/// The op code of a marker. It is set apart from the ops that change data, which are numbered from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
 const OP_HASH_DELETE: u8 = 17;
@@ -68,7 +68,7 @@ const OP_HASH_SET_EXPIRING: u8 = 29;
 const OP_HASH_EXPIRE: u8 = 30;
 
 bitflags::bitflags! {
-    /// The optional fields that follow the head of an encoded effect.
+    /// Flags for the optional fields that follow the fixed header of an encoded effect.
     #[derive(Clone, Copy)]
     struct Flags: u8 {
         const DB = 1;
@@ -77,15 +77,16 @@ bitflags::bitflags! {
 }
 
 const HEAD: usize = 12;
-/// The length of a marker's value: the copy id and the piece number.
+/// The length in bytes of a marker's value: the id of its slot stream and the number of the piece.
 const MARKER: usize = 16;
-/// The most bytes between the head and the key: database, expiry, and number or score.
+/// The most bytes between the fixed header of an encoded effect and its key: database, expiry, and number or
+/// score.
 const OPTIONAL_FIELDS_BYTES_MAX: usize = 1 + 8 + 8;
 
 /// Why an effect could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The input ends within the entry.
+    /// The input ends in the middle of an effect.
     #[error("the entry is cut off")]
     Short,
     /// The op is unknown.
@@ -101,7 +102,7 @@ pub enum DecodeError {
     Value(u8),
 }
 
-/// The fields of an entry that depend on the kind of change.
+/// The fields of an encoded effect that depend on the kind of change.
 struct Parts<'a> {
     op: u8,
     expires: Option<UnixMs>,
@@ -196,7 +197,8 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Returns whether entries with this op have a number before the key.
+/// Returns whether an encoded effect with this op has a `u32` field, such as an offset or a count, before its
+/// key.
 const fn has_number(op: u8) -> bool {
     matches!(
         op,
@@ -256,7 +258,8 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the value of an effect that encodes itself, and completes the head that begins at `start`.
+/// Appends the value of a stream or array change, using `encode`. Then fills in the op and the value's length
+/// in the effect's header, which begins at `start`.
 #[inline(never)]
 fn finish(start: usize, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>) -> u8) {
     let value_at = out.len();
@@ -296,7 +299,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Effect<'_>, &[u8]), DecodeError> {
     Ok((Effect { slot, db, key, change }, rest))
 }
 
-/// The optional fields between the head and the key.
+/// The optional fields of an encoded effect, between its fixed header and its key.
 struct OptionalFields {
     expires: Option<UnixMs>,
     number: u32,

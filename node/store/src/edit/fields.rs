@@ -10,7 +10,7 @@ use crate::object::{Collection, Hash, Value};
 use crate::{Data, keep_expired};
 
 impl<'l> Data<'l> {
-    /// Starts an edit of a hash, after removing the expired fields among `named`.
+    /// Starts an edit of a hash. First removes those of the fields in `named` that have expired.
     #[inline(always)]
     pub fn edit_hash<'d, 'f>(
         &'d mut self,
@@ -30,8 +30,8 @@ impl<'l> Data<'l> {
         Ok(edit)
     }
 
-    /// Reads a hash, and counts a hit or a miss. A primary removes the expired fields among `named` (rule
-    /// `primary-expires-keys`), unless its writes are paused.
+    /// Reads a hash, and counts a hit or a miss. `named` are the fields that the command names. A primary
+    /// removes those that have expired (rule `primary-expires-keys`), unless its writes are paused.
     #[inline]
     pub fn read_hash<'f>(
         &mut self,

@@ -17,8 +17,8 @@ use capstan_base::level::Level;
 use capstan_base::time::UnixMs;
 use std::marker::PhantomData;
 
-/// A value smaller than this is logged in full when it is renamed, so that a running copy of its slot need
-/// not restart.
+/// RENAME logs a value smaller than this in full, as a write and a deletion. A `Rename` effect would be
+/// shorter, but forces a running slot stream to restart the slot.
 const RENAME_EFFECT_BYTES_MIN: usize = 16 * 1024;
 
 /// The key holds a value of another type.
@@ -31,8 +31,8 @@ pub struct WrongType;
 pub struct Edit<'d, 'l, T: Collection> {
     data: &'d mut Data<'l>,
     key: Key<'d>,
-    /// If the key exists: the bucket of its entry, and the entry's share of the counters when it was last
-    /// counted.
+    /// If the key exists: the bucket of its entry, and the size and expiry with which the entry is currently
+    /// counted in the slot's counters.
     bucket: Option<(usize, Footprint)>,
     changed: bool,
     /// The key was created or deleted.
@@ -42,7 +42,8 @@ pub struct Edit<'d, 'l, T: Collection> {
     of: PhantomData<T>,
 }
 
-/// A key that was looked up.
+/// The result of looking up a key, through which the key can be read and set to a string without a second
+/// lookup.
 #[allow(missing_debug_implementations)]
 pub struct KeyLookup<'d, 'l> {
     data: &'d mut Data<'l>,
@@ -111,8 +112,8 @@ impl<'l> Data<'l> {
         })
     }
 
-    /// Replaces the value of `key` with the collection that `changes` build. Deletes the key if that is
-    /// empty.
+    /// Builds a new collection from `changes` and stores it at `key`, replacing any value. If the collection
+    /// is empty, deletes the key instead.
     pub fn build<'c, T: Collection>(&mut self, key: Key<'_>, changes: impl Iterator<Item = T::Change<'c>>) {
         let mut entry = Entry::packed(self.db, key.bytes, T::KIND, b"", None);
         let hasher = self.lane(key.slot).hasher.clone();
@@ -206,7 +207,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         T::of(Value::of(entry))
     }
 
-    /// Applies `change` to the collection, and logs it if it had an effect.
+    /// Applies `change` to the collection, and logs it if it changed anything.
     #[inline]
     pub fn apply(&mut self, change: T::Change<'_>) -> Done {
         let (db, key) = (self.data.db, self.key);

@@ -54,8 +54,8 @@ pub enum KeyChange<'a> {
         /// When the key expires, if ever.
         expires: Option<UnixMs>,
     },
-    /// Replaces the key's value with a blank, preallocated one that later parts of a copy fill in. Used only
-    /// where no client can see the key.
+    /// Replaces the key's value with a blank, preallocated one. A slot stream sends this ahead of a large
+    /// value, and later effects fill it in. Used only where no client can see the key.
     Preallocate(Preallocation),
     /// Moves the value, if there is one, to another key in the same slot, and overwrites that key.
     Rename {
@@ -71,17 +71,17 @@ pub enum KeyChange<'a> {
     Delete,
     /// Deletes all keys in the slot. The effect has no key.
     Clear,
-    /// Sets the version of ownership that the slot's keys belong to (rule `free-on-release`). The effect has
-    /// no key, and changes none.
+    /// Sets the slot's `SlotVersion`, which decides whether a release frees its keys (rule
+    /// `free-on-release`). The effect names no key and changes no keys.
     Version(SlotVersion),
-    /// Records that a piece of a copy was taken at this point in the log (rule `marker-begins-copy`). It
-    /// changes no data.
+    /// Records that a piece of a slot stream was taken at this point in the log (rule `marker-begins-copy`).
+    /// It changes no data.
     ///
     /// For a slot whose copy begins with that piece, the piece includes the effects before the marker and
-    /// none after it. A marker has no key, except that one which belongs to no copy carries a stamp there
-    /// (`backup/stamps.rs`).
+    /// none after it. The effect's key is empty, except in the markers that `backup/stamps.rs` logs: those
+    /// belong to no slot stream, and carry a timestamp as their key.
     Marker {
-        /// The id of the copy.
+        /// The id of the slot stream that took the piece.
         copy: u64,
         /// The number of the piece.
         piece: u64,
@@ -231,7 +231,8 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::Array(change) => places::change::<Array>(lane, spot, change),
         Change::Stream(change) => {
             places::change::<Stream>(lane, spot, change);
-            // On a replica, no command follows that would serve the clients blocked in XREAD.
+            // Wake the clients blocked in XREAD. On a primary the writing command serves them, but a replica
+            // runs no such command.
             if change.wakes_readers() {
                 lane.waiting.nudge(effect.db, effect.key);
             }
@@ -287,8 +288,8 @@ fn flush_all(lane: &mut Lane) {
     }
 }
 
-/// Empties one slot, and frees its entries in the background. With a single database, the time does not
-/// depend on the number of keys.
+/// Empties one slot, and frees its entries in the background. If the node has a single database, this takes
+/// the same time for any number of keys.
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && key_exists(lane, db, key));
     lane.invalidate_cleared(slot);
@@ -323,8 +324,8 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     }
 }
 
-/// Removes one database's entries. If the lane has no keys in other databases, all its tables are swapped out
-/// instead.
+/// Removes one database's entries from the lane. If the lane has no keys in other databases, it takes the
+/// faster path of `flush_all`.
 fn flush_db(lane: &mut Lane, db: u8) {
     let others = lane.databases.iter().enumerate().any(|(i, d)| i != usize::from(db) && d.keys > 0);
     if !others {
@@ -368,7 +369,8 @@ fn swap_db(lane: &mut Lane, a: u8, b: u8) {
             entry.set_db(a);
         }
     }
-    // A running copy identifies large values by database and key, so it must restart its slot.
+    // A running slot stream remembers a partly copied value by database and key. The swap changes that like a
+    // rename, so make it restart its slot.
     lane.slots.iter_mut().for_each(|slot| slot.renames = slot.renames.wrapping_add(1));
     lane.databases.swap(usize::from(a), usize::from(b));
 }

@@ -20,7 +20,7 @@ pub(crate) struct KeyLocation<'a> {
     pub(crate) key: &'a [u8],
 }
 
-/// An entry's contribution to its slot's counters.
+/// An entry's size and expiry times, as they are counted in its slot's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Footprint {
     pub(crate) bytes: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Footprint {
 impl Footprint {
     const NONE: Self = Self { bytes: 0, expires: None, field_deadline: None };
 
-    /// Returns the current contribution of `entry`.
+    /// Returns the current size and expiry times of `entry`.
     #[inline]
     pub(crate) fn of(entry: &Entry) -> Self {
         let (bytes, field_deadline) = (entry.allocated(), field_expiry::earliest(entry));
@@ -78,7 +78,7 @@ pub(super) fn set(lane: &mut Lane, spot: KeyLocation<'_>, value: &[u8], expires:
 }
 
 /// Like `set`, for a caller that has already looked the key up. `found` is its bucket, if it exists, and
-/// `touches` is whether the access still has to be recorded.
+/// `touches` is whether its LRU and LFU data must still be updated.
 #[inline(always)]
 pub(crate) fn set_at(
     lane: &mut Lane,
@@ -150,14 +150,15 @@ pub(crate) fn put(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) {
     nudge_readers(lane, spot, &gone);
     recount(lane, spot, old, new);
     if old.bytes >= Garbage::BACKGROUND_BYTES_MIN {
-        // `recount` has seen only the growth, but the whole new value was allocated beside the old one.
+        // `recount` has reported only the difference in size as allocated. Report the rest too, because the
+        // whole new value was allocated while the old one still exists.
         lane.note_allocated(new.bytes.min(old.bytes));
         lane.reclaimer.free(Garbage::Entry(gone));
     }
 }
 
-/// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. A stream can appear
-/// or disappear without a command.
+/// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. This is done here
+/// because a stream can also appear or disappear without a client's command, for example through replication.
 #[inline]
 fn nudge_readers(lane: &Lane, spot: KeyLocation<'_>, entry: &Entry) {
     if entry.kind() == Kind::Stream {
@@ -178,7 +179,8 @@ pub(super) fn rename(lane: &mut Lane, from: KeyLocation<'_>, to: KeyLocation<'_>
     }
 }
 
-/// Makes any copy of the slot in progress restart, because it may have visited only one of the two keys.
+/// Counts a rename in `slot`, which makes any running slot stream restart that slot. The stream may have
+/// visited only one of the two keys, and so miss the value.
 pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
     let slot = lane.slot_mut(slot);
     slot.renames = slot.renames.wrapping_add(1);

@@ -13,15 +13,16 @@
 use super::raw::{Entry, Lines, class};
 
 const GROUP_BUCKETS: usize = 7;
-/// Buckets are numbered as if a group had this many. The last number of each group is unused.
+/// Buckets are numbered as if each group of the table had this many. A group has only seven, so every eighth
+/// number is unused.
 const STRIDE: usize = 8;
 /// The number of groups whose entries are prefetched ahead during a resize.
 const RESIZE_PREFETCH_GROUPS: usize = 4;
-/// How many groups past the home group a prefetch follows. About one entry in twelve overflows its home
-/// group.
+/// How many groups a prefetch follows beyond the group where the lookup starts. About one entry in twelve is
+/// stored in a later group, because its own was full.
 const PREFETCH_OVERFLOW_MAX: u8 = 6;
 
-/// The lowest bit of each bucket's tag byte. `TOPS` has the highest bits.
+/// A mask with the lowest bit of each bucket's byte in `Group::tags`. `TOPS` has the highest bits.
 const ONES: u64 = 0x0001_0101_0101_0101;
 const TOPS: u64 = ONES << 7;
 const OVERFLOW_SHIFT: u32 = 56;
@@ -39,8 +40,8 @@ struct Group {
 const _: () = assert!(size_of::<Group>() == 64);
 
 impl Group {
-    /// Returns a mask with the highest bit set for each bucket whose tag is `tag`. Rarely includes a false
-    /// positive.
+    /// Returns a mask over `tags` that has the highest bit set in the byte of each bucket whose tag is `tag`.
+    /// Rarely includes a false positive.
     #[inline]
     const fn matching(&self, tag: u64) -> u64 {
         let different = self.tags ^ (tag * ONES);
@@ -52,7 +53,8 @@ impl Group {
         self.tags >> OVERFLOW_SHIFT
     }
 
-    /// Returns the first entry whose tag matches `hash`. It is the wrong entry in less than 5% of cases.
+    /// Returns the entry in this group that probably has `hash`, judging by the seven hash bits in `tags`
+    /// alone. It is the wrong entry in less than 5% of cases.
     #[inline]
     fn probable(&self, hash: u64) -> Option<&Entry> {
         let place = self.matching(tag(hash)).trailing_zeros() as usize / 8;
@@ -67,18 +69,21 @@ impl Group {
 /// that the misses overlap.
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
-    /// Reads the pointer to the home group, and prefetches the group.
+    /// Reads the pointer to the group of buckets where the lookup starts, and prefetches that group.
     Group,
-    /// Reads the group this far past the home group, and prefetches the entry or the following group.
+    /// Reads the group of buckets that is the given number of groups after the one where the lookup starts.
+    /// Prefetches the matching entry or, if there is none, the following group.
     Entry(u8),
-    /// Reads the entry in that group, and prefetches its remaining cache lines.
+    /// Reads the matching entry in the same group as `Entry` did, and prefetches the entry's remaining cache
+    /// lines.
     Rest(u8),
 }
 
 /// How much of an entry to prefetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PrefetchDepth {
-    /// Only the first cache line, which holds most strings. This saves one stage.
+    /// Only the entry's first cache line, which holds most strings completely. This saves one stage of
+    /// prefetching.
     Entry,
     /// The whole value, if it is a small collection.
     Value,
@@ -91,7 +96,8 @@ pub struct Entries {
     len: usize,
 }
 
-/// Returns the group in which a lookup starts. Uses the upper half of the hash; tags use the lower half.
+/// Returns the key's *home group* among `count` groups: the one in which a lookup starts. Uses the upper half
+/// of the hash, because the buckets' tags use the lower half.
 #[inline]
 const fn home(hash: u64, count: usize) -> usize {
     (((hash >> 32) * count as u64) >> 32) as usize
@@ -112,8 +118,8 @@ const fn capacity_of(count: usize) -> usize {
     count * GROUP_BUCKETS - count * GROUP_BUCKETS / 8
 }
 
-/// Returns the number of groups after the next growth. An iteration over a slot restarts when its table
-/// grows, so a large table, such as that of a popular hash tag, grows in larger steps.
+/// Returns how many groups a table of `count` groups has after it grows. A scan of a slot restarts whenever
+/// its table grows, so a large table, such as that of a popular hash tag, grows in larger steps.
 const fn grown(count: usize) -> usize {
     match count {
         0..8 => count + 1,
@@ -152,7 +158,7 @@ impl Entries {
         self.groups.len()
     }
 
-    /// Prefetches the home group of `hash`.
+    /// Prefetches the group of buckets where a lookup of `hash` starts.
     #[inline]
     pub(crate) fn fetch_group(&self, hash: u64) {
         if let Some(group) = self.groups.get(home(hash, self.groups.len())) {
@@ -160,7 +166,8 @@ impl Entries {
         }
     }
 
-    /// Iterates over the buckets and entries of at most `span` groups, starting at the home group of `hash`.
+    /// Iterates over the entries, with their bucket numbers, in at most `span` groups, beginning with the
+    /// group where a lookup of `hash` starts.
     #[inline]
     pub(crate) fn groups_from(&self, hash: u64, span: usize) -> impl Iterator<Item = (usize, &Entry)> {
         let first = home(hash, self.groups.len());
@@ -175,8 +182,9 @@ impl Entries {
         class(size_of_val(&*self.groups)) + self.groups.len() * size_of::<Group>()
     }
 
-    /// Returns the cache line with the pointer to the home group. This is not a [`Step`], because the
-    /// compiler would then hoist the read above all steps.
+    /// Returns the first cache line that a lookup of `hash` reads, which holds the pointer to its group.
+    /// Prefetching it is not a [`Step`]: the compiler would then move the read of that pointer ahead of all
+    /// steps, and so ahead of the prefetch.
     #[inline]
     #[must_use]
     pub fn first_line(&self, hash: u64) -> Lines {

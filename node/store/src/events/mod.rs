@@ -11,7 +11,7 @@ use capstan_base::slot::Slot;
 use std::fmt::{self, Write as _};
 
 bitflags::bitflags! {
-    /// A set of the letters of `notify-keyspace-events`.
+    /// A set of classes of keyspace events, one for each letter of `notify-keyspace-events`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub struct Class: u16 {
         /// `g`: commands for keys of any type.
@@ -64,7 +64,7 @@ const IN_ALL: [(char, Class); 11] = [
 const OTHERS: [(char, Class); 4] =
     [('n', Class::NEW), ('K', Class::KEYSPACE), ('E', Class::KEYEVENT), ('m', Class::MISS)];
 
-/// The setting has a letter that names no class.
+/// The value of `notify-keyspace-events` has a letter that names no class of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")]
 pub struct UnknownClass;
@@ -73,7 +73,7 @@ impl Class {
     /// `A`: the classes of [`IN_ALL`]. Unlike [`Self::all`], it leaves out `n`, `m`, `K` and `E`.
     const ALL: Self = Self::from_bits_retain((1 << 10) - 1).union(Self::ARRAY);
 
-    /// Parses the value of the setting.
+    /// Parses the value of `notify-keyspace-events`.
     pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
         letters.chars().try_fold(Self::default(), |set, letter| {
             let mut known = IN_ALL.iter().chain(&OTHERS).chain(&[('A', Self::ALL)]);
@@ -98,12 +98,13 @@ impl Lane {
     pub fn expire(&mut self, db: u8, key: Key<'_>) {
         self.counters().expire();
         let effect = Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE };
-        // The client that finds the key expired has not changed it, so NOLOOP does not apply.
+        // The client that finds the key expired has not changed it, so it gets the tracking invalidation even
+        // with NOLOOP.
         observe::as_writer(None, || self.apply_hashed(key.hash, &effect));
         self.notify(db, Class::EXPIRED, "expired", key.bytes);
     }
 
-    /// Raises an event about a key of this lane, if its class is selected.
+    /// Raises a keyspace event about a key of this lane, if `notify-keyspace-events` selects its class.
     #[inline]
     pub fn notify(&self, db: u8, class: Class, name: &'static str, key: &[u8]) {
         let observers = self.watchers.observers();
@@ -112,7 +113,8 @@ impl Lane {
         }
     }
 
-    /// Raises `new`, unless no client can see the slot.
+    /// Raises the keyspace event `new` for a created key, unless the slot is staged and so invisible to
+    /// clients.
     #[inline]
     pub(crate) fn notify_new(&self, slot: Slot, db: u8, key: &[u8]) {
         let observers = self.watchers.observers();
@@ -123,14 +125,16 @@ impl Lane {
 }
 
 impl Data<'_> {
-    /// Returns whether any event is selected. Lets a command skip a lookup that only events need.
+    /// Returns whether `notify-keyspace-events` selects any events. If not, a command can skip lookups that
+    /// only events need.
     #[inline]
     #[must_use]
     pub fn raises_events(&self) -> bool {
         !self.lanes.observers().classes().is_empty()
     }
 
-    /// Raises an event about a key that the command has changed, if its class is selected.
+    /// Raises a keyspace event about a key that the command has changed, if `notify-keyspace-events` selects
+    /// its class.
     #[inline]
     pub fn notify(&self, class: Class, name: &'static str, key: Key<'_>) {
         let observers = self.lanes.observers();
@@ -151,16 +155,16 @@ impl Data<'_> {
         }
     }
 
-    /// Raises `new` if `key` exists. Call it before replacing the value: Redis deletes such a key and adds it
-    /// again.
+    /// Raises the keyspace event `new` if `key` already exists. Call it before replacing the value: Redis
+    /// replaces a key by deleting and adding it, so it raises `new` too.
     pub fn notify_replaced(&mut self, key: Key<'_>) {
         if self.lanes.observers().classes().contains(Class::NEW) && self.peek(key).is_some() {
             self.notify(Class::NEW, "new", key);
         }
     }
 
-    /// Runs `store`, which replaces a key by a result or deletes it if that is empty, and raises the event
-    /// for either.
+    /// Runs `store`, which writes a command's result to `key`, or deletes the key if the result is empty.
+    /// Then raises the event `name` if the key exists, or `del` if it was deleted.
     pub fn notify_store(
         &mut self,
         (class, name): (Class, &'static str),

@@ -52,7 +52,8 @@ const fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
         Change::Array(array::Change::Insert { .. }) => (Class::ARRAY, "arinsert"),
         Change::Array(array::Change::Delete { .. }) => (Class::ARRAY, "ardel"),
         Change::Array(array::Change::Seek(_)) => (Class::ARRAY, "arseek"),
-        // Reads and deletions have these effects too.
+        // The other stream effects raise no event, because they can also come from commands that read or
+        // delete, and so do not identify one command.
         Change::Stream(_) => return None,
     })
 }

@@ -1,8 +1,9 @@
 //! Chooses the keys to evict, and deletes them as logged effects (rule `primary-expires-keys`).
 //!
-//! A round samples groups of buckets evenly across all tables of the node, so every evictable key is equally
-//! likely to be sampled, whatever its lane, slot or database. The worst-ranked `1 / samples` of the sample
-//! wait in a pool until memory is needed. A key that was used in the meantime is spared.
+//! A *round* samples groups of buckets evenly across all tables of the node, so every evictable key is
+//! equally likely to be sampled, whatever its lane, slot or database. The fraction `1 / maxmemory-samples` of
+//! the sample that is most suitable for eviction is kept in a pool until memory is needed. A key that was
+//! used in the meantime is spared.
 //!
 //! Eviction waits only briefly for a lane, and never holds two at once. The caller supplies the time.
 
@@ -21,17 +22,19 @@ use capstan_base::time::{BootInstant, UnixMs};
 use std::time::Duration;
 use weights::{Probe, Weights};
 
-/// The approximate number of keys that a round selects, and the most that a step evicts.
+/// The approximate number of keys that one round of sampling selects for eviction, and the most that one
+/// `Evictor::step` evicts.
 const ROUND_KEYS: usize = 32;
-/// The number of keys that one probe finds in a table with a typical load.
+/// The number of keys that one `Probe` (a sampled spot in a slot's table) typically finds.
 const KEYS_PER_PROBE: usize = 5;
-/// The number of probes that are prefetched together.
+/// The number of sampled spots (`Probe`s) whose memory is prefetched together.
 const PROBE_BATCH: usize = 32;
-/// After this long without a round, the pool and the weights are out of date.
+/// If eviction has not sampled for this long, it discards its candidates and its cached table sizes as out of
+/// date.
 const STALE_AFTER: Duration = Duration::from_secs(1);
-/// The rank of an expired key. All other keys rank lower.
+/// The eviction rank of an expired key. Higher ranks are evicted first, and all other keys rank lower.
 const RANK_MAX: u64 = (1 << 48) - 1;
-/// Random bits below the rank, which break ties.
+/// The number of random low bits in a candidate's score. They break ties between keys of equal rank.
 const TIE_BITS: u32 = 16;
 
 /// Which keys may be evicted.
@@ -73,11 +76,12 @@ pub struct Request {
     pub policy: Policy,
     /// `maxmemory-samples`: the number of keys sampled for each one evicted.
     pub samples: usize,
-    /// Keys are evicted while [`Account::Counted`] is above this.
+    /// Keys are evicted while the memory that counts against `maxmemory` ([`Account::Counted`]) is above this
+    /// many bytes.
     pub target: usize,
     /// The wall-clock time, for expiry.
     pub wall: UnixMs,
-    /// The monotonic time, for everything else.
+    /// The monotonic time, for the age of samples and of MIGRATE transfers.
     pub boot: BootInstant,
 }
 
@@ -94,10 +98,11 @@ pub enum Progress {
     Exhausted,
 }
 
-/// A sampled bucket, and the rank of the key that was in it.
+/// A key that was selected for eviction: its bucket, and its rank when it was sampled.
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
-    /// The rank, above [`TIE_BITS`] random bits.
+    /// The key's rank, shifted left and followed by [`TIE_BITS`] random bits. Higher scores are evicted
+    /// first.
     score: u64,
     slot: Slot,
     bucket: usize,
@@ -111,7 +116,7 @@ pub struct Evictor {
     probes: Vec<Probe>,
     /// The selected candidates. The last is evicted next.
     pool: Vec<Candidate>,
-    /// The policy and the time of the last round.
+    /// The policy with which `pool` was last filled, and when.
     last: Option<(Policy, BootInstant)>,
     /// A copy of the key that is being deleted.
     key: Vec<u8>,
@@ -125,8 +130,8 @@ impl Evictor {
         Self { dice, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
     }
 
-    /// Evicts a few keys. `may_write` is called under the lock of each key's lane (rule
-    /// `check-under-lane-lock`).
+    /// Evicts a few keys, unless memory is already at the target. `may_write` tells whether this node may
+    /// still change data, and is called under the lock of each key's lane (rule `check-under-lane-lock`).
     pub fn step(&mut self, lanes: &Lanes, request: &Request, may_write: impl Fn() -> bool) -> Progress {
         let fits = || lanes.memory_in(Account::Counted) <= request.target;
         if fits() {
@@ -155,8 +160,8 @@ impl Evictor {
                 blocked = true;
                 continue;
             };
-            // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that
-            // the lane has not applied.
+            // Check the lease (`may_write`) first and `is_stale` second. The lease may come from a newer
+            // cluster state in which the slot has left, and the lane is then marked as stale.
             if !may_write() || lane.is_stale() {
                 return Progress::Blocked;
             }
@@ -165,7 +170,8 @@ impl Evictor {
         if blocked && !evicted { Progress::Blocked } else { Progress::More }
     }
 
-    /// Fills the pool, or returns the reason why it stays empty.
+    /// Samples keys and puts the best candidates for eviction into `pool`, or returns the reason why it found
+    /// none.
     fn round(&mut self, lanes: &Lanes, request: &Request, usage: UsageSnapshot) -> Result<(), Progress> {
         self.last = Some((request.policy, request.boot));
         self.weights.refresh(lanes, request.policy.scope)?;
@@ -199,7 +205,8 @@ impl Evictor {
             self.weights.invalidate();
         }
         let Some(spared) = self.pool.len().checked_sub(self.pool.len().div_ceil(samples).max(1)) else {
-            // If the probes covered everything and found nothing, MIGRATE is sending all evictable keys.
+            // If the probes covered every table and still found no candidate, all evictable keys are being
+            // sent by MIGRATE, so retrying now is useless.
             let is_hopeless = blocked > 0 || outdated == 0 && self.probes.len() < count;
             return Err(if is_hopeless { Progress::Blocked } else { Progress::More });
         };
@@ -209,8 +216,8 @@ impl Evictor {
         Ok(())
     }
 
-    /// Deletes the key that is now in the candidate's bucket if it ranks at least as high as the sampled key
-    /// did. Returns whether it did.
+    /// Evicts the key that is now in the candidate's bucket, unless it has become less suitable than when it
+    /// was sampled, for example because it was used. Returns whether a key was deleted.
     fn evict(
         &mut self,
         lane: &mut Lane,
@@ -268,7 +275,8 @@ fn is_moving(lane: &Lane, entry: &Entry, request: &Request) -> bool {
         && lane.moving.transfer_of(lane.hasher().hash(entry.key()), request.boot).is_some()
 }
 
-/// Prefetches the group pointers, then the groups, then their entries, each stage for all probes at once.
+/// Prefetches the memory that `probes` will read: the pointers to their groups of buckets, then the groups,
+/// then the entries. Each stage runs for all probes, so that the cache misses overlap.
 fn prefetch(lanes: &Lanes, probes: &[Probe]) {
     fn each(lanes: &Lanes, probes: &[Probe], step: impl Fn(&Entries, u64)) {
         for probe in probes {
@@ -293,8 +301,8 @@ impl Lane {
         self.notify(db, crate::events::Class::EVICTED, "evicted", key.bytes);
     }
 
-    /// Frees the table of a slot without keys. Deletions keep small tables, which add up to 2 MiB over all
-    /// slots.
+    /// Frees the hash table of a slot that has no keys. An ordinary deletion leaves a small table allocated,
+    /// and those add up to 2 MiB over all slots.
     fn free_empty_table(&mut self, slot: Slot) {
         let SlotTable { entries, moves, .. } = self.slot_mut(slot);
         if entries.is_empty() && entries.num_buckets() > 0 {

@@ -1,7 +1,9 @@
-//! Chooses where eviction samples. A slot's weight is the number of probes needed to cover its table.
+//! Chooses where eviction samples keys. A *probe* reads a few buckets of one slot's table, and a slot's
+//! *weight* is the number of probes needed to cover that table.
 //!
-//! The weights are a cache, so writes maintain no index for eviction. Each round refreshes some of them, and
-//! more when the node holds fewer keys: all are refreshed before an eighth of the keys have been evicted.
+//! The weights are a cache, so writes maintain no index for eviction. Each round of sampling refreshes some
+//! of them, and more when the node holds fewer keys: all are refreshed before an eighth of the keys have been
+//! evicted.
 
 use super::{KEYS_PER_PROBE, Progress, ROUND_KEYS, Scope};
 use crate::lane::{Access, SlotTable};
@@ -9,29 +11,32 @@ use crate::lanes::Lanes;
 use crate::usage::SplitMix64;
 use capstan_base::slot::{SLOTS, Slot};
 
-/// The maximum number of slots in a block: slots of one lane whose weights are refreshed together.
+/// The maximum number of slots in a block. A block is a set of slots in one lane whose sampling weights are
+/// refreshed together.
 const BLOCK_MAX: usize = 64;
-/// The maximum number of groups that a probe reads in a table with few evictable keys.
+/// The maximum number of groups of buckets that one `Probe` reads. It reads several only if the table has few
+/// evictable keys.
 const SPAN_MAX: usize = 64;
-/// The number of full refreshes in the time that it takes to evict every key once.
+/// How many times all sampling weights are refreshed in the time that it would take to evict every key.
 const REFRESHES: usize = 8;
 
-/// A position to sample.
+/// A spot in a slot's hash table at which eviction samples keys.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Probe {
     pub(super) slot: Slot,
-    /// A hash whose home group is the first group to read.
+    /// A hash value that selects the first group of buckets to read, as a key's hash would.
     pub(super) position: u64,
 }
 
-/// Returns the number of groups that one probe of `table` reads, or `None` if nothing in it may be evicted.
+/// Returns the number of groups of buckets that one `Probe` reads in `table`, or `None` if nothing in it may
+/// be evicted.
 #[inline]
 pub(super) fn span(table: &SlotTable, scope: Scope) -> Option<usize> {
     let (groups, keys) = (table.table().groups(), evictable(table, scope));
     if keys == 0 || !table.access().is_served() {
         return None;
     }
-    // Enough for two keys on average.
+    // Read enough groups to find two evictable keys on average.
     Some(if keys >= 2 * groups { 1 } else { (2 * groups).div_ceil(keys).min(groups).min(SPAN_MAX) })
 }
 
@@ -43,7 +48,8 @@ fn evictable(table: &SlotTable, scope: Scope) -> usize {
     }
 }
 
-/// The weights of all slots, in blocks. The blocks of a lane are consecutive.
+/// How likely eviction is to sample each slot. A slot's weight is the number of `Probe`s that cover its
+/// table. Slots are grouped into blocks, and the blocks of a lane are consecutive.
 #[derive(Debug)]
 pub(super) struct Weights {
     lanes: usize,
@@ -71,7 +77,8 @@ impl Weights {
         self.is_valid = false;
     }
 
-    /// Refreshes some weights, or returns the reason why there is nothing to sample.
+    /// Recomputes some or all of the slots' sampling weights. Fails with the reason if there is nothing to
+    /// sample.
     pub(super) fn refresh(&mut self, lanes: &Lanes, scope: Scope) -> Result<(), Progress> {
         let blocks = self.sums.len();
         let keys = self.total as usize * KEYS_PER_PROBE;
@@ -91,8 +98,8 @@ impl Weights {
             let count = lanes.count_of(lane);
             let has_keys = if scope == Scope::Volatile { count.expiring > 0 } else { count.keys > 0 };
             for block in lane * per_lane..(lane + 1) * per_lane {
-                // Weighing also frees empty tables, but under a volatile policy that alone does not justify
-                // locking a lane.
+                // `weigh` also frees empty tables, so it is useful even in a lane without keys. Under a
+                // volatile policy that is not worth locking the lane.
                 if has_keys || scope == Scope::AllKeys {
                     blocked |= !self.weigh(lanes, scope, block) && has_keys;
                 } else {
@@ -107,8 +114,8 @@ impl Weights {
         }
     }
 
-    /// Recomputes one block. Returns `false` if its lane is busy, or if a paused slot in it has evictable
-    /// keys.
+    /// Recomputes the weights of one block of slots. Returns `false` if its lane is busy, or if a paused slot
+    /// in it has evictable keys.
     fn weigh(&mut self, lanes: &Lanes, scope: Scope, block: usize) -> bool {
         let (number, first) = self.place(block);
         let Some(mut lane) = lanes.enter_briefly(number) else { return false };
@@ -135,13 +142,13 @@ impl Weights {
 
     /// Returns a block's lane, and the index of the block's first slot in that lane.
     fn place(&self, block: usize) -> (usize, usize) {
-        // Both are powers of two.
+        // The numbers of blocks and of lanes are both powers of two.
         let bits = self.sums.len().trailing_zeros() - self.lanes.trailing_zeros();
         (block >> bits, (block & ((1 << bits) - 1)) * self.block)
     }
 
-    /// Splits the total weight into `count` equal parts and places one probe in each. Uses fewer probes if
-    /// fewer cover everything.
+    /// Chooses `count` spots to sample, by splitting the total weight into equal parts and picking a random
+    /// spot in each. Chooses fewer if that already covers all tables.
     pub(super) fn choose(&self, count: usize, dice: &mut SplitMix64, probes: &mut Vec<Probe>) {
         probes.clear();
         let count = self.total.min(count as u64);
@@ -158,8 +165,8 @@ impl Weights {
                 (&self.running[block * self.block..][..self.block], (point - before) as u32);
             let at = running.partition_point(|sum| *sum <= point);
             let start = at.checked_sub(1).map_or(0, |previous| running[previous]);
-            // The upper half of a hash selects a group as a fraction of the table, so a table that has grown
-            // is still covered.
+            // Express the spot as a fraction of the table, in the upper half of a hash. It then still ranges
+            // over the whole table if that has grown since it was weighed.
             let share = (u64::from(point - start) << 32).div_ceil(u64::from(running[at] - start));
             let (lane, first) = self.place(block);
             let slot = Slot::new(((first + at) * self.lanes + lane) as u16);

@@ -20,21 +20,23 @@ use crate::{Entry, Lane};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
-/// Buckets that share one bound. They hold about ten entries.
+/// The number of buckets in a block, for which the index keeps one earliest expiry time. They hold about ten
+/// entries.
 const BLOCK_BUCKETS: usize = 16;
 
-/// The index of one lane. It allocates nothing until the lane has its first deadline.
+/// Finds the entries of one lane that may have expired, without reading the others. It allocates nothing
+/// until the lane's first expiry time is set.
 #[derive(Debug, Default)]
 pub(crate) struct DeadlineIndex {
-    /// In the order of `Lane::slots`.
+    /// The index of each slot, in the order of `Lane::slots`.
     slots: Box<[SlotIndex]>,
-    /// One leaf per slot.
+    /// The earliest expiry time of each slot, or `NEVER` for a slot that this node does not serve.
     served: MinTree,
 }
 
 #[derive(Debug, Default)]
 struct SlotIndex {
-    /// One leaf per block.
+    /// The earliest expiry time in each block of the slot's buckets. Empty if the table has only one block.
     blocks: MinTree,
     /// The sum of the expiry times of the slot's keys, in Unix milliseconds.
     expiry_sum: u128,
@@ -50,20 +52,23 @@ const fn block_count(table: &Entries) -> usize {
 }
 
 impl Lane {
-    /// Whether a key or hash field in a served slot may have expired. If not, none has.
+    /// Returns whether a key or hash field in a served slot may have expired. `true` can be a false alarm,
+    /// but `false` is certain.
     #[inline]
     #[must_use]
     pub fn may_have_expired(&self, now: UnixMs) -> bool {
         self.deadlines.served.earliest().has_passed(now)
     }
 
-    /// Returns the block with the earliest bound in the served slots, if that bound has passed.
+    /// Returns the slot and block of buckets with the earliest recorded expiry time among the served slots,
+    /// if that time has passed.
     pub(super) fn due_block(&self, now: UnixMs) -> Option<(Slot, usize)> {
         let position = self.may_have_expired(now).then(|| self.deadlines.served.earliest_leaf())?;
         Some((self.slot_at(position)?.0, self.deadlines.slots.get(position)?.blocks.earliest_leaf()))
     }
 
-    /// Lowers the block, slot and lane bounds that cover the entry at `spot` to `deadline`.
+    /// Records that the entry at `spot` expires at `deadline`, by lowering the earliest expiry time of its
+    /// block, slot and lane where necessary.
     pub(super) fn note_deadline(&mut self, spot: KeyLocation<'_>, deadline: Deadline) {
         let blocks = block_count(self.slot(spot.slot).table());
         if blocks > 1
@@ -79,7 +84,8 @@ impl Lane {
         }
     }
 
-    /// Sets the bound of a block that has been scanned.
+    /// Sets the earliest expiry time of a block of buckets that has just been scanned, and updates that of
+    /// its slot and lane.
     pub(super) fn set_block_bound(&mut self, slot: Slot, block: usize, bound: Deadline) {
         let blocks = &mut self.slot_index(slot).blocks;
         blocks.set(block, bound);
@@ -87,7 +93,8 @@ impl Lane {
         self.set_slot_bound(slot, earliest);
     }
 
-    /// Rebuilds the bounds of a slot whose entries have changed their buckets.
+    /// Recomputes the earliest expiry time of each block in `slot`, after a resize of its table has moved the
+    /// entries to other buckets.
     pub(crate) fn reindex_deadlines(&mut self, slot: Slot) {
         if self.deadlines.slots.is_empty() {
             return;
@@ -102,7 +109,7 @@ impl Lane {
         self.replace_blocks(slot, blocks);
     }
 
-    /// Empties the index of a slot that has been emptied.
+    /// Resets the expiry index of a slot whose keys have all been removed.
     pub(crate) fn clear_slot_deadlines(&mut self, slot: Slot) {
         if !self.deadlines.slots.is_empty() {
             self.slot_index(slot).expiry_sum = 0;
@@ -111,14 +118,15 @@ impl Lane {
         }
     }
 
-    /// Empties the index of a lane that has been emptied.
+    /// Resets the expiry index of a lane whose keys have all been removed.
     pub(crate) fn clear_deadlines(&mut self) {
         self.deadlines = DeadlineIndex::default();
         self.slots.iter_mut().for_each(|table| table.earliest = Deadline::NEVER);
         self.counters().set_earliest_deadline(Deadline::NEVER);
     }
 
-    /// Copies the bound of a slot into the lane's tree, after the bound or the slot's access has changed.
+    /// Updates the lane's expiry index after the earliest expiry time or the access of `slot` has changed. A
+    /// slot that this node does not serve is entered as never expiring.
     pub(crate) fn schedule_slot(&mut self, slot: Slot) {
         let table = self.slot(slot);
         let bound = if table.access.is_served() { table.earliest } else { Deadline::NEVER };

@@ -1,10 +1,10 @@
 //! Removes expired keys and hash fields that no command accesses. Removals are logged as ordinary deletions
 //! (rule `primary-expires-keys`).
 //!
-//! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. Setting
-//! a deadline causes at most two steps, and adds [`STEPS_PER_DEADLINE`] to the lane's debt. Before the writer
-//! releases the lane, it pays the debt by removing whatever has expired there, so no load creates expired
-//! data faster than it removes it.
+//! Work is counted in steps: scanning one block of the deadline index, or removing one key or field. Each
+//! expiry time that is set causes at most two steps later, and adds [`STEPS_PER_DEADLINE`] to the lane's
+//! *debt*. Before the writing command unlocks the lane, it pays the debt by spending that many steps on
+//! whatever has expired there. So no workload creates expired data faster than it removes it.
 
 mod index;
 mod min_tree;
@@ -18,15 +18,18 @@ use crate::{Data, Entry, Lane, LaneGuard, Lanes, Locked, field_expiry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
-/// Steps that a writer owes for each deadline: twice what the deadline can cause, so that a backlog shrinks.
+/// For each expiry time that a command sets, it must do this many steps of removing expired data (a step
+/// scans a few buckets or removes one key). That is twice the work that the expiry will cause, so expired
+/// data cannot pile up.
 const STEPS_PER_DEADLINE: usize = 4;
-/// A writer owes one more step for this many bytes with a deadline, so that large values do not pile up
-/// behind small ones.
+/// A command does one more step of removing expired data for every this many bytes that it adds to expiring
+/// keys. Otherwise large expired values could pile up while small ones are removed.
 const BYTES_PER_STEP: usize = 256;
-/// The number of expired fields that may be removed from a hash even if fewer steps are left, because finding
-/// the hash cost a scan.
+/// Once a scan has found a hash with expired fields, it may remove this many even if that exceeds its work
+/// limit, so that the scan is not wasted.
 const FIELD_BATCH_MIN: usize = 16;
-/// Steps per lane in one call of [`Lanes::reclaim_expired`].
+/// The work limit per lane for one call of [`Lanes::reclaim_expired`]. A step scans a block of buckets, or
+/// removes one key or field.
 const RECLAIM_STEPS: usize = 32;
 
 /// A Unix time in milliseconds at which a key or hash field expires, or a lower bound for several such times.
@@ -74,8 +77,9 @@ pub enum Reclaimed {
 }
 
 impl Lane {
-    /// Removes expired keys and fields from the served slots, earliest first, and returns the steps taken.
-    /// Stops after the block in which it reaches `steps`, and clears the lane's debt.
+    /// Removes expired keys and fields from the served slots, earliest first, and resets `expiry_debt`.
+    /// Returns the number of steps taken: blocks of buckets scanned, plus keys and fields removed. It stops
+    /// once that reaches `steps`, but finishes the current block.
     pub fn remove_expired(&mut self, now: UnixMs, steps: usize) -> usize {
         let mut taken = 0;
         while taken < steps
@@ -87,7 +91,8 @@ impl Lane {
         taken
     }
 
-    /// Scans a block, and returns how many keys and fields it has removed.
+    /// Removes the expired keys and fields in one block of a slot's buckets, and returns how many it has
+    /// removed.
     fn expire_block(&mut self, slot: Slot, block: usize, now: UnixMs, steps: usize) -> usize {
         let table = self.slot(slot).table();
         index::block_entries(table, block).for_each(|entry| entry.first_line().fetch());
@@ -98,7 +103,8 @@ impl Lane {
                 deadline => bound = bound.min(deadline),
             }
         }
-        // The bound is set first, because a removal may shrink the table and renumber its blocks.
+        // Record the block's next expiry time before removing anything, because a removal may shrink the
+        // table and renumber its blocks.
         self.set_block_bound(slot, block, bound);
         let mut removed = 0;
         for (db, key) in &due {
@@ -125,7 +131,8 @@ impl Lane {
         removed
     }
 
-    /// Updates the counters, the index and the debt for a changed entry that has or had a deadline.
+    /// Updates the expiry counters, the `DeadlineIndex` and `expiry_debt` after a change to an entry that has
+    /// or had an expiry time, on the key or on a field.
     pub(crate) fn recount_deadlines(&mut self, spot: KeyLocation<'_>, old: Footprint, new: Footprint) {
         if old.expires != new.expires {
             self.recount_expiry(spot.slot, spot.db, old.expires, new.expires);
@@ -155,7 +162,8 @@ impl Lane {
         self.publish_mean_expiry(db.into());
     }
 
-    /// Adds the debt for `count` newly set deadlines.
+    /// Charges the current command for setting `count` expiry times: it must remove a proportional amount of
+    /// expired data before it unlocks the lane.
     #[inline]
     pub(crate) const fn owe_deadlines(&mut self, count: usize) {
         self.expiry_debt += count * STEPS_PER_DEADLINE;
@@ -163,9 +171,9 @@ impl Lane {
 }
 
 impl Data<'_> {
-    /// Removes expired data from the held lanes, in proportion to the deadlines that the command has set
-    /// there. `may_write`
-    /// is called only if something may have expired (rule `check-under-lane-lock`).
+    /// Removes expired data from the locked lanes, in proportion to the expiry times that the command has set
+    /// there. `may_write` tells whether this node may still change data, and is called only if something may
+    /// have expired (rule `check-under-lane-lock`).
     #[inline]
     pub fn pay_expiry_debt(&mut self, may_write: impl Fn() -> bool) {
         let now = self.now;
@@ -185,17 +193,17 @@ impl Data<'_> {
 #[inline(never)]
 fn pay(lane: &mut LaneGuard<'_>, now: UnixMs, may_write: &dyn Fn() -> bool) {
     let steps = std::mem::take(&mut lane.expiry_debt);
-    // Check `is_stale` after the lease (`may_write`): the lease may reflect a change of owner that the lane
-    // has not applied.
+    // Check the lease (`may_write`) first and `is_stale` second. The lease may come from a newer cluster
+    // state in which the slot has left, and the lane is then marked as stale.
     if lane.may_have_expired(now) && may_write() && !lane.is_stale() {
         lane.remove_expired(now, steps);
     }
 }
 
 impl Lanes {
-    /// Removes some expired data from each lane while [`Account::Counted`] is above `target`. It holds one
-    /// lane at a time, and
-    /// calls `may_write` under that lane's lock (rule `check-under-lane-lock`).
+    /// Removes some expired data from each lane, while the memory that counts against `maxmemory` is above
+    /// `target`. It locks one lane at a time, and under that lock calls `may_write` to check that this node
+    /// may still change data (rule `check-under-lane-lock`).
     pub fn reclaim_expired(&self, now: UnixMs, target: usize, may_write: impl Fn() -> bool) -> Reclaimed {
         let (mut has_more, mut is_busy) = (false, false);
         for number in (0..self.count()).filter(|number| self.may_have_expired(*number, now)) {

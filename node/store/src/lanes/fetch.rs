@@ -6,7 +6,8 @@ use crate::raw::prefetch;
 use crate::{Lane, SlotTable};
 use capstan_base::slot::Slot;
 
-/// The number of keys prefetched together: enough for the first to arrive by the time the last is requested.
+/// The number of keys that are prefetched together: enough that the first key's memory has arrived by the
+/// time the last is requested.
 const PREFETCH_BATCH: usize = 32;
 
 impl Lanes {
@@ -20,8 +21,8 @@ impl Lanes {
         prefetch(std::ptr::without_provenance::<SlotTable>(at));
     }
 
-    /// Runs all prefetch stages for `keys`. `place` returns a key's slot and hash, and `held` is a lane that
-    /// the caller already holds.
+    /// Prefetches the memory that lookups of `keys` will read. `place` returns a key's slot and hash, and
+    /// `held` is a lane that the caller has already locked.
     #[inline]
     pub fn prefetch<K>(
         &self,
@@ -56,8 +57,8 @@ impl Lanes {
         }
     }
 
-    /// Calls `look` on a slot's table, unless another thread holds its lane. Skips the work that is left for
-    /// the lane's next holder.
+    /// Calls `look` on a slot's table, unless another thread has locked its lane. Unlike a normal lock, this
+    /// does not apply the lane's pending change of access or cleanup.
     #[inline(always)]
     pub(crate) fn peek_table<T>(
         &self,

@@ -8,18 +8,20 @@ use capstan_base::time::UnixMs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Acquire, Ordering::Relaxed};
 
-/// Without a memory limit, a lane reports changes once they reach this many bytes.
+/// Without a memory limit, a lane adds the change in its memory use to the node's total once that change
+/// reaches this many bytes.
 const STEP_UNLIMITED: i64 = 16 * 1024;
-/// With a limit, the threshold is at most this many bytes, because what is reported at once is also evicted
-/// at once.
+/// With a memory limit, the most bytes that a lane accumulates before it adds them to the node's total. The
+/// step is small because a jump in the total causes an equally large burst of eviction.
 const STEP_LIMITED: u64 = 2048;
-/// The total is never off by more than the limit divided by this number.
+/// With a memory limit, the lanes report often enough that an `Account`'s total is off by at most the limit
+/// divided by this number.
 const PRECISION: u64 = 256;
 
 /// The bytes used by the entries and tables of all lanes.
 #[derive(Debug)]
 pub(crate) struct MemorySum {
-    /// Indexed by [`Account`].
+    /// The bytes used, in total for each [`Account`].
     bytes: [AtomicI64; 2],
     step: AtomicI64,
 }
@@ -34,7 +36,8 @@ impl Default for MemorySum {
 #[derive(Debug)]
 pub(crate) struct LaneMemory {
     unreported: [i64; 2],
-    /// The reporting threshold in bytes, as read at the last report.
+    /// The number of unreported bytes at which the lane updates the node's total. Copied from `sum` at each
+    /// update.
     step: i64,
     sum: Arc<MemorySum>,
 }
@@ -62,7 +65,8 @@ impl LaneMemory {
 }
 
 impl Lanes {
-    /// Returns the bytes used by entries and tables, accurate to 16 KiB per lane and account.
+    /// Returns the bytes used by entries and tables. Lanes report with a delay, so the result can be off by
+    /// 16 KiB per lane and [`Account`].
     #[inline]
     #[must_use]
     pub fn memory(&self) -> usize {
@@ -102,8 +106,8 @@ impl Lanes {
         self.lanes[lane].counters.earliest_deadline().has_passed(now)
     }
 
-    /// Makes [`Self::memory`] exact for every lane that is not locked, and sets the reporting precision for
-    /// `limit` (bytes, 0 for no limit).
+    /// Makes each lane that is not locked report its pending memory changes, so that [`Self::memory`] is
+    /// exact for it. Also adapts how often lanes report to the memory limit `limit` (bytes, 0 for no limit).
     pub fn settle_memory(&self, limit: u64) {
         let step = match limit {
             0 => STEP_UNLIMITED,

@@ -1,14 +1,14 @@
 //! All lanes of a node, and their locks.
 //!
-//! An I/O worker never blocks on a lane. It tries the lock and spins briefly. If a long command holds the
-//! lane or is about to, the worker sets the connection aside until [`Lanes::turn`] completes. Workers hold a
-//! lane for only microseconds, so a worker may park briefly behind another one that was preempted.
+//! A worker thread tries a lane's lock and spins briefly. If a long command holds the lane or is about to,
+//! the connection waits asynchronously for [`Lanes::turn`]. Worker threads hold a lane for only microseconds,
+//! so one may park briefly behind another that was preempted.
 //!
-//! Long commands have their own queue, and set a flag before they lock the lane. Everyone who waited for one
-//! long command gets a turn before the next, so a lane with continuous long work still serves other clients.
+//! Long commands have their own queue, and set a flag before they lock the lane. Connections that waited for
+//! one long command go before the next, so a lane with continuous long work still serves other clients.
 //!
 //! Work that does not need the lock does not wait for it: counters are stored outside the lock, and the
-//! cleanup for a departed client is left to the lane's next holder.
+//! cleanup for a disconnected client is left to the next thread that locks the lane.
 
 mod fetch;
 pub(crate) mod memory;
@@ -40,15 +40,15 @@ use tokio::sync::Notify;
 
 /// The maximum number of lanes. At this number a lane has only 16 slots.
 pub const LANES_MAX: usize = 1024;
-/// How often a worker retries a contended lane before it parks.
+/// How many times a worker thread retries a contended lane lock before it parks.
 const SPINS: usize = 128;
-/// The longest that a worker parks before it checks whether a long command has taken the lane.
+/// The longest that a worker thread parks before it checks whether a long command has taken the lane.
 const PARKED_MAX: Duration = Duration::from_micros(100);
 
 /// Whether the caller may wait for a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitPolicy {
-    /// An I/O worker, which does not wait for a lane that a long command holds.
+    /// A worker thread, which does not wait for a lane that a long command holds.
     Worker,
     /// A thread for long commands, which may block.
     Blocks,
@@ -64,20 +64,20 @@ struct LaneCell<const PADDING: usize> {
     long: AtomicBool,
     /// Set while a script holds the lane for a long time, or while it waits for another lane.
     kept: AtomicBool,
-    /// Cleanup for departed clients, left for the next holder.
+    /// The registrations of disconnected clients, which are removed when the lane is next locked.
     cleanup: DeferredCleanup,
     lane: Mutex<Lane>,
-    /// The effects that the batcher has not drained yet.
+    /// The lane's effects that the batcher has not collected yet.
     recorded: BatchBuffers,
     counters: Arc<Counters>,
     access_table: Arc<AccessTable>,
-    /// The queue of long commands: its holder is the next to take the lane.
+    /// Makes long commands take the lane one at a time: a long command must hold this mutex to lock the lane.
     long_queue: Mutex<()>,
     /// Notified when a long command releases the lane.
     turn: Notify,
     waiters: WaiterCount,
-    /// Makes the number of cache lines odd. With eight, all locks would map to an eighth of the cache and
-    /// evict each other.
+    /// Padding that makes the cell's size an odd number of cache lines. With a size of eight lines, the locks
+    /// of all lanes would map to an eighth of the CPU cache and evict each other.
     _odd: [u8; PADDING],
 }
 
@@ -101,7 +101,7 @@ impl PaddedLane {
         }
     }
 
-    /// Wraps a newly acquired lock, after doing the work that was left for the next holder.
+    /// Wraps a newly acquired lock, after applying the lane's pending change of access and cleanup.
     #[inline]
     fn held<'a>(&'a self, mut lane: MutexGuard<'a, Lane>) -> LaneGuard<'a> {
         if self.stale.load(Ordering::Relaxed) {
@@ -113,15 +113,15 @@ impl PaddedLane {
         LaneGuard { lane, padded: self, long_queue: None, is_kept: false }
     }
 
-    /// Waits for the head of the long-command queue, and then lets the waiters for the previous long command
-    /// go first.
+    /// Waits for this long command's turn, then lets connections that waited for the previous one go first.
     fn enter_long_queue(&self) -> MutexGuard<'_, ()> {
         let line = self.long_queue.lock();
         self.waiters.yield_to_waiters();
         line
     }
 
-    /// Locks the lane for a long command. Sets `long` first, so that no worker parks behind it.
+    /// Locks the lane for a long command. Sets `long` first, so that no worker thread parks on the lock
+    /// meanwhile.
     fn take_long<'a>(&'a self, line: MutexGuard<'a, ()>) -> LaneGuard<'a> {
         self.long.store(true, Ordering::Release);
         let mut held = self.held(self.lane.lock());
@@ -135,17 +135,18 @@ const _: () = assert!(std::mem::offset_of!(PaddedLane, lane) < 64 && size_of::<P
 /// A locked lane. Dropping it releases the lock.
 #[allow(missing_debug_implementations)]
 pub struct LaneGuard<'a> {
-    // Declared first, so that the lane is released before the queue.
+    // Declared first, so that the lane is unlocked before `long_queue` admits the next long command.
     lane: MutexGuard<'a, Lane>,
     padded: &'a PaddedLane,
-    /// The head of the long-command queue, if this is a long command.
+    /// For a long command: the lock that keeps the next long command waiting.
     long_queue: Option<MutexGuard<'a, ()>>,
     is_kept: bool,
 }
 
 impl LaneGuard<'_> {
-    /// Returns whether the access to the lane's slots has changed since it was locked. Call it after checking
-    /// the lease, which may reflect a change that the lane has not applied (rule `check-under-lane-lock`).
+    /// Returns whether the access to the lane's slots has changed since the lane was locked. Call it after
+    /// checking the lease, because the lease may come from a newer cluster state than the lane has applied
+    /// (rule `check-under-lane-lock`).
     #[inline]
     #[must_use]
     pub fn is_stale(&self) -> bool {
@@ -248,8 +249,8 @@ impl Lanes {
         }
     }
 
-    /// Creates empty lanes with the same hasher and memory accounts, so that their tables can be swapped with
-    /// these.
+    /// Creates empty lanes for a shadow. They share the hasher and the memory totals of these lanes, so that
+    /// their tables can be swapped in later.
     pub(super) fn empty_copies(&self) -> Vec<Lane> {
         (0..self.count()).map(|number| self.empty_lane(number, self.memory.clone())).collect()
     }
@@ -323,7 +324,7 @@ impl Lanes {
         (0..self.databases).map(|db| self.by_lane(db).sum()).collect()
     }
 
-    /// Must be called every [`Reclaimer::TICK`].
+    /// Gives the thread that frees memory its periodic tick. Must be called every [`Reclaimer::TICK`].
     pub fn reclaim_tick(&self) {
         self.reclaimer.tick();
     }
@@ -341,7 +342,7 @@ impl Lanes {
     }
 
     /// Locks a lane for a command that may hold it for more than a millisecond. Connections wait
-    /// asynchronously meanwhile. Blocking: not for I/O workers.
+    /// asynchronously meanwhile. This blocks, so do not call it on a worker thread.
     pub fn lock_long(&self, lane: usize) -> LaneGuard<'_> {
         let padded = &self.lanes[lane];
         padded.take_long(padded.enter_long_queue())
@@ -355,7 +356,7 @@ impl Lanes {
         padded.lane.try_lock().map(|lane| padded.held(lane))
     }
 
-    /// Locks a lane for an I/O worker. Returns `Busy` if a long command holds it.
+    /// Locks a lane for a worker thread. Returns `Busy` instead of waiting if a long command holds it.
     #[inline(always)]
     pub fn enter(&self, lane: usize) -> Result<LaneGuard<'_>, Busy> {
         match self.try_lock(lane) {
@@ -377,8 +378,7 @@ impl Lanes {
             }
         }
         loop {
-            // Another worker holds the lane for microseconds, or was preempted while holding it. Parking is
-            // better than spinning.
+            // Another worker thread holds the lane briefly, or was preempted. Park instead of spinning.
             if let Some(held) = padded.lane.try_lock_for(PARKED_MAX) {
                 return Ok(padded.held(held));
             }
@@ -388,7 +388,8 @@ impl Lanes {
         }
     }
 
-    /// Locks a lane in the way that `patience` allows.
+    /// Locks a lane with `enter` on a worker thread, or with `lock_long` on a thread that may block, as
+    /// `patience` says.
     #[inline(always)]
     pub fn claim(&self, lane: usize, patience: WaitPolicy) -> Result<LaneGuard<'_>, Busy> {
         match patience {
@@ -410,14 +411,14 @@ impl Lanes {
         }
     }
 
-    /// Returns the open batch number and the set of lanes with effects in it.
+    /// Returns the number of the batch that is being filled, and the lanes that have effects in it.
     #[must_use]
     pub const fn open_batch(&self) -> &Arc<OpenBatch> {
         &self.tagging
     }
 
-    /// Applies a node-wide change. Locks all lanes in ascending order, which makes it a barrier. Blocking:
-    /// not for I/O workers.
+    /// Applies a node-wide change, such as FLUSHALL. Locks all lanes in ascending order, so that no command
+    /// runs meanwhile. This blocks, so do not call it on a worker thread.
     pub fn apply_node_wide(&self, record: NodeWide) {
         let mut all = self.lock_all();
         self.apply_node_wide_held(all.iter_mut().map(|held| &mut **held), record);
@@ -442,21 +443,21 @@ impl Lanes {
         log::close(&self.tagging, all, record);
     }
 
-    /// Returns the undrained effects of `lane`, without locking the lane.
+    /// Returns the effects of `lane` that the batcher has not collected yet, without locking the lane.
     #[inline]
     #[must_use]
     pub const fn recorded(&self, lane: usize) -> &BatchBuffers {
         &self.lanes[lane].recorded
     }
 
-    /// Sets the access of every slot, without waiting for any lane. It applies to everyone who locks a lane
-    /// from now on. A command that already holds its lane may still be running; see [`Self::settle_access`].
+    /// Sets the access of every slot, without waiting for any lane. It applies whenever a lane is locked from
+    /// now on. A command that already holds its lane may still be running; see [`Self::settle_access`].
     pub fn put_access_in_force(&self, access: impl Fn(Slot) -> Access) {
         self.put_access_and_versions_in_force(access, None);
     }
 
-    /// Like `put_access_in_force`, but for a primary: the next holder of each lane also brings its slots to
-    /// `versions` (rule `free-on-release`).
+    /// Like `put_access_in_force`, but for a primary. When each lane is next locked, it also updates its
+    /// slots' `SlotVersion`s to `versions`, and frees the keys of released slots (rule `free-on-release`).
     pub fn put_access_and_versions_in_force(
         &self,
         access: impl Fn(Slot) -> Access,
@@ -466,8 +467,7 @@ impl Lanes {
         self.make_stale();
     }
 
-    /// Sets whether effects are logged, without waiting for any lane. It applies to everyone who locks a lane
-    /// from now on.
+    /// Sets whether effects are logged, without waiting. Each lane applies this when it is next locked.
     pub fn set_logging(&self, wanted: bool) {
         self.access_table.want(wanted);
         self.make_stale();
@@ -477,19 +477,19 @@ impl Lanes {
         self.lanes.iter().for_each(|padded| padded.stale.store(true, Ordering::SeqCst));
     }
 
-    /// Waits until every lane has been locked once since access was last put in force. After that, no command
-    /// that was checked against the old access is still running (rule `check-under-lane-lock`). Blocking: not
-    /// for I/O workers.
+    /// Waits until every lane has been locked once since the last `put_access_in_force`. After that, no
+    /// command that was checked against the old access is still running (rule `check-under-lane-lock`). This
+    /// blocks, so do not call it on a worker thread.
     pub fn settle_access(&self) {
         for (number, padded) in self.lanes.iter().enumerate() {
-            // A lane that is not stale has already been locked by another thread.
+            // If the lane is no longer marked as stale, another thread has locked it since the change.
             if padded.stale.load(Ordering::SeqCst) {
                 drop(self.lock(number));
             }
         }
     }
 
-    /// Calls `put_access_in_force` and then `settle_access`. Blocking: not for I/O workers.
+    /// Calls `put_access_in_force` and then `settle_access`. Blocking: not for worker threads.
     pub fn set_access(&self, access: impl Fn(Slot) -> Access) {
         self.put_access_in_force(access);
         self.settle_access();

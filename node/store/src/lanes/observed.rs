@@ -6,8 +6,8 @@ use crate::observe::Observers;
 use crate::watch::Watched;
 
 impl Lanes {
-    /// Cleans up after a client that has stopped blocking on a key or watching it. Never waits: if the lane
-    /// is locked, its next holder does the cleanup.
+    /// Removes the registration `left` of a client that has stopped blocking on a key or watching it. Does
+    /// not wait: if the lane is locked, the next thread to lock it does the removal.
     pub fn leave(&self, lane: usize, left: StaleInterest) {
         match self.try_lock(lane) {
             Some(mut held) => left.clear_from(&mut held),

@@ -13,12 +13,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl PaddedLane {
-    /// Returns whether a worker should stop trying the lock and wait for `Lanes::turn`.
+    /// Returns whether a long command or a script holds this lane or is about to. A worker thread should then
+    /// stop trying the lock and await `Lanes::turn`.
     pub(super) fn is_long(&self) -> bool {
         self.long.load(Ordering::Acquire) || self.kept.load(Ordering::Acquire)
     }
 
-    /// Like `take_long`, for a caller that holds other lanes. Returns `None` if a script keeps this lane.
+    /// Locks the lane for a long command, like `take_long`, for a caller that holds other lanes. Returns
+    /// `None` if a script has marked this lane as `kept`, because waiting for that script could deadlock.
     pub(super) fn take_unless_kept<'a>(&'a self, line: MutexGuard<'a, ()>) -> Option<LaneGuard<'a>> {
         self.long.store(true, Ordering::Release);
         loop {
@@ -37,8 +39,8 @@ impl PaddedLane {
 }
 
 impl LaneGuard<'_> {
-    /// Wakes the waiters for the end of a long hold. This happens just before the lock is released, so a
-    /// waiter that retries at once may park briefly.
+    /// Wakes the tasks that wait for a long command or script to release this lane. This runs just before the
+    /// lock is released, so a task that retries at once may still block briefly.
     #[cold]
     pub(super) fn end_long(&self) {
         if self.long_queue.is_some() {
@@ -79,7 +81,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Switches to `Locked::Many`, with an element for every lane, as node-wide commands expect.
+    /// Converts the set of held lanes to `Locked::Many`, which has an element for every lane, as node-wide
+    /// commands expect. Locks no further lane.
     pub fn spread(&mut self) {
         if matches!(self.locked, Locked::Many(_)) {
             return;
@@ -90,8 +93,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Marks the held lanes as kept until they are released. Workers, and threads that hold another lane, do
-    /// not wait for a kept lane.
+    /// Announces that a script may keep the lanes that it holds for a long time. Until they are released,
+    /// worker threads and threads that hold another lane do not block on them.
     pub fn keep_lanes(&mut self) {
         let keep = |held: &mut LaneGuard<'_>| {
             held.is_kept = true;
@@ -104,8 +107,8 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Logs the effects of all held lanes in one batch. If the lanes were released one by one, the effects
-    /// could be split over two.
+    /// Logs the effects of all held lanes in one batch. Otherwise each lane would log its effects when it is
+    /// released, and they could be split over two batches.
     pub fn log_together(&mut self) {
         if let Locked::Many(all) = &mut self.locked {
             let changed = all.iter_mut().flatten().filter(|held| !held.lane.log.is_empty());

@@ -1,32 +1,34 @@
 //! Locks several lanes at once, for threads that may block.
 //!
-//! The caller waits for one long command at a time, and blocks nobody meanwhile: it keeps the head of one
-//! lane's long-command queue only if it can get those of all other lanes at once. It then locks the lanes in
-//! ascending order, which prevents deadlock. A script locks lanes in any order, so a caller that meets one
-//! starts again (`on_demand`).
+//! Each lane has a queue of long commands. The caller keeps the head of one queue only if it can get the
+//! heads of all others at once, so it blocks no other command while it waits. It then locks the lanes in
+//! ascending order, which prevents deadlock. A script locks lanes in any order, so a caller that finds a lane
+//! kept by a script releases everything and starts again (`on_demand`).
 
 use super::{LaneGuard, Lanes, PaddedLane};
 use parking_lot::MutexGuard;
 
-/// After this many attempts that each found another queue busy, the caller waits in all queues without
-/// backing off. Otherwise alternating long commands in two lanes could starve it.
+/// How often a thread that wants several lanes backs off because one lane's queue of long commands is busy.
+/// After that it waits in each queue in turn, or long commands that alternate between two lanes could starve
+/// it.
 const BACKOFF_ATTEMPTS: usize = 8;
 
-/// The head of the long-command queue of each wanted lane.
+/// Indexed by lane: the guard that makes the caller first in that lane's queue of long commands, or `None`
+/// for a lane that it does not want.
 type QueueHeads<'a> = Vec<Option<MutexGuard<'a, ()>>>;
 
 impl Lanes {
-    /// Locks every lane in ascending order. Blocking: not for I/O workers.
+    /// Locks every lane in ascending order. This blocks, so do not call it on a worker thread.
     #[must_use]
     pub fn lock_all(&self) -> Vec<LaneGuard<'_>> {
         self.lock_several(|_| true).into_iter().flatten().collect()
     }
 
     /// Locks the `wanted` lanes in ascending order, for a caller that may hold them for long. The result is
-    /// indexed by lane. Blocking: not for I/O workers.
+    /// indexed by lane. This blocks, so do not call it on a worker thread.
     pub fn lock_several(&self, wanted: impl Fn(usize) -> bool) -> Vec<Option<LaneGuard<'_>>> {
-        // Get the head of every queue before locking any lane, so that running long commands finish first and
-        // others can use the lanes meanwhile.
+        // Become first in each lane's queue of long commands before locking any lane. Running long commands
+        // then finish first, and short commands can use the lanes meanwhile.
         loop {
             let places = self.queue_heads(&wanted);
             let lanes = self.lanes.iter().zip(&places);
@@ -48,7 +50,8 @@ impl Lanes {
         for _ in 0..BACKOFF_ATTEMPTS {
             match self.try_queue_heads(wanted, waited.take()) {
                 Ok(places) => return places,
-                // No other queue is held during this wait.
+                // Wait for the busy queue. The failed try has released all other queues, so this delays no
+                // other lane.
                 Err(taken) => waited = Some((taken, self.lanes[taken].long_queue.lock())),
             }
         }
@@ -57,8 +60,9 @@ impl Lanes {
         self.lanes.iter().enumerate().map(place).collect()
     }
 
-    /// Tries to get the heads of all wanted queues; `waited` is one that the caller already has. On failure,
-    /// returns the lane whose queue is busy.
+    /// Tries to become first in the queue of long commands of each `wanted` lane, without waiting. `waited`
+    /// is a lane in whose queue the caller is already first. On failure, returns the lane whose queue is
+    /// busy.
     fn try_queue_heads<'a>(
         &'a self,
         wanted: &impl Fn(usize) -> bool,

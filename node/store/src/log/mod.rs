@@ -34,7 +34,8 @@ use tokio::sync::Notify;
 
 /// The initial capacity of a lane's buffer.
 const BUFFER_INITIAL_BYTES: usize = 1024;
-/// A buffer with more capacity than this is handed over instead of being copied and reused.
+/// A lane's buffer of effects is copied and reused up to this capacity. A larger one is given to the batcher
+/// as it is.
 const BUFFER_REUSE_BYTES_MAX: usize = 64 * 1024;
 
 thread_local! {
@@ -43,13 +44,14 @@ thread_local! {
 }
 
 /// Returns and resets the newest batch in which this thread has recorded an effect, or 0 if there is none.
-/// Called after each run of commands: their replies wait for this batch.
+/// Called after a sequence of commands, to find the batch that their replies must wait for.
 #[inline]
 pub fn take_logged() -> u64 {
     LOGGED.take()
 }
 
-/// Like [`take_logged`], but without the reset. For a command in the middle of a run, such as WAIT.
+/// Returns the newest batch in which this thread has recorded an effect, like [`take_logged`] but without the
+/// reset. For a command such as WAIT, after which more commands of the same pipeline may follow.
 #[inline]
 #[must_use]
 pub fn logged() -> u64 {
@@ -98,7 +100,7 @@ impl Default for DirtyLanes {
 impl DirtyLanes {
     #[inline]
     fn add(&self, lane: usize) {
-        // Do not skip the write if the bit is set: the batcher may be about to take it.
+        // Write the bit even if it is already set: the batcher may be about to read and clear it.
         self.0[lane / 64].fetch_or(1 << (lane % 64), SeqCst);
     }
 
@@ -117,7 +119,7 @@ impl DirtyLanes {
     }
 }
 
-/// A part of a batch that was closed while all lanes were held.
+/// Log contents that were collected while all lanes were locked, and that wait for the batcher.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
     /// The batch number.
@@ -128,19 +130,21 @@ pub struct Closed {
 /// The contents of a [`Closed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// Effects on individual slots. Other effects of the same batch may have been drained earlier.
+    /// Effects on individual slots. The batcher may already have collected other effects of the same batch.
     Effects(Pending),
     /// A node-wide change, which is a batch of its own.
     NodeWide(NodeWide),
 }
 
-/// The order of a writer's two steps. A test uses the wrong order to show why the right one is needed.
+/// The order in which a writer marks its lane as dirty and reads the open batch number. A test uses the wrong
+/// order to show why the right one is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Order {
     /// Set the dirty bit, then read the batch number.
     #[default]
     BitFirst,
-    /// Read the number, then set the bit. An entry can then miss its batch.
+    /// Read the batch number, then set the dirty bit. The batcher may close the batch in between and miss the
+    /// effect.
     #[cfg(debug_assertions)]
     NumberFirst,
 }
@@ -184,28 +188,28 @@ impl OpenBatch {
         self.level.fetch_max(level.0, Relaxed);
     }
 
-    /// Returns the open batch number, with which the next entry is tagged.
+    /// Returns the number of the open batch, which the next recorded effect will belong to.
     #[inline]
     #[must_use]
     pub fn open(&self) -> u64 {
         self.open.load(SeqCst)
     }
 
-    /// Returns a batch number up to which the log contains, or will contain, every change that any client has
-    /// seen.
+    /// Returns a batch number such that every change that a client has seen is in that batch or an earlier
+    /// one. The batch may still be open.
     pub fn newest(&self) -> u64 {
         self.newest.load(Relaxed).max(self.open() - 1)
     }
 
-    /// Returns whether any effects or closed batches wait to be drained.
+    /// Returns whether any effects or closed batches wait for the batcher to collect them.
     #[inline]
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.dirty.iter().any(DirtyLanes::any) || !self.closed.lock().is_empty()
     }
 
-    /// Marks `lane` as dirty and returns the batch number for its entries. The caller holds the lock of the
-    /// lane's buffers.
+    /// Marks `lane` as having effects in the open batch, and returns that batch's number. The caller holds
+    /// the lock of the lane's buffers.
     #[inline]
     fn enter(&self, lane: usize) -> u64 {
         let mut open = self.open.load(SeqCst);
@@ -247,31 +251,33 @@ impl OpenBatch {
     }
 
     /// Clears the scheduled flag, so that the next writer wakes the batcher again. The batcher calls this
-    /// before it drains.
+    /// before it collects the lanes' effects.
     #[inline]
     pub fn unschedule(&self) {
         self.scheduled.store(false, SeqCst);
     }
 
-    /// Closes batch `number` and returns the lanes to drain. Returns `None` if the batch is empty or is not
-    /// the open one.
+    /// Closes batch `number` and returns the lanes whose effects the batcher must collect for it. Returns
+    /// `None` if the batch is empty or is not the open one.
     pub fn close(&self, number: u64) -> Option<LaneBits> {
         if !self.dirty[parity(number)].any() {
             return None;
         }
-        // Increment first, then take the bits. A node-wide change may already have incremented the number.
+        // Increment the batch number before taking the dirty bits: a writer that sets its bit too late then
+        // sees the new number and retries. The exchange fails if a node-wide change has already incremented
+        // it.
         self.open.compare_exchange(number, number + 1, SeqCst, SeqCst).ok()?;
         Some(self.dirty[parity(number)].take())
     }
 
-    /// Runs only the second half of [`Self::close`], so that a test can simulate a batcher that was preempted
-    /// between the two.
+    /// Takes the dirty lanes of batch `number`, which is the second half of [`Self::close`]. A test uses it
+    /// to simulate a batcher that was preempted after incrementing the batch number.
     #[doc(hidden)]
     pub fn take_late(&self, number: u64) -> LaneBits {
         self.dirty[parity(number)].take()
     }
 
-    /// Removes and returns the next closed part if it belongs to batch `number`.
+    /// Removes and returns the oldest queued [`Closed`], if it belongs to batch `number`.
     pub fn next_closed(&self, number: u64) -> Option<Closed> {
         let mut closed = self.closed.lock();
         if closed.front()?.number != number {
@@ -280,17 +286,17 @@ impl OpenBatch {
         closed.pop_front()
     }
 
-    /// Sets the open batch number. The caller holds every lane and has drained them.
+    /// Sets the open batch number. The caller holds every lane, and all their effects have been collected.
     pub fn set_open(&self, number: u64) {
         self.open.store(number, SeqCst);
         self.newest.store(0, Relaxed);
     }
 
-    /// Moves the effects of all lanes into closed batches and opens the next batch. Returns the batch number
-    /// of `record`, if given.
+    /// Moves the effects of all lanes into closed batches and opens the next batch. A node-wide `record` gets
+    /// a batch of its own, whose number is returned.
     ///
-    /// The caller holds every lane and the locks of their buffers, so nothing is recorded or drained
-    /// meanwhile. The batcher may be in the middle of a batch, whose remainder is then collected too.
+    /// The caller holds every lane and the locks of their buffers, so no other thread adds or takes effects
+    /// meanwhile. If the batcher is in the middle of a batch, the rest of that batch is collected too.
     fn collect(&self, lanes: &mut [MutexGuard<'_, Buffers>], record: Option<NodeWide>) -> Option<u64> {
         let mut batches: [(u64, Pending); 2] = Default::default();
         for buffers in lanes {
@@ -301,8 +307,8 @@ impl OpenBatch {
                 }
             }
         }
-        // Everything has been collected. A leftover dirty bit would look like work, forever if nothing else
-        // is logged.
+        // Clear the dirty bits, since all effects have been collected. A leftover bit would make `has_work`
+        // true, forever if nothing else is logged.
         self.dirty.iter().for_each(|lanes| {
             lanes.take();
         });
@@ -358,7 +364,7 @@ impl Pending {
     }
 }
 
-/// The effects of a lane since it was locked. Protected by the lane's lock.
+/// The effects that a lane has recorded since it was last locked. Protected by the lane's lock.
 #[derive(Debug, Default)]
 pub struct LockedEffects {
     wanted: bool,
@@ -433,8 +439,9 @@ impl BatchBuffers {
         Self { tagging, lane, buffers: Mutex::default() }
     }
 
-    /// Tags the effects in `gathered`, which must not be empty, and moves them here. Called before the lane
-    /// is released, so anyone who sees the changes records after them.
+    /// Assigns the effects in `gathered`, which must not be empty, to the open batch and moves them here.
+    /// Called before the lane is released, so a command that sees these changes logs its own effects after
+    /// them.
     pub(super) fn take_over(&self, gathered: &mut LockedEffects) {
         let mut buffers = self.buffers.lock();
         let tag = self.tagging.enter(self.lane);
@@ -452,13 +459,14 @@ impl BatchBuffers {
         self.tagging.schedule();
     }
 
-    /// Takes this lane's part of the closed batch `number`, and returns its entry count. A small buffer is
-    /// passed to `copy` and reused; a large one is returned instead.
+    /// Takes this lane's effects for the closed batch `number`, and returns their count. If their buffer is
+    /// small, its bytes are passed to `copy` and it is reused; a large buffer is returned instead.
     pub fn take(&self, number: u64, copy: impl FnOnce(&[u8])) -> (u32, Option<Vec<u8>>) {
         let Buffer { tag, pending } = &mut self.buffers.lock()[parity(number)];
         if pending.entries == 0 || *tag > number {
-            // A node-wide change has already collected this batch. Any entries here belong to a batch that is
-            // still open, and their dirty bit may have been taken with those of the closed batch.
+            // A node-wide change has already collected this batch, so any effects here belong to a later one.
+            // The batcher may have cleared their dirty bit along with those of the closed batch, so set it
+            // again.
             if pending.entries > 0 {
                 self.tagging.dirty[parity(*tag)].add(self.lane);
                 self.tagging.schedule();

@@ -1,5 +1,5 @@
-//! Tags the effects of several lanes with one batch number, by applying the parent module's protocol to all
-//! of them at once.
+//! Puts the effects of several lanes into one batch. It follows the parent module's protocol (set the dirty
+//! bit, then read the batch number again) for all of these lanes at once.
 
 use super::{LockedEffects, BatchBuffers, note_logged, parity};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

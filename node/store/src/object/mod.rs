@@ -107,7 +107,7 @@ pub trait Collection {
     /// Returns whether `change` creates the collection if it does not exist.
     fn creates(change: Self::Change<'_>) -> bool;
 
-    /// Returns whether this change, when a command makes it, invalidates watches on the key.
+    /// Returns whether this change, when a command makes it, counts as a modification of the key for WATCH.
     #[inline]
     fn is_watched(_: Self::Change<'_>) -> bool {
         true
@@ -253,8 +253,8 @@ impl Object {
         size_of::<Self>() + inside
     }
 
-    /// Returns how often the elements have changed places (buckets), or `None` for a list, stream or array,
-    /// which have no places.
+    /// Returns how often the hash table has been rebuilt, which moves elements to other buckets. Returns
+    /// `None` for a list, stream or array, which have no hash table.
     #[must_use]
     pub const fn moves(&self) -> Option<u32> {
         match self {
@@ -265,8 +265,8 @@ impl Object {
         }
     }
 
-    /// Continues the move count of `old`, which this value replaces, so that iterations in progress notice
-    /// the new layout.
+    /// Sets this value's count of table rebuilds to one more than that of `old`, which it replaces. A scan or
+    /// copy in progress then notices that the elements are in other buckets.
     pub fn follow(&mut self, old: &Self) {
         let Some(moves) = old.moves() else { return };
         match self {
@@ -278,10 +278,11 @@ impl Object {
     }
 }
 
-/// A collection whose elements are addressed by place, for iteration and random sampling.
+/// A collection whose elements can be looked up by an index, called a place, for iteration and random
+/// sampling.
 ///
-/// Places are the numbers below [`Places::places`], and some may be empty. They are stable until the
-/// collection changes.
+/// Places are the numbers below [`Places::places`]; in a hash table they are the buckets, so some may be
+/// empty. They are stable until the collection changes.
 pub trait Places: Copy {
     /// The element type.
     type Item;
@@ -292,17 +293,18 @@ pub trait Places: Copy {
     /// Returns the number of indexes that [`Self::at_place`] accepts, including those that hold no element.
     fn places(self) -> usize;
 
-    /// Returns the element at `place`, or `None` if the place is empty.
+    /// Returns the element at the index `place`, or `None` if there is none, as in an empty hash table
+    /// bucket.
     fn at_place(self, place: usize) -> Option<Self::Item>;
 
     /// Calls `show` for every element. On a small collection this is a single pass, whereas each `at_place`
     /// is a linear search.
     fn each(self, show: impl FnMut(Self::Item));
 
-    /// Returns a tag that changes whenever elements may have changed places. Returns `None` for a small
-    /// collection, which is always iterated in one call.
+    /// Returns a number that changes whenever elements may have moved to other indexes, so that a scan can
+    /// tell that its cursor is stale. Returns `None` for a small collection, which is scanned in one call.
     fn layout_tag(self) -> Option<u16>;
 }
 
-// An array needs no allocation of its own, and makes no other object larger.
+// An `Array` is stored unboxed in `Object`. Check that it does not make that enum larger.
 const _: () = assert!(size_of::<Array>() < size_of::<zset::Indexed>());

@@ -10,7 +10,8 @@ use std::cmp::Ordering;
 
 /// The maximum number of elements in a leaf, and of children in an inner node.
 const WIDTH: usize = 64;
-/// A node narrower than this is merged with a neighbour if both fit into three quarters of `WIDTH`.
+/// A tree node with fewer elements or children than this is merged with a neighbour, if both fit into three
+/// quarters of `WIDTH`.
 const NARROW: usize = WIDTH / 4;
 
 /// A sorted sequence that is indexed by rank.
@@ -44,7 +45,7 @@ impl<T> Ranked<T> {
         self.len == 0
     }
 
-    /// Returns an estimate of the bytes used by the nodes, assuming that each has capacity for `WIDTH`
+    /// Returns an estimate of the bytes used by the tree's nodes, assuming that each has capacity for `WIDTH`
     /// elements.
     #[must_use]
     pub(crate) const fn memory(&self) -> usize {
@@ -210,7 +211,7 @@ impl<T> Node<T> {
     }
 }
 
-/// Merges the narrow child `at` with a neighbour if they fit together, or removes it if it is empty.
+/// Merges the underfull child `at` with a neighbour if they fit together, or removes it if it is empty.
 fn join<T>(counts: &mut Vec<usize>, children: &mut Vec<Node<T>>, at: usize, nodes: &mut usize) {
     if children[at].width() == 0 {
         counts.remove(at);

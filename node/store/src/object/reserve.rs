@@ -9,8 +9,8 @@ use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
 use capstan_base::time::UnixMs;
 
-/// The most elements that are preallocated on the sender's claim alone (I12). A larger table grows as the
-/// elements arrive.
+/// The most elements for which capacity is reserved before they arrive, so that a wrong size from the sender
+/// cannot cause an unbounded allocation (I12). A larger table grows as its elements arrive.
 const ELEMENTS_MAX: usize = 1 << 26;
 /// The approximate bytes that a table takes per element.
 const PLACE_BYTES: usize = 32;
@@ -25,7 +25,7 @@ pub struct Preallocation {
 }
 
 impl Preallocation {
-    /// From this size on, the allocation is too slow for an I/O worker.
+    /// From this size in bytes on, allocating the value takes too long for a worker thread.
     pub(crate) const LONG_BYTES: usize = 1 << 20;
 
     /// Returns the preallocation for a copy of `entry`.
@@ -34,12 +34,12 @@ impl Preallocation {
         Self { kind: entry.kind(), size: size as u32, expires: entry.expires() }
     }
 
-    /// Returns whether `size` is within the limit that a valid sender observes.
+    /// Returns whether `size` is within the maximum for its type. A correct sender never exceeds it.
     pub(crate) fn is_bounded(self) -> bool {
         self.size as usize <= if self.kind == Kind::Text { LENGTH_MAX } else { ELEMENTS_MAX }
     }
 
-    /// Returns whether the allocation should run off the I/O workers.
+    /// Returns whether the allocation is too slow to run on a worker thread.
     pub const fn takes_long(self) -> bool {
         match self.kind {
             Kind::Text => self.size as usize >= Self::LONG_BYTES,

@@ -6,7 +6,8 @@
 
 use std::cmp::Ordering;
 
-/// A first byte from this value on is `CODE_LONG` plus the number of bytes that follow.
+/// An encoded score's first byte below this value is the score itself. Otherwise it is `CODE_LONG` plus the
+/// number of bytes that follow.
 const CODE_LONG: u8 = 240;
 /// The first byte of an encoded double.
 const CODE_DOUBLE: u8 = CODE_LONG + 8;

@@ -34,7 +34,8 @@ pub struct Table<T> {
     entries: HashTable<T>,
     hasher: Hasher,
     heap: usize,
-    /// The number of times that elements have changed buckets.
+    /// The number of times that the table has been rehashed or replaced, which moves elements to other
+    /// buckets.
     moves: u32,
     /// Set while a preallocated table waits for its elements. Prevents shrinking.
     is_preallocated: bool,
@@ -46,8 +47,8 @@ impl<T: Keyed> Table<T> {
         Self { entries: HashTable::new(), hasher, heap: 0, moves: 0, is_preallocated: false }
     }
 
-    /// Creates an empty table with capacity for `count` elements, and faults in its pages by writing a blank
-    /// element to each.
+    /// Creates an empty table with capacity for `count` elements. Faults in its memory by writing a `blank`
+    /// element to each page and removing it again.
     pub(super) fn expecting(count: usize, hasher: &Hasher, blank: impl Fn() -> T) -> Self {
         const PAGE: usize = 4096;
         let mut entries = HashTable::with_capacity(count);
@@ -111,7 +112,8 @@ impl<T: Keyed> Table<T> {
         self.moves
     }
 
-    /// Continues the move count of a table that this one replaces.
+    /// Sets the rehash counter to one more than `moves`, the counter of the table that this one replaces, so
+    /// that a scan in progress notices the replacement.
     pub(super) const fn follow(&mut self, moves: u32) {
         self.moves = moves.wrapping_add(1);
     }
@@ -173,8 +175,9 @@ impl<'a, T: Keyed> Places for &'a Table<T> {
         self.iter().for_each(show);
     }
 
-    /// The tag changes when the table is rehashed. It also differs between processes, because after a
-    /// failover a client may continue its scan on the new primary, whose table has another order.
+    /// Returns a number that changes when the table is rehashed, which tells a scan that its cursor is stale.
+    /// It also differs between processes, because after a failover a client may continue its scan on the new
+    /// primary, whose table has another order.
     fn layout_tag(self) -> Option<u16> {
         Some(self.hasher.tag(self.moves))
     }

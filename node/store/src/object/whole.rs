@@ -58,8 +58,8 @@ impl<'a> EncodedCollection<'a> {
         }
     }
 
-    /// Returns the inline value of a small collection if it can be built in one pass. Adding the elements one
-    /// by one takes quadratic time.
+    /// Returns the inline value of a small collection, or `None` if it cannot be built in one pass. This is a
+    /// fast path: adding the elements one by one takes quadratic time.
     fn inside(self, hasher: &Hasher) -> Option<Cow<'a, [u8]>> {
         let all = || self.elements.iter();
         match self.kind {
@@ -123,8 +123,8 @@ fn scored(element: &[u8]) -> Option<zset::Element<'_>> {
     Some((member, Score::new(f64::from_le_bytes(*score))?))
 }
 
-/// Appends the element that `change` adds to an encoded collection, and returns whether it adds one. Field
-/// deadlines are not encoded.
+/// Appends the element that `change` adds to the encoded collection `bytes`. Returns `false` if `change` adds
+/// no element. The deadlines of hash fields are not encoded.
 pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
     match change {
         Change::Hash(hash::Change::Set { field, value } | hash::Change::SetExpiring { field, value, .. }) => {

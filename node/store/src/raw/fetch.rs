@@ -4,15 +4,15 @@ use super::Entry;
 
 /// The size of a cache line in bytes.
 const LINE: usize = 64;
-/// The most lines to prefetch after a string's first. It is copied sequentially, so the hardware prefetcher
-/// does the rest.
+/// The most cache lines of a string entry to prefetch after its first. A string is copied sequentially, so
+/// the hardware prefetcher does the rest.
 const TEXT_LINES_MAX: usize = 4;
-/// The most lines to prefetch for a small collection, which is scanned. More would evict other prefetched
-/// data.
+/// The most cache lines to prefetch for a small collection, which commands scan from its start. More would
+/// evict other prefetched data.
 const PACKED_LINES_MAX: usize = 16;
 
-/// A run of cache lines, identified only by address. The memory may have been freed by the time they are
-/// prefetched.
+/// A range of consecutive cache lines to prefetch, identified only by address. The memory may have been freed
+/// by the time they are prefetched.
 #[derive(Debug, Clone, Copy)]
 pub struct Lines {
     first: usize,

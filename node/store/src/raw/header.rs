@@ -22,9 +22,9 @@ pub(super) struct Header {
     pub(super) kind: u8,
     pub(super) db: u8,
     pub(super) klen: u8,
-    /// At most [`NARROW_VALUE_MAX`].
+    /// The value's length, at most [`NARROW_VALUE_MAX`].
     pub(super) vlen: u16,
-    /// Bits beyond [`ACCESS_BITS`] are dropped.
+    /// The LRU or LFU access stamp. Bits beyond [`ACCESS_BITS`] are dropped.
     pub(super) access: u32,
 }
 
@@ -64,7 +64,8 @@ impl Entry {
         unsafe { self.0.as_ptr().cast::<u64>().write(header.pack()) };
     }
 
-    /// Returns the access stamp, which `usage` interprets. It is 0 until the entry is inserted into a table.
+    /// Returns the LRU or LFU access stamp, which `usage` interprets. It is normally 0 until the entry is
+    /// inserted into a table.
     #[inline(always)]
     #[must_use]
     pub(crate) fn access(&self) -> u32 {

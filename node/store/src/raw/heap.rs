@@ -8,7 +8,8 @@
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout};
 
-/// The allocator, for a program to install as the global one of [`std::alloc`].
+/// The server's allocator, which wraps mimalloc. A program installs it as the global allocator of
+/// [`std::alloc`].
 #[derive(Debug)]
 pub struct Heap;
 
@@ -65,20 +66,23 @@ unsafe impl GlobalAlloc for Heap {
     }
 }
 
-/// A purge delay that is effectively infinite, but cannot overflow when added to a clock.
+/// The delay after which mimalloc returns free memory by itself. A day is effectively never, but cannot
+/// overflow when added to a clock.
 const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
-/// The most pages of one size class that a thread reclaims as its own after freeing blocks in them.
+/// The most pages of one size class that mimalloc lets a thread take ownership of when it frees blocks in
+/// them.
 const OWN_PAGES_MAX: std::ffi::c_long = 16;
 
 /// Options that the bindings do not export, identified by their position in mimalloc's list.
 const PURGE_DELAY: mi::mi_option_t = mi::mi_option_use_numa_nodes - 1;
 const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
 
-/// Configures mimalloc to return memory only on request, and limits how many pages a thread owns.
+/// Configures mimalloc to return memory to the system only on request, and limits how many pages a thread
+/// owns.
 ///
-/// When other threads free blocks in a page, its owner has to walk them during some later allocation. That
-/// takes 30 ms after a million keys have been removed.
+/// The limit matters because, when other threads free blocks in a page, the owning thread has to walk those
+/// blocks during a later allocation. That takes 30 ms after a million keys have been removed.
 pub(crate) fn tune_for_latency() {
     for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
         // SAFETY: sets an integer that mimalloc reads and writes atomically.

@@ -101,7 +101,8 @@ impl Entry {
         let mut entry = Self::allocate(Shape::new(key.len(), POINTER, form, expires.is_some()), db, expires);
         entry.fill(key, &[]);
         let at = entry.shape().value_at();
-        // SAFETY: the shape has room for a pointer at the value's place, which need not be aligned.
+        // SAFETY: the shape has room for a pointer at the value's offset. That offset may be unaligned, so
+        // the write is too.
         unsafe {
             entry.0.as_ptr().add(at).cast::<*mut Object>().write_unaligned(Box::into_raw(Box::new(object)));
         }
@@ -113,7 +114,7 @@ impl Entry {
         self.replace_with(Self::large(self.db(), self.key(), object, self.expires()));
     }
 
-    /// Replaces this entry with another one for the same key, keeping the access stamp.
+    /// Replaces this entry with another one for the same key, keeping the LRU or LFU access stamp.
     #[inline]
     pub(crate) fn replace_with(&mut self, mut successor: Self) {
         successor.set_access(self.access());
@@ -152,7 +153,8 @@ impl Entry {
     #[inline]
     fn pointer(&self) -> Option<*mut Object> {
         let shape = self.shape();
-        // SAFETY: by the third invariant, the value is an initialised pointer; it need not be aligned.
+        // SAFETY: with POINTS set, the value is an initialised pointer (the module's third invariant). It may
+        // be unaligned, so it is read as such.
         (shape.kind & POINTS != 0)
             .then(|| unsafe { self.0.as_ptr().add(shape.value_at()).cast::<*mut Object>().read_unaligned() })
     }
@@ -333,14 +335,14 @@ impl Entry {
         self.set_header(Header { db, ..self.header() });
     }
 
-    /// Replaces the value with a string and sets the expiry, in place if the size class allows. `key` must be
-    /// a copy of the entry's key: if the key's offset changes, it is rewritten from there instead of being
-    /// moved.
+    /// Replaces the value with a string and sets the expiry, in place if the allocation's size class allows.
+    /// `key` must equal the entry's key: if the key has to move within the allocation, it is copied from
+    /// `key`.
     pub fn replace(&mut self, key: &[u8], value: &[u8], expires: Option<UnixMs>) {
         let shape = Shape::new(key.len(), value.len(), 0, expires.is_some());
         let (header, old) = (self.header(), self.shape());
         if class(shape.size()) == class(old.size()) && old.kind & POINTS == 0 {
-            // The allocation is exactly as large as the new shape needs, so both calls stay inside it.
+            // The new shape has the same size class, so the following writes stay inside the allocation.
             self.write_head(shape, header.db, header.access, expires);
             if (shape.key_at(), shape.klen) == (old.key_at(), old.klen) {
                 self.write_value(0, value);
@@ -368,7 +370,8 @@ impl Entry {
         }
     }
 
-    /// Releases ownership of the object, which another entry now owns.
+    /// Gives up ownership of the large collection without freeing it, after its pointer was copied to another
+    /// entry.
     fn disown(&mut self) {
         let header = self.header();
         // The pointer's bytes remain as an ordinary inline value.
@@ -393,7 +396,7 @@ impl Entry {
         self.write_value(offset, bytes);
         let header = self.header();
         let written = if self.shape().vlen <= SHORT_MAX { WRITTEN } else { 0 };
-        // No length or offset depends on this bit.
+        // Changing the WRITTEN bit keeps the header consistent, because no length or offset depends on it.
         self.set_header(Header { kind: header.kind & !WRITTEN | written, ..header });
     }
 

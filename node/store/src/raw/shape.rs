@@ -25,7 +25,8 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// Creates a shape. `form` has the type bits, POINTS and WRITTEN.
+    /// Creates the shape for a key of `klen` and a value of `vlen` bytes. Only the type bits and the flags
+    /// POINTS and WRITTEN are taken from `form`.
     #[inline]
     pub(super) fn new(klen: usize, vlen: usize, form: u8, expires: bool) -> Self {
         assert!(klen <= LENGTH_MAX && vlen <= LENGTH_MAX, "the parser admits no longer argument");
@@ -58,7 +59,7 @@ pub(crate) const fn class(size: usize) -> usize {
     }
 }
 
-/// Returns the type bits of the header's `kind` for `kind`.
+/// Returns the bits that encode the value type `kind` in an entry's header.
 pub(super) const fn form(kind: Kind) -> u8 {
     (kind as u8) << TYPE_SHIFT
 }

@@ -23,8 +23,8 @@ impl Entry {
         let within =
             first.next_multiple_of(HUGE_PAGE_BYTES)..(first + len) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
         prefer_huge_pages(&within, false);
-        // The whole value is initialized before the entry is returned (the second invariant of the `raw`
-        // module).
+        // This loop initializes the whole value, which must happen before the entry is returned (the second
+        // invariant of the `raw` module).
         for at in (0..len).step_by(ZERO_BLOCK.len()) {
             entry.write_value(at, &ZERO_BLOCK[..ZERO_BLOCK.len().min(len - at)]);
             if at > 0 && at.is_multiple_of(YIELD_INTERVAL_BYTES) {

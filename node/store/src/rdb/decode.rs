@@ -25,8 +25,8 @@ pub struct TargetKey<'a> {
     pub hasher: &'a Hasher,
 }
 
-/// Decodes a value with the type byte `form` (see [`form`]). Leaves `input` just after the value, even if the
-/// result is [`FormatError::Foreign`].
+/// Decodes a value with the type byte `form` (see [`form`]). Leaves `input` just after the value on success,
+/// and also after [`FormatError::Foreign`], so that the caller can skip an unsupported value.
 pub(crate) fn value(
     form: u8,
     origin: Origin,
@@ -193,12 +193,13 @@ impl CollectionBuilder<'_, Hash> {
         let has_earliest = matches!(form, form::HASH_EXPIRING | form::HASH_EXPIRING_LISTPACK);
         let earliest = if has_earliest { u64::from_le_bytes(input.array()?) } else { 1 };
         let mut set = |field: &[u8], value: &[u8], at: Option<u64>| {
-            // Valkey has no limit on deadlines, so its deadlines are clamped instead of rejected.
+            // Reject a deadline beyond Redis' maximum if Redis wrote it. Valkey has no maximum, so its
+            // deadlines are clamped below instead.
             if origin == Origin::Redis && at.is_some_and(|at| at > hash::DEADLINE_MAX.0) {
                 return Err(INVALID_EXPIRY);
             }
-            // The lowest deadline is 1: the clock is held at 0 during an import, when no field may count as
-            // expired.
+            // Raise a deadline of 0 to 1. During an import the clock is held at 0 so that nothing expires,
+            // and a deadline of 0 would still count as passed.
             self.add(hash::Change::set(field, value, at.map(|at| UnixMs(at.clamp(1, hash::DEADLINE_MAX.0)))))
         };
         if matches!(form, form::HASH_EXPIRING_LISTPACK | form::HASH_EXPIRING_LISTPACK_EARLY) {
@@ -225,7 +226,8 @@ impl CollectionBuilder<'_, Hash> {
             }
         } else {
             for _ in 0..input.count()? {
-                // The number is the offset from the earliest deadline plus one, or 0 for no deadline.
+                // The stored number is 0 for no deadline, and otherwise one more than the deadline's offset
+                // from the earliest deadline.
                 let at = input.number()?.checked_sub(1).map(|distance| earliest.saturating_add(distance));
                 set(&input.text()?, &input.text()?, at)?;
             }

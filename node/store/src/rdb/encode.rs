@@ -13,7 +13,8 @@ use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set
 
 /// Maximum size of a set that is written as an intset (Redis' `set-max-intset-entries`).
 const INTSET_ENTRIES_MAX: usize = 512;
-/// A list node is closed before the next element would take it above this size.
+/// The maximum size in bytes of a quicklist node, unless it has only one element. An element that would not
+/// fit starts a new node.
 const LIST_NODE_BYTES: usize = 8192;
 /// Maximum bytes that a listpack needs for an element in addition to its contents.
 const ELEMENT_OVERHEAD_BYTES: usize = 10;
@@ -148,7 +149,8 @@ fn write_zset(zset: zset::View<'_>, small: bool, out: &mut Vec<u8>) {
         return output::text(out, &packing.finish());
     }
     output::number(out, zset.len() as u64);
-    // In descending order, so that a reader inserts each member at the head.
+    // Write in descending order, so that Redis can insert each member at the head of its skiplist when it
+    // loads them.
     for (member, score) in zset.iter().rev() {
         output::text(out, member);
         out.extend_from_slice(&score.value().to_le_bytes());

@@ -21,19 +21,20 @@ pub(crate) const HASH_ZIPMAP: u8 = 9;
 pub(crate) const LIST_ZIPLIST: u8 = 10;
 /// A set as an intset: sorted integers.
 pub(crate) const SET_INTEGERS: u8 = 11;
-/// A ziplist of members and scores.
+/// A sorted set as a ziplist of members and scores.
 pub(crate) const ZSET_ZIPLIST: u8 = 12;
-/// A ziplist of fields and values.
+/// A hash as a ziplist of fields and values.
 pub(crate) const HASH_ZIPLIST: u8 = 13;
 /// A list as a quicklist of ziplists.
 pub(crate) const LIST_ZIPLISTS: u8 = 14;
 /// The original stream encoding.
 pub(crate) const STREAM_1: u8 = 15;
-/// A listpack of fields and values. This form and the next two were added in Redis 7.
+/// A hash as a listpack of fields and values, added in Redis 7.
 pub(crate) const HASH_LISTPACK: u8 = 16;
-/// A listpack of members and scores.
+/// A sorted set as a listpack of members and scores, added in Redis 7.
 pub(crate) const ZSET_LISTPACK: u8 = 17;
-/// A list as a quicklist of listpacks, with plain nodes for elements too long for a listpack.
+/// A list as a quicklist of listpacks, with plain nodes for elements too long for a listpack. Added in
+/// Redis 7.
 pub(crate) const LIST_LISTPACKS: u8 = 18;
 /// A stream that also records how many entries were ever added.
 pub(crate) const STREAM_2: u8 = 19;
@@ -41,18 +42,19 @@ pub(crate) const STREAM_2: u8 = 19;
 pub(crate) const SET_LISTPACK: u8 = 20;
 /// A stream whose consumers have both a seen time and an active time.
 pub(crate) const STREAM_3: u8 = 21;
-/// A hash with expiring fields. Valkey 9 writes each expiry after its field. A release candidate of Redis 7.4
-/// wrote the expiry first, with 0 for none.
+/// A hash with expiring fields, in one of two formats. Valkey 9 writes each expiry after its field and value.
+/// A release candidate of Redis 7.4 wrote the expiry first, with 0 for none.
 pub(crate) const HASH_EXPIRING_AMBIGUOUS: u8 = 22;
 /// A listpack of fields, values and expiries, written by a release candidate of Redis 7.4.
 pub(crate) const HASH_EXPIRING_LISTPACK_EARLY: u8 = 23;
-/// A hash with the earliest expiry of any field, and each field's offset from that time.
+/// A hash with expiring fields: the earliest expiry, then the fields, each with its expiry as an offset from
+/// the earliest.
 pub(crate) const HASH_EXPIRING: u8 = 24;
-/// The earliest expiry, and a listpack of fields, values and expiries.
+/// A small hash with expiring fields: the earliest expiry, then a listpack of fields, values and expiries.
 pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
 /// A stream that also records its producers' idempotency tokens.
 pub(crate) const STREAM_4: u8 = 26;
-/// A stream with pending entries that their consumer has released.
+/// A stream that can also have pending entries without a consumer, as XNACK leaves them.
 pub(crate) const STREAM_5: u8 = 27;
 /// The sparse array of Redis 8.8.
 pub(crate) const ARRAY: u8 = 28;
@@ -60,8 +62,8 @@ pub(crate) const ARRAY: u8 = 28;
 /// byte, in files and in payloads.
 pub(crate) const KEY_METADATA: u8 = 243;
 
-/// Returns the RDB version for a payload that begins with `form`: the oldest version that has this form, but
-/// at least [`super::VERSION`].
+/// Returns the RDB version for a payload that begins with the type byte `form`: the oldest version that has
+/// this type, but at least [`super::VERSION`].
 pub(crate) const fn version(form: u8) -> u16 {
     match form {
         HASH_EXPIRING => 12,

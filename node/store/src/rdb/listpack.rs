@@ -122,11 +122,11 @@ pub(super) const fn i24_from_le_bytes([a, b, c]: [u8; 3]) -> i64 {
     (i32::from_le_bytes([0, a, b, c]) >> 8) as i64
 }
 
-/// Encodes the length that follows an element of `len` bytes. Returns the encoded bytes and how many of them
-/// are used.
+/// Encodes the length that follows a listpack element of `len` bytes, for traversal from the end. Returns the
+/// encoded bytes and how many of them are used.
 ///
-/// Each byte holds seven bits, most significant first, and all bytes but the first have the high bit set.
-/// Three of the four size thresholds are one lower than necessary, as in Redis and Valkey.
+/// Each byte holds seven bits, most significant first, and all bytes but the first have the high bit set. The
+/// three upper size limits are one lower than necessary, to match Redis and Valkey.
 const fn encode_backlen(len: usize) -> ([u8; 5], usize) {
     let bytes = match len {
         0..=127 => 1,
@@ -168,7 +168,7 @@ impl ListpackBuilder {
         self.count
     }
 
-    /// Appends an element, encoded as an integer if that preserves its text.
+    /// Appends an element. It is encoded as an integer if formatting that integer gives `text` back exactly.
     pub(super) fn push(&mut self, text: &[u8]) {
         let begin = self.bytes.len();
         match parse_int(text) {

@@ -58,7 +58,8 @@ pub(super) fn decompress(bytes: &[u8], len: usize) -> Result<Vec<u8>, FormatErro
 /// must then discard the output.
 pub(super) fn compress(bytes: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
     let begin = out.len();
-    // Maps the hash of three bytes to their last position plus one. The table's size grows with the input.
+    // Maps the hash of each three-byte sequence to the offset where it last occurred plus one, or to 0. The
+    // table is sized by the length of the input.
     let bits = (usize::BITS - bytes.len().leading_zeros()).clamp(6, 14);
     let mut seen = vec![0u32; 1 << bits];
     let (mut at, mut run) = (0, 0);

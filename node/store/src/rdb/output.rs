@@ -29,8 +29,8 @@ pub(super) fn number(out: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// Appends a string: as an integer if that preserves its text, otherwise compressed if that saves space,
-/// otherwise unchanged.
+/// Appends a string: as an integer if it is the canonical text of a 32-bit one, otherwise compressed if it is
+/// long enough and that saves space, otherwise unchanged.
 pub(super) fn text(out: &mut Vec<u8>, text: &[u8]) {
     if text.len() <= DIGITS_MAX
         && let Some(value) = parse_int(text).and_then(|value| i32::try_from(value).ok())

@@ -32,8 +32,8 @@ pub fn write(entry: &Entry) -> Vec<u8> {
     out
 }
 
-/// Encodes the value of `entry` for another server as quickly as possible. The caller must [`seal`] the
-/// result, after releasing its locks.
+/// Encodes the value of `entry` for another server as quickly as possible, without the version and checksum.
+/// The caller must add them with [`seal`], after releasing its locks.
 #[must_use]
 pub fn write_unsealed(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::new();

@@ -7,7 +7,7 @@ use super::FormatError;
 use super::input::Input;
 
 /// Skips the metadata that modules have attached to a key. Each item is a four-byte identifier followed by
-/// parts, as in a module's value.
+/// tagged numbers and strings, as in a module's value.
 pub(crate) fn key_metadata(input: &mut Input<'_>) -> Result<(), FormatError> {
     (0..input.count()?).try_for_each(|_| input.take(4).and_then(|_| module_parts(input)))
 }
@@ -18,7 +18,8 @@ pub(crate) fn module(input: &mut Input<'_>) -> Result<(), FormatError> {
     module_parts(input)
 }
 
-/// Skips a module's auxiliary data, which is like a module's value but also records when it was saved.
+/// Skips a module's auxiliary data. It is encoded like a module's value, with two more numbers that say at
+/// which stage of the save it was written.
 pub(crate) fn module_aux(input: &mut Input<'_>) -> Result<(), FormatError> {
     numbers(input, 3)?;
     module_parts(input)

@@ -1,5 +1,5 @@
-//! The queue of garbage. The reclaim thread frees whole pieces of it, and writers free as many bytes as they
-//! owe.
+//! The queue of removed data that waits to be freed. The reclaim thread frees it item by item. When that
+//! thread is behind, writers free some too, in proportion to what they allocate.
 
 use super::Garbage;
 use crate::entries::Entries;
@@ -12,10 +12,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 /// The reclaim thread frees at most this many entries or elements before it lets other threads run.
 const STEP: usize = 256;
 
-/// Garbage that waits to be freed. The counters include the pieces that are being freed.
+/// The queue of garbage that waits to be freed. The counters also include garbage that has left the queue and
+/// is being freed.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Locked only to add or take a piece, never while one is freed.
+    /// Locked only to add or take an item, not while an item is freed.
     queue: Mutex<Queue>,
     pub(super) bytes: AtomicUsize,
     pub(super) objects: AtomicU64,
@@ -26,14 +27,14 @@ pub(super) struct Backlog {
 #[derive(Debug, Default)]
 struct Queue {
     pieces: VecDeque<Piece>,
-    /// Unused budget of earlier writers. If the first piece is a single value, it is freed once the budgets
-    /// cover its size.
+    /// Bytes that writers were due to free but did not, because the first item is a single larger value. That
+    /// value is freed once this covers its size.
     credit: usize,
 }
 
 #[derive(Debug)]
 enum Piece {
-    /// One value, which a writer frees whole or not at all.
+    /// One value. A writer that helps the reclaim thread frees it whole or not at all.
     One(Entry),
     Many(Batch),
 }
@@ -83,9 +84,9 @@ impl Queue {
         self.pieces.pop_front()
     }
 
-    /// Takes the first piece for a writer that owes `budget` bytes. A single value is taken only when writers
-    /// together have paid its size, which gives the thread time to free a huge value without stalling any
-    /// client.
+    /// Takes the first item for a writer that is due to free `budget` bytes. A single value is taken only
+    /// once the budgets of successive writers add up to its size. That gives the reclaim thread time to free
+    /// a huge value without stalling any client.
     fn pop_within(&mut self, budget: &mut usize) -> Option<Piece> {
         if let Piece::One(entry) = self.pieces.front()? {
             let price = entry.allocated().saturating_sub(self.credit);
@@ -108,7 +109,7 @@ impl Backlog {
         self.queue.lock().pieces.push_back(piece);
     }
 
-    /// Frees the pieces that are queued now, and yields the processor between steps.
+    /// Frees the garbage that is queued now, and yields the processor between steps.
     pub(super) fn free_queued(&self) {
         let count = self.queue.lock().pieces.len();
         for _ in 0..count {
@@ -133,12 +134,14 @@ impl Backlog {
         }
     }
 
-    /// Frees about `budget` bytes of a batch and queues the rest again. Returns the bytes freed.
+    /// Frees about `budget` bytes of the entries in `batch`, and queues the rest again. Returns the bytes
+    /// freed.
     fn free_part(&self, mut batch: Batch, budget: usize) -> usize {
         let (mut bytes, mut objects) = (0, 0);
         while bytes < budget {
             let Some(entry) = batch.entries.next() else {
-                // The bytes that remain in the batch were those of its tables.
+                // All entries are gone, so the bytes that remain in `batch.bytes` are those of the tables
+                // that held them.
                 self.record_freed(bytes + batch.bytes, objects);
                 return bytes + batch.bytes;
             };

@@ -1,13 +1,13 @@
 //! Frees large values and returns free memory to the OS on one low-priority thread, which yields between
-//! steps. This keeps that work off the I/O workers.
+//! steps. This keeps that work off the worker threads.
 //!
 //! Handing over garbage costs one push to a queue. The thread may get too little CPU time, so writers help
 //! it: while more than [`BACKLOG_THRESHOLD_BYTES`] are queued, a writer frees twice as many bytes of garbage
 //! as it allocates. Data and garbage together then stop growing, and a deletion alone never waits.
 //!
-//! By default the allocator returns pages during some later allocation. A worker that grows a table after a
-//! FLUSHALL of 5 million keys would then unmap hundreds of MiB first, and its clients would wait 100 ms or
-//! more.
+//! By default the allocator returns pages during some later allocation. A worker thread that grows a table
+//! after a FLUSHALL of 5 million keys would then unmap hundreds of MiB first, and its clients would wait 100
+//! ms or more.
 
 mod backlog;
 
@@ -53,16 +53,18 @@ enum Job {
     ReleaseMemory,
 }
 
-/// The number of ticks for which free memory is kept after the last garbage. An emptied table is often
-/// refilled, and getting the pages back from the OS would slow down those commands.
+/// For how many `Reclaimer::TICK` intervals free memory is kept after garbage was last freed. An emptied
+/// table is often refilled, and getting the pages back from the OS would slow down those commands.
 const KEPT_TICKS: u32 = 6;
-/// The maximum number of ticks for which free memory is kept, even if garbage keeps arriving.
+/// Free memory is returned to the OS after at most this many `Reclaimer::TICK` intervals, even if garbage
+/// keeps arriving.
 const KEPT_TICKS_MAX: u32 = 30;
 
-/// With more than this many bytes still to free, writers help the thread.
+/// While more than this many bytes wait for the reclaim thread, commands that allocate memory free some of
+/// them too.
 const BACKLOG_THRESHOLD_BYTES: usize = 4 << 20;
-/// Bytes of garbage that a helping writer frees for each byte that it allocates. More than one, so that the
-/// backlog shrinks.
+/// While the reclaim thread is behind, a write frees this many bytes of garbage for each byte that it
+/// allocates. More than one, so that the queue shrinks.
 const FREED_PER_ALLOCATED: usize = 2;
 
 /// A handle to the reclaim thread, which exits when the last handle is dropped.
@@ -78,7 +80,7 @@ struct PendingWork {
     backlog: Backlog,
     /// Garbage has been queued since the thread last checked.
     free: AtomicBool,
-    /// A tick is queued.
+    /// Whether a `Job::Tick` is already in the thread's queue.
     tick: AtomicBool,
     /// A request to return free memory to the OS is queued.
     give_back: AtomicBool,
@@ -103,8 +105,8 @@ impl Reclaimer {
 
     /// Frees `garbage`, normally in the background.
     pub fn free(&self, garbage: Garbage) {
-        // A string is one block, so freeing it here is brief, and writers of large values cannot outrun the
-        // thread.
+        // If the reclaim thread is behind, drop a string right here. It is one allocation, so that is brief,
+        // and it keeps writers of large strings from queuing garbage faster than it is freed.
         if matches!(&garbage, Garbage::Entry(entry) if entry.object().is_none())
             && self.pending() > BACKLOG_THRESHOLD_BYTES
         {
@@ -116,26 +118,26 @@ impl Reclaimer {
         }
     }
 
-    /// Frees garbage on the calling thread, in proportion to the `bytes` that it has allocated, if the thread
-    /// is behind.
+    /// If the reclaim thread is behind, frees garbage on the calling thread, in proportion to the `bytes`
+    /// that the caller has allocated.
     pub(crate) fn pay_for_allocation(&self, bytes: usize) {
         if self.pending() > BACKLOG_THRESHOLD_BYTES {
             self.work.backlog.free_bytes(bytes.saturating_mul(FREED_PER_ALLOCATED));
-            // The thread may have checked the queue while this caller had a piece out of it, so wake it
-            // again.
+            // `free_bytes` takes garbage out of the queue and may put some back. The reclaim thread may have
+            // found the queue empty meanwhile, so wake it again.
             self.queue_once(&self.work.free, Job::Free);
         }
     }
 
-    /// Must be called every [`Reclaimer::TICK`]. While the thread runs, the allocator does not return memory
-    /// to the OS by itself.
+    /// Advances the timer by which the reclaim thread returns free memory to the OS. Must be called every
+    /// [`Reclaimer::TICK`], because the allocator is configured not to return memory by itself.
     pub fn tick(&self) {
         self.queue_once(&self.work.tick, Job::Tick);
     }
 
-    /// Asks the thread to return free memory to the OS, after freeing the garbage that is already queued.
-    /// Requests that arrive before the thread starts on it are merged. A worker that needs memory meanwhile
-    /// is blocked for a few milliseconds per 100 MiB.
+    /// Asks the reclaim thread to return free memory to the OS, after freeing the garbage that is already
+    /// queued. Requests that arrive before it starts on that are merged. A worker thread that needs memory
+    /// meanwhile is blocked for a few milliseconds per 100 MiB.
     pub fn release_memory(&self) {
         self.queue_once(&self.work.give_back, Job::ReleaseMemory);
     }

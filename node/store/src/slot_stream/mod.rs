@@ -37,10 +37,11 @@ pub struct Budget {
     pub bytes: usize,
     /// Maximum number of buckets and slots to visit.
     pub steps: usize,
-    /// Allows a slot or value that keeps restarting to be copied in one piece, however long that takes.
+    /// Allows a slot or value to be copied in one piece, however long that takes, after concurrent changes
+    /// have restarted its copy too often.
     pub long: bool,
-    /// Whether each slot begins with its version, which is meaningful only within the same shard (rule
-    /// `free-on-release`).
+    /// Whether the copy of each slot starts with its `SlotVersion`, which records the slot's last moves to
+    /// and from this shard. It is meaningful only within the same shard (rule `free-on-release`).
     pub versions: bool,
 }
 
@@ -56,13 +57,13 @@ impl Budget {
     }
 }
 
-/// After this many attempts, a slot is copied in one piece. A table doubles ten times on its way to a million
-/// keys.
+/// After the copy of a slot has started this many times, the slot is copied in one piece. Each growth of its
+/// table restarts the copy, and a table doubles ten times on its way to a million keys.
 const ATTEMPTS_MAX: u32 = 32;
-/// Maximum number of long strings whose capacity is reserved when their slot begins. The others get theirs
-/// when the scan reaches them.
+/// The maximum number of long strings for which the receiver reserves capacity when the copy of their slot
+/// starts. For the others it does so when the scan reaches them.
 const SURVEYED_MAX: usize = 256;
-/// How many buckets ahead of the scan entries are prefetched.
+/// The scan of a slot's table prefetches the entry that is this many buckets ahead.
 const PREFETCH_DISTANCE: usize = 16;
 
 /// A database and a key.
@@ -89,8 +90,8 @@ pub struct StreamCursor {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
-    /// Looks for long strings before the slot begins, so that the receiver reserves their capacity before a
-    /// logged write at a high offset reaches it.
+    /// Looks for long strings before the copy of the slot starts. The receiver can then reserve their
+    /// capacity first, and need not grow a string when the log brings a write at a high offset.
     #[default]
     Survey,
     /// Copies the small values, bucket by bucket.
@@ -99,16 +100,18 @@ enum Stage {
     Large,
 }
 
-/// The piece produced under one lane lock. It is empty if the budget was spent on scanning.
+/// The piece produced while a lane was locked once. It is empty if the whole budget went on scanning and
+/// nothing was copied.
 #[derive(Debug, Default)]
 pub struct SlotPiece {
-    /// Slots that begin with this piece.
+    /// The slots whose copy starts or restarts with this piece.
     pub begins: Vec<Slot>,
     /// The effects that build the piece's keys, encoded by [`codec`].
     pub effects: Vec<u8>,
-    /// The number of keys that this piece completes.
+    /// The number of keys whose values are complete after this piece and were not before.
     pub keys: u64,
-    /// The piece stopped before a slot or value that keeps restarting.
+    /// Whether the piece ended before a slot or value whose copy has restarted too often, and that needs
+    /// [`Budget::long`].
     stopped_at_restarts: bool,
 }
 
@@ -197,7 +200,8 @@ impl<'a> Visit<'a> {
         Some(())
     }
 
-    /// Collects the names of long strings. The `Walk` stage finds any that this misses.
+    /// Collects the names of long strings in `large`. Missing some is harmless, because the `Walk` stage
+    /// visits every entry.
     fn survey(&mut self, StreamCursor { bucket, large, .. }: &mut StreamCursor) -> Option<()> {
         if self.table.bytes() < Preallocation::LONG_BYTES {
             return Some(());
@@ -229,8 +233,9 @@ impl<'a> Visit<'a> {
         }
     }
 
-    /// Appends the slot's version. Below feature level 6, only imported keys have a version, and it is
-    /// omitted because no slot is released yet.
+    /// Appends the slot's `SlotVersion`, unless it is the default or `Budget::versions` is off. Below feature
+    /// level 6, the version that marks imported keys is omitted too, because no slot is released at those
+    /// levels.
     fn put_version(&mut self) {
         let version = self.table.version;
         let is_read = self.level >= Level::SIXTH || version != SlotVersion::IMPORTED;
@@ -247,7 +252,8 @@ impl<'a> Visit<'a> {
         })
     }
 
-    /// Records a large value for the `Large` stage. For a string, also appends the change that begins it.
+    /// Records a large value, to be copied in the `Large` stage. For a string, also appends the change that
+    /// creates its blank value on the receiver.
     fn defer_large(&mut self, entry: &Entry, large: &mut BTreeSet<Name>) {
         if large.insert((entry.db(), entry.key().into())) && entry.kind() == Kind::Text {
             self.put(entry, parts::blank(entry, self.level));
@@ -299,8 +305,8 @@ impl<'a> Visit<'a> {
             return rebuild::replace(entry, self.level, |change| self.put(entry, change));
         }
         if entry.kind() != Kind::Text {
-            // Logged effects may have built a partial value at the receiver, which must be replaced, not
-            // added to.
+            // Delete the key first. Effects from the log may have built a partial value on the receiver, and
+            // the copy must replace that value, not add to it.
             self.put(entry, Change::DELETE);
         }
         rebuild::all(entry, |change| self.put(entry, change));

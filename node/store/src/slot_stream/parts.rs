@@ -16,10 +16,11 @@ use crate::raw::Entry;
 use crate::rebuild::{self, EntryCursor};
 use capstan_base::level::Level;
 
-/// After this many attempts, a value is copied in one piece. A growing table has grown 128-fold by then.
+/// After the copy of a value has started this many times, the value is copied in one piece. Each doubling of
+/// its table restarts the copy, so a growing table has grown 128-fold by then.
 const ATTEMPTS_MAX: u32 = 8;
-/// A part of a collection is smaller than the budget by this factor, because elements cost more than their
-/// bytes, for both sender and receiver.
+/// The byte budget is divided by this factor for a part of a collection, because handling elements costs both
+/// sender and receiver more than copying their bytes.
 const ELEMENTS_COST: usize = 2;
 
 /// The progress of copying one large value.
@@ -32,14 +33,16 @@ pub(super) struct Parts {
     attempts: u32,
     /// The number of list elements that remained before the previous part.
     left: usize,
-    /// How many times `left` has failed to shrink. Each time makes the parts larger.
+    /// How often a part has failed to reduce the number of list elements that remain to be copied. Each such
+    /// failure makes the following parts larger.
     boost: usize,
     /// The length that a string had when its copy began. Bytes appended later reach the receiver through the
     /// log.
     length: Option<usize>,
     /// The position within a stream.
     walk: Option<Walk>,
-    /// The range of array indexes that remain to be copied. Elements stored beyond it are in the log.
+    /// The range of array indexes that remain to be copied. Elements that are stored beyond it later reach
+    /// the receiver through the log.
     indexes: Option<(u64, u64)>,
 }
 
@@ -87,7 +90,7 @@ impl Parts {
                     put(blank(entry, level));
                     Walk::default()
                 });
-                // Each effect repeats the key, so a long key shrinks the part.
+                // Each effect repeats the key, so the longer the key, the fewer entries fit into the part.
                 let most = bytes / (1 + entry.key().len() / 32);
                 let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
                 return if goes_on { PartOutcome::More } else { PartOutcome::Last };
@@ -118,7 +121,8 @@ impl Parts {
                 put(Change::List(list::Change::Pop { end: End::Right, count }))
             }
             Some((good, InvalidTail::AtMost(count))) => {
-                // An index beyond the end removes nothing.
+                // Remove the wrong elements after the first `good`. `count` is an upper bound, which is safe
+                // because an index beyond the end removes nothing.
                 let behind: Vec<u8> = (good..good + count).flat_map(|at| (at as u32).to_le_bytes()).collect();
                 Indices::new(&behind)
                     .into_iter()
@@ -130,7 +134,7 @@ impl Parts {
                 put(blank(entry, level));
             }
         }
-        // Each effect repeats the key, so a long key shrinks the part.
+        // Each effect repeats the key, so the longer the key, the fewer elements fit into the part.
         let most = bytes * (1 + self.boost) / (ELEMENTS_COST + entry.key().len() / 32);
         let from = EntryCursor(from.map_or(0, |(at, _)| at));
         let Some(EntryCursor(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {

@@ -25,7 +25,7 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 /// Whether calls to a [`Store`] block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// Calls may block on disk I/O. Make them on a dedicated thread, never on an async worker.
+    /// Calls may block on disk I/O. Make them on a dedicated thread, never on a worker thread.
     Blocking,
     /// Calls return immediately. The caller simulates the cost of a flush by sleeping for this (virtual)
     /// duration before it calls [`Store::flush`]. No thread is needed, which keeps a simulation
@@ -51,15 +51,15 @@ pub trait Store: Send + Sync + 'static {
 
 /// A server's exclusive lock on its data directory. It is released on drop or when the process exits.
 pub trait DirLock: Send + Sync + 'static {
-    /// Returns the device and inode of the lock file, which are part of the proof of death (rule
-    /// `death-needs-proof`).
+    /// Returns the device and inode of the lock file. A new process that holds the lock on the same file
+    /// proves that the previous one has exited (rule `death-needs-proof`).
     fn inode(&self) -> (u64, u64);
 }
 
 /// Access to directories and small files.
 pub trait Disk: Send + Sync + 'static {
-    /// Returns whether calls return immediately and so need no dedicated thread. A simulation has no such
-    /// threads.
+    /// Returns whether calls return immediately, and so need no dedicated thread. This is the case in a
+    /// simulation, which has no such threads.
     fn inline(&self) -> bool {
         false
     }
@@ -69,8 +69,8 @@ pub trait Disk: Send + Sync + 'static {
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
     /// Replaces a file atomically: after a crash it has either the old or the new contents.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
-    /// Like `replace`, for a single-block file that must be replaceable on a full disk. From the third call
-    /// on, it needs no new disk space.
+    /// Like `replace`, for a file of one disk block that must be replaceable on a full disk. The file is
+    /// swapped with a spare one, so from the third call on no new disk space is needed.
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.replace(path, bytes)
     }
@@ -93,7 +93,8 @@ pub trait Disk: Send + Sync + 'static {
     fn lock_folder(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
         self.lock_dir(dir)
     }
-    /// Returns the interface for large files. With `None`, a data node does not persist its data.
+    /// Returns the interface for large files, such as the WAL and checkpoints. With `None`, a data node does
+    /// not persist its data.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None
     }
@@ -130,7 +131,8 @@ impl Disk for RealDisk {
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         std::fs::create_dir_all(dir)?;
         let store = super::sled_store::SledStore::open(dir)?;
-        // The log holds password hashes. A file of another owner keeps its mode.
+        // The Raft log holds password hashes, so restrict its files. Errors are ignored: a file of another
+        // owner keeps its mode.
         for file in std::fs::read_dir(dir)?.flatten().filter(|entry| entry.path().is_file()) {
             let _ = self.restrict(&file.path());
         }
@@ -175,8 +177,8 @@ impl Disk for RealDisk {
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         use rustix::fs::{CWD, RenameFlags, renameat_with};
         let (dir, spare) = (File::open(directory_of(path))?, path.with_extension("spare"));
-        // A process may have crashed after an exchange but before syncing it. On disk, the spare would then
-        // still be the live file.
+        // An earlier process may have crashed after swapping the two files but before syncing the directory.
+        // On disk, the spare would then still be the live file, so sync before overwriting it.
         dir.sync_all()?;
         let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&spare)?;
         file.write_all(bytes)?;
@@ -210,8 +212,9 @@ pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Returns the device and inode of a lock file. The first release reported those of the directory instead, so
-/// a flag in an unused bit of the device number keeps the two kinds apart.
+/// Returns the device and inode of a lock file, with the device number's unused top bit set. The first
+/// release reported the device and inode of the directory instead; the bit keeps the two from comparing
+/// equal.
 fn lock_file_id(meta: &std::fs::Metadata) -> (u64, u64) {
     use std::os::unix::fs::MetadataExt;
     const LOCK_FILE_FLAG: u64 = 1 << 63;

@@ -22,8 +22,8 @@ const SLOW_CALL_DELAY: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long writes still succeed, as if into the page cache, after a sync has started to hang.
 const WRITE_CACHE_WINDOW: Duration = Duration::from_millis(100);
-/// The file that records synced lengths, as lines of `LENGTH DIR/FILE`, and one [`POWER_CUT_LINE`] per power
-/// cut.
+/// The file that records up to which length each file was synced, as lines of `LENGTH DIR/FILE`. It also has
+/// one [`POWER_CUT_LINE`] for each simulated power cut.
 const SYNC_LOG: &str = "syncs";
 const POWER_CUT_LINE: &str = "the power was cut";
 

@@ -136,7 +136,7 @@ impl Files for RealFiles {
 
     fn boot(&self, dir: &Path) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        // Include the mount id, because a detached volume loses its dirty pages.
+        // Include the mount id, because detaching a volume loses its unsynced writes, as a reboot does.
         let mount =
             rustix::fs::statx(CWD, dir, AtFlags::empty(), MOUNT_ID).map_or(0, |facts| facts.stx_mnt_id);
         Some(format!("{} {mount:x}", boot.trim()))

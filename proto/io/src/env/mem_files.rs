@@ -11,7 +11,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The size in bytes of an atomic write.
+/// The unit, in bytes, in which a simulated power cut keeps or loses unsynced writes.
 const SECTOR: usize = 512;
 
 #[derive(Debug, Default)]

@@ -56,7 +56,8 @@ pub struct Env {
 }
 
 impl Env {
-    /// Runs a blocking disk call off the async workers, or inline if the disk never blocks.
+    /// Runs a blocking disk call on tokio's blocking pool, so that it does not stall a worker thread. If the
+    /// disk never blocks, the call runs inline.
     pub async fn on_disk<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Disk) -> std::io::Result<T> + Send + 'static,

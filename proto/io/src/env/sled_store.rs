@@ -26,14 +26,16 @@ use std::time::Duration;
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::env::sled_store";
 
-/// Small enough that a page of 20 entries, including their keys, stays below sled's limit of 128 KiB.
+/// The maximum size of a value, or of one part of a split value, in a sled entry. It keeps a sled page of 20
+/// entries, including their keys, below 128 KiB. sled writes larger pages to separate files, which this store
+/// does not sync.
 const PART_BYTES_MAX: usize = 4 << 10;
 const FORMAT: u8 = 1;
 const FORMAT_KEY: &[u8] = b"f";
 const INLINE: u8 = 0;
 const PARTED: u8 = 1;
 const CACHE_BYTES: u64 = 32 << 20;
-/// The interval between attempts to open a store that is still locked. All retries together take two seconds.
+/// The interval between tries to open a store that is still locked. All retries together take two seconds.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const LOCK_RETRIES_MAX: u32 = 200;
 
@@ -84,8 +86,8 @@ impl SledStore {
         Ok(Self { db, file })
     }
 
-    /// Returns the number of separately stored parts of the key's current value: 0 if the value is inline or
-    /// absent.
+    /// Returns the number of parts into which the key's current value is split: 0 if the value is stored in
+    /// one entry, or is absent.
     fn parts(&self, key: &[u8]) -> io::Result<u32> {
         match self.db.get(main_key(key)).map_err(to_io_error)? {
             Some(head) => Ok(read_head(&head)?.err().unwrap_or(0)),
@@ -219,7 +221,8 @@ fn to_io_error(error: sled::Error) -> io::Error {
     }
 }
 
-/// Parses a key's main entry into `Ok(value)` for an inline value, or `Err(number of parts)` for a split one.
+/// Parses the sled entry of a key. Returns `Ok(value)` if the entry contains the value, or
+/// `Err(number of parts)` if the value is split across other entries.
 fn read_head(head: &[u8]) -> io::Result<Result<&[u8], u32>> {
     match head.split_first() {
         Some((&INLINE, value)) => Ok(Ok(value)),

@@ -22,8 +22,8 @@ use tokio::task::JoinHandle;
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::metrics::http";
 
-/// The maximum number of connections per listening address. A further one closes the oldest, so idle
-/// connections cannot lock out a probe.
+/// The maximum number of connections per listening address. A connection beyond the limit closes the oldest
+/// one, so idle connections cannot lock out a health probe.
 const CONNECTIONS_MAX: usize = 32;
 /// The maximum size of a request line and its headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -31,7 +31,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for producing the response to `/metrics` or `/readyz`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// The pause after a failed accept, which usually means that no descriptor is left.
+/// The delay after a failed accept, which usually means that no file descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const _: () = assert!(RESPONSE_TIMEOUT.as_secs() < CONNECTION_TIMEOUT.as_secs());
@@ -85,7 +85,8 @@ async fn listen(env: &Env, bind: &str, port: u16) -> Result<Vec<Box<dyn Listener
         }
         wanted.extend(addresses.into_iter().map(|address| (address, is_optional)));
     }
-    // The IPv6 wildcard usually covers IPv4 too, and cannot be bound after an IPv4 address.
+    // Bind the IPv6 wildcard first: it usually covers IPv4 too, and then cannot be bound after an IPv4
+    // address.
     let covers_all = |address: &SocketAddr| address.ip() == Ipv6Addr::UNSPECIFIED;
     wanted.sort_by_key(|(address, is_optional)| (!covers_all(address), *address, *is_optional));
     wanted.dedup_by_key(|(address, _)| *address);
@@ -201,8 +202,8 @@ impl Routes {
         }
     }
 
-    /// Builds a response on a blocking thread, because `make` takes the server's locks and `/healthz` must
-    /// not wait for them.
+    /// Builds a response with `make` on a blocking thread. `make` takes the server's locks, and waiting for
+    /// them on the HTTP thread would delay `/healthz`.
     async fn off_thread(&self, turn: &Arc<Semaphore>, make: fn(&Reporter) -> Answer) -> Answer {
         let (reporter, turn) = (Arc::clone(&self.reporter), Arc::clone(turn));
         let made = async move {

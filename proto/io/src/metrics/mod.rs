@@ -1,7 +1,7 @@
 //! The metrics port of a data node or a meta server: `/metrics`, `/healthz` and `/readyz`.
 //!
 //! A server implements [`Source`], and starts an [`Endpoint`]. The endpoint has a thread of its own, so a
-//! scrape takes no time from the server's workers, and is answered even if they hang.
+//! scrape takes no time from the server's worker threads, and is answered even if they hang.
 
 mod http;
 mod page;
@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 
 /// How often [`Source::tick`] is called.
 pub const TICK: Duration = Duration::from_millis(100);
-/// A server is unhealthy once its workers have run no task for this long.
+/// A server is unhealthy once its worker threads have run no task for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Why a server is not ready, or not healthy.
@@ -43,7 +43,7 @@ pub trait Source: Send + Sync + 'static {
     fn collect(&self, page: &mut Page);
     /// Returns the reasons why the server is not ready; empty if it is ready.
     fn unready(&self) -> Vec<Reason>;
-    /// Called on a worker every [`TICK`].
+    /// Called on a worker thread every [`TICK`].
     fn tick(&self) {}
 }
 
@@ -105,12 +105,13 @@ struct Reporter {
     env: Env,
     source: Arc<dyn Source>,
     started: UnixMs,
-    /// When a worker last ran the ticker, in nanoseconds on the boot clock.
+    /// When a worker thread last ran the periodic `tick` task, in nanoseconds on the boot clock.
     ticked: AtomicU64,
 }
 
 impl Reporter {
-    /// Returns how long the ticker has been overdue.
+    /// Returns how long the periodic `tick` task has been overdue, which shows whether the worker threads are
+    /// stalled.
     fn stall(&self) -> Duration {
         self.env.clock.boot().since(BootInstant(self.ticked.load(Relaxed))).saturating_sub(TICK)
     }

@@ -1,6 +1,6 @@
-//! One scrape in Prometheus' text format. Pure.
+//! One scrape in Prometheus' text format. This module does no I/O.
 //!
-//! Names and help texts are constants. Anything that a user chose can only be the value of a label, which is
+//! Names and help texts are constants. User-supplied text can only be the value of a label, which is
 //! clipped and escaped.
 
 use prometheus::TextEncoder;
@@ -145,7 +145,8 @@ fn plain<const N: usize, V: Value>(
 }
 
 fn metrics(kind: MetricType, labels: &[&str], samples: Vec<(Vec<String>, f64)>) -> Vec<Metric> {
-    // Two values can become equal by cleaning, and a series must not appear twice.
+    // `clean` can make two different label values equal. Sum their samples, because a series must not appear
+    // twice.
     let mut sums: BTreeMap<Vec<String>, f64> = BTreeMap::new();
     for (values, value) in samples {
         *sums.entry(values.iter().map(|value| clean(value)).collect()).or_default() += value;

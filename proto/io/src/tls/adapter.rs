@@ -24,10 +24,11 @@ pub(super) enum Position {
     Intermediate,
 }
 
-/// Makes the copies for one chain, and remembers their originals.
+/// Rewrites the certificates of one chain into copies that webpki accepts. It remembers the originals,
+/// because signatures must be verified against those.
 #[derive(Debug, Default)]
 pub(super) struct Adapter {
-    /// The signed part of each copy, and that of its original.
+    /// For each rewritten certificate, the signed bytes of the copy and those of the original.
     originals: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -59,7 +60,8 @@ impl Adapter {
         Some(copy.to_der().ok()?.into())
     }
 
-    /// Returns `algorithm`, changed to verify the signature of a copy against the original.
+    /// Wraps `algorithm` so that the signature of a rewritten certificate is verified against the original's
+    /// bytes.
     pub(super) fn wrap(&self, algorithm: &'static dyn SignatureVerificationAlgorithm) -> OnOriginals<'_> {
         OnOriginals { algorithm, adapter: self }
     }

@@ -17,8 +17,8 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 /// Maximum number of certificates in a chain that is completed from the CA file.
 const CHAIN_LEN_MAX: usize = 8;
 
-/// Whether a CA in a valid chain restricts the names below it. webpki applies such restrictions to
-/// alternative names only.
+/// Whether a CA in a valid chain has X.509 name constraints. webpki applies them to subject alternative names
+/// only, not to the common name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Names {
     Constrained,
@@ -29,11 +29,12 @@ pub(super) enum Names {
 #[derive(Debug)]
 pub(super) struct Authorities {
     entries: Vec<CaEntry>,
-    /// The CAs at which a chain may end: roots, and intermediates whose issuer is not listed.
+    /// The CAs at which a chain may end: roots, and intermediates whose issuer is not among `entries`.
     anchors: Vec<TrustAnchor<'static>>,
-    /// The entry of each anchor, in the same order.
+    /// The `CaEntry` of each element of `anchors`, in the same order.
     anchor_entries: Vec<CaEntry>,
-    /// The CAs whose issuer is listed too, so that the issuer's validity and restrictions apply to them.
+    /// The CAs whose issuer is also among `entries`. A chain continues past them, so that the issuer's
+    /// validity and restrictions apply.
     intermediates: Vec<CertificateDer<'static>>,
 }
 
@@ -52,7 +53,8 @@ impl Authorities {
         Self { entries, anchors, anchor_entries, intermediates }
     }
 
-    /// Validates the chain that the other side has sent. The name is not checked.
+    /// Validates the certificate chain that the other side has sent. It does not check which host or name the
+    /// certificate is for.
     pub(super) fn verify(
         &self,
         leaf: &CertificateDer<'_>,
@@ -64,7 +66,8 @@ impl Authorities {
         if purpose == Purpose::Client && parsed.as_ref().is_some_and(|it| !it.may_authenticate()) {
             return Err(refusal("has key usages without digitalSignature: issue it again with that usage"));
         }
-        // A listed self-signed certificate identifies its holder, whether or not it is a CA.
+        // A self-signed certificate that is itself in the CA file is accepted directly, whether or not it is
+        // a CA.
         let listed = self.entry_of(leaf).filter(|it| it.certificate.is_self_issued());
         if let Some(entry) = listed.filter(|entry| entry.is_trusted_for(purpose)) {
             if !entry.certificate.allows(purpose) {
@@ -83,7 +86,8 @@ impl Authorities {
             Purpose::Server => KeyUsage::server_auth(),
             Purpose::Client => KeyUsage::client_auth(),
         };
-        // webpki tries other paths after a refusal, so this holds the result for the last path that it found.
+        // webpki tries other certification paths after `check` rejects one, so this holds the result for the
+        // last path that it tried.
         let checked = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
             let result = self.check_path(path, purpose, now);
@@ -107,7 +111,8 @@ impl Authorities {
             (Err(webpki::Error::UnknownIssuer) | Ok(_), _) => return Err(self.unknown_issuer(leaf)),
             (Err(error), _) => return Err(translate(error)),
         };
-        // A client's common name can name a user, and webpki does not apply name constraints to it.
+        // A client's common name can select an ACL user, but webpki does not apply a CA's name constraints to
+        // the common name. Reject certificates that would escape the constraints in this way.
         let escapes_constraints =
             |it: Certificate| it.is_version_1() || (purpose == Purpose::Client && it.has_host_as_only_name());
         if names == Names::Constrained && parsed.is_none_or(escapes_constraints) {
@@ -166,7 +171,7 @@ impl Authorities {
         Ok(if is_constrained { Names::Constrained } else { Names::Unconstrained })
     }
 
-    /// Explains why no chain was found.
+    /// Returns the most helpful error for a `leaf` certificate whose chain does not lead to a trusted CA.
     fn unknown_issuer(&self, leaf: &[u8]) -> CertificateError {
         let leaf = Certificate::parse(leaf);
         let mut others = self.entries.iter().filter(|entry| !entry.certificate.is_ca());
@@ -179,14 +184,14 @@ impl Authorities {
         }
     }
 
-    /// Returns the listed CAs whose subject is the issuer named in `certificate`.
+    /// Returns the configured CAs whose subject is the issuer named in `certificate`.
     fn issuers<'a>(&'a self, certificate: &Certificate) -> Vec<&'a Certificate> {
         let listed = self.entries.iter().map(|entry| &entry.certificate);
         listed.filter(|ca| ca.is_ca() && certificate.names_as_issuer(ca)).collect()
     }
 
-    /// Returns the listed CA that signed `certificate`. If there are several, returns the one that expires
-    /// last.
+    /// Returns the configured CA that signed `certificate`; a signature with an unsupported algorithm is
+    /// assumed to be valid. If there are several such CAs, returns the one that expires last.
     fn signer(&self, certificate: &Certificate) -> Option<&Certificate> {
         let may_have_signed = |ca: &&Certificate| {
             has_signed(ca, certificate) || signatures::algorithm(ca, certificate).is_none()
@@ -194,7 +199,8 @@ impl Authorities {
         self.issuers(certificate).into_iter().filter(may_have_signed).max_by_key(|ca| ca.not_after())
     }
 
-    /// Appends the listed intermediate CAs that this side's own `chain` lacks, as OpenSSL does.
+    /// Appends the intermediate CAs that this side's own `chain` lacks, taking them from the configured CAs
+    /// as OpenSSL does.
     pub(super) fn complete(&self, chain: &mut Vec<CertificateDer<'static>>) {
         while chain.len() < CHAIN_LEN_MAX
             && let Some(last) = chain.last().and_then(|der| Certificate::parse(der))
@@ -212,7 +218,8 @@ impl Authorities {
         chain.iter().chain(root).map(|certificate| certificate.not_after() * 1000).min()
     }
 
-    /// Returns whether a listed CA has signed a certificate of `chain` in a way that cannot be verified.
+    /// Returns whether a configured CA has signed a certificate of `chain` with an unsupported algorithm or
+    /// key.
     pub(super) fn cannot_verify(&self, chain: &[CertificateDer<'_>]) -> bool {
         let chain = chain.iter().filter_map(|der| Certificate::parse(der));
         chain.filter(|certificate| !certificate.is_self_issued()).any(|certificate| {

@@ -99,7 +99,8 @@ impl Certificate {
         usage.is_ok_and(|usage| usage.is_none_or(|(_, it)| it.digital_signature() || it.key_agreement()))
     }
 
-    /// Returns whether the common name looks like a host name and no alternative name is one.
+    /// Returns whether the common name looks like a host name, and the certificate has no DNS name among its
+    /// subject alternative names.
     ///
     /// OpenSSL applies a CA's name constraints to such a common name.
     pub(super) fn has_host_as_only_name(&self) -> bool {
@@ -113,8 +114,8 @@ impl Certificate {
         self.fields().extensions.iter().flatten().any(|extension| extension.extn_id == NameConstraints::OID)
     }
 
-    /// Returns whether the alternative names include a host name or an IP address. Unreadable ones count as
-    /// such.
+    /// Returns whether the subject alternative names include a host name or an IP address. Also returns
+    /// `true` if they cannot be parsed.
     pub(super) fn names_a_host(&self) -> bool {
         let is_host =
             |name: &GeneralName| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_));

@@ -34,7 +34,8 @@ pub struct ClientOptions {
     pub cert: Option<PathBuf>,
     /// The key of that certificate.
     pub key: Option<PathBuf>,
-    /// The name to send and to verify. `None` means the host of the address.
+    /// The server name to send (SNI) and to verify in the server's certificate. `None` means the host of the
+    /// address.
     pub server_name: Option<String>,
     /// Accept any certificate.
     pub insecure: bool,
@@ -43,7 +44,8 @@ pub struct ClientOptions {
 /// The protocol that follows the TLS handshake on a meta port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetaProtocol {
-    /// The handshake of the cluster secret. Only a client without a secret offers it explicitly in ALPN.
+    /// The handshake that proves the cluster secret. It is the default; only a client without a secret names
+    /// it explicitly in ALPN.
     Handshake,
     /// Standard gRPC.
     Grpc,

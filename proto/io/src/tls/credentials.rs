@@ -118,8 +118,9 @@ impl Settings {
         Ok(Authorities::new(listed))
     }
 
-    /// Refuses a chain that a trusted CA has signed in an unsupported way, if that would lock out other
-    /// servers or clients. The CA most likely signs their certificates in the same way.
+    /// Checks whether a trusted CA has signed this server's own certificate with an unsupported algorithm.
+    /// The CA most likely signs the certificates of other servers and clients in the same way, so they would
+    /// be locked out. This is an error if those certificates are required, and otherwise a warning.
     fn check_signatures(
         &self,
         file: Option<&PathBuf>,
@@ -223,13 +224,14 @@ impl Loaded {
     }
 }
 
-/// A server's credentials. New connections use the newest; open ones are not affected by a reload.
+/// A server's reloadable TLS credentials. New connections use the latest ones; open connections are not
+/// affected by a reload.
 #[derive(Debug)]
 pub struct Tls {
     /// Locked only to clone or to replace the pointer.
     loaded: Mutex<Arc<Loaded>>,
-    /// The current settings, and the stamp of the files at the last load attempt. Locked while the files are
-    /// read.
+    /// The current settings, and a fingerprint of their files at the last try to load them. Locked while the
+    /// files are read.
     source: Mutex<(Settings, Stamp)>,
 }
 
@@ -307,8 +309,9 @@ impl Tls {
         accept(config, stream).await
     }
 
-    /// Runs the handshake on a meta port. A client that offers HTTP/2 is a guest, unless neither it nor this
-    /// server has a secret.
+    /// Runs the TLS handshake on a meta port. A client that offers HTTP/2 in ALPN becomes a `Secured::Guest`,
+    /// a standard gRPC client that skips the handshake of the cluster secret. The exception is a client that
+    /// also offers that handshake to a server without a secret.
     pub(super) async fn accept_at_meta(
         &self,
         stream: BufReader<Stream>,

@@ -17,7 +17,8 @@ const LOG_TARGET: &str = "capstan_proto::tls::files";
 
 /// The maximum size of a PEM file. A system's CA bundle is about 200 KB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// The extensions of the files that are read in a CA directory without hashed names.
+/// The file extensions that are read in a CA directory, unless the directory has the hashed names of
+/// `openssl rehash`.
 const CA_EXTENSIONS: [&str; 4] = ["crt", "pem", "cer", "cert"];
 
 /// A certificate of the CA file or directory.
@@ -65,7 +66,8 @@ fn split_block(block: &[u8]) -> der::Result<(CertificateDer<'static>, TrustSetti
     Ok((certificate.into(), settings))
 }
 
-/// Reads a text file. Byte order marks are dropped everywhere, because PEM files are often concatenated.
+/// Reads a text file and removes all byte order marks. PEM files are often concatenated, so a mark can also
+/// occur in the middle.
 fn read(path: &Path) -> Result<String, TlsError> {
     let about = std::fs::metadata(path).map_err(|why| TlsError::file(path, why))?;
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
@@ -133,7 +135,7 @@ pub(super) fn authorities(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
     Ok(found)
 }
 
-/// Returns whether the name is like `5ed36f99.0`.
+/// Returns whether the file has a name like `5ed36f99.0`, as `openssl rehash` creates.
 fn has_hashed_name(file: &Path) -> bool {
     let parts = file.file_name().and_then(|name| name.to_str()?.split_once('.'));
     parts.is_some_and(|(hash, number)| {
@@ -205,7 +207,7 @@ fn with_public_point(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> 
 pub(super) struct Stamp(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Stamp {
-    /// Takes the stamp of `paths`. For a directory, it covers the files inside.
+    /// Takes a fingerprint of the metadata of `paths`. For a directory, it covers the files inside.
     pub(super) fn of<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Self {
         let files = paths.flat_map(|path| if path.is_dir() { entries(path) } else { vec![path.clone()] });
         let about = files.map(|file| std::fs::metadata(file).ok());

@@ -18,8 +18,8 @@ pub enum ClusterMode {
     /// Plain text only.
     #[default]
     No,
-    /// The transition between `No` and `Yes`: accepts both, and falls back to plain text if an outgoing TLS
-    /// handshake fails.
+    /// The transition between `No` and `Yes`: accepts both TLS and plain text, and falls back to plain text
+    /// if an outgoing TLS handshake fails.
     Optional,
     /// TLS only.
     Yes,
@@ -49,7 +49,8 @@ pub struct TlsNet {
 }
 
 impl TlsNet {
-    /// Wraps the network of `env` with these credentials, which [`Net::tls`] then returns in every mode.
+    /// Returns `env` with its network wrapped in a `TlsNet`. [`Net::tls`] then returns `tls`, even if `mode`
+    /// is `No`.
     #[must_use]
     pub fn around(env: Env, tls: Arc<Tls>, mode: ClusterMode) -> Env {
         Env { net: Arc::new(Self { plain: env.net.clone(), tls, mode }), ..env }

@@ -7,7 +7,7 @@ use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 type Named = (&'static str, CipherSuite);
 
-/// In order of preference: AES-128 is the cheapest.
+/// The TLS 1.3 cipher suites, in order of preference: AES-128 is the cheapest.
 const TLS13_SUITES: &[Named] = &[
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
@@ -21,7 +21,7 @@ const TLS12_SUITES: &[Named] = &[
     ("ECDHE-ECDSA-CHACHA20-POLY1305", CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
     ("ECDHE-RSA-CHACHA20-POLY1305", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
-/// The OpenSSL cipher groups that contain every suite above.
+/// The OpenSSL cipher groups that contain every supported cipher suite.
 const GROUPS_OF_ALL: &[&str] = &["DEFAULT", "ALL", "HIGH", "EECDH", "kEECDH", "kECDHE", "TLSv1.2"];
 
 /// Returns the versions that `tls-protocols` allows. Versions before 1.2 may be listed, but are ignored.
@@ -47,8 +47,8 @@ pub(super) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersi
 /// Returns a crypto provider with the suites that `tls-ciphers` allows for TLS 1.2 and `tls-ciphersuites` for
 /// TLS 1.3.
 pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, TlsError> {
-    // Deprecated because it lacks post-quantum key exchange. The provider that has it takes much longer to
-    // build.
+    // The ring provider is deprecated because it lacks post-quantum key exchange. It is used anyway, because
+    // the provider that has it takes much longer to build.
     #[allow(deprecated)]
     let all = ring::default_provider();
     let chosen = [

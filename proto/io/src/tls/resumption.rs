@@ -6,12 +6,13 @@ use rustls::server::{ServerSessionMemoryCache, StoresServerSessions};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The cache allocates its table at once, so a larger size is reduced to this.
+/// The maximum number of cached TLS sessions. A larger configured size is reduced to this, because the cache
+/// allocates its whole table up front.
 const SESSIONS_MAX: usize = 1 << 18;
 
 #[derive(Debug)]
 pub(super) struct Sessions {
-    /// Each value ends with its deadline.
+    /// The cached sessions. Each stored value has its expiry time appended.
     cache: Arc<ServerSessionMemoryCache>,
     lifetime: Duration,
 }

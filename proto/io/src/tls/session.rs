@@ -1,6 +1,6 @@
 //! TLS on a client's socket. The connection's task reads, any thread may write, and neither call blocks.
 //!
-//! A batch of requests costs one `recv`. A batch of replies of up to 16 KB costs one record and one `send`.
+//! Pipelined requests share one `recv`. A group of replies of up to 16 KB costs one record and one `send`.
 
 use super::certificate::Certificate;
 use super::errors::failure;
@@ -15,14 +15,14 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-/// The maximum number of bytes that one system call reads or writes: four records.
+/// The maximum number of bytes that one system call reads or writes: four TLS records.
 const STEP_BYTES: usize = 64 << 10;
 /// The RESP error sent to a client that connects in plain text.
 const NOT_TLS: &[u8] =
     b"-ERR this port requires TLS, and the client sent plain text: connect with TLS (redis-cli --tls)\r\n";
 
-/// Limits handshake computation to half of the cores. It runs off the I/O workers, because a signature can
-/// take milliseconds.
+/// Limits concurrent TLS handshake computations to half of the cores. They run on blocking threads instead of
+/// worker threads, because a signature can take milliseconds.
 static HANDSHAKE_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
 });
@@ -39,7 +39,8 @@ struct State {
     connection: ServerConnection,
     /// Decrypted bytes that did not fit into the reader's buffer: at most [`STEP_BYTES`] plus one record.
     surplus: Vec<u8>,
-    /// Bytes that are encrypted, but not yet reported as written.
+    /// The number of plaintext bytes that have been encrypted but not fully sent, so that `write` has not yet
+    /// reported them as written.
     unreported: usize,
     /// The client has closed its side.
     has_ended: bool,
@@ -60,7 +61,8 @@ impl Session {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if first != [FIRST_BYTE] {
-            // Closing a socket with unread bytes resets it, and the client might miss the reply.
+            // Read the client's bytes first: closing a socket with unread bytes resets it, and the client
+            // might miss the error reply.
             RECEIVED.with_borrow_mut(|received| socket.try_read(received))?;
             socket.writable().await?;
             socket.try_write(NOT_TLS)?;
@@ -100,10 +102,10 @@ impl Session {
         Certificate::parse(self.0.lock().connection.peer_certificates()?.first()?)?.common_name()
     }
 
-    /// Reads like a non-blocking socket: returns 0 at end of stream, and `WouldBlock` if no record is
+    /// Reads like a non-blocking socket: returns 0 at end of stream, and `WouldBlock` if no TLS record is
     /// complete.
     ///
-    /// tokio keeps treating the socket as readable while this has more to return.
+    /// While decrypted bytes remain buffered here, tokio keeps treating the socket as readable.
     pub fn read(&self, socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         if !state.surplus.is_empty() {
@@ -118,9 +120,11 @@ impl Session {
         }
     }
 
-    /// Writes like a non-blocking socket: bytes count as written once the kernel has their records.
+    /// Writes like a non-blocking socket: bytes count as written once the kernel has accepted their TLS
+    /// records.
     ///
-    /// After `WouldBlock`, the next call must begin with the same bytes.
+    /// After `WouldBlock`, the next call must begin with the same bytes, because they have already been
+    /// encrypted.
     pub fn write(&self, socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         if state.unreported == 0 {
@@ -155,8 +159,8 @@ impl State {
                 })?;
                 self.has_ended = len == 0;
                 filled = self.decrypt(&received[..len], buffer)?;
-                // A short read means that the socket is drained. Reporting `WouldBlock` to tokio now saves
-                // another read.
+                // A short read means that the socket has no more data. Reporting `WouldBlock` to tokio now
+                // saves another read.
                 let is_drained = len < received.len() && self.surplus.is_empty() && !self.has_ended;
                 if is_drained { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             })

@@ -18,7 +18,8 @@ const P521_BYTES: usize = 66;
 /// The size of the modulus of the smallest RSA key that ring accepts.
 const RSA_BYTES_MIN: usize = 256;
 
-/// In TLS 1.3 `ECDSA_NISTP521_SHA512` means the first of these. In TLS 1.2 it means SHA-512 with any curve.
+/// The algorithms for the signature scheme `ECDSA_NISTP521_SHA512`. In TLS 1.3 it means only the first, with
+/// P-521. In TLS 1.2 it means SHA-512 with any curve.
 static WITH_SHA512: [Algorithm; 3] =
     [&Ecdsa(Curve::P521, Hash::Sha512), &Ecdsa(Curve::P384, Hash::Sha512), &Ecdsa(Curve::P256, Hash::Sha512)];
 static OTHERS_OF_P521: [Algorithm; 2] =
@@ -95,7 +96,8 @@ impl Ecdsa {
             Curve::P384 => p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?
                 .verify_prehash(&digest, &p384::ecdsa::Signature::from_der(signature)?),
             Curve::P521 => {
-                // The crate refuses a digest as short as SHA-256's. Leading zeros do not change its value.
+                // The p521 crate rejects a digest as short as SHA-256's, so pad it with leading zeros, which
+                // do not change its value.
                 let padded = [vec![0; P521_BYTES - digest.len()], digest].concat();
                 p521::ecdsa::VerifyingKey::from_sec1_bytes(key)?
                     .verify_prehash(&padded, &p521::ecdsa::Signature::from_der(signature)?)

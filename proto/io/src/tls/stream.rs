@@ -19,7 +19,8 @@ const READ_BYTES: usize = 33 << 10;
 /// with `write_all` or a queue.
 pub(super) struct Encrypted {
     inner: TlsStream<BufReader<Stream>>,
-    /// Bytes that are encrypted, but not yet reported as written.
+    /// The number of plaintext bytes that have been encrypted, but that `poll_write` has not yet reported as
+    /// written.
     unreported: usize,
 }
 

@@ -16,10 +16,10 @@ use std::sync::Arc;
 /// The name that a certificate must be valid for.
 #[derive(Debug, Clone)]
 pub(super) enum Name {
-    /// Any, as between Redis servers.
+    /// The name is not checked, as between Redis servers.
     Any,
-    /// The name that was dialled. The common name is checked only if the certificate has no host among its
-    /// alternative names.
+    /// The name that was dialled. It is compared with the common name only if the certificate has no host
+    /// among its alternative names.
     Dialled,
     /// This common name, which is not a host name. The certificate must have no host among its alternative
     /// names.
@@ -131,8 +131,8 @@ impl ClientCertVerifier for Verifier {
         self.is_mandatory
     }
 
-    /// Returns no hints, like Redis. A client then sends whichever certificate it has, and gets a specific
-    /// error if that is invalid.
+    /// Returns no list of acceptable CAs, like Redis. A client then sends whichever certificate it has, and
+    /// gets a specific error if that is invalid.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

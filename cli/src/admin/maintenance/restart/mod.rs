@@ -47,7 +47,7 @@ struct CurrentStep {
     name: String,
     /// The software version before the restart.
     before: String,
-    /// For a data node, the incarnation that must exit.
+    /// For a data node, its incarnation before the restart. A different one shows that it has restarted.
     incarnation: Option<Incarnation>,
     began: BootInstant,
     /// When the request was last sent.
@@ -107,12 +107,14 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
 }
 
 struct Restart {
-    /// A random id of this run. The meta leader lets only one run at a time hold the restart lock.
+    /// A random id of this `rolling-restart` invocation. The meta leader grants its restart lock to one id at
+    /// a time, so that two rolling restarts cannot overlap.
     run_id: u64,
     clock: Arc<dyn Clock>,
     client: Client,
     begun: BootInstant,
-    /// For a restart resumed with `--since`, the time that had elapsed before this process started.
+    /// For a rolling restart resumed with `--since`, the time from the `--since` value until this process
+    /// started.
     prior_elapsed: Duration,
     wait: Duration,
     progress: StatusLines,
@@ -137,8 +139,8 @@ impl Restart {
             if self.acquire_lock().await
                 && let Ok((view, members)) = poll_cluster(&mut self.client, &*self.clock).await
             {
-                // Read the clock after the replies, which may have been slow, so that a restarted process
-                // never seems older than the rolling restart.
+                // Read the clock after the replies, which may have been slow. Otherwise a restarted process
+                // could report an uptime longer than `elapsed`, and be restarted again.
                 let now = self.clock.boot();
                 let elapsed = now.since(self.begun) + self.prior_elapsed;
                 let turn = match order::next(&view, &members, elapsed) {
@@ -161,18 +163,19 @@ impl Restart {
         }
     }
 
-    /// Acquires or renews the restart lock. Called before each poll, so that no other run acts on the state
-    /// seen by that poll.
+    /// Acquires or renews the meta leader's lock that allows one rolling restart at a time, and returns
+    /// whether to proceed. Called before each poll, so that no other rolling restart acts on the same state.
     async fn acquire_lock(&mut self) -> bool {
         match self.renew(None).await {
             Ok(has) => has,
-            // A meta leader of an earlier release has no restart lock. It is restarted before any data node.
+            // A meta leader of an earlier release has no restart lock, so proceed without it. Meta servers
+            // are restarted first, so the lock exists before any data node restarts.
             Err(why) => matches!(why, AskError::Refused(_)),
         }
     }
 
-    /// Renews the restart lock and requests the restart of `process`, if given. If the meta leader declines,
-    /// prints its reason and returns `false`.
+    /// Renews the meta leader's lock that allows one rolling restart at a time, and requests the restart of
+    /// `process`, if given. If the meta leader declines, prints its reason and returns `false`.
     async fn renew(&mut self, process: Option<Process>) -> Result<bool, AskError> {
         let reply =
             self.client.renew(v1::RenewRequest { author: author(), run: self.run_id, process }).await?;
@@ -191,8 +194,8 @@ impl Restart {
         self.done.push(restarted);
     }
 
-    /// Sends the request for the current turn, and repeats it every `RESEND_INTERVAL`. `turn` becomes the
-    /// current turn if there is none.
+    /// Requests the restart or failover of the step in progress, unless that was done within
+    /// `RESEND_INTERVAL`. If no step is in progress, `turn` is started.
     async fn request_turn(
         &mut self,
         turn: RestartStep,
@@ -229,8 +232,8 @@ impl Restart {
     }
 }
 
-/// Fetches the cluster state and the meta group's members, adding the time this took to each meta server's
-/// uptime.
+/// Fetches the meta group's members and then the cluster state. The time that passed in between is added to
+/// each meta server's uptime, so that the uptimes are current on return.
 async fn poll_cluster(client: &mut Client, clock: &dyn Clock) -> Result<(View, v1::MembersReply), Ended> {
     let (mut members, answered) = (client.members().await?, clock.boot());
     client.confirm_lag(&mut members).await;
@@ -281,15 +284,15 @@ impl CurrentStep {
         Self { turn, name, before, incarnation, began: now, requested_at: None }
     }
 
-    /// Returns whether the data node has a new incarnation that still runs the old binary, and so needs
-    /// another turn.
+    /// Returns whether this step's data node has crashed instead of restarting: it has a new incarnation
+    /// under the old supervisor, and so still needs its restart.
     fn has_crashed(&self, view: &View, elapsed: Duration) -> bool {
         let mut to_come = order::nodes(view, elapsed).into_iter();
         to_come.any(|row| self.turn == RestartStep::Node(row.id) && Some(row.incarnation) != self.incarnation)
     }
 
-    /// Returns whether this turn is over: `next` is a different step, and a restarted data node is running
-    /// again.
+    /// Returns whether this step is over: `next` is a different step and not a wait, and a restarted data
+    /// node is running again.
     fn is_over(&self, next: &RestartStep, view: &View) -> bool {
         let is_back = match self.turn {
             RestartStep::Node(node) => view
@@ -302,7 +305,7 @@ impl CurrentStep {
         is_back && self.turn != *next && !matches!(next, RestartStep::Wait(_))
     }
 
-    /// Returns the report for this turn, or `None` if it was a failover.
+    /// Returns the report of the process that this step restarted, or `None` if the step was a failover.
     fn into_report(self, view: &View, members: &v1::MembersReply, now: BootInstant) -> Option<Restarted> {
         let after = version(view, members, &self.turn);
         let took_ms = u64::try_from(now.since(self.began).as_millis()).unwrap_or(u64::MAX);

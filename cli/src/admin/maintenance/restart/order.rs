@@ -1,5 +1,5 @@
-//! Chooses the next step of a rolling restart. Pure and stateless: it uses only the cluster's state and each
-//! process's uptime, so an interrupted restart resumes where it stopped.
+//! Chooses the next step of a rolling restart. It does no I/O and keeps no state: it uses only the cluster's
+//! state and each process's uptime, so an interrupted restart resumes where it stopped.
 //!
 //! No step starts until the cluster is healthy. Meta servers go first, their leader last among them, and then
 //! replicas. A primary fails over before it restarts, so that no shard ever depends on a copy that is still
@@ -63,8 +63,8 @@ pub(super) fn servers(members: &v1::MembersReply, elapsed: Duration) -> Vec<&v1:
     servers
 }
 
-/// Returns the data nodes still to be restarted, in order. A node's uptime is that of its supervisor, because
-/// a crashed worker is replaced by the same binary.
+/// Returns the data nodes still to be restarted, in order. A node counts as restarted only once its
+/// supervisor has restarted, because a worker that merely crashed is replaced by the old binary.
 pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
     let mut nodes: Vec<_> =
         view.topology.nodes.values().filter(|node| needs_restart(view, node, elapsed)).collect();
@@ -81,8 +81,8 @@ fn is_between_incarnations(view: &View, node: &NodeRow) -> bool {
     lately.is_some_and(|report| node.dead || report.incarnation != Some(node.incarnation))
 }
 
-/// Returns whether a process started before the rolling restart. An uptime of 0 comes from an older release
-/// that does not report it.
+/// Returns whether a process with `uptime_ms` started before the rolling restart, which began `elapsed` ago.
+/// An uptime of 0 counts as old: it comes from an earlier release that does not report one.
 fn is_old(uptime_ms: u64, elapsed: Duration) -> bool {
     uptime_ms == 0 || Duration::from_millis(uptime_ms) > elapsed
 }
@@ -97,7 +97,7 @@ fn needs_restart(view: &View, node: &NodeRow, elapsed: Duration) -> bool {
 }
 
 /// How long after its last heartbeat a dead replica is still expected back. It may have crashed, or been
-/// restarted by another run.
+/// restarted by another `rolling-restart`.
 const REPLICA_RETURN_TIMEOUT_MS: u64 = 30_000;
 
 /// Returns whether the shard has slots and its primary still needs a restart, but no replica could take over.

@@ -1,4 +1,5 @@
-//! The findings of `capstan check` about data that nodes have set aside (rule `set-aside-only-copy`). Pure.
+//! The findings of `capstan check` about data that nodes have set aside (rule `set-aside-only-copy`). It does
+//! no I/O.
 
 use crate::admin::finding::Finding;
 use crate::admin::view::View;
@@ -6,8 +7,8 @@ use crate::output;
 use capstan_node::persistence::aside::entries::Reason;
 use capstan_proto::rpc::v1;
 
-/// The kind of finding for a set-aside tail, which any asynchronous failover may leave. It needs no action,
-/// so `--strict` ignores it.
+/// The `Finding::kind` for a tail that a node has set aside, which can happen after any asynchronous
+/// failover. It needs no action, so `check --strict` ignores it.
 pub(super) const TAIL: &str = "set-aside-tail";
 
 /// Returns the address and the report of each node that reports set-aside data.
@@ -18,7 +19,7 @@ fn reports(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
         .filter_map(|id| Some((view.address(*id), view.reports.get(id)?.set_aside.as_ref()?)))
 }
 
-/// Returns an error for each node that is blocked until an operator acts.
+/// Returns an error for each node that cannot set its keys aside, and waits for an operator.
 pub(super) fn errors(view: &View) -> Vec<Finding> {
     reports(view).filter_map(|(at, aside)| blocked(&at, aside)).collect()
 }
@@ -50,8 +51,8 @@ fn entries(at: &str, aside: &v1::SetAside) -> Vec<Finding> {
         let what = format!("node {at} has set aside {why}: {name}, {}", output::bytes(*bytes));
         findings.push(Finding::new(kind, at, what).advise(advice));
     }
-    // Nodes list tails last, so if the last listed entry is a tail, the unlisted ones are tails too and
-    // `kind` fits them.
+    // A node lists only some of its entries, with tails last. If the last listed entry is a tail, the
+    // unlisted ones are tails too, so its `kind` is reused for the finding about them.
     if aside.count as usize > aside.entries.len() {
         let what =
             format!("node {at} has set aside {} entries in all, {}", aside.count, output::bytes(aside.bytes));

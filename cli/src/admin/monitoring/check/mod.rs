@@ -76,8 +76,8 @@ fn print(report: &CheckReport) {
     output::lay_out_pairs(all).iter().for_each(output::line);
 }
 
-/// Returns a finding if any slots are open. They are served, so `status` ignores them, but multi-key commands
-/// can fail there and the slots cannot be migrated.
+/// Returns a finding if any slots are open. Open slots are still served, so `status` does not report them.
+/// `check` does, because multi-key commands can fail in them and they cannot be migrated.
 fn open_slots(view: &View) -> Option<Finding> {
     let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
     let list: Vec<String> = open.iter().map(ToString::to_string).collect();
@@ -190,7 +190,8 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
 /// A node that has been executing one command for this long is reported as busy.
 const BUSY_MS: u64 = 1000;
 
-/// Returns a warning if an upgrade is unfinished: versions differ, or the feature level is held back.
+/// Returns a warning if an upgrade is unfinished: servers run different software versions, or some server
+/// keeps the feature level from rising.
 fn upgrade_warning(view: &View, members: &v1::MembersReply) -> Option<Finding> {
     let nodes = view.topology.nodes.values().filter(|node| !node.dead).map(|node| node.software.as_str());
     let servers =

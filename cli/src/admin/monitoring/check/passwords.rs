@@ -1,4 +1,4 @@
-//! Detects nodes whose `requirepass` differs. Nodes report a tag derived from the password, never the
+//! Detects nodes whose `requirepass` differs. Nodes report a number derived from the password, never the
 //! password itself.
 
 use crate::admin::finding::Finding;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 /// Maximum number of nodes listed in one finding.
 const LISTED_NODES_MAX: usize = 5;
 
-/// Returns one finding for each configured value that is not in effect.
+/// Returns a finding for each cluster-wide setting and value that nodes have in their own configuration, but
+/// that the cluster's different value overrides.
 pub(super) fn conflicts(view: &View) -> Vec<Finding> {
     let mut nodes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
     for node in view.topology.nodes.values().filter(|node| !node.dead) {

@@ -1,4 +1,4 @@
-//! Compares two versions of the cluster state. Pure.
+//! Compares two versions of the cluster state. It does no I/O.
 //!
 //! It compares the output of `capstan topology --json` field by field, so a new field needs no code here.
 //! Objects are matched by id: a different node at the same address is one removal and one addition.
@@ -41,7 +41,8 @@ pub(super) fn between(old: &View, new: &View) -> Vec<Difference> {
     changes
 }
 
-/// Returns every object of a version as an addition.
+/// Returns every shard, node and other object of `view` as a `Difference` that adds it, for `between` to
+/// compare.
 fn all_as_added(view: &View) -> Vec<Difference> {
     let Snapshot { level, shards, nodes, migrations, open_slots, settings, .. } = Snapshot::of(view);
     let mut all =

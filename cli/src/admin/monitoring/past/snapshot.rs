@@ -1,5 +1,5 @@
 //! One version of the cluster state as `capstan topology` shows it: serialized as JSON, or formatted as
-//! tables. Pure.
+//! tables. It does no I/O.
 
 use crate::admin::names;
 use crate::admin::view::{self, Role, View};
@@ -49,13 +49,13 @@ pub(super) struct Node {
     dead: bool,
     drained: bool,
     software: String,
-    /// The slot ranges that the node brings into the cluster when it joins.
+    /// The slot ranges assigned to the node while it has no shard. Its shard gets them when it joins.
     brings: Vec<[u16; 2]>,
 }
 
 #[derive(Serialize)]
 pub(super) struct MigrationEntry {
-    /// `SHARD.ATTEMPT`.
+    /// The source shard's number and the attempt number, as `SHARD.ATTEMPT`.
     pub(super) id: String,
     source: Option<u32>,
     target: Option<u32>,

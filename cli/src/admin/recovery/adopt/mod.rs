@@ -97,8 +97,8 @@ async fn poll_until(
     }
 }
 
-/// Returns the lost group's state as known before any node is queried: from `--backup`, or empty. Fails if
-/// the new group already has a cluster.
+/// Returns the lost meta group's cluster state as known before any node is queried: from `--backup`, or
+/// empty. Fails if the new meta group already has a cluster.
 fn initial_state(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
     if present.config_epoch.0 > 0 {
         return Err(Ended::refused(

@@ -1,5 +1,5 @@
 //! Reconstructs the state of a lost meta group: the newest state found, corrected where the nodes' data
-//! proves it outdated. Pure.
+//! proves it outdated. It does no I/O.
 //!
 //! A node that has kept running knows every state that it has acted on. A restarted node knows only the state
 //! that reached its disk, and its data may be newer: from a later epoch, or with slots that have since moved.
@@ -60,9 +60,10 @@ impl RecoveredState {
         Ok(recovered)
     }
 
-    /// If a member's log has a later epoch than the shard, the state has missed a promotion: records that
-    /// epoch, with the member as primary. The member must have restarted, or it would have reported the newer
-    /// state, so the new meta group will choose a primary again.
+    /// Corrects the recovered state for a promotion that it has missed: if a member's log has a later epoch
+    /// than `shard`, records that epoch with the member as primary. That member must have restarted, or it
+    /// would have reported the newer state. A restarted primary gets no lease, so the new meta group will
+    /// choose a primary again.
     fn follow_epoch(&mut self, survey: &Survey, shard: &ShardRow) {
         let ahead = most_advanced(survey, shard).filter(|(_, account)| account.position.epoch > shard.epoch);
         let Some((node, account)) = ahead else { return };
@@ -97,23 +98,24 @@ impl RecoveredState {
             self.apply_move(slots, (source.id, target), number);
             return self.notes.push(format!("{name} had ended, as the logs show"));
         }
-        // If the logs have no slot versions, only nodes that have not restarted can prove that the migration
-        // was not committed.
+        // Below the sixth feature level, logs do not record slot moves. Only a primary that has not restarted
+        // can then prove that the migration was not committed.
         let has_log = |shard| found.shards.get(&shard).and_then(|row| most_advanced(survey, row)).is_some();
         let knows =
             |shard| self.is_state_current(survey, shard) || found.level >= Level::SIXTH && has_log(shard);
         let doubt =
             if knows(source.id) && knows(target) { "" } else { ": possible loss, if it had ended unseen" };
-        // A target whose log has the acquisition keeps its keys despite this release, even if it rejoins much
-        // later.
+        // Record that the target releases its partial copy. This is safe even if the migration did commit:
+        // the target's log then shows that it acquired the slots, so it keeps their keys however late it
+        // rejoins.
         if knows(source.id) && (knows(target) || found.level >= Level::SIXTH) {
             SlotVersions::release(target, slots, number).into_iter().for_each(|row| self.last.set(row));
         }
         self.notes.push(format!("{name} is rolled back{doubt}"));
     }
 
-    /// Assigns to each shard the slots that its log acquired in moves that the state lacks, earliest move
-    /// first.
+    /// Applies the slot moves that the recovered state has missed, earliest first: each shard gets the slots
+    /// that its log shows it has acquired since.
     fn follow_acquisitions(&mut self, survey: &Survey) {
         let mut moves: BTreeMap<(u32, ShardId), BTreeSet<Slot>> = BTreeMap::new();
         for &shard in survey.newest.topology.shards.keys() {
@@ -151,8 +153,8 @@ impl RecoveredState {
         rows.into_iter().for_each(|row| self.last.set(row));
     }
 
-    /// Returns whether the shard is known not to have acted on a newer state than the one found, because its
-    /// primary has not restarted.
+    /// Returns whether the shard's primary has kept running since it received its cluster state. If so, the
+    /// shard cannot have acted on a newer state than the one recovered.
     fn is_state_current(&self, survey: &Survey, shard: ShardId) -> bool {
         let primary = self.last.shards.get(&shard).and_then(|shard| survey.reports.get(&shard.primary));
         primary.is_some_and(|account| account.is_state_current)
@@ -165,7 +167,7 @@ fn objection(survey: &Survey) -> Option<String> {
     if found.shards.is_empty() || survey.reports.is_empty() {
         return Some("no node was found that knows of a shard: name another".to_owned());
     }
-    // An adoption that has begun is finished, even if the old group is back.
+    // Once any node is bound to the new meta group, the adoption continues even if the old group is back.
     let has_begun = survey.unbound_nodes().len() < survey.reports.len();
     survey.reports.iter().find_map(|(node, account)| {
         let name = survey.newest.address(*node);
@@ -187,7 +189,8 @@ fn members(shard: &ShardRow) -> impl Iterator<Item = NodeId> {
     shard.replicas.iter().copied().chain([shard.primary])
 }
 
-/// Returns the slot versions recorded in the shard's most advanced log.
+/// Returns, for each slot, the numbers of the last moves into and out of the shard, as recorded by the member
+/// with the most advanced log.
 fn logged_versions(survey: &Survey, shard: ShardId) -> impl Iterator<Item = (Slot, SlotVersion)> {
     let account = survey.newest.topology.shards.get(&shard).and_then(|row| most_advanced(survey, row));
     let runs = account.into_iter().flat_map(|(_, account)| &account.versions);

@@ -38,7 +38,8 @@ impl Survey {
                 addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is not a node's HOST:PORT")))?;
             named.push((name, survey.query(&args.ask, &at, None).await?));
         }
-        // Failures are keyed by address too, because a newer state may have another address for the node.
+        // Key failures by id and address, so that a node is tried again if a newer state has another address
+        // for it.
         let mut failed = BTreeMap::new();
         let key = |row: &NodeRow| (row.id, address(&row.addresses));
         let is_wanted = |row: &&NodeRow| !args.without.contains(&key(row).1);
@@ -110,13 +111,14 @@ impl Survey {
         self.absent().filter(|row| row.shard.is_some() && !is_declared_lost(&self.newest.topology, row))
     }
 
-    /// Returns the nodes that have responded but are not bound to the adopting group yet.
+    /// Returns the nodes that have responded but have not yet been switched to the adopting meta group.
     pub(super) fn unbound_nodes(&self) -> Vec<NodeId> {
         let others = self.reports.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
         others.map(|(node, _)| *node).collect()
     }
 
-    /// Binds the unbound nodes to the adopting group. `servers` is its comma-separated list of addresses.
+    /// Switches each node that has responded to the adopting meta group, unless it has switched already.
+    /// `servers` has the addresses of that group's servers, separated by commas.
     pub(super) async fn bind(&self, ask: &AdminOptions, servers: &str) -> Result<(), Ended> {
         let obey = Request::Obey(self.group, servers.to_owned());
         for (node, at) in self.unbound_nodes().iter().filter_map(|node| self.reached_at.get_key_value(node)) {

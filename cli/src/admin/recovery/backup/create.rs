@@ -20,11 +20,12 @@ use capstan_proto::env::{Clock, RealClock};
 use serde_json::json;
 use std::time::Duration;
 
-/// Maximum number of attempts at a backup.
+/// Maximum number of times that the copy of a backup is started before the subcommand fails.
 const TRIES_MAX: u32 = 5;
 /// The delay before a retry, long enough for the cause of the failure to appear in the cluster state.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The longest that primaries stay paused while waiting for each other, for each successive attempt at a cut.
+/// The longest that the primaries stay paused while a backup waits for all of them to pause at once. If a
+/// limit is exceeded, the backup tries again with the next one.
 const PAUSE_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
 
 pub(super) async fn run(args: &BackupCreateArgs, ask: &AdminOptions) -> Result<(), Ended> {
@@ -94,8 +95,8 @@ async fn copy(ask: &AdminOptions, view: &View, draft: &mut Draft) -> Result<Take
     Ok((manifest, Some(longest)))
 }
 
-/// Copies until all primaries have caught up with their logs. Those that catch up early keep streaming new
-/// writes. Only one reply is in memory at a time.
+/// Copies data from `peers` into `draft` until all of them have caught up with their logs. Those that catch
+/// up early keep streaming new writes. Only one reply is in memory at a time.
 async fn copy_until_caught_up(
     peers: &mut [Peer],
     draft: &mut Draft,
@@ -119,8 +120,8 @@ async fn copy_until_caught_up(
     }
 }
 
-/// Pauses all primaries at the same time. Returns each one's position and key count at that instant, and the
-/// longest pause of all attempts.
+/// Pauses all primaries at the same time, to fix the instant that the backup represents. Returns each one's
+/// position and key count at that instant, and the longest pause of all tries.
 async fn cut(peers: &mut [Peer]) -> Result<(Vec<Reply>, Duration), Ended> {
     let mut longest = Duration::ZERO;
     for limit in PAUSE_LIMITS_MS.map(Duration::from_millis) {

@@ -90,7 +90,7 @@ impl Draft {
     }
 
     /// Appends `load` as one block to the file at `index`, in the order given to `open`. Returns the file's
-    /// updated tally.
+    /// updated size and checksum.
     pub(super) async fn append(&mut self, index: usize, load: &[u8]) -> Result<Tally, Ended> {
         let (path, file, tally) = &mut self.files[index];
         if !load.is_empty() {

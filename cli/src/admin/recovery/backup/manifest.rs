@@ -1,5 +1,5 @@
 //! The manifest of a backup: a line with the format version and a checksum, followed by JSON
-//! (docs/reference/formats.md). Pure.
+//! (docs/reference/formats.md). This module does no I/O.
 
 use crate::admin::peer::slots_of;
 use crate::admin::view::View;
@@ -15,7 +15,7 @@ const HEADER_PREFIX: &str = "capstan backup 1 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// The time of the cut, by the clock of the machine that ran the subcommand.
+    /// The time at which the backup was taken, by the clock of the machine that ran the subcommand.
     pub(super) taken: String,
     pub(super) software: String,
     pub(super) group: Option<String>,
@@ -26,15 +26,15 @@ pub(crate) struct Manifest {
     /// The settings that have been changed from their defaults.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) shards: Vec<Shard>,
-    /// Set if the backup was built by `--until` from another backup and the WALs. It may then not be a
-    /// consistent cut, and its key counts are approximate.
+    /// Set if `restore --until` built this backup from another backup and the WALs. Its shards may then not
+    /// be from exactly the same instant, and its key counts are approximate.
     #[serde(default)]
     pub(super) until: Option<Until>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Until {
-    /// When the base backup was taken.
+    /// When the backup from which this one was built was taken.
     pub(super) from: String,
     /// Every write acknowledged before this time is included.
     pub(super) complete: String,

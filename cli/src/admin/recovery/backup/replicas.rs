@@ -29,8 +29,8 @@ pub(super) async fn check_reachable(ask: &AdminOptions, view: &View) -> Result<(
     Ok(())
 }
 
-/// Waits until every running member is promotable and has its shard's log up to the position in `ends`,
-/// fsynced if it keeps a WAL. Fails at the deadline `until`.
+/// Waits until the running members of each shard in `ends` are in sync, and have its log up to the position
+/// given there, fsynced if they keep a WAL. Fails at the deadline `until`.
 pub(super) async fn wait_until_caught_up(
     client: &mut Client,
     ask: &AdminOptions,
@@ -61,7 +61,7 @@ async fn check_caught_up(
     end: Position,
 ) -> Result<(), Ended> {
     let view = View::fetch(client).await?;
-    // Check the primary too, because it may have changed.
+    // Check the primary too, because a replica may have been promoted since the keys were restored.
     let primary = view.topology.shards.get(&shard).map(|shard| shard.primary);
     for row in running_replicas(&view, shard).chain(primary.and_then(|node| view.topology.nodes.get(&node))) {
         let is_in_sync = row.whole || Some(row.id) == primary;

@@ -1,7 +1,8 @@
 //! `capstan backup restore`: applies the backup's settings, forms its shards if the cluster is not formed
 //! yet, and sends each effect to the current primary of its slot.
 //!
-//! No key changes until the whole backup has been read, verified and staged beside the existing data, and its
+//! No key changes until the whole backup has been read, verified and loaded into a shadow on each primary,
+//! and its
 //! key count matches the manifest.
 
 use super::directory::{self, Reader};
@@ -102,8 +103,8 @@ async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Restores the keys and returns the primaries' warnings. `changed` describes what has already changed, for
-/// errors that occur before the first key is replaced.
+/// Restores the keys and returns the primaries' warnings. `changed` says what the restore has changed before
+/// this call, and prefixes any error that occurs before the first key is replaced.
 async fn restore_keys(
     client: &mut Client,
     (manifest, keys): (&Manifest, u64),
@@ -126,8 +127,8 @@ async fn restore_keys(
         },
     )?;
     warnings.iter().for_each(|warning| StatusLines::new(ask.json).print(&format!("warning: {warning}")));
-    // Clear the marker before closing the connections. While they are open no other restore can start, so
-    // this cannot clear another restore's marker.
+    // Clear the `unfinished-restore` marker before closing the connections to the primaries. While they are
+    // open no other restore can start, so this cannot clear another restore's marker.
     unfinished::end(client).await.map_err(|ended| Ended::Failure {
             code: Code::Unknown,
             message: format!(
@@ -153,8 +154,8 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
         }
     }
     let policy = if args.replace { Policy::Replace } else { Policy::Append };
-    // Skip libraries for `--until`: its backup has those of the moment at which it was first built, perhaps
-    // by a dry run.
+    // Do not restore function libraries with `--until`. The backup that it builds has the libraries of the
+    // moment of building, perhaps an earlier dry run, and not those of the requested time.
     if args.until.is_none()
         && let Some((request, words)) = libraries::request(manifest, view, policy)?
     {
@@ -206,7 +207,8 @@ async fn check_no_unexplained_keys(client: &mut Client, view: &View) -> Result<(
     found.map_or(Ok(()), |what| Err(Ended::refused(format!("{what}: run `capstan repair` first"))))
 }
 
-/// Sends the backup to the primaries, which stage it beside their data. Returns the open connections.
+/// Sends the backup to the primaries, which load it into a shadow without changing their keys yet. Returns
+/// the open connections.
 async fn send(
     client: &mut Client,
     manifest: &Manifest,
@@ -260,8 +262,8 @@ async fn send(
     (Some(keys) == manifest.keys() || manifest.until.is_some()).then_some(peers).ok_or_else(differs)
 }
 
-/// Moves the staged keys into their slots. Returns the position at which each shard's log has them all, and
-/// the primaries' warnings.
+/// Has the primaries move the restored keys from their shadows into their slots. Returns the position at
+/// which each shard's log has all those keys, and the primaries' warnings.
 async fn put(
     peers: &mut [Peer],
     args: &RestoreArgs,

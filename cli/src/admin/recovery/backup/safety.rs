@@ -1,4 +1,4 @@
-//! Strict-mode checks for a restore. Pure.
+//! Strict-mode checks for a restore. They do no I/O.
 //!
 //! A shard accepts restored keys as it accepts writes, so one that refuses writes would stall the restore
 //! after the first keys were replaced. This is therefore checked before anything changes, using the settings
@@ -39,8 +39,9 @@ impl Safety {
         Self { after, overrides: owns, has_keys: manifest.keys().is_some() && !args.topology_only }
     }
 
-    /// Checks that a formed cluster, whose shards keep their modes, would accept the keys. Returns a note for
-    /// each strict shard of the backup whose slots now belong to an asynchronous shard.
+    /// Checks that the shards of an existing cluster, which keep their `write-safety` overrides, would accept
+    /// the restored keys. Returns a note for each shard with a strict override in the backup whose slots now
+    /// belong to an asynchronous shard.
     pub(super) fn check_formed(&self, manifest: &Manifest, view: &View) -> Result<Vec<String>, Ended> {
         for shard in owners(view) {
             let name = format!("shard {}", shard.number);

@@ -1,4 +1,4 @@
-//! Forms the shards of a backup in a cluster that is not formed yet. Pure.
+//! Forms the shards of a backup in a cluster that is not formed yet. It does no I/O.
 //!
 //! The assignment depends only on the registered nodes, and slots are assigned last. After an interruption
 //! the cluster therefore still counts as not formed, and a rerun computes the same assignment and sends only

@@ -18,12 +18,14 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::settings::UNFINISHED_RESTORE;
 
-/// Builds the request that sets the marker to `taken_ms`, the time of the backup. 0 clears it.
+/// Builds the request that sets the `unfinished-restore` marker to `taken_ms`, the time of the backup being
+/// restored. 0 clears the marker.
 fn request(taken_ms: u64) -> Verb {
     Verb::SetSetting(v1::Setting { name: UNFINISHED_RESTORE.to_owned(), value: taken_ms.to_string() })
 }
 
-/// Commits the marker. Does nothing if the cluster's feature level is too low to store it.
+/// Records in the cluster state that a restore is about to replace keys. Does nothing if the cluster's
+/// feature level is too low to store that.
 pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<(), Ended> {
     if View::fetch(client).await?.topology.level >= Level::SIXTH {
         let taken_ms = time::parse(&manifest.taken).map_or(0, |taken| taken.0);
@@ -32,7 +34,7 @@ pub(super) async fn begin(client: &mut Client, manifest: &Manifest) -> Result<()
     Ok(())
 }
 
-/// Clears the marker.
+/// Clears the cluster state's record of an unfinished restore, if there is one.
 pub(super) async fn end(client: &mut Client) -> Result<(), Ended> {
     if unfinished_restore(&View::fetch(client).await?).is_some() {
         change::ask(client, None, request(0)).await?;

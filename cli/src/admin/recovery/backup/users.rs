@@ -1,4 +1,4 @@
-//! Restores the ACL users of a backup, which are part of its cluster state. Pure.
+//! Restores the ACL users of a backup, which are part of its cluster state. It does no I/O.
 //!
 //! A cluster that already has users keeps them unless `--replace` is given, so that a restore cannot silently
 //! bring back a revoked password. A restore never deletes a user.
@@ -9,8 +9,8 @@ use crate::args::recovery::RestoreArgs;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::users::{Stage, UserChange};
 
-/// Appends the request that restores the users that differ from the cluster's, with a description, or a note
-/// on why they are skipped.
+/// Plans the restore of the backup's ACL users that differ from the cluster's. Appends the request and its
+/// description, or only a note on why they are not restored.
 pub(super) fn plan(
     manifest: &Manifest,
     view: &View,

@@ -125,7 +125,7 @@ fn match_shards(view: &View, declared: &[Shard]) -> Vec<Option<ShardId>> {
 struct LayoutPlanner<'v, 'd> {
     plan: Plan<'v>,
     shards: &'d [(ShardId, &'d Shard)],
-    /// The shard to which each node was last assigned.
+    /// The shard of each node that has one, updated as steps assign nodes to other shards.
     shard_of: BTreeMap<NodeId, ShardId>,
     /// The primaries of the declared shards after the steps so far.
     primaries: BTreeSet<NodeId>,
@@ -187,8 +187,9 @@ impl LayoutPlanner<'_, '_> {
         Ok(())
     }
 
-    /// Adds steps that create the new shards. Their nodes are unassigned or replicas by now, because a
-    /// declared shard that included a node of a shard being removed would have been matched to that shard.
+    /// Adds steps that create the new shards. None of their nodes is a primary by now. A primary that leaves
+    /// a remaining shard has been failed over, and a declared shard with a node of a shard that would be
+    /// removed is matched to that shard, and so is not new.
     fn create_shards(&mut self) -> Result<(), String> {
         let known = &self.plan.view.topology.shards;
         for &(shard, declared) in self.shards.iter().filter(|(id, _)| !known.contains_key(id)) {
@@ -217,8 +218,8 @@ impl LayoutPlanner<'_, '_> {
 
     fn assign_slots(&mut self) -> Result<(), String> {
         let (plan, mut rest) = (&mut self.plan, Slot::all().collect::<BTreeSet<_>>());
-        // The former owner of an unassigned slot still has its keys, and would free them once another shard
-        // owns the slot.
+        // Refuse if unassigned slots may have keys. Their former owner still has those keys, and would free
+        // them once this plan gave the slots to another shard.
         let keys = plan.view.leader_is_new || plan.view.reports.values().any(|it| it.health.keys > 0);
         if keys && !plan.view.topology.shards.is_empty() && plan.view.unassigned_slots() > 0 {
             return Err(

@@ -1,4 +1,4 @@
-//! The TOML file of `capstan apply`: parses it, or generates it from a running cluster. Pure.
+//! The TOML file of `capstan apply`: parses it, or generates it from a running cluster. It does no I/O.
 //!
 //! Anything unrecognized is an error, so that a typo is never taken as a request to remove something.
 
@@ -41,7 +41,8 @@ pub(super) struct Shard {
 /// A shard's `write-safety` override, as declared in the file.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) enum Safety {
-    /// Not mentioned. The override is kept, so that an older file cannot turn off strict mode.
+    /// The file does not mention `write-safety` for this shard. The current override is kept, so that an
+    /// older file cannot turn off strict mode.
     #[default]
     Unchanged,
     /// Set the override, or with `None` use the cluster's value.

@@ -1,4 +1,4 @@
-//! Reads Dragonfly's JSON cluster configuration as input for `capstan apply`. Pure.
+//! Reads Dragonfly's JSON cluster configuration as input for `capstan apply`. It does no I/O.
 
 use super::declared::{Declared, Shard};
 use crate::admin::view::View;
@@ -12,8 +12,8 @@ pub(super) fn is_json(text: &str) -> bool {
     matches!((marks.next(), marks.next()), (Some('{'), _) | (Some('['), Some('{' | ']')))
 }
 
-/// Parses the configuration. All slots are assigned explicitly, those in `migrations` to their target, and
-/// each master becomes its shard's primary.
+/// Parses Dragonfly's JSON cluster configuration. Every slot is assigned explicitly; one listed under
+/// `migrations` goes to the migration's target. Each master becomes its shard's primary.
 pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
     let layout = json::read(text.as_bytes()).map_err(|bad| bad.0)?;
     let mut nodes = layout.shards().iter().flat_map(LayoutShard::nodes);

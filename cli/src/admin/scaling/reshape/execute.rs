@@ -24,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before the first retry. It doubles with each retry.
 const BACKOFF_INITIAL: Duration = Duration::from_millis(250);
-/// Maximum tries of one action. Their delays add up to 32 s, enough for several leases and elections.
+/// Maximum tries of one action of a step. The delays between them add up to 32 s, enough for several leases
+/// and elections.
 const TRIES_MAX: u32 = 8;
 
 /// A step that is not done yet.
@@ -32,10 +33,10 @@ struct Pending<'c> {
     step: &'c Step,
     /// The step's number and description.
     label: String,
-    /// The last action tried for this step. `tries` counts its consecutive attempts.
+    /// The last action tried for this step. `tries` counts how often in a row it was tried.
     tried: Option<Next>,
     tries: u32,
-    /// Why the last attempt failed, if it turns out to need a retry.
+    /// The reason to show if the last action turns out to have failed.
     failure: String,
     not_before: BootInstant,
     /// The migration last seen moving this step's slots, and the cluster state index at that time.

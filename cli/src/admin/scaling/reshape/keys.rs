@@ -214,8 +214,8 @@ impl NodeConnection {
         self.read_reply().await?.map_err(|why| self.failed(why))
     }
 
-    /// Sends the queued commands and reads one reply. Memory grows with the bytes received, not with the
-    /// announced lengths (I12).
+    /// Sends the queued commands and reads one reply. It allocates only for bytes that have arrived, so a
+    /// bogus length in the reply cannot exhaust memory (I12).
     async fn exchange(&mut self) -> io::Result<RespReply> {
         self.stream.write_all(&std::mem::take(&mut self.unsent)).await?;
         let garbled = || io::Error::other("it closed the connection, or does not speak RESP");

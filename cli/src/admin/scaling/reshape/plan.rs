@@ -1,4 +1,4 @@
-//! A plan under construction: its steps so far, and the owner of each slot after them. Pure.
+//! A plan under construction: its steps so far, and the owner of each slot after them. It does no I/O.
 
 use super::balance::{self, ShardLoad};
 use super::step::{Step, is_running};
@@ -11,7 +11,7 @@ use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::ShardRow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The load of each slot, in the measure `by`.
+/// The load of each slot for rebalancing: its keys, its bytes, or 1 per slot, as `by` selects.
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     pub(super) by: Measure,
@@ -81,8 +81,9 @@ impl<'v> Plan<'v> {
         Ok(())
     }
 
-    /// Distributes `slots` by `weights`, unless all shards are within `percent` percent of their share. An
-    /// owner without a weight loses those slots.
+    /// Adds the moves that divide `slots` among the shards in proportion to `weights`, unless all shards are
+    /// within `percent` percent of their share. A shard that is not in `weights` loses those of `slots` that
+    /// it owns.
     pub(super) fn distribute(&mut self, slots: &[Slot], weights: &[(ShardId, u32)], percent: f64) {
         let mut owners: Vec<Option<ShardId>> = weights.iter().map(|(shard, _)| Some(*shard)).collect();
         let mut holders: Vec<ShardLoad> =

@@ -55,8 +55,8 @@ pub(super) fn plan<'v>(view: &'v View, nodes: &BTreeSet<NodeId>) -> Result<Plan<
         if go.contains(&shard.primary) {
             plan.hand_over(shard, &stay)?;
         }
-        // Remove incomplete replicas first, because the removal of a complete one would wait for them to
-        // sync.
+        // Remove replicas without a complete copy first. Otherwise the removal of a complete replica would
+        // wait for them to sync.
         go.sort_by_key(|node| view.topology.nodes.get(node).is_some_and(|row| row.whole));
         go.into_iter().for_each(|node| plan.push(Step::Leave { node }));
         if stay.into_iter().filter(|node| is_running(view, *node)).count() < 2 {

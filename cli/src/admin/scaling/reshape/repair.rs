@@ -28,7 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// that has any.
 pub(super) type KeyCounts = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
-/// The kinds of findings that the plan repairs or reports itself.
+/// The kinds of health findings that the repair plan deals with itself. Other findings are listed as "not
+/// repaired".
 const HANDLED_KINDS: [&str; 2] = ["ownerless-slots", "replicas-lost"];
 const START_NODE_ADVICE: &str = "start another node, and run `capstan repair` again";
 
@@ -208,8 +209,8 @@ fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
         let Some(primary) =
             planned_primary(plan, shard.id).or(has_running_primary(view, shard).then_some(shard.primary))
         else {
-            // The shard waits for its last holder. A node that joins now syncs as soon as that holder is
-            // back.
+            // The shard has no primary. If that one is lost and only one member remains, add a spare node
+            // now, so that it syncs as soon as that member serves again.
             let left = members(shard).filter(|node| !is_lost(view, *node)).count();
             if is_lost(view, shard.primary)
                 && left == 1

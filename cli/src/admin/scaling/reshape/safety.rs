@@ -1,5 +1,5 @@
 //! The effect of a plan on strict shards: which of them refuse writes afterwards, and which slots leave
-//! strict mode. Pure.
+//! strict mode. This module does no I/O.
 
 use super::plan::Plan;
 use super::step::{Step, is_running};

@@ -33,7 +33,7 @@ struct Shard {
     primary: String,
     /// The number of slots before and after the plan.
     slots: [u64; 2],
-    /// The load before and after the plan, in the measure `by`.
+    /// The shard's load before and after the plan, in slots, keys or bytes as `PlanReport::by` selects.
     load: [u64; 2],
 }
 

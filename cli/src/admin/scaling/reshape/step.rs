@@ -1,4 +1,4 @@
-//! One step of a plan, and the action that it needs next. Pure.
+//! One step of a plan, and the action that it needs next. It does no I/O.
 //!
 //! A step declares a goal, which is compared with the current cluster state on every poll. It therefore
 //! addresses whichever node is a shard's primary by then. If the step has become unsafe since the plan was
@@ -27,8 +27,8 @@ pub(super) enum Step {
     Safety { shard: ShardId, own: Option<WriteSafety> },
     /// Make an unassigned node the primary of a new shard.
     CreateShard { node: NodeId, shard: ShardId },
-    /// Make a node an in-sync replica of a shard. While the shard's primary is lost, being a member is
-    /// enough.
+    /// Make a node a replica of a shard, and wait until it is in sync. If the shard's primary is lost, the
+    /// step is done as soon as the node has joined.
     Replicate { node: NodeId, shard: ShardId },
     /// Make a replica the primary of its shard.
     Promote { node: NodeId, shard: ShardId },
@@ -189,8 +189,8 @@ pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
     health::has_no_copy(view, shard)
 }
 
-/// Returns whether `primary` has the same incarnation, shard and epoch in both views. If so, its replies
-/// between the two are valid for its shard.
+/// Returns whether `primary` has the same incarnation, shard and epoch in both views. If so, it did not
+/// restart or lose its role in between, and what it replied meanwhile holds for its shard.
 pub(super) fn is_same_primary(before: &View, after: &View, primary: NodeId) -> bool {
     let term = |view: &View| {
         let incarnation = view.topology.nodes.get(&primary).map(|row| (row.incarnation, row.dead));
@@ -204,8 +204,9 @@ fn until_served(view: &View, shard: &ShardRow) -> Option<Next> {
     (!served).then(|| Next::Await(format!("shard {} is not being served", shard.number)))
 }
 
-/// Returns what to wait for before the copy on `node` can be removed. Its shard must be served, or the copy
-/// may be the last one. The only in-sync replica also waits for another replica that is still syncing.
+/// Returns what to wait for before `node` may leave its shard and lose its copy, or `None` if it may leave
+/// now. The shard must be served, or that copy may be the last one. If `node` is the only replica in sync, it
+/// also waits for another replica that is still syncing.
 fn until_removable(view: &View, node: &NodeRow) -> Option<Next> {
     let shard = view
         .topology
@@ -284,9 +285,9 @@ fn close(view: &View, slot: Slot, at: ShardId, verb: Verb) -> Next {
     }
 }
 
-/// Returns the action that migrates the keys of `slot`. Keys move only to the slot's owner or its migration
-/// target, and only the owner's keys may replace others. Both shards must be served, because a restarted
-/// primary would wrongly report that no keys are left.
+/// Returns the action that moves the keys of `slot` from shard `from` to shard `to`. Fails unless `to` is the
+/// shard that the slot is migrating to, or else its owner. Only the owner's keys may overwrite duplicates.
+/// Both shards must be served, because a restarted primary could wrongly report that no keys are left.
 fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplicates) -> Result<Next, String> {
     let owner = view.topology.owner(slot);
     let goal = match owner.and_then(|owner| view.topology.open.get(&(slot, owner))) {
@@ -301,8 +302,8 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
     Ok(until_served(view, from).or(until_served(view, to)).unwrap_or(send))
 }
 
-/// Returns the request that removes `node` from its shard, as CLUSTER FORGET does. It is sent on behalf of
-/// any node that is not dead.
+/// Returns the request that removes `node` from its shard, as CLUSTER FORGET does. The request must name the
+/// node that received the command, so an arbitrary node that is not dead is named.
 fn forget_request(view: &View, node: NodeId) -> Result<Next, String> {
     let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node is running")?;
     Ok(Next::Propose(cluster_command(living.id, Ask::Forget(wire(node.0)))))

@@ -23,11 +23,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// A cache, and therefore its backup, can exceed its limit by `1 / EXCESS_DIVISOR` of the limit while
-/// eviction is delayed.
+/// A node that evicts keys can exceed `maxmemory` by `maxmemory / EXCESS_DIVISOR` while eviction is delayed.
+/// A backup taken from it can be too large by the same amount.
 const EXCESS_DIVISOR: usize = 8;
-/// The counted memory can rise by `1 / SETTLING_DIVISOR` of the limit without a write, when lanes report
-/// their last changes.
+/// Lanes report their memory usage with a delay, so the total can rise even without a write. The allowance
+/// for that is `maxmemory / SETTLING_DIVISOR`.
 const SETTLING_DIVISOR: usize = 128;
 
 /// Incoming data that must be admitted against `maxmemory`.
@@ -35,13 +35,14 @@ const SETTLING_DIVISOR: usize = 128;
 pub enum Incoming {
     /// The slots of a migration.
     Slots {
-        /// Bytes that an earlier attempt has staged in them. The new attempt replaces these.
+        /// Bytes that an earlier attempt has already copied into these slots. The new attempt replaces that
+        /// data.
         staged_bytes: usize,
     },
     /// This node's part of a backup.
     Backup {
-        /// The size of its largest string or element. Memory is checked before a write, so one write can
-        /// exceed the limit.
+        /// The size of the backup's largest string or element. The backed-up node may have exceeded
+        /// `maxmemory` by that much, because memory is checked only before a write.
         largest_write_bytes: usize,
     },
 }
@@ -51,7 +52,7 @@ pub enum Incoming {
 pub struct Headroom {
     /// Bytes that are available.
     pub free_bytes: usize,
-    /// Bytes of existing keys that `free_bytes` leaves room for.
+    /// Bytes of this node's existing keys that were subtracted from the limit to get `free_bytes`.
     pub kept_bytes: usize,
 }
 
@@ -60,11 +61,11 @@ pub struct Headroom {
 pub struct MemoryBudget {
     config: Arc<Config>,
     lanes: Arc<Lanes>,
-    /// The size of the backup whose keys are being moved into their slots (at least 1), or 0 if there is
-    /// none.
+    /// While a restore moves its loaded keys into the served slots: the backup's size in bytes, at least 1.
+    /// Otherwise 0.
     placing_bytes: AtomicUsize,
-    /// The counted memory at the end of the last restore, plus the margin of [`SETTLING_DIVISOR`]; 0 after
-    /// the next eviction.
+    /// The memory usage up to which background eviction spares newly restored keys: the usage at the end of
+    /// the last restore, plus the margin of [`SETTLING_DIVISOR`]. The next eviction resets it to 0.
     restored_bytes: AtomicUsize,
     /// `maxmemory` at the end of the last restore.
     restored_under: AtomicUsize,
@@ -96,7 +97,8 @@ impl MemoryBudget {
         self.lanes.memory_in(Account::Transient)
     }
 
-    /// Returns the size of the empty store: `used_memory_startup`.
+    /// Returns the bytes that the node's lanes occupy without any keys, which INFO shows as
+    /// `used_memory_startup`.
     #[must_use]
     pub fn startup_bytes(&self) -> usize {
         self.lanes.count() * size_of::<Lane>()
@@ -110,11 +112,11 @@ impl MemoryBudget {
         self.limit().is_some_and(|limit| self.counted() > limit)
     }
 
-    /// Returns the counted bytes above which keys are evicted.
+    /// Returns the size of the data, in bytes, above which keys are evicted.
     ///
-    /// That keeps `used_memory` within `maxmemory`. While a restore places its keys the threshold is higher,
-    /// so that neither the backup's own excess nor the writes of a few clients evict what it has just
-    /// restored.
+    /// Normally this keeps `used_memory` within `maxmemory`. It is higher while a restore moves keys into
+    /// their slots, so that restored keys are not evicted just because the backup is slightly over the limit,
+    /// or a few clients write.
     #[inline]
     #[must_use]
     pub fn eviction_threshold(&self) -> usize {
@@ -125,7 +127,7 @@ impl MemoryBudget {
         }
     }
 
-    /// Returns the eviction threshold for a `maxmemory` of `limit` while no restore places keys.
+    /// Returns the eviction threshold in bytes for a `maxmemory` of `limit`, when no restore is in progress.
     #[inline]
     pub(crate) fn usual_threshold(&self, limit: usize) -> usize {
         limit.saturating_sub(self.startup_bytes())
@@ -150,13 +152,15 @@ impl MemoryBudget {
     /// changes.
     #[must_use]
     pub fn needs_background_eviction(&self) -> bool {
-        // Read the threshold first: a restore records its final size before it lowers the threshold.
+        // Read the threshold before `restored_bytes`. A finishing restore updates them in the opposite order,
+        // so the lowered threshold is never compared with a stale `restored_bytes`.
         self.is_above_threshold()
             && (self.counted() > self.restored_bytes.load(Relaxed)
                 || self.limit() != Some(self.restored_under.load(Relaxed)))
     }
 
-    /// Records that an eviction begins. The keys of the last restore are ordinary keys from here on.
+    /// Records that an eviction begins. This ends the period after a restore in which background eviction is
+    /// suspended.
     #[inline]
     pub fn begin_eviction(&self) {
         self.restored_bytes.store(0, Relaxed);
@@ -164,9 +168,10 @@ impl MemoryBudget {
 
     /// Returns the memory that `incoming` may take, or `None` if there is no limit.
     ///
-    /// Incoming data must fit beside the existing keys. Only slots that move into a cache with an `allkeys`
-    /// policy must fit alone: such a cache is always full, and evicts its own keys for them. A backup evicts
-    /// nothing, because it may be refused.
+    /// Incoming data must fit beside the existing keys. The exception is a migration to a node with an
+    /// `allkeys` policy, which may use the whole limit: such a node is usually full, and evicts its own keys
+    /// to make room. A restore gets no such exception, because it may still be refused after keys were
+    /// evicted for it.
     #[must_use]
     pub fn room_for(&self, incoming: Incoming) -> Option<Headroom> {
         let limit = self.limit()?;
@@ -174,7 +179,8 @@ impl MemoryBudget {
         let (total, kept_bytes) = match incoming {
             Incoming::Slots { .. } if evicts_any_key => (limit, 0),
             Incoming::Slots { staged_bytes } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
-            // A node with this limit may have held this much data when the backup was taken.
+            // Allow a backup to exceed the limit by as much as a node with the same `maxmemory` could have
+            // exceeded it.
             Incoming::Backup { largest_write_bytes } => {
                 let excess = self.excess_max().saturating_add(largest_write_bytes.min(limit));
                 (limit.saturating_add(excess), self.counted())

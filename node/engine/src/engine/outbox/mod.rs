@@ -2,7 +2,8 @@
 //!
 //! Any thread may put complete replies into a client's [`Outbox`]. They are written in order, and a partly
 //! written reply is finished first, so nothing can be interleaved with it. Depending on its [`Stamp`], a
-//! reply is sent immediately, when the worker parks (`flush.rs`), or when its batch has been sent to the
+//! reply is sent immediately, when the worker thread parks (`flush.rs`), or when its batch has been sent to
+//! the
 //! replicas (`release.rs`).
 //!
 //! The lease is checked again before each reply is sent (rule `reply-under-lease`). If the lease under which
@@ -10,7 +11,7 @@
 //! closed instead, because the outcome must remain unknown.
 //!
 //! When the socket is full, the connection's task takes over writing, and reads nothing meanwhile (I12). An
-//! empty outbox adopts a reply's buffer without copying, so the common case costs one uncontended lock.
+//! empty outbox takes over a reply's buffer without copying, so the common case costs one uncontended lock.
 
 mod pushes;
 
@@ -37,16 +38,18 @@ pub const PENDING_BYTES_MAX: usize = 2 * FLUSH_BYTES;
 /// The conditions under which replies may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stamp {
-    /// The batch that must be sent first, or 0 if there is none.
+    /// The batch that must pass the log's gate before the replies are sent, or 0 if there is none.
     pub batch: u64,
-    /// Whether any of the commands accessed data under the lease (rule `reply-under-lease`).
+    /// Whether any of the commands accessed data as the primary. If so, the replies may be sent only while
+    /// that lease lasts (rule `reply-under-lease`).
     pub under_lease: bool,
     /// The uninterrupted lease period in which the commands ran.
     pub tenure: Tenure,
 }
 
 impl Stamp {
-    /// In strict mode, extends the stamp to cover every write that its commands may have read (I8, rule
+    /// In strict mode, makes the replies also wait for the newest batch, because their commands may have read
+    /// its writes. A client must not see a write that the in-sync set lacks (I8, rule
     /// `primary-expires-keys`).
     #[inline]
     fn with_reads(self, core: &Engine) -> Self {
@@ -60,7 +63,8 @@ impl Stamp {
         if seen > core.log.reply_gate() { Self { batch: self.batch.max(seen), ..self } } else { self }
     }
 
-    /// Returns whether lease and epoch still allow sending these replies (rule `reply-under-lease`).
+    /// Returns whether these replies need no lease, or the lease under which their commands ran is still
+    /// valid (rule `reply-under-lease`).
     #[must_use]
     pub fn may_send(&self, core: &Engine) -> bool {
         let serving = &core.serving;
@@ -85,7 +89,8 @@ pub enum OutboxError {
 
 struct PendingReplies {
     stamp: Stamp,
-    /// The newest batch that holds a write of these commands. The stamp's batch also covers their reads.
+    /// The newest batch that contains a write by these commands. `stamp.batch` can be newer, because it also
+    /// covers writes that they may have read.
     wrote: u64,
     /// The offset in the buffer at which these replies end.
     end: usize,
@@ -101,9 +106,9 @@ struct Inner {
     marks: VecDeque<PendingReplies>,
     trouble: Option<OutboxError>,
     waker: Option<Waker>,
-    /// The newest batch for which this outbox is in the node's release queue.
+    /// The newest batch for which this outbox has an entry in the `ReleaseQueue`, or 0 if it needs none.
     queued_for: u64,
-    /// Wakes the connection when the buffer has drained to this many bytes.
+    /// If set, the connection's task is woken once the buffer holds at most this many bytes.
     wake_below_bytes: Option<usize>,
     pushes: Pushes,
 }
@@ -116,10 +121,10 @@ pub struct Outbox {
     inner: Mutex<Inner>,
     /// Whether the client's commands are running, and their replies are not in the outbox yet.
     is_in_turn: AtomicBool,
-    /// Whether the connection may have received the result of a deferred command, whose reply is not in the
-    /// outbox yet.
+    /// Whether the connection may have taken the result of a command that completes asynchronously, and has
+    /// not yet put its reply in the outbox.
     is_answering: AtomicBool,
-    /// Whether pushes were set aside while the client's commands ran.
+    /// Whether push messages are being held back in `Pushes::set_aside`. It can be read without the lock.
     has_set_aside: AtomicBool,
 }
 
@@ -163,7 +168,8 @@ impl Outbox {
         }
     }
 
-    /// After `WouldBlock`, the next call must begin with the same bytes: TLS has encrypted them already.
+    /// Writes to the socket without waiting. After `WouldBlock`, the next call must begin with the same
+    /// bytes, because TLS may have encrypted them already.
     #[inline]
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.tls {
@@ -211,7 +217,7 @@ impl Outbox {
         is_well
     }
 
-    /// Sends the replies whose batch is at most `batch`.
+    /// Sends the pending replies, in order, up to the first that waits for a batch newer than `batch`.
     pub fn release(&self, core: &Engine, batch: u64) {
         self.inner.lock().release(core, self, batch);
     }
@@ -248,7 +254,7 @@ impl Outbox {
         inner.trouble != Some(OutboxError::Blocked)
     }
 
-    /// Polls until the outbox has an error, or at most `most` bytes are pending (`None`).
+    /// Polls until at most `most` bytes are unsent, which yields `None`, or until the outbox has an error.
     pub fn poll_at_most(&self, most: usize, context: &mut Context<'_>) -> Poll<Option<OutboxError>> {
         let mut inner = self.inner.lock();
         match inner.trouble {
@@ -273,8 +279,8 @@ impl Outbox {
 }
 
 impl Inner {
-    /// Appends replies. Returns `true` if their batch is newer than any that the outbox is already in the
-    /// release queue for.
+    /// Appends replies. Returns `true` if they wait for a newer batch than `queued_for`, so that the outbox
+    /// needs a new entry in the `ReleaseQueue`.
     fn add(&mut self, bytes: Vec<u8>, stamp: Stamp, wrote: u64) -> bool {
         if self.buffer.is_empty() {
             output::give_back(std::mem::replace(&mut self.buffer, bytes));
@@ -294,14 +300,16 @@ impl Inner {
                 return self.end(OutboxError::LeaseLost);
             }
             if !core.log.in_sync().has_enough_copies(mark.wrote) {
-                // The write has run but is on too few replicas, so its outcome must remain unknown.
+                // The write has run, but is on fewer than `min-in-sync` replicas. Neither success nor failure
+                // may be reported, so close the connection.
                 return self.end(OutboxError::Failed(io::ErrorKind::ConnectionAborted));
             }
             self.ready = mark.end;
             self.marks.pop_front();
         }
         if self.marks.is_empty() {
-            // The outbox no longer needs a queue entry, and batch numbers may restart lower in a new epoch.
+            // No reply waits for a batch any more. Reset the number, because a new epoch may use lower batch
+            // numbers.
             self.queued_for = 0;
         }
         if self.trouble.is_none() {
@@ -338,7 +346,8 @@ impl Inner {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.trouble = Some(OutboxError::Blocked);
                     self.pushes.unsent = self.pushes.unsent.min(self.buffer.len() - self.sent);
-                    // Pushes keep arriving, so the buffer of a slow reader may never become empty.
+                    // Remove the sent bytes now: while push messages keep arriving, a slow reader's buffer
+                    // may never become empty.
                     if self.pushes.unsent > 0 && self.sent > self.buffer.len() / 2 {
                         self.drop_sent(core);
                     }

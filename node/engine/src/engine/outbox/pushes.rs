@@ -1,7 +1,7 @@
 //! Pushes: complete RESP values that any thread can send to a client without a request.
 //!
 //! A push is queued after everything in the outbox. While the client's own commands run, their replies are
-//! not in the outbox yet, so pushes are set aside and follow those replies. A sender never waits for the
+//! not in the outbox yet, so pushes are held back and follow those replies. A sender never waits for the
 //! receiver: a client that exceeds the `pubsub` class of `client-output-buffer-limit` is disconnected. Like a
 //! read, a push does not wait for the log.
 
@@ -16,15 +16,17 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The sender writes to the socket itself once this many bytes are pending. That bounds the memory of
-/// subscribers that keep up.
+/// Once this many bytes of push messages are pending for a client, the publishing thread writes them to the
+/// socket instead of deferring the write. That bounds the memory used for subscribers that keep up.
 const WRITE_THRESHOLD_BYTES: usize = 16 * 1024;
-/// The number of sockets that the fan-out task writes to before it yields.
+/// The number of sockets that the task for push messages writes to between two yields, unless `STEPS_MAX`
+/// requires more.
 const WRITES_PER_STEP: usize = 32;
-/// Maximum steps in a fan-out round; a larger round takes larger steps. Busy publishers run between steps,
-/// and could otherwise delay the last subscriber of a long round by seconds.
+/// Maximum number of times that the task for push messages yields in one pass over the subscribers. Busy
+/// publishers run at each yield, and could otherwise delay the last of many subscribers by seconds.
 const STEPS_MAX: usize = 16;
-/// The fan-out task's pause after each round, which lets more data accumulate for each socket.
+/// How long the task for push messages sleeps after each pass over the subscribers, so that more data
+/// accumulates for each socket.
 const ROUND_PAUSE: Duration = Duration::from_millis(1);
 
 /// The push-related state of an outbox.
@@ -38,10 +40,11 @@ pub(super) struct Pushes {
     last_round: usize,
     resp: Resp,
     is_subscriber: bool,
-    /// Whether a worker or the fan-out task is due to write this outbox.
+    /// Whether a worker thread or the `FanOut` task is due to write this outbox.
     is_scheduled: bool,
     is_closed: bool,
-    /// The client's blocked command has run, and pushes are set aside until its reply is in the outbox.
+    /// Whether push messages are held back because the client's blocked command is being served, and its
+    /// reply must go first.
     is_held: bool,
 }
 
@@ -140,9 +143,9 @@ impl Outbox {
         true
     }
 
-    /// Writes a long push directly from the sender's bytes, and returns how many bytes the socket accepted.
-    /// The caller holds the lock, and the outbox is empty. Errors are ignored here because they recur when
-    /// the rest is written.
+    /// Writes a long push message to the socket without copying it, and returns how many bytes the socket
+    /// accepted. The caller holds the outbox's lock, and the outbox is empty. Errors are ignored here because
+    /// they recur when the rest is written.
     fn write_directly(&self, core: &Engine, bytes: &[u8], resp: Resp) -> usize {
         let (first, rest): (&[u8], _) = match bytes {
             [b'>', rest @ ..] if resp == Resp::Two => (b"*", rest),
@@ -153,7 +156,7 @@ impl Outbox {
         written
     }
 
-    /// Performs the scheduled write of pushes.
+    /// Writes the push messages whose write was deferred to a worker thread or the `FanOut` task.
     pub(in crate::engine) fn write_pushes(&self, core: &Engine) {
         let mut inner = self.inner.lock();
         inner.pushes.is_scheduled = false;
@@ -163,10 +166,11 @@ impl Outbox {
         }
     }
 
-    /// Sets pushes aside until [`Self::end_turn`]. Called before the client's commands run.
+    /// Holds push messages back until [`Self::end_turn`], so that they follow the replies. Called before the
+    /// client's commands run.
     ///
-    /// A relaxed store is enough: a sender that has observed one of these commands has acquired a lock after
-    /// the store.
+    /// A relaxed store is enough. A thread that pushes because of one of these commands has acquired a lock
+    /// that the command released after this store, and so sees it.
     #[inline]
     pub fn begin_turn(&self) {
         self.is_in_turn.store(true, Relaxed);
@@ -178,8 +182,8 @@ impl Outbox {
         self.is_in_turn.load(Relaxed) || self.is_answering.load(Acquire)
     }
 
-    /// Polls the result of a deferred command. Once it is ready, its reply counts as outstanding until
-    /// [`Self::answered`] is called.
+    /// Polls `answer`, the result of a command that completes asynchronously. Once it is ready,
+    /// [`Self::awaits_replies`] returns `true` until [`Self::answered`] is called.
     pub fn poll_answer<T>(
         &self,
         answer: Pin<&mut (impl Future<Output = T> + ?Sized)>,
@@ -191,7 +195,8 @@ impl Outbox {
         polled
     }
 
-    /// Like [`Self::put`], for the reply that is outstanding after [`Self::poll_answer`].
+    /// Like [`Self::put`], for the reply to a command whose result came from [`Self::poll_answer`]. Push
+    /// messages that were held back follow the reply.
     pub fn answered(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
         let has_room = if bytes.is_empty() {
             output::give_back(bytes);
@@ -203,14 +208,14 @@ impl Outbox {
         self.release_pushes(core) && has_room
     }
 
-    /// Sets pushes aside until [`Self::answered`] or [`Self::release_pushes`]. Called before a blocked
-    /// command is served.
+    /// Holds push messages back until [`Self::answered`] or [`Self::release_pushes`]. Called before a blocked
+    /// command is served, so that its reply goes first.
     pub fn hold_pushes(&self) {
         self.inner.lock().pushes.is_held = true;
     }
 
-    /// Ends [`Self::hold_pushes`], and sends the pushes that were set aside. The result is as for
-    /// [`Self::put`].
+    /// Ends [`Self::hold_pushes`], and sends the push messages that were held back, unless the client's
+    /// commands are running. Returns `false` if the connection must handle an [`OutboxError`].
     pub fn release_pushes(self: &Arc<Self>, core: &Arc<Engine>) -> bool {
         let mut inner = self.inner.lock();
         let was_held = std::mem::take(&mut inner.pushes.is_held);
@@ -222,7 +227,8 @@ impl Outbox {
         self.put_locked(inner, core, pushes, Stamp::default())
     }
 
-    /// Like [`Self::put`], for the replies of a turn. The pushes that were set aside follow them.
+    /// Like [`Self::put`], for the replies of the commands that ran since [`Self::begin_turn`]. Push messages
+    /// that were held back meanwhile follow them.
     pub fn end_turn(self: &Arc<Self>, core: &Arc<Engine>, mut bytes: Vec<u8>, stamp: Stamp) -> bool {
         let mut inner = self.inner.lock();
         self.is_in_turn.store(false, Relaxed);
@@ -246,7 +252,8 @@ impl Outbox {
         std::mem::take(&mut inner.pushes.set_aside)
     }
 
-    /// Appends the pushes that were set aside to `out`, which must end with a complete reply.
+    /// Appends the push messages that were held back while the client's commands ran to `out`, which must end
+    /// with a complete reply.
     #[inline]
     pub fn take_pushes(&self, out: &mut Reply) {
         if self.has_set_aside.load(Relaxed) {
@@ -254,8 +261,8 @@ impl Outbox {
         }
     }
 
-    /// Sets the protocol version for future pushes. Returns the pushes that were set aside in the previous
-    /// version.
+    /// Sets the protocol version for future push messages. Returns those that were held back, which are
+    /// encoded in the previous version.
     pub fn set_resp(&self, resp: Resp) -> Vec<u8> {
         let mut inner = self.inner.lock();
         inner.pushes.resp = resp;
@@ -267,7 +274,7 @@ impl Outbox {
         self.inner.lock().pushes.is_subscriber = is_subscriber;
     }
 
-    /// Accepts no more pushes, and drops those that were set aside.
+    /// Accepts no more push messages, and drops those that were held back.
     pub fn close_pushes(&self) {
         self.inner.lock().pushes.close();
     }
@@ -296,8 +303,9 @@ impl Outbox {
     }
 }
 
-/// Outboxes whose pushes a background task writes, concurrently with the publishers. Messages published
-/// during one round share one write per subscriber in the next. An outbox is listed at most once.
+/// The queue of outboxes whose push messages a background task writes, concurrently with the publishers. The
+/// task makes repeated passes over the queue, so a subscriber gets all messages since the last pass in one
+/// write. An outbox is listed at most once.
 #[derive(Debug, Default)]
 pub struct FanOut {
     queue: Mutex<Queue>,
@@ -319,7 +327,8 @@ impl FanOut {
         }
     }
 
-    /// Takes the outboxes of the next round. Returns `None` if there are none; the task must then exit.
+    /// Takes all queued outboxes for the background task's next pass. Returns `None` if there are none; the
+    /// task must then exit.
     fn next_round(&self) -> Option<Vec<Arc<Outbox>>> {
         let mut queue = self.queue.lock();
         queue.is_running = !queue.outboxes.is_empty();
@@ -331,7 +340,8 @@ async fn fan_out(core: Arc<Engine>) {
     while let Some(round) = core.fan_out.next_round() {
         for outboxes in round.chunks(WRITES_PER_STEP.max(round.len().div_ceil(STEPS_MAX))) {
             tokio::task::yield_now().await;
-            // This worker does not park during a round, so flush its gathered replies here.
+            // A worker thread writes its deferred replies when it parks. This loop keeps it from parking, so
+            // write them here.
             flush::flush_gathered();
             outboxes.iter().for_each(|outbox| outbox.write_pushes(&core));
         }

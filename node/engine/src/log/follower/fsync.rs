@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, Waker};
 
 impl FollowerState {
-    /// Queues `request` after `batch`, unless an earlier request covers that batch.
+    /// Queues `request`, which asks the replica to fsync `batch`, unless that is already done or requested.
     ///
-    /// A replica fsyncs only what it has applied when the request arrives. So nothing is sent while the batch
-    /// is not queued yet, or during a full sync, and the caller tries again.
+    /// A replica fsyncs only what it has applied when the request arrives, so the request must follow the
+    /// batch. If the batch is not queued yet, or the replica is in a full sync, nothing is sent and the
+    /// caller tries again.
     fn request_fsync(&self, batch: u64, request: &Bytes) {
         if self.synced.load(SeqCst).max(self.fsync_requested.load(SeqCst)) >= batch {
             return;
@@ -22,8 +23,8 @@ impl FollowerState {
             return;
         }
         self.fsync_requested.store(covered, SeqCst);
-        // If bytes are queued, the session waits for the socket with its own waker, which must not be
-        // replaced.
+        // Write only if the queue was empty. Otherwise the follower's task is waiting for the socket, and
+        // polling it here would replace that task's waker.
         let is_idle = out.queue.is_empty();
         out.add(request.clone(), 0);
         if is_idle && !matches!(out.write(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {

@@ -1,6 +1,7 @@
 //! The primary's state for each connected replica (a follower): its progress, and the frames queued for it.
 //!
-//! While a follower catches up, its session reads the log and sends the frames. Once it has caught up it is
+//! While a follower catches up, its task (the *session*) reads the log and sends the frames. Once it has
+//! caught up it is
 //! *streaming*: the batcher writes each new frame to its socket directly, without waiting. Bytes that the
 //! socket does not accept are queued, up to [`QUEUE_BYTES_MAX`], and the session finishes writing them. If
 //! the queue overflows, the follower stops streaming and its session reads the log again. A blocked follower
@@ -24,10 +25,11 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
-/// Maximum bytes of frames queued for a streaming follower's socket.
+/// Maximum bytes of frames queued for the socket of a follower that has caught up. Beyond it, the follower
+/// must catch up from the backlog again.
 pub(crate) const QUEUE_BYTES_MAX: usize = 16 << 20;
 
-/// The write half of a follower's connection, shared by its session and the batcher.
+/// The write half of a follower's connection, shared by the task that serves the follower and the batcher.
 #[derive(Clone)]
 pub struct FollowerOut {
     shared: Arc<Mutex<Out>>,
@@ -139,15 +141,15 @@ impl FollowerOut {
 pub(super) enum Pushed {
     /// The frame was written to the socket.
     Written,
-    /// The frame is queued, and the session must finish writing it.
+    /// The frame is queued, and the follower's task must finish writing it.
     Blocked,
-    /// The follower is not streaming; its session reads the log.
+    /// The frame was not queued, because the follower is still catching up from the backlog.
     NotStreaming,
-    /// The queue is full or the connection failed, so the follower has stopped streaming.
+    /// The queue is full or the connection failed, so the batcher no longer sends frames to this follower.
     FellBehind,
 }
 
-/// The state of one follower, shared by the log and the follower's session.
+/// The state of one follower, shared by the log and the task that serves the follower.
 pub(crate) struct FollowerState {
     node: NodeId,
     incarnation: Incarnation,
@@ -163,7 +165,7 @@ pub(crate) struct FollowerState {
     applied: AtomicU64,
     /// The time of the last acknowledgement on this node's clock, or 0 if there was none.
     last_ack: AtomicU64,
-    /// The replica's clock in its last acknowledgement.
+    /// The replica's clock reading in its last acknowledgement, in milliseconds, to be echoed back to it.
     clock_ms: AtomicU64,
     changed: Notify,
 }
@@ -194,8 +196,8 @@ impl FollowerState {
         }
         let mut out = self.out.shared.lock();
         if frame.number() <= out.newest {
-            // The follower has just started streaming, and this frame was queued with those that it had
-            // missed.
+            // The frame is already queued: the follower has just caught up, and `start_streaming` took the
+            // frame from the backlog.
             return Pushed::Blocked;
         }
         debug_assert_eq!(frame.number(), out.newest + 1, "a level follower has everything before");
@@ -206,7 +208,8 @@ impl FollowerState {
         }
         out.add(frame.bytes().clone(), frame.number());
         if waits {
-            // The session is waiting on the socket with its own waker, which must not be replaced.
+            // Do not write here. The follower's task is waiting for the socket, and polling it would replace
+            // that task's waker.
             return Pushed::Blocked;
         }
         match out.write(&mut Context::from_waker(Waker::noop())) {
@@ -219,8 +222,8 @@ impl FollowerState {
         }
     }
 
-    /// Sends `request` if the follower is streaming and its queue is empty. Otherwise a prompt answer is
-    /// impossible, and nothing is sent.
+    /// Sends `request` if the follower has caught up and its queue is empty. Otherwise it could not answer
+    /// promptly, so nothing is sent.
     fn send_if_idle(&self, request: &Bytes) {
         let mut out = self.out.shared.lock();
         if !self.streaming.load(SeqCst) || !out.queue.is_empty() {
@@ -236,18 +239,20 @@ impl FollowerState {
         self.node == who
     }
 
-    /// Wakes the follower's session.
+    /// Wakes the task that serves this follower.
     pub(super) fn wake(&self) {
         self.changed.notify_one();
     }
 
-    /// Stops streaming and wakes the session, for example because the log has a gap.
+    /// Stops the batcher from sending frames to this follower, for example because the log has a gap, and
+    /// wakes the follower's task.
     pub(super) fn stop_streaming(&self) {
         self.streaming.store(false, SeqCst);
         self.wake();
     }
 
-    /// Ends the session, because this node is no longer the primary or the replica has reconnected.
+    /// Tells the follower's task to exit, because this node is no longer the primary or the replica has
+    /// reconnected.
     pub(super) fn end(&self) {
         self.ended.store(true, SeqCst);
         self.stop_streaming();
@@ -271,7 +276,8 @@ pub struct FollowerStatus {
     pub is_streaming: bool,
 }
 
-/// A session's handle to a registered replica. Dropping it unregisters the replica.
+/// The handle that the task serving a replica holds to its registration in the log. Dropping it unregisters
+/// the replica.
 pub struct Follower {
     log: Arc<Log>,
     slot: Arc<FollowerState>,
@@ -331,9 +337,9 @@ impl Follower {
         self.slot.clock_ms.load(SeqCst)
     }
 
-    /// Hands sending over to the batcher, after the session has sent everything up to `position`. Any later
-    /// frames are queued first. Returns `Ok(false)` if they do not fit the queue or the follower has ended;
-    /// streaming then does not start.
+    /// Lets the batcher send new frames directly, once the caller has sent everything up to `position`.
+    /// Frames that the log already has after it are queued first. Returns `Ok(false)`, and changes nothing,
+    /// if those do not fit the queue or the follower has ended.
     pub fn start_streaming(&self, position: Position) -> Result<bool, BacklogError> {
         let shared = self.log.shared.lock();
         let missing = shared.ring.read_after(position, QUEUE_BYTES_MAX)?;
@@ -353,21 +359,22 @@ impl Follower {
         Ok(true)
     }
 
-    /// Returns whether the batcher sends new frames directly. If not, the session must read the log.
+    /// Returns whether the batcher sends new frames to this follower directly. If not, the caller must read
+    /// them from the backlog and send them.
     #[must_use]
     pub fn is_streaming(&self) -> bool {
         self.slot.streaming.load(SeqCst)
     }
 
-    /// Returns whether the session must end, because this node is no longer the primary or the replica has
-    /// reconnected.
+    /// Returns whether the connection must be closed, because this node is no longer the primary or the
+    /// replica has reconnected.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.slot.ended.load(SeqCst)
     }
 
-    /// Waits until the session has work: frames to read while it is not streaming, queued bytes to write
-    /// ([`FollowerOut::flush`]), or its end. May wake spuriously.
+    /// Waits until the follower's task has work: frames to read from the backlog, queued bytes to write
+    /// ([`FollowerOut::flush`]), or a request to exit. May wake spuriously.
     pub async fn changed(&self) {
         self.slot.changed.notified().await;
     }
@@ -378,8 +385,8 @@ impl Follower {
         self.slot.out.shared.lock().sent
     }
 
-    /// Returns the newest batch that is queued or sent. A follower that stopped streaming resumes reading
-    /// after it.
+    /// Returns the newest batch that is queued or sent. If the batcher stops sending to this follower,
+    /// reading from the backlog resumes after that batch.
     #[must_use]
     pub fn queued_up_to(&self) -> BatchNumber {
         BatchNumber(self.slot.out.shared.lock().newest)
@@ -387,7 +394,8 @@ impl Follower {
 }
 
 impl Log {
-    /// Returns the newest batch that was handed to the streaming replicas.
+    /// Returns the newest batch that was written or queued to the sockets of the replicas that have caught
+    /// up.
     #[must_use]
     pub fn sent(&self) -> u64 {
         self.sent.load(SeqCst)
@@ -434,14 +442,14 @@ impl Log {
             .collect()
     }
 
-    /// Sends `request` to every streaming follower whose queue is empty.
+    /// Sends `request` to every follower that has caught up and has nothing queued.
     pub(crate) fn ask_all(&self, request: &Bytes) {
         self.shared.lock().followers.iter().for_each(|slot| slot.send_if_idle(request));
     }
 
-    /// Waits until `condition` on the acknowledgements of `batch` returns a value. Once the batch is sent,
-    /// requests an acknowledgement from each follower that lacks it, because replicas otherwise acknowledge
-    /// only periodically.
+    /// Waits until `condition`, which checks the acknowledgements of `batch`, returns a value. Once the batch
+    /// is sent, asks the idle followers that have not acknowledged it to do so, because replicas otherwise
+    /// acknowledge only periodically.
     pub async fn until_acked<T>(&self, batch: u64, mut condition: impl FnMut(&Self) -> Option<T>) -> T {
         let mut asked = false;
         self.until(|log| {

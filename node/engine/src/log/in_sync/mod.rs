@@ -20,8 +20,8 @@ pub struct InSync {
     tracker: Mutex<Tracker>,
     is_strict: AtomicBool,
     gate: AtomicU64,
-    /// Writes in later batches are on fewer replicas than `min-in-sync`. `u64::MAX` if there are enough
-    /// replicas.
+    /// The last batch whose writes have enough copies; later ones are on fewer replicas than `min-in-sync`.
+    /// It is `u64::MAX` while there are enough replicas.
     short_after: AtomicU64,
     refuses_writes: AtomicBool,
     /// Whether this node's shard is in strict mode, whatever the node's role.
@@ -102,7 +102,8 @@ impl Log {
         }
     }
 
-    /// Checks for replicas that have stalled or caught up.
+    /// Re-evaluates which replicas should leave the in-sync set because they have stalled, or join it because
+    /// they have caught up.
     pub fn review_in_sync(&self) {
         self.update_in_sync(|_| ());
     }
@@ -113,7 +114,8 @@ impl Log {
         first(&mut tracker);
         tracker.review(&self.followers(), self.lanes.open_batch().newest().max(self.sent()), self.clock.boot());
         let (before, gate) = (cells.gate(), tracker.gate());
-        // Order the stores so that one limit tightens before the other loosens.
+        // Lower `short_after` before advancing the gate, and raise it only afterwards. Otherwise a concurrent
+        // reply could pass both checks with too few copies.
         if tracker.is_short() {
             cells.short_after.fetch_min(before.min(self.sent()), SeqCst);
         }
@@ -125,7 +127,7 @@ impl Log {
         cells.is_strict.store(tracker.is_strict(), SeqCst);
         drop(tracker);
         if gate > before {
-            // The batcher sends the replies that have waited.
+            // The gate has advanced, so wake the batcher to send the replies that waited for it.
             self.lanes.open_batch().schedule();
             self.progress.notify_waiters();
         }

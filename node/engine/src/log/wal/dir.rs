@@ -22,8 +22,8 @@ pub(crate) type Listing = BTreeMap<FileName, u64>;
 pub(crate) struct WalDir {
     pub(crate) files: Arc<dyn Files>,
     pub(crate) root: PathBuf,
-    /// The files that existed when the manifest was replaced. They must not be deleted until the replacement
-    /// is known to be durable.
+    /// The files that existed when the manifest was last replaced. Until that replacement is known to be
+    /// durable, a power failure could bring back the old manifest, so they must not be deleted.
     in_doubt: Arc<Mutex<Listing>>,
 }
 
@@ -66,8 +66,8 @@ impl WalDir {
         read.map(|()| Some(bytes)).map_err(|error| DiskError::Io { path, error })
     }
 
-    /// Reads the manifest, or returns `None` if there never was one. The sync mark is written only after the
-    /// first manifest, so a mark without a manifest is damage.
+    /// Reads the manifest, or returns `None` if there never was one. The sync mark is first written after the
+    /// first manifest, so if it exists, a missing manifest is reported as damage.
     pub(crate) fn manifest(&self, listing: &Listing) -> Result<Option<Manifest>, DiskError> {
         let read = match self.read(listing, FileName::Manifest)? {
             Some(bytes) => format::unseal(&bytes).map(Some),
@@ -77,8 +77,9 @@ impl WalDir {
         read.map_err(|why| self.damage(FileName::Manifest, why).into())
     }
 
-    /// Rewrites a range of a file and fsyncs it. If an fsync failed in an earlier incarnation, the page cache
-    /// can hold bytes that no later fsync would write to disk.
+    /// Rewrites the byte range `part` of a file with its own contents, and fsyncs it. A plain fsync is not
+    /// enough: after an earlier incarnation's fsync failed, the page cache can hold bytes that are marked
+    /// clean but are not on disk.
     pub(crate) fn write_again(&self, name: FileName, part: Range<u64>) -> io::Result<()> {
         let (from, to) = (self.files.read(&self.path(name))?, self.files.write(&self.path(name))?);
         for at in part.clone().step_by(SMALL_FILE_BYTES_MAX as usize) {
@@ -111,8 +112,9 @@ impl WalDir {
         self.sync().map(|()| self.in_doubt.lock().clear())
     }
 
-    /// Lists the files that neither the manifest nor the current stream needs. `writing` returns the id of
-    /// the current stream, and is called after the directory was read. Must not run during a checkpoint.
+    /// Lists the files that recovery from the manifest does not need, and that are not part of the WAL being
+    /// written. `writing` returns the stream id of that WAL, and is called after the directory was read. Must
+    /// not run during a checkpoint, whose file would count as obsolete.
     pub(crate) fn obsolete_files(&self, writing: impl FnOnce() -> u64) -> io::Result<Listing> {
         let mut listing = self.list().map_err(io::Error::other)?;
         let manifest = self.manifest(&listing).map_err(io::Error::other)?;
@@ -128,7 +130,8 @@ impl WalDir {
         });
         listing.retain(|name, _| !self.in_doubt.lock().contains_key(name));
         if !listing.is_empty() {
-            // The manifest that was read may not be durable yet.
+            // Make the manifest that was just read durable before the caller deletes files that an older
+            // manifest needs.
             self.sync()?;
         }
         Ok(listing)

@@ -46,12 +46,13 @@ impl From<Damage> for DiskError {
     }
 }
 
-/// A durability step that the crash model can disable, to prove that it would detect the omission.
+/// A durability step that the crash tests can disable, to prove that they would detect its omission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Safeguard {
     /// The directory entry of a new segment is fsynced with its first batch.
     SyncNames,
-    /// A manifest is written only when the WAL is fsynced up to the last batch that its checkpoint reflects.
+    /// A manifest is written only after the WAL is fsynced up to the newest batch whose writes the checkpoint
+    /// contains.
     AwaitLog,
     /// Data that a killed process wrote but did not fsync is fsynced before the next incarnation builds on
     /// it.

@@ -22,8 +22,8 @@ struct ExpectedFile {
     /// The minimum length in bytes.
     len: u64,
     newest: Option<Sample>,
-    /// The newest sample at the previous check. It detects a file that was overwritten in place with an older
-    /// copy, where later frames follow a hole.
+    /// The value of `newest` at the previous check. It detects a file that was overwritten in place with an
+    /// older copy: the frames appended since then would be intact, but this one would be missing.
     earlier: Option<Sample>,
 }
 
@@ -46,7 +46,8 @@ impl ExpectedFile {
     }
 }
 
-/// The files that recovery needs for one WAL stream.
+/// The manifest and segments that recovery would need, as recorded for checking that they still exist on
+/// disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NeededFiles {
     manifest: Option<Manifest>,
@@ -54,8 +55,8 @@ pub(crate) struct NeededFiles {
 }
 
 impl NeededFiles {
-    /// Records that `manifest` is now visible in the directory, whether or not that is durable, and forgets
-    /// the segments before it.
+    /// Records that `manifest` is now visible in the directory, whether or not that is durable. Stops
+    /// tracking the segments that its checkpoint has made obsolete.
     pub(crate) fn set_manifest(&mut self, manifest: &Manifest) {
         self.segments.retain(|segment| manifest.first_of(segment.name) > Some(manifest.from.batch.0));
         self.manifest = Some(manifest.clone());
@@ -93,8 +94,8 @@ impl NeededFiles {
     }
 }
 
-/// Returns whether all needed files are intact, and starts a new WAL stream if not. Must not run during a
-/// checkpoint. Blocking.
+/// Returns whether all files that recovery needs are intact. If not, starts the WAL over with a new
+/// checkpoint. Must not run during a checkpoint. Blocking.
 pub(crate) fn verify(journal: &Wal, dir: &WalDir) -> bool {
     let (stream, needed, is_marked) = {
         let ledger = &mut journal.state.lock().watermarks;

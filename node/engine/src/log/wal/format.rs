@@ -1,4 +1,4 @@
-//! The names and encodings of the WAL and checkpoint files, as specified in docs/reference/formats.md. Pure.
+//! The names and encodings of the WAL and checkpoint files, as specified in docs/reference/formats.md.
 
 use crate::log::EpochStart;
 use capstan_proto::codec;
@@ -54,8 +54,8 @@ impl FileName {
         .find(|name| name.to_string() == text)
     }
 
-    /// Returns the header of a segment or checkpoint. It repeats the file's name, so a reader can verify
-    /// every byte.
+    /// Returns the header of a segment or checkpoint. It is derived entirely from the file's name, so a
+    /// reader can check every byte of it without a checksum.
     pub(crate) fn header(self) -> Vec<u8> {
         let (id, first) = match self {
             Self::Segment { stream, first } => (stream, first),
@@ -84,15 +84,16 @@ impl CheckpointTotals {
     }
 }
 
-/// Names the checkpoint and the WAL stream that together hold the node's data.
+/// The manifest: names the checkpoint and the sequence of WAL segments (`stream`) that together hold the
+/// node's data.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) stream: u64,
     pub(crate) shard: Option<ShardId>,
     /// Recovery needs the WAL after this position.
     pub(crate) from: Position,
-    /// The batch after which the checkpoint's last piece was taken. Recovery needs the WAL at least up to
-    /// here.
+    /// The newest batch at the time that the checkpoint's last piece was copied. The checkpoint is consistent
+    /// only once the WAL is replayed at least this far.
     pub(crate) to: u64,
     /// Epochs and their first batches.
     pub(crate) epochs: Vec<(u64, u64)>,
@@ -115,14 +116,15 @@ impl Manifest {
         (stream == self.stream).then_some(first)
     }
 
-    /// Returns the last segment before those that recovery needs. It is kept for replicas that are slightly
-    /// behind, and for rewinds.
+    /// Returns the newest segment among `names` that recovery no longer needs. It is kept to refill the
+    /// backlog after a restart, for partial syncs and rewinds.
     pub(crate) fn recent(&self, names: impl Iterator<Item = FileName>) -> Option<FileName> {
         names.filter(|name| self.first_of(*name).is_some_and(|first| first <= self.from.batch.0)).max()
     }
 }
 
-/// What is guaranteed for all acknowledged writes.
+/// What the sync mark guarantees about every acknowledged write: nothing, that it was written to the WAL, or
+/// that it was also fsynced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Promise {
     Nothing,
@@ -130,8 +132,8 @@ pub(crate) enum Promise {
     Synced,
 }
 
-/// The sync mark (the file `synced`): the WAL was fsynced at least up to `batch`. It distinguishes corruption
-/// from a tail torn by a power failure.
+/// The sync mark (the file `synced`), which records that the WAL was fsynced at least up to `batch`. Recovery
+/// uses it to tell corruption from an incomplete write at a power failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SyncMark {
     pub(crate) stream: u64,
@@ -149,8 +151,8 @@ impl SyncMark {
         unpad(bytes)
     }
 
-    /// Returns whether the files are guaranteed to hold every acknowledged write, when read during the OS
-    /// boot `boot`.
+    /// Returns whether the WAL is guaranteed to hold every acknowledged write. `boot` is the current OS boot
+    /// id: writes that were not fsynced are certain to be there only if the OS has not rebooted.
     pub(crate) fn covers_all_acked(&self, boot: Option<&String>) -> bool {
         match self.promise {
             Promise::Nothing => false,
@@ -160,10 +162,12 @@ impl SyncMark {
     }
 }
 
-/// The fixed size of a record that is overwritten in place. It fits within one sector.
+/// The fixed size of a record that is overwritten in place, such as the sync mark. It fits within one disk
+/// sector.
 pub(crate) const PADDED_BYTES: usize = 128;
 
-/// Encodes a fixed-size record: a length byte, the sealed value, and zero padding.
+/// Encodes a record of `PADDED_BYTES`: a length byte, the value with its format version and checksum, and
+/// zero padding.
 pub(crate) fn pad(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = seal(value)?;
     bytes.insert(0, bytes.len() as u8);
@@ -176,7 +180,7 @@ pub(crate) fn unpad<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     unseal(rest.get(..usize::from(*len))?).ok()
 }
 
-/// Encodes the version, the value, and a CRC-32C of both.
+/// Encodes the format version, the value, and a CRC-32C of both.
 pub(super) fn seal(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = codec::encode(VERSION, value).map_err(io::Error::other)?;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());

@@ -2,7 +2,8 @@
 //! acknowledged.
 //!
 //! There are two jobs, writing and fsyncing. Each is done by one thread at a time, and never under a lock. A
-//! write to the page cache costs less than waking a thread, so the worker that has the frames writes them,
+//! write to the page cache costs less than waking a thread, so the worker thread that has the frames writes
+//! them,
 //! unless the disk has recently been slow. Two background threads do everything else. A failed write is
 //! retried. A failed fsync has lost pages for good, so a new WAL stream begins.
 
@@ -27,13 +28,13 @@ use watermarks::{FsyncPolicy, Run, StreamPhase, SyncRound, Watermarks};
 
 /// A disk call that takes longer than this marks the disk as slow.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(10);
-/// After a slow write or a failure, workers leave writing to the background threads for this long.
+/// After a slow or failed WAL write, worker threads leave writing to the background threads for this long.
 const INLINE_WRITE_BACKOFF: Duration = Duration::from_secs(2);
-/// A worker writes inline only if at most this many bytes are queued.
+/// A worker thread writes to the WAL itself only if at most this many bytes are queued.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 /// The delay before a failed write or fsync is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// When this many segments are unsynced, they are fsynced whatever the policy.
+/// When this many WAL segments have data that is not fsynced, they are fsynced whatever `appendfsync` says.
 const UNSYNCED_SEGMENTS_MAX: usize = 16;
 
 /// The status of one kind of disk operation.
@@ -48,22 +49,25 @@ pub(crate) struct IoStatus {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) watermarks: Watermarks,
-    /// `appender` and `syncer` are `None` while a thread is using them for a job.
+    /// The objects that write and fsync the WAL's files. Each is `None` while a thread is using it.
     appender: Option<Appender>,
     syncer: Option<Syncer>,
     unsynced: Unsynced,
     pub(crate) writing: IoStatus,
     pub(crate) syncing: IoStatus,
-    /// The status of checkpoint I/O. Its failure may also be the error that made a checkpoint necessary.
+    /// The status of checkpoint I/O. It also keeps the error of a failed WAL write or fsync that only a new
+    /// checkpoint can repair.
     pub(crate) checkpointing: IoStatus,
-    /// Whether `appendwrite` lets workers write inline.
+    /// Whether `appendwrite` lets worker threads write to the WAL themselves.
     pub(crate) workers_write: bool,
-    /// Whether a worker is in a write, and the watchdog has not replaced it.
+    /// Whether a worker thread is inside a WAL write, and the watchdog thread has not started a replacement
+    /// batcher.
     pub(crate) worker_is_writing: bool,
-    /// The start of the last write whose worker the watchdog replaced.
+    /// The start time of the last WAL write that blocked a worker thread for so long that the watchdog thread
+    /// ran a replacement batcher.
     pub(crate) replaced_write_since: Option<BootInstant>,
-    /// The replicas that have fsynced batches that are still waiting for this node's disk
-    /// (`persistence/stall_detector.rs`). `outrun_at` is the last time that there were any.
+    /// The replicas that have already fsynced batches that still wait for this node's stalled disk
+    /// (`persistence/stall_detector.rs`). `outrun_at` is when this list last changed.
     pub(crate) outrun_by: Vec<NodeId>,
     pub(crate) outrun_at: Option<BootInstant>,
     no_inline_until: BootInstant,
@@ -132,9 +136,9 @@ impl State {
 #[allow(missing_debug_implementations)]
 pub struct Wal {
     clock: Arc<dyn Clock>,
-    /// Lock order: after the locks of the in-memory log.
+    /// The writer's state. A thread that also needs locks of the in-memory `Log` must take those first.
     pub(crate) state: Mutex<State>,
-    /// `on` and `gate` mirror the watermarks, for reading without the lock.
+    /// Whether the WAL is enabled. This and `gate` are copies from `state`, for reading without its lock.
     on: AtomicBool,
     gate: AtomicU64,
     jobs: Condvar,
@@ -160,7 +164,8 @@ impl Wal {
         }
     }
 
-    /// Sets the directory to write to once the WAL is enabled. `stream` is a random seed for stream ids.
+    /// Sets the directory to write to once the WAL is enabled. `stream` is a random number from which the ids
+    /// of WAL streams (gapless sequences of segments) are counted.
     pub(crate) fn prepare(&self, dir: &WalDir, stream: u64) {
         let mut state = self.state.lock();
         (state.appender, state.syncer) = (Some(Appender::new(dir.clone())), Some(Syncer::new(dir.clone())));
@@ -181,8 +186,8 @@ impl Wal {
         self.gate.load(SeqCst)
     }
 
-    /// Returns the newest batch that would survive a power failure, or `None` while no manifest names the
-    /// current stream.
+    /// Returns the newest batch that would survive a power failure. Returns `None` if the WAL is off, or is
+    /// waiting for the checkpoint without which it cannot be recovered.
     #[must_use]
     pub fn durable(&self) -> Option<u64> {
         self.state.lock().watermarks.durable()
@@ -201,20 +206,21 @@ impl Wal {
         self.health.subscribe()
     }
 
-    /// Returns the replicas whose disks are ahead of this node's stalled disk, and the last time that there
-    /// were any.
+    /// Returns the replicas that have fsynced batches that still wait for this node's stalled disk, and the
+    /// time at which that list last changed.
     pub fn outrun(&self) -> (Vec<NodeId>, Option<BootInstant>) {
         let state = self.state.lock();
         (state.outrun_by.clone(), state.outrun_at)
     }
 
-    /// Returns whether a worker is inside a WAL write.
+    /// Returns whether a worker thread is inside a WAL write, and no replacement batcher has taken over from
+    /// it.
     pub(crate) fn is_blocking_a_worker(&self) -> bool {
         self.state.lock().worker_is_writing
     }
 
-    /// Assigns the WAL to `shard`. If that is a change, a new stream begins, whose manifest will name the
-    /// shard.
+    /// Records that the WAL belongs to `shard`. If that is a change, the WAL starts over with a new
+    /// checkpoint, whose manifest names the shard.
     pub fn set_shard(&self, shard: ShardId) {
         self.change(|State { watermarks: ledger, .. }| {
             if ledger.shard.replace(shard) != Some(shard) {
@@ -231,8 +237,8 @@ impl Wal {
         }
     }
 
-    /// Starts a new stream after `last`, because the frames in the WAL do not lead to the data at that
-    /// position.
+    /// Starts the WAL over after position `last`, with a new checkpoint. Called when replaying the existing
+    /// WAL would not produce the data at that position.
     pub(crate) fn restart_stream(&self, last: Position) {
         self.change(|state| state.watermarks.restart_stream(last));
     }
@@ -259,7 +265,8 @@ impl Wal {
             self.perform(job);
             state = self.state.lock();
         }
-        // A batch that opens an epoch made an fsync due already when it was pushed.
+        // Wake a background thread if a job is due now, or the time of the next fsync has changed. An fsync
+        // can have been due before this call, because pushing a batch that opens an epoch requires one.
         let is_news = state.write_due().is_some()
             || state.sync_due().is_some_and(|due| due <= now || Some(due) != sync_was_due);
         drop(state);
@@ -276,8 +283,8 @@ impl Wal {
         self.gate.store(state.watermarks.gate(), SeqCst);
         if stream != state.watermarks.current.stream {
             self.on.store(state.watermarks.phase != StreamPhase::Off, SeqCst);
-            // The failed frames are gone, so no later write would clear their error. The next checkpoint
-            // clears it instead.
+            // The WAL has started over and dropped its queue, so no retry would clear an earlier write error.
+            // Move that error to the checkpoint's status, where a successful checkpoint clears it.
             state.checkpointing.failure = state.writing.failure.take().or(state.checkpointing.failure.take());
             self.alarm.send_replace(());
         }
@@ -362,7 +369,7 @@ impl Wal {
             }
             state.back_off(self.clock.boot());
         });
-        // This thread goes on to release replies, so wake the other one to keep the disk busy.
+        // This thread sends replies next, so wake the other background thread to do the pending write.
         if self.state.lock().write_due().is_some() {
             self.jobs.notify_one();
         }
@@ -380,7 +387,7 @@ impl Wal {
         }
     }
 
-    /// Requests an fsync as soon as `batch` is written, whatever the policy.
+    /// Requests an fsync as soon as `batch` is written, whatever `appendfsync` says.
     pub(crate) fn request_fsync(&self, batch: u64) {
         if self.state.lock().watermarks.current.fsync_requested < batch {
             self.change(|state| {

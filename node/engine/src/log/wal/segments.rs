@@ -9,9 +9,9 @@ use capstan_proto::env::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-/// A busy segment is extended by this many zero bytes at a time. Overwriting zeros halves the cost of a write
-/// and of its fsync, because the file already has its pages, blocks and length. Unit tests use a small value
-/// to exercise this.
+/// A segment is extended with this many zero bytes at a time, ahead of its frames. Overwriting zeros halves
+/// the cost of a write and of its fsync, because the file already has its pages, blocks and length. Unit
+/// tests use a small value to exercise this.
 const PREALLOC_STEP_BYTES: usize = if cfg!(test) { 512 } else { 256 << 10 };
 static ZEROS: [u8; PREALLOC_STEP_BYTES / 16] = [0; _];
 
@@ -30,8 +30,8 @@ impl Appender {
         Self { dir, file: None, offset: 0, preallocated: 0 }
     }
 
-    /// Writes a run of frames and returns the file that it went to. After an error, the retry overwrites any
-    /// partial data.
+    /// Writes the consecutive frames of `run`, and returns the segment file that they went to. After an
+    /// error, the retry overwrites any partial data.
     pub(crate) fn append(&mut self, run: &Run) -> io::Result<Arc<dyn File>> {
         if let Some(name) = run.begins {
             let (files, path) = (&self.dir.files, self.dir.path(name));
@@ -55,7 +55,8 @@ impl Appender {
         Ok(file)
     }
 
-    /// Before a short write that passes the preallocated range, zero-fills the step in which the write ends.
+    /// Extends the file with zeros to the next multiple of `PREALLOC_STEP_BYTES`, if a write of `len` bytes
+    /// would pass the preallocated range. Long writes and full segments are skipped.
     fn preallocate(&mut self, file: &dyn File, len: usize) {
         let end = self.offset + len as u64;
         if end > self.preallocated {
@@ -102,8 +103,8 @@ impl Syncer {
         if unsynced.has_new_name && Safeguard::SyncNames.is_enabled() { self.dir.sync() } else { Ok(()) }
     }
 
-    /// Writes the sync mark. If the write is lost, the older mark is still true, so the mark is fsynced only
-    /// when its promise changes.
+    /// Writes the sync mark. It is fsynced only when its guarantee for acknowledged writes (`Promise`)
+    /// changes. Otherwise losing the write is harmless, because the older mark is still true.
     pub(super) fn mark(&mut self, round: SyncRound) -> io::Result<()> {
         let Some((stream, batch, promise)) = round.mark else { return Ok(()) };
         let WalDir { files, root: dir, .. } = &self.dir;

@@ -16,19 +16,21 @@ use capstan_proto::ids::{Position, ShardId};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A segment ends with the frame that reaches this size. Unit tests use a small value to get many segments.
+/// The size at which a WAL segment is full, so that the next frame starts a new one. Unit tests use a small
+/// value to get many segments.
 pub(crate) const SEGMENT_BYTES: u64 = if cfg!(test) { 2048 } else { 16 << 20 };
-/// Under `everysec`, an fsync starts this long after a write, which leaves it the rest of the second.
+/// Under `appendfsync everysec`, an fsync starts this long after the oldest unsynced write, so that it can
+/// finish within one second of that write.
 const SYNC_AFTER: Duration = Duration::from_millis(900);
 /// Maximum frames per write. The kernel accepts 1024 buffers per vectored write.
 const WRITE_FRAMES_MAX: usize = 1000;
 /// Maximum bytes per write, not counting its last frame.
 const WRITE_BYTES_MAX: usize = 4 << 20;
-/// Maximum bytes queued for the WAL writer, not counting the newest frame. Beyond it the WAL has a gap, which
-/// the next checkpoint closes.
+/// Maximum bytes queued for the WAL writer, not counting the newest frame. Beyond it the queue is dropped,
+/// and the WAL starts over with a new checkpoint.
 const WAL_QUEUE_BYTES_MAX: usize = 1 << 30;
 
-/// `appendfsync`.
+/// The setting `appendfsync`: when the WAL is fsynced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum FsyncPolicy {
     Always,
@@ -37,7 +39,7 @@ pub(crate) enum FsyncPolicy {
     No,
 }
 
-/// The state of the current WAL stream.
+/// Whether the WAL is enabled, and whether it has the checkpoint that it needs to be recoverable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum StreamPhase {
     /// The WAL is disabled.
@@ -45,9 +47,9 @@ pub(crate) enum StreamPhase {
     Off,
     /// The WAL was enabled at runtime. Replies do not wait for its first checkpoint.
     Enabling,
-    /// Replies wait for the stream's first checkpoint.
+    /// The WAL has started over, and replies wait until its first checkpoint is complete.
     AwaitingCheckpoint,
-    /// The manifest names this stream.
+    /// The WAL is recoverable: the manifest names it and its checkpoint.
     Active,
 }
 
@@ -67,9 +69,10 @@ pub(crate) struct Run {
 pub(crate) struct SyncRound {
     stream: u64,
     up_to: u64,
-    /// The stream, batch and promise of the sync mark to write after the fsync.
+    /// The contents of the sync mark to write after the fsync: the WAL's stream id, the fsynced batch, and
+    /// the guarantee for acknowledged writes.
     pub(crate) mark: Option<(u64, u64, Promise)>,
-    /// Whether the promise has changed, so that the mark must be fsynced too.
+    /// Whether the sync mark's guarantee (`Promise`) changes, so that the mark must be fsynced too.
     pub(super) is_new_promise: bool,
 }
 
@@ -81,14 +84,15 @@ pub(crate) struct WalStream {
     pub(crate) last: Position,
     written: u64,
     pub(crate) synced: u64,
-    /// The batch at which this incarnation took over the stream. Earlier segments may contain stale frames
-    /// that were lost in a crash, so their files are never reused.
+    /// The last batch that the stream had when this incarnation began or recovered it. Segments up to there
+    /// may contain leftover frames from before a crash, so their files are never reused.
     pub(crate) inherited: u64,
     /// The batch that opened the newest epoch (rule `batch-opens-epoch`).
     opened: u64,
     /// The newest batch for which an fsync was requested.
     pub(super) fsync_requested: u64,
-    /// Replies up to this batch were sent without waiting for the disk.
+    /// Replies up to this batch may have been sent without waiting for the disk, because the WAL was being
+    /// switched on or off.
     unguarded: u64,
     unsynced_since: Option<BootInstant>,
     /// Encoded batches that wait to be written, each with whether it starts a new segment.
@@ -120,35 +124,38 @@ pub(crate) struct Watermarks {
     pub(super) next_stream: u64,
     /// The stream that the manifest names, and the batch up to which it is fsynced.
     manifest_stream: Option<(u64, u64)>,
-    /// The stream and promise of the sync mark on disk, if known.
+    /// The stream id and the guarantee for acknowledged writes that the sync mark on disk records, if known.
     marked_promise: Option<(u64, Promise)>,
-    /// Whether nothing has changed since recovery. The previous incarnation's mark then stays, so that it
-    /// still shows whether writes may have been lost.
+    /// Whether nothing was logged since recovery. While that is so, the previous incarnation's sync mark is
+    /// not overwritten, so that it still shows whether acknowledged writes may have been lost.
     untouched: bool,
 }
 
 impl Watermarks {
-    /// Continues a recovered stream, which is fsynced up to `last`.
+    /// Continues the WAL with id `stream` that recovery has read. It is fsynced up to `last`, and has `grown`
+    /// bytes since its checkpoint.
     pub(crate) fn resume(&mut self, stream: u64, last: Position, grown: u64) {
         self.current = WalStream { bytes_since_checkpoint: grown, ..WalStream::new(stream, last) };
         (self.phase, self.manifest_stream, self.untouched) =
             (StreamPhase::Active, Some((stream, last.batch.0)), true);
     }
 
-    /// Abandons the recovered stream, which is fsynced only up to `synced`, and starts a new one.
+    /// Starts the WAL over with a new checkpoint, instead of continuing the recovered one, which is fsynced
+    /// only up to batch `synced`.
     pub(crate) fn abandon_stream(&mut self, synced: u64) {
         self.manifest_stream = self.manifest_stream.map(|(stream, batch)| (stream, batch.min(synced)));
         self.restart_stream(self.current.last);
     }
 
-    /// Starts a new stream after `last`, or disables the WAL if the phase is `Off`.
+    /// Starts a new, empty WAL stream after position `last` in the phase `footing`. The phase `Off` disables
+    /// the WAL.
     pub(crate) fn begin(&mut self, footing: StreamPhase, last: Position) {
         self.next_stream = self.next_stream.wrapping_add(1);
         (self.phase, self.current, self.untouched) = (footing, WalStream::new(self.next_stream, last), false);
     }
 
-    /// Starts a new stream if the WAL is enabled, because the frames on disk do not lead to the data at
-    /// `last`.
+    /// Starts the WAL over after position `last`, with a new checkpoint, unless it is disabled. Called when
+    /// replaying the frames on disk would not produce the data at `last`.
     pub(crate) fn restart_stream(&mut self, last: Position) {
         match self.phase {
             StreamPhase::Off => {}
@@ -214,8 +221,8 @@ impl Watermarks {
             || self.marked_promise != Some((self.current.stream, Promise::Written))
     }
 
-    /// Returns the newest batch that would survive a power failure, or `None` while no manifest names the
-    /// current stream.
+    /// Returns the newest batch that would survive a power failure. Returns `None` if the WAL is off, or is
+    /// waiting for the checkpoint without which it cannot be recovered.
     pub(crate) fn durable(&self) -> Option<u64> {
         (self.phase == StreamPhase::Active).then_some(self.current.synced)
     }
@@ -230,7 +237,8 @@ impl Watermarks {
         }
     }
 
-    /// Withdraws the mark's promise, because replies are about to be sent without waiting for the disk.
+    /// Makes the next sync mark stop guaranteeing that the WAL has all acknowledged writes. Called before the
+    /// WAL is switched off, after which replies no longer wait for the disk.
     pub(crate) const fn withdraw_promise(&mut self) {
         (self.current.unguarded, self.untouched) = (u64::MAX, false);
     }
@@ -247,7 +255,8 @@ impl Watermarks {
                 .is_some_and(|(stream, _)| self.marked_promise != Some((stream, self.promise())))
     }
 
-    /// Returns whether everything is fsynced and the sync mark's promise is current.
+    /// Returns whether every batch is fsynced, and the sync mark does not need rewriting with a new
+    /// `Promise`.
     pub(crate) fn is_settled(&self) -> bool {
         self.current.synced == self.current.last.batch.0 && !self.is_mark_outdated()
     }
@@ -283,7 +292,8 @@ impl Watermarks {
         }
     }
 
-    /// Requeues a run whose write failed, to be retried at the same offset.
+    /// Puts the frames of a failed write back at the front of the queue, to be retried at the same file
+    /// offset.
     pub(super) fn put_back(&mut self, run: Run) {
         if run.stream == self.current.stream {
             for (at, frame) in run.frames.into_iter().enumerate().rev() {

@@ -15,19 +15,21 @@ use capstan_proto::settings::FAILOVER_MAX_LOSS;
 use std::collections::BTreeSet;
 use std::io;
 
-/// Maximum size of a tail's keys that is collected in memory. For a larger tail, all of the node's keys are
-/// set aside piece by piece.
+/// Maximum size of the keys written by a log's tail that are collected in memory to be set aside. If they are
+/// larger, all of the node's keys are set aside instead, piece by piece.
 const TAIL_BYTES_MAX: usize = 64 << 20;
 
-/// What goes into an entry.
+/// The keys to write to one set-aside file, and the reason.
 pub(super) struct Content {
     pub(super) reason: Reason,
-    /// The complete file, or `None` if the entry consists of all keys of the node.
+    /// The RDB file, already encoded in memory, or `None` if all keys of the node are to be encoded while it
+    /// is written.
     gathered: Option<Vec<u8>>,
 }
 
 impl Content {
-    /// Returns `None` if the loss affects no existing key, as for a tail with only deletions or no writes.
+    /// Determines which keys to set aside for `loss`. Returns `None` if there are none, as for a tail with
+    /// only deletions or no writes.
     pub(super) fn of(core: &Persistence, loss: Loss, was_primary: bool) -> Option<Self> {
         let fork = match loss {
             Loss::All(reason) => return Some(Self { reason, gathered: None }),
@@ -40,7 +42,7 @@ impl Content {
         (tail.keys > 0).then_some(Self { reason, gathered: Some(tail.file) })
     }
 
-    /// Passes the file to `each` in consecutive pieces.
+    /// Passes the bytes of the RDB file to `each`, in consecutive chunks.
     pub(super) fn pieces(
         &self,
         core: &Persistence,
@@ -57,8 +59,8 @@ impl Content {
     }
 }
 
-/// The current values of the keys that the log's tail has written. All other keys are unchanged since the
-/// fork.
+/// An RDB file with the current values of the keys that the log's tail has written. No other key has changed
+/// since the log diverged from the new primary's.
 struct Tail {
     file: Vec<u8>,
     keys: u64,
@@ -68,7 +70,8 @@ struct Tail {
 }
 
 impl Tail {
-    /// Returns `None` if the keys cannot be determined from the backlog, or are too large.
+    /// Collects the keys written after position `fork`. Returns `None` if they cannot be determined from the
+    /// backlog, or exceed `TAIL_BYTES_MAX`.
     fn after(core: &Persistence, fork: Position) -> Option<Self> {
         let frames = core.engine.log.read_after(fork, usize::MAX).ok().filter(|frames| !frames.is_empty())?;
         let bytes: u64 = frames.iter().map(|frame| frame.bytes().len() as u64).sum();

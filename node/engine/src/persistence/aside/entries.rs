@@ -52,7 +52,7 @@ impl Reason {
         }
     }
 
-    /// Describes the contents of such an entry, for messages.
+    /// Describes the contents of a file that was set aside for this reason, for messages.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -105,7 +105,8 @@ impl Entry {
         let (ending, number) = name.rsplit_once('.')?.1.split_once('-')?;
         let is_one =
             matches!(ending, "kept" | "unread") && number.parse::<u32>().is_ok() && !name.contains('/');
-        // Append-only files are renamed in the same way.
+        // Check the original name too, because skipped append-only files get the same extensions but are not
+        // set-aside entries.
         let is_dump = crate::config::dumps::dump_name(name.rsplit_once('.')?.0).is_ok();
         (is_one && is_dump).then(|| Self { name: name.to_owned(), bytes, reason: Reason::Dump, time_ms: 0 })
     }
@@ -129,7 +130,7 @@ impl Directory {
         Self { files: Arc::new(RealFiles), dir: dir.to_owned() }
     }
 
-    /// Returns `None` if the node has no data directory.
+    /// Returns the node's data directory, or `None` if it has none.
     pub(crate) fn of(core: &Persistence) -> Option<Self> {
         let dir = Some(core.engine.config.text(Key::Dir)).filter(|dir| !dir.is_empty())?;
         Some(Self { files: core.engine.env.disk.files()?, dir: PathBuf::from(&*dir) })

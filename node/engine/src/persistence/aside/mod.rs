@@ -29,12 +29,12 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// How often the directory is listed, since an operator may delete entries at any time.
+/// How often the set-aside files are listed, since an operator may delete them at any time.
 const LIST_EVERY: Duration = Duration::from_secs(1);
-/// Maximum number of entries named in a heartbeat.
+/// Maximum number of set-aside files named in a heartbeat.
 const REPORTED_ENTRIES_MAX: usize = 8;
 
-/// What a node is about to lose.
+/// The data that a node is about to replace or drop, and must set aside first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
     /// The writes after this position.
@@ -46,22 +46,24 @@ pub(crate) enum Loss {
 /// A position in the log of a shard.
 pub(crate) type Origin = (ShardId, Position);
 
-/// A handle to the current or most recent set-aside job.
+/// A handle to the current or most recent task that writes a set-aside file.
 struct Job {
     id: u32,
     is_abandoned: Arc<AtomicBool>,
-    /// Becomes `true` when the data may be changed.
+    /// Becomes `true` when the keys that are being set aside may be replaced or dropped.
     may_proceed: watch::Receiver<bool>,
 }
 
 #[derive(Default)]
 struct State {
     job: Option<Job>,
-    /// The position that the data corresponds to, for use while the log has no position.
+    /// The shard and position that the keys in memory correspond to. It is used while the log itself has no
+    /// position.
     origin: Option<Origin>,
     /// The last epoch in which this node was the primary.
     led: Option<(ShardId, ShardEpoch)>,
-    /// A random id for data that has no position. It is cleared when the data changes.
+    /// A random id that identifies the current keys in a set-aside file's name if they have no log position.
+    /// It is cleared when the keys change.
     token: Option<u64>,
     entries: Vec<Entry>,
     blocked: String,
@@ -81,19 +83,21 @@ impl Default for Aside {
 }
 
 impl Aside {
-    /// Records the position that the data corresponds to, when the log is about to lose its position or never
-    /// had one.
+    /// Records the shard and position that the keys in memory correspond to. Called when the log itself
+    /// cannot tell, because it is about to be reset or never had a position.
     pub(crate) fn remember(&self, origin: Option<Origin>) {
         self.state.lock().origin = origin;
     }
 
-    /// Records that the data has been replaced or dropped.
+    /// Records that the node's keys have been replaced or dropped, so that an earlier set-aside file no
+    /// longer counts as a copy of them.
     pub fn mark_data_changed(&self) {
         let mut state = self.state.lock();
         (state.origin, state.token) = (None, None);
     }
 
-    /// Records that this node is the primary of `shard` in `epoch`, and so changes its data.
+    /// Records that this node is the primary of `shard` in `epoch`. Clients can now change its keys, so this
+    /// includes [`Self::mark_data_changed`].
     pub fn record_primary(&self, shard: ShardId, epoch: ShardEpoch) {
         self.mark_data_changed();
         self.state.lock().led = Some((shard, epoch));
@@ -106,8 +110,8 @@ impl Aside {
         }
     }
 
-    /// Waits until the data may be changed. Returns `false` if the job ended without saving the data, as when
-    /// the node is stopping.
+    /// Waits until the keys have been set aside, or need not be, so that the caller may replace them. Returns
+    /// `false` if the task ended without saving them, as when the node is stopping.
     pub async fn until_safe_to_replace(&self) -> bool {
         let Some(mut is_passed) = self.state.lock().job.as_ref().map(|job| job.may_proceed.clone()) else {
             return true;
@@ -150,8 +154,8 @@ pub(crate) fn begin(core: &Arc<Persistence>, loss: Loss) {
         return aside.abandon();
     };
     let (origin, mut state) = (origin(core), aside.state.lock());
-    // A position identifies its data (I6), even across restarts, so a crash does not produce a duplicate
-    // entry.
+    // Derive the file's id from the log position, which identifies the data even across restarts (I6). A
+    // retry after a crash then finds the existing file instead of writing a duplicate.
     let token = origin.is_none().then(|| *state.token.get_or_insert_with(|| core.engine.env.random.u64()));
     let id = crc32c::crc32c(format!("{origin:?} {token:?} {loss:?}").as_bytes());
     if state.job.as_ref().is_some_and(|job| job.id == id) {
@@ -221,12 +225,14 @@ fn review(core: &Persistence, directory: &Directory) {
         }
         !is_gone
     });
-    // Sort tails last, so that they never displace other entries from the heartbeat.
+    // The heartbeat names only the first few entries. Sort failover tails last, so that they never displace
+    // other entries.
     all.sort_by_key(|entry| (entry.reason == Reason::Tail, std::cmp::Reverse(entry.bytes)));
     core.aside.state.lock().entries = all;
 }
 
-/// Reviews the entries for as long as the node runs.
+/// Keeps the list of set-aside files up to date, and deletes old failover tails, for as long as the node
+/// runs.
 pub(super) async fn review_periodically(core: &Arc<Persistence>) -> Infallible {
     while let Some(directory) = Directory::of(core) {
         let of = Arc::clone(core);

@@ -17,13 +17,17 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a replica waits for an unresponsive disk to store a failover tail.
+/// How long a replica waits for an unresponsive disk to store a failover tail that it sets aside. After that
+/// it proceeds, and keeps the tail in memory until the write succeeds.
 const TAIL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a waiting job checks whether an operator has freed space.
+/// How often a set-aside write that has failed checks whether an operator has freed space or changed the
+/// settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Unless an operator acts, the delay before a retry is this multiple of the last attempt's duration.
+/// A failed set-aside write is retried after this multiple of the time that it took, or sooner if an operator
+/// frees space or changes the settings.
 const RETRY_DELAY_FACTOR: u32 = 20;
-/// The file is fsynced after this many bytes, which bounds how long the WAL's fsyncs wait behind it.
+/// A set-aside file is fsynced each time this many bytes have been written, so that the WAL's fsyncs never
+/// queue behind much more.
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// Why an entry was not written.
@@ -45,7 +49,7 @@ pub(super) struct Job {
     pub(super) loss: Loss,
     pub(super) was_primary: bool,
     pub(super) is_abandoned: Arc<AtomicBool>,
-    /// Set to `true` when the data may be changed.
+    /// Set to `true` when the keys that are being set aside may be replaced or dropped.
     pub(super) may_proceed: watch::Sender<bool>,
 }
 
@@ -67,8 +71,8 @@ impl Job {
         }
     }
 
-    /// Returns whether the job should stop. Once the data may have changed, the entry is the only copy, and
-    /// only a shutdown stops the job.
+    /// Returns whether the job should stop, because it was abandoned or the node is exiting. Once
+    /// `may_proceed` is set, the job may hold the only copy of the keys, so it ignores being abandoned.
     fn is_over(&self) -> bool {
         !*self.may_proceed.borrow() && self.is_abandoned.load(SeqCst) || self.core.engine.stopping.has_begun()
     }
@@ -149,7 +153,8 @@ impl Job {
     /// Writes `content` to `path` and returns the file size. Blocking.
     fn fill(&self, path: &Path, content: &Content, used: u64) -> Result<u64, Failure> {
         let (files, limit) = (&self.directory.files, self.core.engine.config.size(Key::SetAsideLimit));
-        // Leave the other half of the free space for the checkpoint of the new data.
+        // Use at most half of the free disk space, leaving the rest for a checkpoint of the data that
+        // replaces these keys.
         let free = files.room(&self.directory.dir).map_or(u64::MAX, |free| free / 2);
         let (file, mut end) = (files.write(path)?, 0);
         let written = content.pieces(&self.core, |piece| {
@@ -158,7 +163,8 @@ impl Job {
             if end > free.min(limit.saturating_sub(used)) {
                 return Err(io::Error::other("it would take more than half of the free space of the disk"));
             }
-            // Check after each piece was taken, because the data may have changed once the job is cancelled.
+            // Check for cancellation between reading a chunk and writing it. A cancelled job no longer
+            // protects the keys, so the chunk may have been read from changed data.
             if self.is_over() {
                 return Err(io::ErrorKind::Interrupted.into());
             }

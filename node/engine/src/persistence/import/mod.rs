@@ -22,7 +22,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Highest numeric suffix that `free_name` tries.
+/// Highest number that `free_name` appends to a file name in search of an unused one.
 const NAME_SUFFIX_MAX: u32 = 1000;
 
 /// Why the files in the data directory prevent the node from starting.
@@ -37,7 +37,8 @@ pub enum ImportError {
     /// The file's function libraries cannot be added to those of this node.
     #[error("the function libraries in {0} cannot be imported: {1}")]
     Libraries(PathBuf, super::libraries::ChangeError),
-    /// Loading the dump could roll back writes that are in the WAL.
+    /// With the WAL switched off, the dump would be loaded, but the WAL that is still on disk may have newer
+    /// writes.
     #[error(
         "{0} may be older than the log in {1}, which is not read with `appendonly no`: start with --appendonly yes, or take one of the two away"
     )]
@@ -59,7 +60,7 @@ impl From<ImportError> for DiskError {
 /// What the node's own WAL provided at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WalContents {
-    /// `appendonly no`
+    /// The WAL is not read, because of `appendonly no`.
     Off,
     /// No WAL exists yet.
     Missing,
@@ -75,7 +76,8 @@ pub(crate) enum LogEnd {
     Short,
 }
 
-/// Returns the source to load, if any. `all` is in order of preference.
+/// Returns the dump or append-only file to load, if any, given what the node's own WAL contains. `all` is in
+/// order of preference.
 pub(super) fn choose(own: WalContents, all: &[Source]) -> Option<&Source> {
     match own {
         WalContents::Off => all.iter().find(|source| !source.is_foreign()).or(all.first()),
@@ -88,9 +90,9 @@ pub(super) fn choose(own: WalContents, all: &[Source]) -> Option<&Source> {
 /// The result of the import at startup.
 #[derive(Debug, Default)]
 pub(crate) struct ImportOutcome {
-    /// A source was loaded, and the node holds only the keys of that source.
+    /// Whether a dump or append-only file was loaded. If so, the node holds only its keys.
     pub(crate) was_read: bool,
-    /// The stamp of the loaded source, if it is a Capstan dump.
+    /// If a Capstan dump was loaded: its record of where the WAL ended when it was written.
     pub(crate) stamp: Option<Stamp>,
     renames: Renames,
 }
@@ -98,8 +100,8 @@ pub(crate) struct ImportOutcome {
 /// Files to rename, each with the extension to append.
 pub(super) type Renames = Vec<(PathBuf, &'static str)>;
 
-/// Chooses a source and loads it. Runs after the recovery of the node's own WAL, which is in the directory
-/// `log`. Blocking.
+/// Chooses a dump or append-only file and loads it, if one should be loaded. Runs after the recovery of the
+/// node's own WAL, which is in the directory `log`. Blocking.
 pub(crate) fn read(
     core: &Persistence,
     own: WalContents,
@@ -128,8 +130,8 @@ pub(crate) fn read(
         let older = ImportError::Older(dump.to_owned(), log.to_owned());
         match core.engine.mode {
             Mode::Emulated => return Err(older),
-            // Start without the dump: the shard may have another copy, and there may be no operator to
-            // choose.
+            // A cluster node starts without the dump instead of failing: its shard may have another copy, and
+            // there may be no operator to choose between dump and WAL.
             Mode::Cluster => tracing::warn!("nothing is read: {older}"),
         }
         chosen = None;
@@ -157,8 +159,8 @@ pub(crate) fn read(
     Ok(ImportOutcome { was_read: chosen.is_some(), stamp: stamp.filter(|_| chosen == ours), renames: aside })
 }
 
-/// Preserves a dump that the next save would overwrite although the node may lack some of its keys. Logs
-/// whether the dump or the WAL was used.
+/// Hard-links the dump under a second name if it may hold keys that the node has not loaded, so that the next
+/// save cannot destroy them. Warns if the choice between dump and WAL may be surprising.
 fn protect_dump(
     dump: Option<&Source>,
     chosen: Option<&Source>,
@@ -192,12 +194,14 @@ fn protect_dump(
 }
 
 impl ImportOutcome {
-    /// Defers the renames until a checkpoint holds the imported data, because no WAL holds it yet.
+    /// Defers renaming the Redis files until a checkpoint holds the imported data. Until then they must be
+    /// loaded again after a restart.
     pub(crate) fn postpone(&mut self, core: &Persistence) {
         core.pending_renames.lock().append(&mut self.renames);
     }
 
-    /// Renames the files and enables saving. Call this once the WAL holds all imported data. Blocking.
+    /// Renames the Redis files so that no later start loads them, and allows dumps to be written. Call this
+    /// once the WAL holds all imported data. Blocking.
     pub(crate) fn finish(self, core: &Persistence) -> Result<(), ImportError> {
         for (path, ending) in self.renames {
             match rename(&path, ending) {
@@ -211,11 +215,11 @@ impl ImportOutcome {
     }
 }
 
-/// Performs the renames that a start without a WAL deferred. Call this once a checkpoint holds the data.
-/// Blocking.
+/// Renames the Redis files that were left in place at startup, so that no later start loads them. Call this
+/// once a checkpoint holds their data. Blocking.
 pub(super) fn rename_postponed(core: &Persistence) {
     let mut aside = std::mem::take(&mut *core.pending_renames.lock());
-    // SAVE may have overwritten one of the files.
+    // Skip a file that SAVE has replaced with a Capstan dump meanwhile.
     let all = saving::path(core).map(Source::all).unwrap_or_default();
     aside.retain(|(path, _)| all.iter().any(|source| source.is_foreign() && source.path() == path));
     for (path, ending) in aside {
@@ -242,8 +246,8 @@ pub(super) fn free_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
     names.find(|name| !name.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
 
-/// Hard-links `dump` under a second name, unless it already has one. It may hold keys that the next dump,
-/// which replaces it, lacks.
+/// Hard-links `dump` under a second name, unless it already has one. That preserves its keys when the next
+/// dump replaces the file.
 fn link_backup(dump: &Path) {
     if dump.metadata().is_ok_and(|facts| facts.nlink() == 1)
         && let Err(error) = free_name(dump, "kept").and_then(|to| std::fs::hard_link(dump, to))

@@ -16,7 +16,8 @@ use std::io::{self, Read};
 
 /// Size of one read, unless a value needs more.
 const READ_BYTES: usize = if cfg!(test) { 16 } else { 1 << 20 };
-/// Maximum number of offsets in a torn end that are checked for a complete command.
+/// Maximum number of offsets at which an apparently truncated last command is searched for a complete
+/// command, which would indicate corruption instead.
 const TORN_END_PROBES_MAX: usize = 100;
 const LIMITS: Limits = Limits { bulk_max: LENGTH_MAX as i64, request_max: LENGTH_MAX, authenticated: true };
 
@@ -62,8 +63,8 @@ pub enum Item<'a> {
     Bytes(usize),
 }
 
-/// The callback that receives each item. It may reject a command with a reason, and must accept all other
-/// items.
+/// The callback that receives each parsed item. It may reject an `Item::Command` with a reason; errors for
+/// other items are ignored.
 pub type Visitor<'s> = &'s mut dyn FnMut(Item<'_>) -> Result<(), String>;
 
 /// A parser that holds a sliding window of a file in memory.
@@ -117,7 +118,8 @@ impl<'s, R: Read> Window<'s, R> {
         Ok(())
     }
 
-    /// Reads an append-only file. Returns the offset of its torn end, if it has one.
+    /// Reads an append-only file. If it ends with an incomplete command or transaction, as after a crash,
+    /// returns the offset at which that begins.
     pub fn append_only_file(&mut self, hasher: &Hasher) -> Result<Option<u64>, Unreadable> {
         if self.rest().first().is_some_and(u8::is_ascii_uppercase) {
             self.dump(hasher)?;
@@ -152,14 +154,14 @@ impl<'s, R: Read> Window<'s, R> {
         Ok(transaction.map(|(at, _)| at).or(torn))
     }
 
-    /// Checks that the remaining bytes are the start of one command, followed only by zeros. Returns their
-    /// offset, or `None` if no bytes remain.
+    /// Checks that the unparsed end of the file looks like a write cut short by a crash: the start of one
+    /// command, followed only by zeros. Returns its offset, or `None` if no bytes remain.
     fn torn_end(&mut self) -> Result<Option<u64>, Unreadable> {
         loop {
             let written = self.rest().iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             let from = |at| front(&self.rest()[at..written], &mut Vec::new());
-            // A corrupt length can span all later commands and look like a torn end, so search for a complete
-            // command inside.
+            // A corrupt length can make all later commands look like one unfinished argument. So treat a
+            // complete command within these bytes as a sign of corruption.
             let mut within = memchr::memmem::find_iter(self.rest(), b"\r\n*").take(TORN_END_PROBES_MAX);
             if from(0) != Front::Incomplete || within.any(|at| matches!(from(at + 2), Front::Complete(_))) {
                 return Err(Unreadable::Commands(self.offset));

@@ -18,9 +18,10 @@ const APPEND_ONLY_NAMES: [&str; 2] = ["appendonlydir", "appendonly.aof"];
 const MAGICS: [&[u8]; 2] = [b"REDIS0", b"VALKEY0"];
 /// Number of leading bytes of a dump that are searched for auxiliary fields.
 const AUX_FIELDS_BYTES: u64 = 512;
-/// The search limit for the last auxiliary field, which can take about 35 bytes per slot.
+/// Number of leading bytes of a dump that are searched for its last auxiliary field, the slots' version
+/// numbers, which can take about 35 bytes per slot.
 const LONG_AUX_FIELDS_BYTES: u64 = 1 << 20;
-/// Read limit for a manifest, which normally has a few lines.
+/// Maximum bytes read from the manifest of a Redis append-only directory, which normally has a few lines.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
 /// A file or directory from which a node can load data.
@@ -81,8 +82,8 @@ impl Source {
             .sum()
     }
 
-    /// Passes every item of the source to `visit`. Only the last file may have a torn end, in which case a
-    /// warning text is returned.
+    /// Passes every item in the source's files to `visit`. If the last file ends with an incomplete command
+    /// or transaction, returns a warning text. In any other file that is an error.
     pub fn read(&self, hasher: &Hasher, visit: Visitor<'_>) -> Result<Option<String>, ImportError> {
         let mut torn: Option<(PathBuf, u64)> = None;
         for path in self.files()? {
@@ -128,7 +129,7 @@ pub(super) fn aux_field(dump: &Path, name: &str) -> Option<Vec<u8>> {
     file::aux_field(&read_prefix(dump, AUX_FIELDS_BYTES).ok()?, name)
 }
 
-/// Like `aux_field`, for the last field, which may be long.
+/// Like `aux_field`, but reads enough of the dump to cover its last auxiliary field, which may be long.
 pub(crate) fn long_aux_field(dump: &Path, name: &str) -> Option<Vec<u8>> {
     file::aux_field(&read_prefix(dump, LONG_AUX_FIELDS_BYTES).ok()?, name)
 }
@@ -161,7 +162,8 @@ fn manifest_files(dir: &Path) -> Result<Vec<PathBuf>, ImportError> {
     Ok(names.iter().map(|name| dir.join(name)).collect())
 }
 
-/// A summary of a source's contents. Only a real start shows whether its commands can be replayed.
+/// A summary of the contents of a dump or append-only file. Its commands are only counted, so loading it may
+/// still fail.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub(crate) keys: u64,

@@ -1,10 +1,10 @@
 //! Applies a frame's effects to the lanes. Effects are handled in groups so that their cache misses overlap.
-//! A large frame is split by lane among all workers.
+//! A large frame is split by lane among the worker threads.
 //!
-//! Each group takes three passes: decode, hash and prefetch the slots; prefetch the entries; apply. A lane
-//! stays locked across consecutive effects in that lane, so readers see a transaction atomically. A batch
-//! starts only after every lane has applied the previous one, so a position means the same as on the primary
-//! (I6).
+//! Each group takes three passes: the first decodes the effects, hashes their keys and prefetches their
+//! slots; the second prefetches the entries; the third applies. A lane stays locked across consecutive
+//! effects in that lane, so readers see a transaction atomically. A batch starts only after every lane has
+//! applied the previous one, so a position stands for the same data as on the primary (I6).
 
 use super::snapshot::with_lane;
 use crate::store::codec::{self, DecodeError};
@@ -18,22 +18,23 @@ use std::sync::Arc;
 
 /// The number of effects that are prefetched together.
 const GROUP_EFFECTS: usize = 32;
-/// Minimum size of a part that gets its own worker. Waking a worker costs as much as a hundred effects.
+/// Minimum size of a part of a frame that is applied on a worker thread of its own. Waking a thread costs as
+/// much as applying a hundred effects.
 const PART_BYTES_MIN: usize = 32 * 1024;
 
 /// Why a frame's body was not applied completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ApplyError {
-    /// The body has an entry that this version cannot decode.
+    /// The body has an entry that this software version cannot decode.
     #[error(transparent)]
     Entry(#[from] DecodeError),
-    /// The process is stopping, or a worker has failed.
+    /// The task that applied a part of the body did not finish: it panicked, or the process is stopping.
     #[error("a part of it was not applied: its worker has ended")]
     Ended,
 }
 
-/// Applies the effects in a frame's `body`. No part is still being applied when this returns, even after an
-/// error.
+/// Applies the effects in a frame's `body`, in parallel tasks if it is large. All those tasks have finished
+/// when this returns, even after an error.
 pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), ApplyError> {
     if body.len() < 2 * PART_BYTES_MIN {
         return in_order(lanes, body).await;
@@ -47,8 +48,8 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), ApplyErr
         let lanes = Arc::clone(lanes);
         tokio::spawn(async move { in_order(&lanes, &body).await })
     };
-    // Spawn every part, including this worker's own. A worker runs the task that it spawned last, which
-    // cannot be stolen.
+    // Spawn all parts instead of applying one here. Tokio keeps the task that was spawned last for this
+    // thread, and other threads cannot steal it, so it would wait until the work here is done.
     let under_way: Vec<_> = split(lanes, body, parts)?.into_iter().map(part).collect();
     let mut outcome = Ok(());
     for part in under_way {
@@ -58,7 +59,7 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), ApplyErr
     outcome
 }
 
-/// Returns how many workers should apply a body of `len` bytes.
+/// Returns how many worker threads should apply a body of `len` bytes.
 fn parts(len: usize, workers: usize) -> usize {
     workers.min(len / PART_BYTES_MIN).max(1)
 }
@@ -91,8 +92,9 @@ async fn in_order(lanes: &Lanes, body: &[u8]) -> Result<(), ApplyError> {
     }
 }
 
-/// Applies the next effect, which is the large allocation `room`. It is allocated off the I/O workers while
-/// no lane is held. Returns the batch in which the effect was logged, or `None` if it was not applied.
+/// Applies the next effect, which preallocates the large value that `room` describes. The memory is allocated
+/// on a blocking thread while no lane is locked. Returns the batch in which the effect was logged, or `None`
+/// if it was not applied.
 async fn make_room(
     lanes: &Lanes,
     (body, at): (&[u8], &mut usize),
@@ -119,7 +121,7 @@ enum Stop {
     /// A long command holds the lane of the next effect. Wait for the lane, then continue.
     #[error("lane {} is busy", .0.lane)]
     Busy(Busy),
-    /// The next effect allocates a large blank value, which is slow.
+    /// The next effect preallocates a large value, which is too slow to do under the lane lock.
     #[error("room has to be made")]
     Room(Preallocation),
     /// The next entry cannot be decoded.
@@ -145,9 +147,9 @@ fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Applies a body on the target primary of a migration. The lane is released after each group, because
-/// clients need it too. `is_allowed` is called under the lane lock and returns whether the slot may still be
-/// changed.
+/// Applies the effects in `body` on the target primary of a migration. The lane is unlocked after each group
+/// of effects, because clients need it too. `is_allowed` is called under the lane lock and returns whether
+/// the slot may still be changed.
 ///
 /// Returns the newest batch that contains any of the effects, or `None` if not all were applied.
 pub(crate) async fn on_primary(
@@ -159,7 +161,8 @@ pub(crate) async fn on_primary(
     while at < body.len() {
         // Discard the batch number that other work on this thread has left behind.
         take_logged();
-        // Consecutive effects of one slot are applied under one hold of the lock, so one check is enough.
+        // A group's consecutive effects on one slot are applied without unlocking the lane, so ask
+        // `is_allowed` only for the first.
         let mut asked = None;
         let once = |lane: &Lane, slot| asked.replace(slot) == Some(slot) || is_allowed(lane, slot);
         let applied = next_group(lanes, body, &mut at, (&mut None, &mut group), once);
@@ -208,7 +211,7 @@ fn next_group<'a, 'l>(
         {
             return Err(Stop::Room(room));
         }
-        // Skip markers, which belong to another node's copy.
+        // Skip markers: they concern a copy for some other node, and change no data.
         if !matches!(item.effect.change, Change::Key(KeyChange::Marker { .. })) {
             lane.apply_hashed(item.hash, &item.effect);
         }

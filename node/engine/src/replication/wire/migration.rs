@@ -1,5 +1,5 @@
 //! The messages between the two primaries of a slot migration. They are part of the peer protocol
-//! (`replication/wire/`). No I/O.
+//! (`replication/wire/`). This module does no I/O.
 //!
 //! The target connects and sends a [`MigrationRequest`]. The source refuses it, or announces the size and
 //! then sends effects in the order in which they must be applied. The target acknowledges the bytes that it
@@ -15,7 +15,7 @@ use capstan_proto::ids::{AttemptId, GroupId, Incarnation, NodeId, ShardEpoch, Sh
 use capstan_proto::migration::MigrationId;
 use serde::{Deserialize, Serialize};
 
-/// The version byte of [`MigrationRequest`] and [`Refusal`].
+/// The format version with which [`MigrationRequest`] and [`Refusal`] are serialized.
 const FORMAT: u8 = 1;
 
 pub(crate) const REQUEST: u16 = 8;
@@ -69,8 +69,8 @@ pub(crate) enum Refusal {
     /// There is no such migration, or it has another target.
     #[error("the node that was asked knows of no such migration")]
     NoMigration,
-    /// The source has already stopped serving the slots for an earlier connection. Only the cluster state
-    /// decides how that migration ends.
+    /// The source has already stopped serving the slots, after sending them over an earlier connection. From
+    /// then on, only a change of the cluster state can complete or abort the migration.
     #[error("the owner has already stopped serving the slots")]
     LetGo,
     /// The limit of concurrent sessions is reached.

@@ -1,4 +1,4 @@
-//! The wire format of the peer port, which connects data nodes. No I/O.
+//! The wire format of the peer port, which connects data nodes. This module does no I/O.
 //!
 //! Every message starts with eight bytes, little-endian: version `u8`, magic `u8`, kind `u16`, and the length
 //! of the body `u32`. Log frames are sent unchanged. They start the same way, with their own magic
@@ -24,11 +24,11 @@ use serde::{Deserialize, Serialize};
 
 /// The version of the peer protocol.
 pub(crate) const VERSION: u8 = 2;
-/// Distinguishes messages from frames.
+/// The second byte of every message. It distinguishes messages from log frames.
 const MAGIC: u8 = 0xC9;
 /// The length of a message header, in bytes.
 const PREFIX: usize = 8;
-/// The version byte of [`Hello`] and [`Answer`].
+/// The format version with which [`Hello`] and [`Answer`] are serialized.
 const FORMAT: u8 = 1;
 /// The most bytes that are reserved for a message before its body arrives.
 pub(crate) const RESERVE_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ pub(crate) const RESERVE_MAX: usize = 1 << 20;
 pub(crate) const READ_BYTES: usize = 256 * 1024;
 /// The length limit for message kinds that have no limit of their own.
 const SHORT_MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The length limit for the list of keys that a tail has touched. It allows about 150,000 keys.
+/// Maximum bytes of a replica's list of the keys that its tail has touched: about 150,000 keys.
 pub(super) const TOUCHED_KEYS_BYTES_MAX: usize = 4 << 20;
 
 /// An epoch and the number of its first batch.
@@ -51,7 +51,7 @@ pub(crate) struct Hello {
     /// The replica's id.
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// The newest epoch of the shard that the replica knows (I5).
+    /// The newest epoch of the shard that the replica knows. It must equal the primary's (I5).
     pub epoch: ShardEpoch,
     /// The end of the replica's log, or `None` if it has no complete copy.
     pub position: Option<Position>,
@@ -110,17 +110,17 @@ pub(crate) enum Answer {
 pub(crate) struct Fork {
     /// The last batch that both logs have.
     pub at: Position,
-    /// The copy id that the rewind's markers and pieces will carry.
+    /// The id that the markers and pieces of the rewind will carry.
     pub copy: u64,
     /// The replica is in sync for this epoch once it has applied everything up to this position.
     pub level: Position,
 }
 
-/// A part of a copy. The receiver buffers it until its marker is reached in the log (rule
+/// A piece of a full sync or a rewind. The receiver buffers it until its marker is reached in the log (rule
 /// `marker-begins-copy`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// The id of the copy.
+    /// The id of the full sync or rewind that the piece belongs to.
     pub copy: u64,
     /// The index of the piece within the copy, from 0.
     pub number: u64,
@@ -148,9 +148,9 @@ pub(crate) enum Message {
     Hello(Hello),
     /// The primary's first message.
     Answer(Answer),
-    /// A part of a copy.
+    /// A piece of a full sync or a rewind.
     Piece(Piece),
-    /// All pieces of a copy have been sent.
+    /// All pieces of a full sync or a rewind have been sent.
     CopyEnd {
         /// The id of the copy.
         copy: u64,
@@ -163,9 +163,9 @@ pub(crate) enum Message {
     Synced(u64),
     /// Asks the replica to fsync what it has. Requires feature level 5.
     RequestFsync,
-    /// The newest batch that a replica with a failed disk has applied. Requires feature level 5.
+    /// The newest batch that a replica has applied, sent while its disk has failed. Requires feature level 5.
     Applied(u64),
-    /// Returns the replica's clock value while the primary's lease is valid. Also serves as a keepalive.
+    /// Sends a reading of the replica's clock back, for measuring its lag. Also serves as a keepalive.
     Echo {
         /// 0 if there is no value to echo, or the primary has no lease.
         clock_ms: u64,
@@ -174,9 +174,9 @@ pub(crate) enum Message {
     EchoEvery(u64),
     /// Requests an immediate acknowledgement, because something is waiting for it.
     RequestAck,
-    /// The keys that a replica's tail has touched, encoded as effects that delete them.
+    /// For a rewind: the keys that the replica's tail has touched, encoded as effects that delete them.
     Touched(Bytes),
-    /// The replica cannot list those keys, and asks for a full sync.
+    /// The replica declines an offered rewind, and asks for a full sync.
     RequestFullSync,
     /// A change to the script cache. Requires feature level 6.
     Script(ScriptUpdate),
@@ -442,7 +442,7 @@ impl Inbox {
             Side::Primary => 1024,
             Side::Replica | Side::Target => READ_BYTES,
         };
-        // Use up the remaining capacity first, so that retained frames do not each pin a buffer of their own.
+        // Fill the buffer before allocating: a frame kept in the log pins its buffer, so share buffers.
         if self.bytes.capacity() - self.bytes.len() < (usual / 8).max(self.missing_bytes.min(usual)) {
             self.bytes.reserve(self.missing_bytes.clamp(usual, RESERVE_MAX));
         }

@@ -5,7 +5,8 @@
 //! (rule `grant-waits-for-version`). As a result, a late, lost or repeated message can only make the lease
 //! shorter than the meta leader assumes.
 //!
-//! A version is *in force* when the next holder of any lane sees it. It is *settled*, and may be confirmed,
+//! A version is *in force* once any command that locks a lane will see it. It is *settled*, and may be
+//! confirmed,
 //! when every lane has been locked once since, so that no command admitted earlier is still running (rule
 //! `check-under-lane-lock`). A lease does not wait for that.
 //!
@@ -22,18 +23,20 @@ use std::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of unanswered heartbeats to remember. A lease lasts ten heartbeats, so a grant for an older
-/// one would have expired.
+/// Maximum number of unanswered heartbeats to remember. A lease lasts ten heartbeat intervals, so the grant
+/// for a heartbeat that has been forgotten would have expired anyway.
 pub const PENDING_MAX: usize = 32;
-/// Maximum number of grants that wait for their version. Each is at most one TTL old.
+/// Maximum number of grants that are kept until this node has applied the version of the cluster state that
+/// they name. A grant is kept for at most the length of a lease.
 pub const EARLY_MAX: usize = 16;
 
-/// The node's number for one connection to a meta server. A reply must arrive on the connection of its
-/// heartbeat.
+/// Identifies one of this node's connections to a meta server. The reply to a heartbeat counts only if it
+/// arrives on the connection on which the heartbeat was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct StreamNumber(pub u64);
 
-/// The shard and epoch of which this incarnation is the primary, according to its copy of the cluster state.
+/// The shard that this incarnation is the primary of, and the epoch, according to its copy of the cluster
+/// state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lead {
     pub shard: ShardId,
@@ -41,8 +44,8 @@ pub struct Lead {
 }
 
 impl Lead {
-    /// Returns what `incarnation` of `node` leads in `topology`. `None` if it is not a primary, including
-    /// when another incarnation was promoted.
+    /// Returns the shard and epoch in which `incarnation` of `node` is the primary in `topology`. `None` if
+    /// the node is not a primary, or if another of its incarnations was promoted.
     #[must_use]
     pub fn of(topology: &Topology, node: NodeId, incarnation: Incarnation) -> Option<Self> {
         let row = topology.nodes.get(&node).filter(|row| row.incarnation == incarnation && !row.dead)?;
@@ -69,7 +72,8 @@ pub struct Grant {
 pub enum GrantOutcome {
     /// The grant was accepted, and the lease lasts at least until this instant.
     Used(BootInstant),
-    /// The grant waits for its version to be in force here (rule `grant-waits-for-version`).
+    /// The grant is kept until this node has applied the version of the cluster state that it names (rule
+    /// `grant-waits-for-version`).
     Early,
     /// The grant matches no pending heartbeat.
     Unsolicited,
@@ -77,8 +81,8 @@ pub enum GrantOutcome {
     NotOurs,
     /// The grant had already expired when it arrived.
     Expired,
-    /// The node has given up its lease, because it is stalled or has handed over (rule
-    /// `commit-ends-attempt`).
+    /// The grant is ignored because the node has given up its lease: it is stalled, or has made the handover
+    /// of a planned failover (rule `commit-ends-attempt`).
     GivenUp,
 }
 
@@ -101,10 +105,11 @@ struct Early {
 ///
 /// * `until` comes from a grant for exactly `lead` and this incarnation, computed from a version at or below
 ///   `in_force`.
-/// * `settled <= in_force <= reached`. `lead` and `attempt` reflect the cluster state at `reached`.
-/// * While `handed_over` is set, it equals `attempt`, and `until` is `None`. Only the committed end of the
-///   attempt allows a new lease (rule `commit-ends-attempt`).
-/// * When `lead` changes, `until` and all early grants are discarded, so a new epoch begins with a fresh
+/// * `settled <= in_force <= reached`: a version is first received, then visible to new commands, and finally
+///   no older command is running. `lead` and `attempt` reflect the cluster state at `reached`.
+/// * While `handed_over` is set, it equals `attempt`, and `until` is `None`. Only the committed end of that
+///   planned failover allows a new lease (rule `commit-ends-attempt`).
+/// * When `lead` changes, `until` and the grants in `early` are discarded, so a new epoch begins with a fresh
 ///   lease.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeLease {
@@ -159,35 +164,37 @@ impl NodeLease {
         self.sequence
     }
 
-    /// Returns the leadership that the next heartbeat claims. A stalled node claims none.
+    /// Returns the shard and epoch that the next heartbeat claims. `None` if this node is not a primary, or
+    /// is stalled.
     #[must_use]
     pub fn claim(&self) -> Option<Lead> {
         self.lead.filter(|_| !self.given_up)
     }
 
-    /// Returns the version that this node confirms to the meta group. Every affected lane has been locked
-    /// once since (rule `check-under-lane-lock`).
+    /// Returns the version that this node reports to the meta group as applied. Every lane that the version
+    /// affects has been locked once since it was installed, so no command admitted earlier is still running
+    /// (rule `check-under-lane-lock`).
     #[must_use]
     pub fn confirmed(&self) -> Version {
         if self.rules.on(Rule::CheckUnderLaneLock) { self.settled } else { self.reached }
     }
 
-    /// Returns the send time of the newest heartbeat that a meta leader with a quorum answered with a grant
-    /// for this primary (rule `isolation-withholds-replies`).
+    /// Returns when this primary was last known to be in contact with a meta leader that has a quorum: the
+    /// send time of the newest heartbeat that was answered with a grant (rule `isolation-withholds-replies`).
     #[must_use]
     pub const fn last_contact(&self) -> Option<BootInstant> {
         self.last_contact
     }
 
-    /// Returns the newest version of the cluster state that this node has received, whether or not it is in
-    /// force.
+    /// Returns the newest version of the cluster state that this node has received, whether or not commands
+    /// see it yet.
     #[must_use]
     pub const fn reached(&self) -> Version {
         self.reached
     }
 
-    /// Processes the reply to a heartbeat. `grant` is `None` if the leader refused or had nothing to grant.
-    /// The current lease then still runs to its end, because the leader keeps counting it.
+    /// Processes the reply to a heartbeat. `grant` is `None` if the meta leader refused or had nothing to
+    /// grant. The current lease then stays valid until it expires, because the meta leader still honours it.
     pub fn answered(
         &mut self,
         stream: StreamNumber,
@@ -239,9 +246,9 @@ impl NodeLease {
         self.early.push(early);
     }
 
-    /// Records that the node's cluster state has reached `version`, in which it leads `lead`. The lanes do
-    /// not see that version yet, so a lost role ends the lease before any lane changes. Returns whether the
-    /// lease was lost.
+    /// Records that the node has received `version` of the cluster state, in which it is the primary given by
+    /// `lead`, if any. Call this before the lanes see that version, so that a node that is no longer the
+    /// primary loses its lease first. Returns whether the lease was lost.
     pub fn reach(&mut self, version: Version, lead: Option<Lead>) -> bool {
         if version < self.reached {
             return false;
@@ -255,8 +262,8 @@ impl NodeLease {
         self.until.take().is_some()
     }
 
-    /// Records that the next holder of any lane sees `version`, and applies the grants that waited for it
-    /// (rule `grant-waits-for-version`).
+    /// Records that any command that locks a lane from now on sees `version`, and applies the grants that
+    /// waited for that version (rule `grant-waits-for-version`).
     pub fn in_force(&mut self, version: Version) {
         self.in_force = self.in_force.max(version.min(self.reached));
         let in_force = self.in_force;
@@ -267,8 +274,8 @@ impl NodeLease {
         }
     }
 
-    /// Records that every lane affected by `version` has been locked once since it came into force (rule
-    /// `check-under-lane-lock`).
+    /// Records that no command admitted before `version` is still running, because every affected lane has
+    /// been locked once since the version was installed (rule `check-under-lane-lock`).
     pub fn settled(&mut self, version: Version) {
         self.settled = self.settled.max(version.min(self.in_force));
     }
@@ -293,9 +300,9 @@ impl NodeLease {
         self.pending.clear();
     }
 
-    /// Gives up the lease for the planned failover `attempt`. The node accepts no grant until it sees a
-    /// committed command end the attempt (rule `commit-ends-attempt`). Returns `false`, and keeps the lease,
-    /// if it has already seen that.
+    /// Gives up the lease for the planned failover `attempt`. The node accepts no grant until the cluster
+    /// state shows that the attempt has ended (rule `commit-ends-attempt`). Returns `false`, and keeps the
+    /// lease, if `attempt` is not the one that is running.
     #[must_use]
     pub fn hand_over(&mut self, attempt: AttemptId) -> bool {
         if self.attempt != Some(attempt) {
@@ -306,8 +313,8 @@ impl NodeLease {
         true
     }
 
-    /// Records the attempt that is running according to the newest cluster state, if any. A hand-over under
-    /// any other attempt has ended.
+    /// Records which attempt of a planned failover is running according to the newest cluster state, if any.
+    /// A handover for any other attempt is over, so the node may accept grants again.
     pub fn set_attempt(&mut self, attempt: Option<AttemptId>) {
         self.attempt = attempt;
         if self.handed_over != attempt {
@@ -315,7 +322,8 @@ impl NodeLease {
         }
     }
 
-    /// Returns the attempt under which this primary has handed over, until that attempt ends.
+    /// Returns the attempt of a planned failover for which this primary has given up its lease, until that
+    /// attempt ends.
     #[must_use]
     pub const fn handed_over(&self) -> Option<AttemptId> {
         self.handed_over
@@ -334,7 +342,8 @@ impl NodeLease {
         self.until.is_some_and(|until| now < until)
     }
 
-    /// Returns what this node leads according to its newest cluster state, with or without a lease.
+    /// Returns the shard and epoch in which this node is the primary according to its newest cluster state,
+    /// with or without a lease.
     #[must_use]
     pub const fn lead(&self) -> Option<Lead> {
         self.lead

@@ -27,7 +27,8 @@ pub(crate) fn is_ok(view: &View, lease: Lease) -> bool {
 pub fn text(view: &View, lease: Lease) -> String {
     let coverage = view.coverage();
     let owners: BTreeSet<_> = view.runs().iter().filter_map(|run| run.owner).collect();
-    // A node without a shard appears as a cluster of its own, with its staged slots.
+    // A node without a shard appears as a cluster of its own, which owns the slots that were assigned to it
+    // in advance.
     let staged: u64 =
         view.staged().into_iter().flat_map(|staged| &staged.slots).map(|run| u64::from(run.count())).sum();
     let served = u64::from(coverage.assigned - coverage.failed.min(coverage.assigned));

@@ -1,4 +1,4 @@
-//! Renders the replies to CLUSTER commands from a view, byte for byte as clients expect them. No I/O.
+//! Renders the replies to CLUSTER commands from a view, byte for byte as clients expect them. It does no I/O.
 
 pub mod info;
 pub mod nodes;

@@ -57,7 +57,8 @@ pub fn line(view: &View, node: &NodeRow, reached: &LocalEndpoint<'_>, out: &mut 
     // Nodes do not ping each other, because the meta group monitors them. The pong time is when this view was
     // installed.
     let pong = if is_me { 0 } else { view.installed().0 };
-    // A failed old primary shows no epoch, so that no two primaries share one.
+    // A failed former primary is still shown as a primary. Give it config epoch 0, so that no two primaries
+    // show the same one.
     let of_shard = shard.filter(|shard| primary.is_some() || shard.primary == node.id);
     let epoch = if is_me { view.own_epoch().0 } else { of_shard.map_or(0, |shard| shard.config_epoch.0) };
     let link = if view.shows_failed(node) { "disconnected" } else { "connected" };

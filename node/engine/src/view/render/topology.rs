@@ -4,7 +4,8 @@ use crate::resp::Reply;
 use crate::view::{LocalEndpoint, View};
 use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
-/// Writes `CLUSTER SLOTS`: one entry per run of slots, sorted by first slot. An entry has the first and last
+/// Writes `CLUSTER SLOTS`: one entry per range of slots, sorted by first slot. An entry has the first and
+/// last
 /// slot, the primary, and the replicas that are in sync and have not failed.
 pub(crate) fn slots(view: &View, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     let entry = |run: &SlotRun| {
@@ -24,7 +25,7 @@ pub(crate) fn slots(view: &View, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     }
 }
 
-/// `[endpoint, port, id, {the other forms of the address}]`
+/// Writes one node of a CLUSTER SLOTS entry: `[endpoint, port, id, {the other forms of the address}]`.
 fn slots_node(view: &View, node: &NodeRow, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     let own_ip = &*reached.ip;
     out.array(4);

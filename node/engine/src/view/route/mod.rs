@@ -1,7 +1,8 @@
 //! Chooses the reply for a slot that this node does not serve, with Redis' order of checks and its error
 //! texts.
 //!
-//! The fast path checks one byte under the lane lock, and only slots that are not simply served get here.
+//! The fast path checks one byte under the lane lock, and a command gets here only if that byte does not
+//! allow it outright.
 //! Keys in different slots have already been refused with CROSSSLOT. [`decide`] is a pure function of the
 //! view, the command and the connection.
 
@@ -37,9 +38,9 @@ pub enum Refusal {
     Down,
     /// The cluster is down, and only reads are allowed.
     DownForWrites,
-    /// MOVED to this node, the primary of the slot's shard.
+    /// Redirect with MOVED to the given node, which is the primary of the slot's shard.
     Moved(capstan_proto::ids::NodeId),
-    /// The slot is open and the keys are not here: ASK this primary.
+    /// The slot is open and the keys are not here: redirect with ASK to the given primary.
     Ask(capstan_proto::ids::NodeId),
     /// The slot is open, and only some of the keys are here.
     Split,
@@ -73,7 +74,9 @@ impl Refusal {
     }
 }
 
-/// Decides in Redis' order: unowned slot, cluster down, read on a replica if the connection allows it, MOVED.
+/// Decides whether a command may run on a slot that this node does not serve as its primary. The checks are
+/// in Redis' order: unowned slot, cluster down, read on a replica if the connection allows it, and otherwise
+/// MOVED.
 pub fn decide(
     view: &View,
     slot: Slot,
@@ -108,8 +111,8 @@ fn elsewhere(
         intent == Intent::Read && preference == ReadPreference::ReadReplicas && view.is_synced_replica();
     match access {
         Access::Replica if reads_here && shard.replicas.contains(&view.me()) => Ok(()),
-        // An earlier incarnation of this node is the primary. There is nowhere to redirect until this one is
-        // promoted.
+        // The cluster state names an earlier incarnation of this node as the primary. There is no other node
+        // to redirect to until a promotion.
         _ if shard.primary == view.me() => Err(Refusal::Down),
         Access::Replica
         | Access::Elsewhere
@@ -160,7 +163,7 @@ pub fn decide_open(
             let next = view.topology().shards.get(to);
             Err(next.map_or(Refusal::Down, |shard| Refusal::Ask(shard.primary)))
         }
-        // Without a mark, the slot has just been closed.
+        // If the MIGRATING mark is gone, the slot has just been closed, and the client should retry too.
         Some(Mark::Migrating { .. } | Mark::Importing { .. }) | None => Err(Refusal::Split),
     }
 }

@@ -149,8 +149,8 @@ async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
     tokio::time::timeout(limit, waiting).await.is_ok()
 }
 
-/// Returns the `Proposer`, after waiting for the node to load its data and receive the cluster state from the
-/// meta group.
+/// Returns the `Proposer`, which sends changes to the meta group. Waits up to `REGISTRATION_TIMEOUT` for the
+/// node to load its data and receive the cluster state, and fails otherwise.
 async fn registered(core: &NodeCore) -> Result<Arc<Proposer>, Error> {
     let has_heard =
         || core.control.admin.get().is_some() && core.engine.view_now().source() != ViewSource::Saved;
@@ -208,7 +208,8 @@ fn config(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     })
 }
 
-/// Returns whether slots were moved by other means after the last configuration took effect.
+/// Returns whether slots were moved by other means after the last DFLYCLUSTER CONFIG or other layout was
+/// carried out.
 fn has_drifted(topology: &Topology) -> bool {
     let finished = topology.layout.as_deref().filter(|plan| !plan.is_active());
     finished.is_some_and(|plan| !plan.misplaced(topology).is_empty())

@@ -69,8 +69,8 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
         (Some(own), Some(theirs)) if own.id == theirs.id && own.primary == me => {
             return fail_over(core, admin, own.id, primary).await;
         }
-        // This node already replicates that shard's primary. After a failover the named node may itself be a
-        // replica.
+        // The named node is in this node's shard, so this node already replicates that shard's primary.
+        // Succeed even if a failover has since made the named node a replica.
         (Some(own), Some(theirs)) if own.id == theirs.id => return Ok(()),
         (_, Some(theirs)) if theirs.primary != primary => {
             let name = topology.node_name(theirs.primary);
@@ -100,8 +100,8 @@ async fn follow(core: &NodeCore, admin: &Proposer, host: &str, port: u16) -> Res
     admin.change(MetaRequest::Replicate { node: me, shard }).await.map(drop)
 }
 
-/// Creates a shard for `primary`, which is in none, and returns its id. Also succeeds if another replica
-/// created the shard concurrently.
+/// Creates a shard for the node `primary`, which is in no shard yet, and returns its id. Also succeeds if the
+/// REPLICAOF of another node created the shard concurrently.
 async fn create_shard(core: &NodeCore, admin: &Proposer, primary: NodeId) -> Result<ShardId, AdminError> {
     let [node, new_shard] = [primary.0, fresh_shard(&core.control).0].map(|id| Bytes::copy_from_slice(&id));
     let joined =

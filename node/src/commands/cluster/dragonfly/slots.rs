@@ -25,7 +25,7 @@ fn range(first: &[u8], last: &[u8]) -> Result<SlotRange, Error> {
 }
 
 /// Returns the key count and the memory in bytes of every slot, indexed by slot number. Returns `None` if a
-/// lane is locked; the command is then retried.
+/// long command holds a lane; the calling command then runs again later.
 fn sizes(ctx: &mut Ctx<'_>) -> Option<Vec<(usize, usize)>> {
     let mut sizes = vec![(0, 0); SLOTS.into()];
     for number in 0..ctx.core.lanes().count() {
@@ -70,8 +70,8 @@ pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns the slots that `shard` is migrating away or is about to. A script written for Dragonfly would
-/// mistake their keys for leftovers and flush them.
+/// Returns the slots that `shard` is migrating away or is about to. FLUSHSLOTS refuses them, because a script
+/// written for Dragonfly would mistake their keys for leftovers and flush them.
 fn leaving(topology: &Topology, shard: ShardId) -> Vec<SlotRange> {
     let plan =
         topology.layout.iter().filter(|plan| plan.is_active()).flat_map(|plan| plan.misplaced(topology));
@@ -125,8 +125,9 @@ pub(super) fn flush(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `DFLYCLUSTER SLOT-MIGRATION-STATUS [node-id]`. Lists the migrations of the last configuration, including
-/// finished ones: scripts wait for FINISHED, and rely on the next configuration to clear the list.
+/// `DFLYCLUSTER SLOT-MIGRATION-STATUS [node-id]`. Lists this shard's migrations from the last DFLYCLUSTER
+/// CONFIG, including finished ones: scripts wait for FINISHED, and rely on the next configuration to clear
+/// the list.
 pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     require_admin_port(ctx)?;
     if args.len() > 3 {
@@ -143,8 +144,8 @@ pub(super) fn migrations(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let mut shown = Vec::new();
     for planned in &plan.moves {
         for (side, direction) in [(0, "out"), (1, "in")] {
-            // The source's shard may have been removed since, so a node without a shard is matched by its
-            // node id.
+            // Match by shard. If this node is in no shard, as after the migration's source shard was removed,
+            // match by node id instead.
             let is_own =
                 Some(planned.shards[side]) == own || own.is_none() && planned.primaries[side] == view.me();
             if is_own && is_wanted(planned.primaries[1 - side]) {

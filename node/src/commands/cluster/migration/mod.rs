@@ -22,7 +22,8 @@ use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a status command waits for the history before it replies without it.
+/// How long a command that lists migrations waits for the meta group's history, which says why one was
+/// aborted, before it replies without that reason.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Formats a migration id as the 40 hex digits that tools expect: the first 24 digits of the source shard's
@@ -113,8 +114,8 @@ fn show_all(
     })
 }
 
-/// Defers the reply until the future returned by `asking` completes with the encoded reply. `verb` names the
-/// subcommand in errors.
+/// Defers the reply until the future returned by `asking` completes with the encoded reply. `verb` is the
+/// name of the CLUSTER subcommand, for errors.
 fn later<F>(ctx: &mut Ctx<'_>, verb: &'static str, asking: impl FnOnce(Arc<Proposer>) -> F) -> Outcome
 where
     F: Future<Output = Result<String, AdminError>> + Send + 'static,

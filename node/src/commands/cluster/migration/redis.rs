@@ -81,7 +81,8 @@ fn status(core: &Engine, out: &mut Reply, shown: &Move) {
     let state = match shown.state {
         MoveState::Running => under_way,
         MoveState::Completed => "completed",
-        // Never report "failed": Redis retries failed migrations, so tools would keep waiting.
+        // Report "canceled" even for a failure: Redis retries a "failed" migration by itself, so tools would
+        // keep waiting for it.
         MoveState::Aborted => "canceled",
     };
     let fields = [

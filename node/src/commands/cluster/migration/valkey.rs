@@ -158,7 +158,7 @@ fn job(core: &Engine, out: &mut Reply, shown: &Move) {
         ("last_ack_time", Number(changed)),
         ("state", Text(state)),
         ("message", Text(&error_text(core, shown))),
-        // Capstan neither forks nor keeps a buffer for a migration.
+        // These are always 0, because Capstan neither forks nor keeps a buffer for a migration.
         ("cow_size", Number(0)),
         ("remaining_repl_size", Number(0)),
     ];

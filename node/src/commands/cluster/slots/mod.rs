@@ -30,7 +30,7 @@ enum SlotOwner {
 
 fn slot_owner(view: &View, slot: Slot) -> SlotOwner {
     let here = view.shard().map(|shard| shard.id);
-    // The runs are sorted, so binary search works.
+    // The staged slot ranges are sorted, so binary search works.
     let is_staged = || {
         let runs = view.staged().map(|staged| &staged.slots[..]).unwrap_or_default();
         runs.get(runs.partition_point(|run| run.last < slot)).is_some_and(|run| run.has(slot))
@@ -99,8 +99,8 @@ fn checked_slots(
     distinct_slots(&parse_slot_args(request)?, |slot| check(slot, slot_owner(request.view, slot)))
 }
 
-/// Expands `ranges` into a set. Fails if a slot is repeated or `check` rejects it. Stopping at the first
-/// repeat bounds the loop by the number of slots.
+/// Expands `ranges` into a set. Fails if a slot is repeated or `check` rejects it. Failing at the first
+/// repeat limits the work to 16,384 slots, however many ranges there are.
 pub(super) fn distinct_slots(
     ranges: &[SlotRange],
     check: impl Fn(Slot) -> Result<(), Error>,
@@ -162,7 +162,8 @@ pub(super) fn flush(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> 
     }
     let slots = own(request.view);
     Ok(match request.view.topology().led_by(request.view.me()).filter(|_| !slots.is_empty()) {
-        // Clients can still write until the slots are paused, so `Vacate` checks for keys again.
+        // Clients can still write after the check for keys above, so `Vacate` pauses the slots and checks
+        // again.
         Some(led) => ChangeAction::Propose(vec![MetaRequest::Vacate {
             slots: SlotRange::of(&slots),
             from: led.id,
@@ -250,8 +251,8 @@ pub(super) fn set(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error> {
 /// There are two cases:
 ///
 /// * SETSLOT STABLE for a slot that is open on another shard.
-/// * DELSLOTS of a single slot, which the tool sends to the next owner and to every other node that has keys
-///   in the slot.
+/// * DELSLOTS of a single slot, which the tool sends to the slot's future owner and to every other node that
+///   has keys in it.
 pub(super) fn gathered(view: &View, args: Args<'_>) -> Option<Slot> {
     let closes = args.len() == 4 && args.is(1, "SETSLOT") && args.is(3, "STABLE");
     let gives_up = args.len() == 3 && args.is(1, "DELSLOTS");

@@ -18,10 +18,11 @@ use std::sync::atomic::Ordering;
 pub(crate) struct Account<'c> {
     core: &'c NodeCore,
     watch: Stopwatch,
-    /// The start time of the chunk, if it was chosen as the timing sample for the untimed chunks.
+    /// When this chunk of pipelined commands started, if it is the one in `SAMPLE_EVERY` whose total time is
+    /// measured to estimate the others.
     sampled: Option<BootInstant>,
-    /// The weight of each command in the histograms of the metrics port, or 0 if this chunk is not sampled
-    /// for them.
+    /// How many commands each timed command stands for in the latency histograms of the metrics port, or 0 if
+    /// these commands are not sampled for them.
     weight: u64,
     /// The id of the last command. `calls` is the number of its consecutive calls that have not been added to
     /// the shared counters yet.
@@ -30,7 +31,8 @@ pub(crate) struct Account<'c> {
 }
 
 impl<'c> Account<'c> {
-    /// Starts accounting for a chunk whose commands are normally timed together.
+    /// Starts accounting for a chunk of pipelined commands, which are normally timed together and not one by
+    /// one.
     #[inline]
     pub(crate) fn of_chunk(core: &'c NodeCore, now: BootInstant) -> Self {
         let mut watch = Stopwatch::start(core, now);
@@ -100,8 +102,8 @@ impl<'c> Account<'c> {
         }
     }
 
-    /// Like [`close`](Self::close), but also checks whether the chunk of `commands` was slow. `began` is its
-    /// wall-clock start time.
+    /// Like [`close`](Self::close), but also checks whether the pipelined `commands`, taken together, were
+    /// slow. `began` is their wall-clock start time.
     #[inline]
     pub(crate) fn close_chunk<'a>(
         self,

@@ -46,7 +46,7 @@ pub enum Within {
 
 impl Within {
     /// Returns whether the command may block or defer its reply. Inside EXEC or a script it may not, because
-    /// the lanes of other commands are held.
+    /// the lanes of the whole transaction or script would stay locked while it waits.
     #[inline]
     #[must_use]
     pub const fn may_wait(self) -> bool {
@@ -181,8 +181,8 @@ pub(crate) fn refuse(
 /// Runs a command whose lanes are locked and whose access has been checked. Writes its reply or its error to
 /// `ctx.out`.
 ///
-/// Returns `Err` only for a command sent directly by a client that visits lanes one at a time and found one
-/// busy. The command has then had no effect.
+/// Returns `Err` if a command that locks lanes one at a time, such as SCAN, finds a lane busy. The command
+/// has then had no effect, and must be run again. This cannot happen inside EXEC or a script.
 #[inline(always)]
 pub(crate) fn call(
     ctx: &mut Ctx<'_>,

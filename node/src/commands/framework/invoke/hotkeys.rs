@@ -12,7 +12,7 @@ pub(crate) fn reading(core: &NodeCore) -> Reading {
     Reading { at: core.now(), user: process.cpu_user, system: process.cpu_system }
 }
 
-/// Stops `session` if its duration has elapsed, and returns whether it is still active.
+/// Stops the HOTKEYS `session` if its duration has elapsed, and returns whether it is still active.
 pub(crate) fn check_active(core: &NodeCore, session: &Session, now: BootInstant) -> bool {
     let deadline = session.options.duration.map(|duration| session.start.at.after(duration));
     if let Some(at) = deadline.filter(|at| *at <= now && session.end.get().is_none()) {
@@ -21,8 +21,8 @@ pub(crate) fn check_active(core: &NodeCore, session: &Session, now: BootInstant)
     session.end.get().is_none()
 }
 
-/// Records the cost of a completed command, whose reply had `reply` bytes. A script counts as one command,
-/// while the commands of a transaction count individually.
+/// Records for HOTKEYS the cost of a completed command, whose reply had `reply` bytes. A script counts as one
+/// command, while the commands of a transaction count individually.
 #[cold]
 pub(super) fn note(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, began: BootInstant, reply: usize) {
     if ctx.within == Within::Script || spec.flags.contains(Flags::EXEC) {

@@ -1,4 +1,5 @@
-//! Locks the lanes that a command needs, and checks owner, role and lease while holding them (rule
+//! Locks the lanes that a command needs. While they are locked, checks that this node may serve the command's
+//! slots: that its shard owns them, and that it has the right role and a lease (rule
 //! `check-under-lane-lock`).
 
 use crate::commands::framework::session::{Session, own_ip};
@@ -44,8 +45,8 @@ impl LaneSet {
     }
 }
 
-/// Locks the lanes in `set` in ascending order, which prevents deadlock. If an I/O worker finds a lane held
-/// by a long command, it releases all the lanes and returns `Busy`.
+/// Locks the lanes in `set` in ascending order, which prevents deadlock. With `WaitPolicy::Worker`, it does
+/// not wait for a lane that a long command holds, but releases all the lanes and returns `Busy`.
 pub(crate) fn claim_set<'c>(
     core: &'c NodeCore,
     set: &LaneSet,
@@ -71,8 +72,8 @@ pub(crate) fn claim_keys<'c>(
     claim_set(core, &LaneSet::of(core, keys), patience)
 }
 
-/// Applies `may_touch` to each of `keys`, whose lanes are locked. Returns the access of an open slot if any
-/// key is in one, and `Access::Mine` otherwise.
+/// Checks with `may_touch` that the command may run on each of `keys`, whose lanes are locked. If a key is in
+/// an open slot, returns that slot's `Access`. Otherwise returns `Access::Mine`.
 pub(crate) fn may_touch_all(
     core: &NodeCore,
     session: &Session,
@@ -92,7 +93,7 @@ pub(crate) fn may_touch_all(
 }
 
 /// Checks that this node may run a command on `key`, normally as the slot's primary with a valid lease.
-/// Returns the slot's access, or the exact reason for the refusal.
+/// Returns this node's `Access` to the slot, or the reason for the refusal.
 ///
 /// The lane is locked, so the result stays valid while the command runs (rule `check-under-lane-lock`). In an
 /// open slot the decision also depends on which keys exist: see `open.rs`.
@@ -108,8 +109,9 @@ pub(crate) fn may_touch(
     match lane.slot(key.slot).access() {
         access if access.is_served() && core.engine.serving.covers(now.boot) => {
             if lane.is_stale() {
-                // Slot access has changed since the lane was locked, and the lease just checked may depend on
-                // that change. Make the caller lock the lane again, which applies it.
+                // This node's access to its slots has changed since the lane was locked, and the lease just
+                // checked may be valid only for the new access. Make the caller lock the lane again, which
+                // updates the lane's slots.
                 return Err(Busy { lane: lane.number() }.into());
             }
             if let Some(way) = lane.moving.transfer_of(key.hash, now.boot)
@@ -122,8 +124,8 @@ pub(crate) fn may_touch(
         }
         Access::Mine if !core.engine.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
         Access::Mine | Access::Migrating | Access::Paused => Err(unavailable(core, now, Some(key.slot))),
-        // The slot was handed over and its new owner is not ready for clients yet, or the slot is migrating
-        // to this node.
+        // This node does not serve the slot, but the slot is paused: it was handed over and its new owner is
+        // not ready for clients yet, or it is migrating to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
             if core.engine.pauses.action_for_slot(now.boot, Some(key.slot))
                 == slot_pause::PauseAction::Wait =>
@@ -135,8 +137,9 @@ pub(crate) fn may_touch(
         | Access::Staged
         | Access::Importing
         | Access::Unassigned) => {
-            // If the slot may have moved away, a replica must not report its keys as missing. It redirects to
-            // its primary, which knows the new owner.
+            // A replica's copy of a slot may be empty because the slot has moved to another shard. The
+            // replica must then not report the keys as missing, but redirect to its primary, which knows the
+            // new owner.
             let table = lane.slot(key.slot);
             let may_have_left =
                 || table.is_freed || access == Access::Replica && core.engine.report.copy_may_be_ahead();
@@ -149,15 +152,15 @@ pub(crate) fn may_touch(
     }
 }
 
-/// Makes a script wait while MIGRATE is transferring any key of `lane`. The wait must come first: a script
-/// may write any key of its lanes, and cannot wait once it holds them.
+/// Returns a refusal that makes a script wait, if MIGRATE is transferring any key of `lane`. A script may
+/// write any key of its lanes and cannot wait once it runs, so this is checked before it starts.
 #[inline]
 pub(crate) fn has_no_moving_keys(lane: &LaneGuard<'_>, now: Now) -> Result<(), Refused> {
     lane.moving.any_transfer(now.boot).map_or(Ok(()), |way| Err(WaitReason::Moving(way.clone()).into()))
 }
 
-/// Checks that a resuming command may still access `slot`: the lease must be valid, and the slot's access
-/// must be equivalent to `before`, the access when the command started.
+/// Checks that a command which unlocked its lanes to wait may continue on `slot`. The lease must be valid,
+/// and this node's access to the slot must be equivalent to `before`, its access when the command started.
 pub(crate) fn may_resume(
     core: &NodeCore,
     lane: &LaneGuard<'_>,
@@ -205,9 +208,9 @@ pub(crate) fn claim_all(core: &NodeCore, patience: WaitPolicy) -> Result<Locked<
     claim_set(core, &set, patience)
 }
 
-/// Checks that a node-wide write such as FLUSHALL may run. The lease must be valid, no slot may be paused,
-/// and no fully copied slot may be about to be handed to this node, because its keys belong to another shard
-/// until then.
+/// Checks that a node-wide write such as FLUSHALL may run: the lease must be valid, and no slot may be
+/// paused. The write must also wait while a migration is about to hand a staged slot to this node, because
+/// that slot's keys still belong to another shard.
 pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let has = |access| match locked {
         Locked::Many(lanes) => {
@@ -254,7 +257,7 @@ fn check_route(
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))
 }
 
-/// The timestamps that a chunk of commands uses for its checks.
+/// The clock readings that commands use for their checks. Commands that run back to back share one `Now`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
     /// Wall-clock time, for key expiry.
@@ -268,9 +271,9 @@ impl Now {
         Self { wall: core.engine.wall_time(), boot: core.now() }
     }
 
-    /// Reads the clocks again after the lanes have been locked, if the caller may have blocked on them. The
-    /// lease must be checked at the time that the command starts (rule `check-under-lane-lock`). I/O workers
-    /// do not wait for long commands, so they skip this.
+    /// Reads the clocks again if the caller may have blocked while locking the lanes (`WaitPolicy::Blocks`),
+    /// because the lease must be valid when the command starts (rule `check-under-lane-lock`). A worker
+    /// thread does not wait for long commands, so its readings are still fresh.
     #[inline]
     pub(crate) fn renew(&mut self, core: &NodeCore, patience: WaitPolicy) {
         if patience == WaitPolicy::Blocks {
@@ -288,7 +291,7 @@ pub(crate) enum WaitReason {
     Paused,
     /// The end of the MIGRATE that is transferring one of the command's keys.
     Moving(Arc<KeyTransfer>),
-    /// A thread for long commands, because the command is too slow for an I/O worker.
+    /// A thread for long commands, because the command is too slow for a worker thread.
     Long,
 }
 

@@ -8,12 +8,12 @@ use super::call::Within;
 use crate::commands::framework::{Args, Ctx, Flags, Group, Spec, secrets};
 use std::io::Write;
 
-/// Maximum bytes of arguments in one line. Escaping can make them four times as long, and a longer line would
-/// disconnect every monitor at the default output limit.
+/// Maximum bytes of arguments in one MONITOR line. Escaping can make them four times as long, and a longer
+/// line would exceed the default output buffer limit, which disconnects every MONITOR client.
 const LINE_ARG_BYTES_MAX: usize = 4 << 20;
 
-/// Sends a command that runs a script to the monitors before it runs, so that it precedes the commands that
-/// the script calls.
+/// Shows a command that starts a script, such as EVAL, to the MONITOR clients. This happens before it runs,
+/// so that it precedes the commands that the script calls.
 #[cold]
 pub(crate) fn before(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     if spec.flags.contains(Flags::SKIP_MONITOR) && spec.group == Group::Scripting {

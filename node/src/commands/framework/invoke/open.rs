@@ -13,8 +13,8 @@ use crate::store::{Access, Busy, Lane, Locked};
 use crate::view::route::{self, KeyPresence, Refusal};
 use crate::view::slot_pause::PauseAction;
 
-/// The command that moves the keys. It is never redirected, because it must run on the node that it was sent
-/// to.
+/// The name of the command that moves keys out of an open slot. It is never redirected, because it must run
+/// on the node that it was sent to.
 const MOVES_KEYS: &str = "migrate";
 
 /// Checks whether a command may run on this node with `keys`, which are all in one open slot. `spec` is
@@ -49,7 +49,8 @@ pub(crate) fn may_run<'k>(
     let (gathered, patience) =
         (core.engine.pauses.gathers(slot), core.engine.pauses.action_for_slot(now.boot, Some(slot)));
     if lane.is_stale() {
-        // A pause may have ended since the lane was locked, and the slot may now be closed.
+        // The lane's record of this node's access is outdated: a pause may have ended since the lane was
+        // locked, and the slot may no longer be open. Make the caller lock the lane again.
         return Err(Busy { lane: lane.number() }.into());
     }
     let decide = |access, sent_on| route::decide_open(&view, slot, access, found, sent_on);
@@ -59,8 +60,8 @@ pub(crate) fn may_run<'k>(
         core.engine.gatherings.record_progress(slot);
     }
     if gathered && (brings_keys || session.gathering.as_ref().is_some_and(|own| own.slot == slot)) {
-        // The client that is gathering the slot's keys must not wait for itself. It sees the slot as the
-        // cluster state describes it.
+        // The slot is paused while a tool moves its keys to this node, and this command is part of that move.
+        // It must not wait for the pause, so route it by the slot's access in the cluster state.
         let stated = view.access(slot);
         let is_closed_here = (access, stated) == (Access::Migrating, Access::Mine);
         return decide(if is_closed_here { stated } else { access }, sent_on && stated.is_served())

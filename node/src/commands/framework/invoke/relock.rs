@@ -1,8 +1,8 @@
 //! Locks the lanes again for a command that released them to wait for another server.
 //!
 //! The command may access a slot only if this node has the same access to it as when the command started, and
-//! holds a lease that is valid now (rule `check-under-lane-lock`). This blocks, so it must not run on an I/O
-//! worker.
+//! holds a lease that is valid now (rule `check-under-lane-lock`). This blocks, so it must not run on a
+//! worker thread.
 
 use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;
@@ -20,8 +20,9 @@ pub(crate) enum ResumeError {
     NotServed,
 }
 
-/// Locks the lanes of `slots` and runs `act` on them. Each slot is paired with the access that it had when
-/// the command started. Returns the result of `act`, and the `Stamp` that the reply depends on.
+/// Locks the lanes of `slots` again for a command that has waited, and runs `act` on them. Each slot is
+/// paired with this node's access to it when the command started. Returns the result of `act`, and a `Stamp`
+/// with the conditions under which the reply may be sent.
 pub(crate) fn resume<T>(
     core: &NodeCore,
     db: u8,

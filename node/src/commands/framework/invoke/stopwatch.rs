@@ -43,8 +43,9 @@ impl Stopwatch {
         spent
     }
 
-    /// Finishes timing `commands` that were timed together, and logs them if they were slow. `began` is their
-    /// wall-clock start time. The precise clock is read only if the coarse clock has advanced since then.
+    /// Finishes timing `commands` that were timed together, and logs one of them if they were slow. `began`
+    /// is their wall-clock start time. To save a precise clock reading, they count as fast if the coarse wall
+    /// clock has not passed `began`.
     #[inline]
     pub(crate) fn stop<'a>(
         &self,
@@ -111,8 +112,8 @@ pub(crate) fn slow<'a>(
     LoggedCommand { name: spec.full_name(), is_fast, is_skipped, secrets, args, others, spent, at }
 }
 
-/// Logs a completed command if the size of its arguments or of its reply (`reply` bytes) reaches the
-/// respective threshold.
+/// Adds a completed command to COMMANDLOG's log of large requests or of large replies, if it reaches that
+/// log's size threshold. `reply` is the size of the reply in bytes.
 #[cold]
 pub(super) fn note_sizes(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, reply: usize) {
     let command = slow((spec, args), 0, Duration::ZERO, ctx.now.0 / 1000);

@@ -6,13 +6,14 @@ use crate::commands::framework::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Key;
 use crate::store::observe;
 
-/// Runs a command of a client that has tracking on. Attributes its writes to the client, and records the keys
-/// that it reads while their lanes are still held.
+/// Runs a command of a client that has CLIENT TRACKING on. Marks the client as the author of the command's
+/// writes, for NOLOOP, and records the keys that it reads while their lanes are still locked.
 #[inline(never)]
 pub(super) fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: Args<'_>) -> Outcome {
     let (id, within) = (ctx.session.tracking.as_ref().map(|tracking| tracking.id), ctx.within);
     let outcome = observe::as_writer(id, || spec.run.call(ctx, args));
-    // The commands that a script calls also pass through here, so keys that it only declares are not tracked.
+    // Skip EVAL_RO and the like. Each command that a script calls passes through here too, so the keys that
+    // the script reads are tracked, but not those that it merely declares.
     if spec.flags.contains(Flags::READONLY)
         && !spec.flags.contains(Flags::SCRIPT)
         && let Some(tracking) = ctx.session.tracking.as_ref().filter(|tracking| tracking.tracks_reads())

@@ -40,8 +40,8 @@ pub struct Session {
     pub gathering: Option<Gathering>,
     /// The open transaction, after MULTI.
     pub multi: Option<Box<Multi>>,
-    /// The combined flags of the commands that transactions and scripts have run. `dispatch` takes them to
-    /// find out whether there was a write.
+    /// The combined flags of the commands run inside transactions and scripts. `dispatch` reads and clears
+    /// this field to find out whether any of them was a write.
     pub executed: Flags,
     /// State shared between `dispatch` and the scripts that the current command runs.
     pub scripts: ScriptState,
@@ -53,15 +53,15 @@ pub struct Session {
     pub reply: ReplyMode,
     /// Set by CLIENT NO-TOUCH: reads do not update a key's access time.
     pub no_touch: bool,
-    /// CLIENT PAUSE has stopped the next command.
+    /// Whether the next command is waiting because of CLIENT PAUSE.
     pub is_paused: bool,
     /// Set while the connection is in MONITOR mode.
     pub monitoring: Option<crate::clients::monitors::Monitoring>,
     /// Whether the client has ever asked for pushes. Pushes that arrive while a command runs are sent after
     /// its reply.
     pub receives_pushes: bool,
-    /// Whether the current pipeline has subscribed. Its replies are then delayed until the other nodes know
-    /// of the subscription.
+    /// Whether the current pipeline has subscribed to a pub/sub channel. Its replies are then delayed until
+    /// the other nodes know of the subscription.
     pub has_subscribed: bool,
     /// Set while CLIENT MAINT_NOTIFICATIONS is on.
     pub notices: Option<Box<NoticeSubscription>>,
@@ -71,7 +71,7 @@ pub struct Session {
     pub sync_contents: sync::Contents,
     /// The RDB file that SYNC streams after the last reply. Nothing else is sent after it.
     pub rdb_transfer: Option<Box<RdbTransfer>>,
-    /// The number of consecutive times that the next command has found a lane locked.
+    /// The number of consecutive times that the next command could not run because a lane was locked.
     pub lock_attempts: u32,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
     /// position.
@@ -155,8 +155,8 @@ pub enum ReplyMode {
     SkipNext,
 }
 
-/// Returns the local IP address of the client's connection, and whether it uses TLS. The address is the
-/// fallback for a node that does not know its own.
+/// Returns this node's IP address on the client's connection, and whether the connection uses TLS. Replies
+/// that name this node fall back on this address if the node does not know its own.
 #[must_use]
 pub(crate) fn own_ip(session: &Session) -> LocalEndpoint<'static> {
     let reached = session.client.as_ref().map(|client| client.to.ip());
@@ -168,18 +168,19 @@ pub(crate) fn own_ip(session: &Session) -> LocalEndpoint<'static> {
 /// Per-connection state that is shared between `dispatch` and the scripts that a command runs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ScriptState {
-    /// Memory was over its limit before the command, and eviction did not help.
+    /// Whether memory use was over the limit before the command, and eviction did not help.
     pub(crate) is_out_of_memory: bool,
-    /// The connection must yield before its next command, because this thread may no longer be a worker or a
-    /// script ran for long.
+    /// Whether the connection's task must yield to tokio before its next command. Set when a script has run
+    /// for long, or has handed its worker thread's other tasks to another thread.
     pub(crate) must_yield: bool,
-    /// A script locked a slot on demand that this node serves under its lease, so the reply depends on the
-    /// lease.
+    /// Whether a script has locked, while running, a further slot that this node serves as the primary. The
+    /// reply may then be sent only while the lease is valid.
     pub(crate) under_lease: bool,
     /// The time of a script's last reading of the clock.
     pub(crate) last_clock_read: BootInstant,
     /// The digest of the current EVAL's source, if `dispatch` has computed it.
     pub(crate) source_digest: Option<capstan_node_lua::Sha>,
-    /// The client has sent SCRIPT DEBUG YES or SYNC, so it does not expect its scripts to simply run.
+    /// Whether the client has sent SCRIPT DEBUG YES or SYNC, and so expects a debugging session instead of a
+    /// normal run of its scripts.
     pub(crate) expects_debugger: bool,
 }

@@ -25,17 +25,18 @@ use tokio::sync::watch;
 const POOLING_LIBRARIES: [&str; 3] = ["redis-py", "go-redis", "jedis"];
 /// Name prefixes of the client libraries that any notification would harm.
 const EXCLUDED_LIBRARIES: [&str; 1] = ["node-redis"];
-/// How long to wait for the library's name. Libraries enable notifications before they send their name.
+/// How long pushes to an idle client are delayed in case it still sends its library's name, which decides
+/// when it may be notified. Libraries enable notifications before they send their name.
 const LIBRARY_NAME_WAIT: Duration = Duration::from_secs(1);
-/// Maximum number of times that a client is notified without sending a command. It may not be reading, so
-/// further notifications wait for its next command.
+/// Maximum number of times that a client is notified while it sends no command. Such a client may not be
+/// reading its socket, so further notifications wait for its next command.
 const UNANSWERED_MAX: u32 = 128;
 
 /// When a client may be sent notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NotifyWhen {
-    /// At any time. Pushes to an idle client wait until `from`, in case its library name arrives and changes
-    /// the mode.
+    /// At any time. Pushes to an idle client wait until `from`, because the client may still name a library
+    /// that needs one of the other variants.
     Always {
         from: BootInstant,
     },
@@ -107,15 +108,16 @@ impl NoticeSubscription {
         self.pushes(false)
     }
 
-    /// Returns the pushes to send before the replies to a pipeline, if any. `last_command` is the id of the
-    /// pipeline's last command.
+    /// Returns the pushes to send before the replies to a pipeline, if any. `last_command` is the pipeline's
+    /// last command, and `is_held` is true if the client is about to wait for a pause.
     pub(crate) fn pushes_before_replies(
         &mut self,
         last_command: Option<Command>,
         is_held: bool,
     ) -> Option<Vec<u8>> {
         self.unanswered = 0;
-        // The first replies may include the one to HELLO 3, which no push may precede.
+        // Send nothing before the replies to the pipeline that enabled notifications. They may include the
+        // reply to HELLO 3, which no push may precede.
         if std::mem::take(&mut self.is_new) || self.when == NotifyWhen::Never {
             return None;
         }

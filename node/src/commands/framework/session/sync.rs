@@ -9,10 +9,10 @@ use crate::resp::{Error, Reply};
 use capstan_proto::env::UnixMs;
 use std::sync::Arc;
 
-/// The length of the random marker that delimits a file of unknown length. Clients cannot guess it, so they
-/// cannot put it into a value.
+/// The length of the random delimiter that precedes and follows an RDB file of unknown length. Clients cannot
+/// guess the delimiter, so they cannot put it into a value.
 const EOF_MARK_LEN: usize = 40;
-/// An error shows at most this many bytes of an unknown filter.
+/// Maximum bytes of an unknown `rdb-filter-only` option that the error message quotes.
 const SHOWN_BYTES_MAX: usize = 128;
 
 /// An RDB file that is being streamed to a client.
@@ -65,7 +65,7 @@ impl RdbTransfer {
         Self { mark, dump }
     }
 
-    /// Returns the next piece of the file and the remaining transfer, or `None` at the end.
+    /// Returns the next bytes of the file, and `self` for the next call. Returns `None` at the end.
     pub async fn next(mut self: Box<Self>, core: Arc<NodeCore>) -> Option<(Vec<u8>, Box<Self>)> {
         if self.dump.has_ended() {
             return None;

@@ -19,9 +19,10 @@ use capstan_proto::slot::{SLOTS, Slot};
 const COUNT_DEFAULT: u64 = 10;
 /// The cap on COUNT, which keeps one call below a millisecond.
 const COUNT_MAX: u64 = 8192;
-/// A table with at most this many buckets is visited in one call.
+/// A slot whose hash table has at most this many buckets is scanned completely in one call, regardless of
+/// COUNT.
 const WHOLE_BUCKETS: usize = 128;
-/// The number of buckets that one call may examine, plus ten per unit of COUNT.
+/// The base number of hash table buckets that one SCAN call may examine. Each unit of COUNT allows ten more.
 const BASE_PROBES: u64 = 2048;
 
 /// The MATCH, TYPE and COUNT options of a scan.
@@ -130,7 +131,8 @@ impl Walk<'_> {
     /// Scans `slot` from `cursor`, and returns the cursor at which to continue.
     fn visit(&mut self, lane: &Lane, slot: Slot, cursor: Cursor) -> Cursor {
         let next = Cursor::at(cursor.place + 1);
-        // This check is not counted as work: doing it for all slots takes less than 0.1 ms.
+        // Skipping a slot does not count toward the call's limits, because skipping all slots takes less than
+        // 0.1 ms.
         if lane.slot(slot).is_empty() || !readable(lane.slot(slot)) {
             return next;
         }
@@ -252,8 +254,8 @@ fn entries(lane: &Lane) -> impl Iterator<Item = &Entry> {
     lane.slots().filter(|(_, slot)| readable(slot)).flat_map(|(_, slot)| slot.entries())
 }
 
-/// Returns whether a scan includes the keys of `slot`. Paused slots are included: a planned change pauses
-/// only commands that name a key, and a scan must not mistake those slots for empty ones.
+/// Returns whether a scan includes the keys of `slot`. Paused slots are included: a pause delays only
+/// commands that name a key, so a scan runs during it, and must not mistake those slots for empty ones.
 fn readable(slot: &SlotTable) -> bool {
     slot.access().is_served() || matches!(slot.access(), Access::Paused | Access::Replica)
 }

@@ -1,8 +1,8 @@
 //! CLUSTERSCAN: iterates over the keys of the whole cluster, slot by slot.
 //!
-//! A cursor has the form `fingerprint-{tag}-position`. The tag hashes to the next slot, so a client routes
-//! the cursor like a key. The position is valid only in the process with that fingerprint; any other process
-//! restarts the slot.
+//! A cursor has the form `fingerprint-{tag}-position`. The hash tag maps to the slot to scan next, so a
+//! client routes the cursor like a key. The fingerprint identifies the server process, and the position is
+//! valid only there; any other process scans the slot from its start.
 
 use super::{Filter, Walk, readable};
 use crate::commands::framework::session::own_ip;
@@ -40,7 +40,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     ..Spec::DEFAULT
 }];
 
-/// For each slot, a number whose decimal form hashes to that slot.
+/// For each slot, a number whose decimal form hashes to that slot. Cursors use it as their hash tag.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let (mut tags, mut missing, mut number) = (vec![0; SLOTS.into()], SLOTS, 0u32);
     while missing > 0 {
@@ -54,8 +54,8 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     tags
 });
 
-/// Parses a cursor into its slot and the position within that slot. The position is reset if the cursor has
-/// another `fingerprint`.
+/// Parses a cursor into its slot and the position within that slot. `fingerprint` identifies this process. A
+/// cursor from another process gets the start of its slot as the position.
 fn parse(text: &[u8], fingerprint: &str) -> Option<(Slot, Cursor)> {
     let (made_by, rest) = std::str::from_utf8(text).ok()?.split_once("-{")?;
     let position = Cursor { place: 0, ..Cursor::decode(rest.split_once("}-")?.1.parse().ok()?) };

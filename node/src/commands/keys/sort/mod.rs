@@ -48,12 +48,13 @@ impl Get<'_> {
     }
 }
 
-/// The bytes that BY and GET may still copy. Patterns multiply: every element can name the same large value.
+/// The number of bytes that SORT's BY and GET patterns may still copy. A limit is needed because the patterns
+/// can name the same large value once for every element.
 #[derive(Debug)]
 struct Budget(u64);
 
 impl Budget {
-    /// Allows one copy of `elements`, and `proto-max-bulk-len` beyond that.
+    /// Creates a budget of the total size of `elements` plus `proto-max-bulk-len`.
     fn new(core: &NodeCore, elements: &[Box<[u8]>]) -> Self {
         Self(value_bytes_max(core) + elements.iter().map(|element| Self::cost(element)).sum::<u64>())
     }
@@ -62,7 +63,7 @@ impl Budget {
         (value.len() + size_of::<Box<[u8]>>()) as u64
     }
 
-    /// Counts `value` and returns it, or fails if the budget is used up.
+    /// Deducts the size of `value` from the budget and returns `value`, or fails if too little is left.
     fn spend(&mut self, value: Option<Box<[u8]>>) -> Result<Option<Box<[u8]>>, Error> {
         let left = self.0.checked_sub(Self::cost(value.as_deref().unwrap_or_default()));
         self.0 = left.ok_or_else(|| {

@@ -40,8 +40,8 @@ impl<'a> Pattern<'a> {
         let key = Key { bytes: &name, slot: Slot::of_key(&name), hash: ctx.core.lanes().hash(&name) };
         // In a slot that migrates key by key, a missing key may be on the other node.
         if ctx.data.lane(key.slot).slot(key.slot).access().is_open() && ctx.data.peek(key).is_none() {
-            // A client repeats a command after TRYAGAIN, but a script or a transaction may have written
-            // already.
+            // A client repeats a command after TRYAGAIN. A script or a transaction may have written already
+            // and must not be repeated, so it gets ERR.
             return Err(match ctx.within.may_wait() {
                 true => Error::TryAgain,
                 false => Error::err(

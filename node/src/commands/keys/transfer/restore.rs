@@ -114,7 +114,8 @@ fn refused(refusal: PayloadError) -> Error {
 /// Estimates the work of RESTORE from the size of the payload.
 pub(super) fn work(args: Args<'_>, _: &Value<'_>) -> usize {
     let payload = args.at(3);
-    // A collection element may take as little as two bytes, or less if elements repeat.
+    // Count each byte of a collection as one element, because an element may take as little as two bytes, or
+    // less if elements repeat.
     let is_text = payload.first() == Some(&form::TEXT);
     if is_text { payload.len() / BYTES_PER_ELEMENT } else { payload.len() }
 }

@@ -19,11 +19,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a change is retried while the node has not registered, or conflicts with other changes.
+/// How long a change of ACL users is retried if this node has not registered with the meta group yet, or if
+/// the change conflicts with another.
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The change that a client requests.
+/// A change of ACL users that a client requests.
 enum UserRequest {
     Set(OwnedArgs),
     Delete(OwnedArgs),
@@ -31,7 +32,8 @@ enum UserRequest {
 }
 
 impl UserRequest {
-    /// Returns the resulting users and the encoded reply.
+    /// Computes the ACL users that result from applying this request to `table`. Returns them with the
+    /// encoded reply.
     fn apply(&self, acl: &Acl, table: &Table) -> Result<(UserMap, Vec<u8>), Error> {
         let ok = b"+OK\r\n".to_vec();
         match self {
@@ -127,8 +129,8 @@ fn change(ctx: &mut Ctx<'_>, request: UserRequest) -> Outcome {
     Ok(())
 }
 
-/// Commits the change through the meta group. Returns the reply once no node runs commands under the old
-/// users.
+/// Commits a change of ACL users through the meta group. Returns the reply once no node checks commands
+/// against the old ACL users any more.
 async fn commit(core: Arc<NodeCore>, request: Arc<UserRequest>) -> Result<Vec<u8>, Error> {
     let began = core.now();
     loop {
@@ -140,7 +142,8 @@ async fn commit(core: Arc<NodeCore>, request: Arc<UserRequest>) -> Result<Vec<u8
         });
         let (change, reply) = computed.await.map_err(refused)??;
         let error = match core.control.admin.get() {
-            // A cluster does not start to use ACL users for a command that changes nothing.
+            // The first committed change switches the cluster to using ACL users. Do not make that switch for
+            // a command that changes nothing.
             Some(_) if change.is_first && change.edits.is_empty() => return Ok(reply),
             Some(admin) => match admin.change(MetaRequest::Users(change)).await {
                 Ok(_) => return Ok(reply),
@@ -156,8 +159,8 @@ async fn commit(core: Arc<NodeCore>, request: Arc<UserRequest>) -> Result<Vec<u8
     }
 }
 
-/// Prepares for CONFIG REWRITE. On a standalone node without an `aclfile`, copies the users into the `user`
-/// setting. Restricts the file's permissions if it will contain a password.
+/// Prepares for CONFIG REWRITE. On a standalone node without an `aclfile`, copies the ACL users into the
+/// `user` setting. Restricts the configuration file's permissions if it will contain a password.
 pub(crate) fn before_rewrite(core: &NodeCore) {
     let (acl, config, table) = (&core.acl, core.config(), core.acl.table());
     if core.engine.mode == Mode::Emulated && acl.file().is_none() {
@@ -166,8 +169,8 @@ pub(crate) fn before_rewrite(core: &NodeCore) {
         if !file::read_setting(&config.text(Key::User), &acl.reader())
             .is_ok_and(|users| written(users) == all)
         {
-            // A line that only repeats `requirepass` would keep the current password in force after that
-            // setting is edited.
+            // Omit the default user's line if it only repeats `requirepass`. That line would keep the current
+            // password in force after `requirepass` is edited.
             let implied = written(UserMap::new());
             let lines = Vec::from_iter(all.lines().filter(|line| *line != implied)).join("\n");
             config.apply(vec![Change { key: Key::User, value: Value::Text(lines), raised_from: None }]);

@@ -1,5 +1,5 @@
-//! The ACL commands. The framework has the logins and the check of each command, and `crate::acl` has the
-//! users.
+//! The ACL commands. Logins and the permission check of each command are in `commands/framework`, and the ACL
+//! users are in `crate::acl`.
 
 mod change;
 mod rows;
@@ -12,7 +12,8 @@ use crate::acl::catalog::{Catalog, Entry};
 use crate::commands::framework::categories::Categories;
 use crate::commands::framework::lookup::{Command, CommandTable};
 
-/// Builds the ACL catalog from the command table.
+/// Builds the `Catalog`, the list of commands and their categories that ACL rules refer to, from the command
+/// table.
 pub(crate) fn catalog(table: &CommandTable) -> Catalog {
     let entry = |row: &Command| Entry {
         name: row.spec.full_name(),

@@ -6,8 +6,8 @@ use crate::commands::{Arg, Flags, Group, Handler, Spec};
 
 const ANYONE: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE);
 const ADMIN: Flags = ANYONE.union(Flags::ADMIN);
-/// Tips that make clients send a change to every node. In a cluster, the first node commits it, and the
-/// others find nothing left to do.
+/// Command tips that make clients send an ACL change to every node. In a cluster, the first node commits the
+/// change, and the others find nothing left to do.
 const TO_ALL: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 /// The defaults for the rows of this family.

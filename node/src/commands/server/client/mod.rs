@@ -269,8 +269,8 @@ fn client_line(ctx: &Ctx<'_>, client: &Client) -> String {
     line::of(client, ctx.core.now(), name)
 }
 
-/// Accepts and ignores all capabilities. Valkey also ignores unknown ones, and the only one it knows,
-/// `redirect`, asks for what a cluster node does anyway.
+/// `CLIENT CAPA`: accepts and ignores all capabilities. Valkey also ignores unknown ones, and the only one it
+/// knows, `redirect`, asks for what a cluster node does anyway.
 fn capa(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.out.ok();
     Ok(())
@@ -298,7 +298,7 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Updates the caller's `Client` record. It is normally updated only after a batch of commands, but CLIENT
+/// Updates the caller's `Client` record. It is normally updated only after a pipeline has run, but CLIENT
 /// INFO and CLIENT LIST must show the caller's current state.
 fn refresh_own_client(ctx: &Ctx<'_>, client: &Client, args: Args<'_>) {
     let header = |count: usize| "*\r\n".len() + count.to_string().len();

@@ -1,4 +1,4 @@
-//! CLIENT PAUSE and CLIENT UNPAUSE, and which commands a pause stops.
+//! CLIENT PAUSE and CLIENT UNPAUSE, and the check of which commands CLIENT PAUSE stops.
 
 use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::clients::pause::Mode;
@@ -38,7 +38,8 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         milliseconds,
         "clients paused"
     );
-    // A transaction holds lanes of its own, so it cannot wait for the others.
+    // Defer the reply until the commands that began before CLIENT PAUSE have finished. A transaction skips
+    // this, because it must not wait for other lanes while it holds its own.
     if ctx.within.may_wait()
         && let Some(busy) = first_busy(ctx.core, 0)
         && let Some(core) = ctx.core.me.upgrade()
@@ -57,8 +58,8 @@ pub(super) fn pause(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Locks and releases each lane from `first` on, to wait for commands that began before the pause. Returns
-/// the first lane that a long command holds, if any.
+/// Locks and releases each lane from `first` on, to wait for commands that began before CLIENT PAUSE. Stops
+/// at the first lane that a long command holds, and returns that lane.
 fn first_busy(core: &NodeCore, first: usize) -> Option<Busy> {
     (first..core.lanes().count()).find_map(|lane| core.lanes().claim(lane, WaitPolicy::Worker).err())
 }
@@ -73,8 +74,9 @@ pub(super) fn unpause(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns `Err` if CLIENT PAUSE applies to the command. For a command that may run during the pause, returns
-/// a guard that keeps it from deleting expired keys. The caller must hold the command's lanes.
+/// Returns `Err` if CLIENT PAUSE stops the command. If CLIENT PAUSE is in effect but lets the command run,
+/// returns a guard that keeps the command from deleting expired keys. The caller must hold the command's
+/// lanes.
 #[inline(always)]
 pub(crate) fn check(
     core: &NodeCore,
@@ -118,7 +120,7 @@ pub(crate) fn may_replicate(core: &NodeCore, spec: &Spec, args: Args<'_>) -> boo
     }
 }
 
-/// Returns the pause fields of `INFO clients`, under Valkey's names.
+/// Returns the CLIENT PAUSE fields of `INFO clients`, under Valkey's names.
 pub(crate) fn info_fields(pause: Option<(Mode, Duration)>) -> [(&'static str, String); 3] {
     let (reason, actions, left) = match pause {
         None => ("none", "none", Duration::ZERO),

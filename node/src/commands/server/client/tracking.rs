@@ -77,7 +77,7 @@ fn tracking(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The parsed arguments after ON or OFF.
+/// The parsed options of CLIENT TRACKING, which follow ON or OFF.
 #[derive(Default)]
 struct TrackingArgs<'a> {
     redirect: Option<(u64, Weak<Client>)>,

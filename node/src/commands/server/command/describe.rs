@@ -172,8 +172,9 @@ pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
     }
 }
 
-/// Returns the index of the key specification that `arg` belongs to. Key arguments are matched to
-/// specifications in order, counted in `keys_seen`, and any surplus keys belong to the last specification.
+/// Returns the index of the key specification that `arg` belongs to, for COMMAND DOCS. The n-th key argument
+/// belongs to the n-th specification, or to the last if there are fewer. `keys_seen` counts the key arguments
+/// so far.
 fn key_spec_of(arg: &Arg, keys: Keys, keys_seen: &mut usize) -> Option<usize> {
     let is_hidden = |spec: &KeySpec| matches!(spec.place, KeyPositions::Hidden);
     let specs = keys.specs().iter();

@@ -16,7 +16,8 @@ use capstan_proto::slot::Slot;
 /// Mixed into the digest of a key that has an expiry. The deadline itself is not included.
 const EXPIRES: &[u8] = b"!!expire!!";
 const FIELD_EXPIRES: &[u8] = b"!!hexpire!!";
-/// Maximum number of empty array indexes that are digested as Redis does. This many take about 0.2 s.
+/// Maximum number of empty array indexes for which the digest is computed as in Redis, which hashes each of
+/// them. Hashing this many takes about 0.2 s.
 const GAPS_MAX: u64 = 1_000_000;
 
 /// `DEBUG DIGEST-VALUE key ...`. Replies with 40 zeros for a missing key. Reads the local data, even if

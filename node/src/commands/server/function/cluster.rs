@@ -15,11 +15,12 @@ use capstan_proto::level::Level;
 use capstan_proto::library::{Conflict, Libraries, LibraryChange, Policy, Scope};
 use std::time::Duration;
 
-/// How long a node that has just started waits for the cluster state.
+/// How long a FUNCTION command on a node that has just started waits for the node to receive the cluster
+/// state.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Proposes `change`, and sends `reply` once it has taken effect.
+/// Proposes `change` to the meta group, and sends `reply` to the client once the change has taken effect.
 pub(super) fn change(ctx: &mut Ctx<'_>, change: LibraryChange, reply: Vec<u8>) -> Outcome {
     // Reject a change that exceeds the size limit on its own, because it would not fit in a Raft entry.
     Libraries::default().after(&change, Scope::Cluster).map_err(refused)?;
@@ -40,7 +41,7 @@ fn refused(conflict: Conflict) -> Error {
     Error::err(conflict.to_string())
 }
 
-/// Returns whether `change` has no effect regardless of the meta group's state.
+/// Returns whether `change` is certain to have no effect, so that it need not be sent to the meta group.
 fn is_noop(core: &NodeCore, change: &LibraryChange) -> bool {
     let LibraryChange::Load { libraries, policy } = change else { return false };
     let view = core.engine.view();

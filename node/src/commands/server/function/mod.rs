@@ -60,15 +60,15 @@ fn change(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
 }
 
-/// Returns whether `used_memory` would exceed `maxmemory` even without keys. The usual check in `dispatch`
-/// misses this case, because it passes on a node that has no keys.
+/// Returns whether `maxmemory` is so low that `used_memory` exceeds it even without keys. The usual memory
+/// check in `dispatch` misses this case, because it always admits commands on a node that has no keys.
 fn is_over_limit_without_keys(core: &NodeCore) -> bool {
     (1..core.engine.memory.startup_bytes() as u64).contains(&core.config().size(Key::Maxmemory))
 }
 
 /// Fails if FUNCTION RESTORE APPEND would overwrite a library. In a cluster, an identical library is not a
-/// conflict. The check is made here because Redis' error for RESTORE lacks the quotes that the one for LOAD
-/// has.
+/// conflict. FUNCTION LOAD's check is not reused, because Redis quotes the library's name in LOAD's error but
+/// not in RESTORE's.
 fn refuse_existing(core: &NodeCore, libraries: &[Arc<Library>]) -> Outcome {
     let present = core.engine.libraries.load();
     let is_taken = |library: &&Arc<Library>| {

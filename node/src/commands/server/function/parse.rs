@@ -24,8 +24,8 @@ impl<'a> Compiler<'a> {
     }
 
     pub(crate) fn compile(&self, code: &[u8]) -> Result<Arc<Library>, Error> {
-        // Reuse an identical library: clients send the same one to every primary, and again whenever they
-        // start.
+        // Skip compiling if an identical library is already loaded. This is common: clients send the same
+        // library to every primary, and again whenever they start.
         if let Some(known) = self.core.engine.libraries.load().iter().find(|library| library.code == code) {
             return Ok(Arc::clone(known));
         }

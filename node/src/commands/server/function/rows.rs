@@ -14,8 +14,8 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// Defaults for the subcommands that change libraries. They run off the I/O workers, because they compile Lua
-/// and, on a standalone node, fsync a file.
+/// Defaults for the subcommands that change libraries. They run outside the worker threads, because they
+/// compile Lua and, on a standalone node, fsync a file.
 const CHANGE: Spec = Spec {
     flags: Flags::WRITE.union(Flags::NOSCRIPT).union(Flags::LONG),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const SECONDS_MAX: u64 = 1_000_000;
 
-/// Returns whether a tracking session is running.
+/// Returns whether a HOTKEYS session is running.
 fn is_active(core: &NodeCore) -> bool {
     core.hotkeys.session().as_ref().is_some_and(|session| check_active(core, session, core.now()))
 }

@@ -33,7 +33,8 @@ pub(crate) struct ClientFacts {
     pub max_clients: u64,
     /// The number of clients in a blocking command or suspended by CLIENT PAUSE.
     pub blocked: u64,
-    /// Counts of the timeouts and keys of the clients in a blocking command.
+    /// Statistics of the clients in a blocking command: how many have a timeout, and how many keys they wait
+    /// for.
     pub waits: crate::clients::blocking::counts::Counts,
     /// The total size of all client buffers, in bytes.
     pub buffers: u64,
@@ -46,7 +47,8 @@ pub(crate) struct ClientFacts {
 pub(crate) struct MemoryFacts {
     /// Memory of the entries and their hash tables.
     pub data: u64,
-    /// The part of `data` that does not count against `maxmemory`.
+    /// The part of `data` that does not count against `maxmemory`: keys in slots that this node neither
+    /// serves, replicates nor stages, and may drop at any moment.
     pub transient: u64,
     /// Memory of deleted values that has not been freed yet.
     pub freeing: u64,
@@ -62,14 +64,14 @@ pub(crate) struct MemoryFacts {
     pub backlog: u64,
 }
 
-/// The allowance in bytes for what an idle node allocates besides its data: stacks, buffers and the
-/// allocator's first pages.
+/// An allowance, in bytes, for what an idle node allocates besides its data: stacks, buffers and the
+/// allocator's first pages. It is not reported as fragmentation.
 const IDLE_HEAP: u64 = 64 << 20;
 
 impl MemoryFacts {
     /// Compares the resident size with the expected size. Returns their ratio, and their difference in bytes.
     pub(crate) fn fragmentation(&self, process: &Process) -> (f64, i64) {
-        // The log, the program's code and what an idle process allocates are resident too, and are not
+        // The backlog, the program's code and what an idle process allocates are resident too, and are not
         // fragmentation.
         let other = self.backlog + process.code + IDLE_HEAP;
         let expected = self.used + other.min(process.resident.saturating_sub(self.used));
@@ -128,7 +130,8 @@ pub(crate) struct Facts {
     pub migrate_cached_sockets: u64,
     pub databases: Vec<DatabaseCount>,
     pub commands: Vec<CommandFacts>,
-    /// Left empty by [`Facts::collect`], because computing it reads every histogram.
+    /// The fields of `INFO latencystats`. [`Facts::collect`] leaves this empty, because computing it reads
+    /// every command's histogram.
     pub latencies: Vec<(String, String)>,
     pub errors: Vec<(String, u64)>,
     pub scripts: crate::commands::server::script::info::ScriptFacts,
@@ -136,8 +139,8 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// Collects the values. The caller passes in the per-lane sums `lanes` and `databases`, because only the
-    /// caller may lock the lanes.
+    /// Collects the values that INFO reports. The caller supplies `lanes` and `databases`, which are totals
+    /// over all lanes.
     #[must_use]
     pub(crate) fn collect(
         core: &NodeCore,

@@ -81,8 +81,8 @@ fn server(text: &mut Text, facts: &Facts) {
 fn clients(text: &mut Text, facts: &Facts) {
     let clients = &facts.clients;
     text.fields(&[
-        // As in Redis, a replica counts the link to its primary. Clients that pick the least busy node rely
-        // on this.
+        // As in Redis, a replica counts the link to its primary as a client. Client libraries that pick the
+        // least busy node rely on this.
         ("connected_clients", clients.count + u64::from(facts.replication.link_up)),
         ("cluster_connections", 0),
         ("maxclients", clients.max_clients),
@@ -221,8 +221,8 @@ fn errorstats(text: &mut Text, facts: &Facts) {
     }
 }
 
-/// Writes the Keyspace section. An empty database gets no line, because `redis-cli --cluster` treats any
-/// `db0:` line as "not empty".
+/// Writes the Keyspace section. An empty database gets no line, because `redis-cli --cluster` takes any
+/// `db0:` line to mean that the node has keys.
 fn keyspace(text: &mut Text, facts: &Facts) {
     for (number, database) in facts.databases.iter().enumerate().filter(|(_, database)| database.keys > 0) {
         let average_ttl = database.average_ttl_ms(UnixMs(facts.unix_micros / 1000));

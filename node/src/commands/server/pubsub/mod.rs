@@ -13,9 +13,9 @@ use crate::pubsub::Kind;
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
 
-/// Maximum bytes after the first `*` of a pattern. Matching may compare each of them with each byte of a
-/// channel name, and it runs on an I/O worker for every PUBLISH, keyspace event and message from another
-/// node.
+/// Maximum bytes after the first `*` of a pub/sub pattern. Matching may compare each of them with each byte
+/// of a channel name, and it runs on a worker thread for every PUBLISH, keyspace event and message from
+/// another node.
 const BYTES_AFTER_STAR_MAX: usize = 256;
 
 /// Refuses a pattern that could take too long to match.

@@ -1,7 +1,7 @@
 //! The commands that subscribe and unsubscribe.
 //!
-//! Their confirmations are pushes, sent under the registry's lock. A message therefore never precedes the
-//! confirmation of its subscription, or follows the confirmation of the unsubscription.
+//! Their confirmations are pushes, sent while the registry of subscriptions is locked. A message therefore
+//! never precedes the confirmation of its subscription, or follows the confirmation of the unsubscription.
 
 use crate::clients::Client;
 use crate::commands::framework::invoke::call::Within;
@@ -17,7 +17,8 @@ fn own_client(ctx: &mut Ctx<'_>) -> Result<Arc<Client>, Error> {
     ctx.session.client.clone().ok_or_else(|| Error::err("subscriptions need a client connection"))
 }
 
-/// Sends a confirmation: as a push, or inside a transaction as part of the reply to EXEC.
+/// Sends the confirmation of a subscription or an unsubscription: as a push, or inside a transaction as part
+/// of the reply to EXEC.
 fn confirm(ctx: &mut Ctx<'_>, client: &Client, word: &str, name: Option<&[u8]>, count: usize) {
     if ctx.within != Within::Connection {
         return pubsub::confirm(ctx.out, word, name, count);
@@ -51,7 +52,8 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
     if kind == Kind::Shard
         && crate::commands::framework::invoke::pubsub::check(core, ctx.session, args.from(1)).is_err()
     {
-        // The slot has moved to another shard since the command was admitted.
+        // The channel's slot has moved to another shard since the command's routing was checked, so end the
+        // subscription again.
         core.pubsub.end_foreign_subscriptions();
     }
     Ok(())
@@ -71,8 +73,8 @@ pub(super) fn unsubscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outc
         });
     }
     if ctx.within != Within::Connection && was_in_subscriber_mode && !client.is_subscriber() {
-        // The subscription began in this transaction. Discard its messages, which would follow EXEC's reply
-        // and be mistaken for replies.
+        // A RESP2 client has subscribed and unsubscribed within this transaction. Discard the messages that
+        // arrived in between, which would follow EXEC's reply and be mistaken for replies.
         ctx.session.take_pushes(&mut Reply::default());
     }
     Ok(())

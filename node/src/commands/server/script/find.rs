@@ -15,7 +15,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-/// A source longer than this many bytes is too expensive to hash and compile on an I/O worker.
+/// A script source longer than this many bytes is too expensive to hash and compile on a worker thread.
 pub(super) const INLINE_SOURCE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of scripts, and of source bytes, in a thread's cache. The cache is cleared when it reaches
 /// either limit.
@@ -103,8 +103,8 @@ fn add(core: &NodeCore, source: &[u8], origin: Origin) -> Result<Rc<FoundScript>
     Ok(remember(core, cached.map_err(|full| Error::Custom(full.to_string().into()))?, script))
 }
 
-/// Returns `library` ready to call, loading it into this thread's interpreter if necessary. Loading counts as
-/// part of the function's run.
+/// Returns `library` ready to call, loading it into this thread's interpreter if necessary. The time spent
+/// loading counts toward the function call, which can be killed meanwhile.
 pub(super) fn loaded(
     current: &Libraries,
     library: &Arc<Library>,

@@ -33,8 +33,8 @@ impl ScriptFacts {
         self.evicted
     }
 
-    /// Returns the fields of `INFO memory`. Scripts and functions share interpreters, whose memory is
-    /// reported under EVAL.
+    /// Returns the script fields of `INFO memory`. Scripts and functions share their Lua interpreters, whose
+    /// memory is all reported in `used_memory_vm_eval`.
     pub(crate) fn memory_fields(&self) -> [(&'static str, String); 13] {
         let sources = self.script_bytes + self.library_bytes;
         [

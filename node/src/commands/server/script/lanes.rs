@@ -23,25 +23,27 @@ use capstan_proto::slot::Slot;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a worker waits for a lock before it hands its other connections to another thread.
+/// How long a script blocks its worker thread waiting for a lock, before it hands that thread's other
+/// connections to another thread.
 const BRIEF_WAIT: Duration = Duration::from_micros(500);
 /// How often a waiting script checks whether it can continue or has been killed.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Maximum wait for the gate while the gate's holder is itself waiting for a lane that no long script holds.
-/// This breaks deadlocks that cannot be detected.
+/// How long a script that holds lanes waits for the gate while the gate's holder is itself waiting for a lane
+/// that no long-running script holds. That may be an undetectable deadlock, so the waiting script then fails.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
-/// The slots that a script has been admitted to, on a cluster node.
+/// The slots that a running script has passed the access check for. Used on a cluster node.
 pub(super) struct Slots<'r, 'c> {
-    /// The cached script, which records whether a run has left its slot. `None` for a function.
+    /// The script's cache entry, in which to record that the script uses several slots. `None` for a
+    /// function.
     pub(super) script: Option<&'r Script>,
     /// The slot of the declared keys or, if there are none, of the first key that the script accessed.
     first: Option<Slot>,
     /// The other slots accessed. `None` if the script may use only one slot: it has a `#!` line without
     /// `allow-cross-slot-keys`.
     others: Option<BTreeSet<Slot>>,
-    /// The accessed slots that a planned failover has paused. Their lanes mark them as served until the
-    /// script ends.
+    /// The slots in use that a planned failover has paused. They are marked as served in their lanes so that
+    /// the script can finish, and are paused again when it ends.
     paused: Vec<Slot>,
     /// Holds the `Gate`, the lock that lets a script take lanes out of order. `None` if the script has not
     /// needed it, or if `dispatch` took it before the script started.
@@ -59,14 +61,16 @@ impl Slots<'_, '_> {
         }
     }
 
-    /// Makes later runs of the script take the gate before their first lane.
+    /// Records that the script uses several slots, so that its later runs take the gate before locking any
+    /// lane.
     fn record_several_slots(&self) {
         if let Some(script) = self.script {
             script.record_reach(Reach::SeveralSlots);
         }
     }
 
-    /// Returns whether the script holds a slot that this node serves as the primary.
+    /// Returns whether this node serves the script's first slot as the primary. Returns `false` if the script
+    /// has no slot yet.
     #[inline]
     pub(super) fn is_primary_for(&self, ctx: &Ctx<'_>) -> bool {
         self.first.and_then(|slot| access(ctx, slot)).is_some_and(Access::is_served)
@@ -78,13 +82,15 @@ fn access(ctx: &Ctx<'_>, slot: Slot) -> Option<Access> {
     ctx.data.locked().lane(ctx.core.lanes().of(slot)).map(|lane| lane.slot(slot).access())
 }
 
-/// Returns whether a script may access `slot` although its lane is stale or marks it as paused.
+/// Returns whether a script may access `slot` although the slot is paused, or although `lane` has not yet
+/// applied a change of this node's access. `has_slot` is true if the script already holds a slot that this
+/// node serves as the primary.
 ///
-/// The lane is held, so any later change waits for the script: a slot that the lane marks as served cannot
-/// move to another node meanwhile. If `has_slot` is true, the script was admitted before any planned failover
-/// sealed the log, because sealing locks all lanes at once. The new primary therefore gets all of the
-/// script's writes. A migration locks only the lanes of its own slots, so it may already have handed over a
-/// paused slot.
+/// The lane is locked, so any later change waits for the script: a slot that the lane marks as served cannot
+/// move to another node meanwhile. A paused slot is allowed only with `has_slot`: a planned failover locks
+/// all lanes to close the log, so it waits for the script, and the new primary gets all its writes. A
+/// migration locks only the lanes of its own slots, so a slot that it has paused may already be handed over,
+/// and is refused.
 #[cold]
 fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bool, now: Now) -> bool {
     // Check the lease before loading the view, so that the view is at least as new as the state for which the
@@ -110,7 +116,8 @@ fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bo
 }
 
 impl<'c> Run<'_, 'c> {
-    /// Pauses the slots again that were unpaused for this script alone. Called when the script ends.
+    /// Restores the pause on the slots that were unpaused only so that this script could finish. Called when
+    /// the script ends.
     #[inline]
     pub(super) fn restore_paused_slots(&mut self) {
         while let Some(slot) = self.slots.paused.pop() {
@@ -182,8 +189,8 @@ impl<'c> Run<'_, 'c> {
         }
         self.take_slot(spec, key)?;
         if access(self.ctx, key.slot) == Some(Access::Paused) {
-            // A paused slot does not remove expired keys, so a write would build on them. Unpause it while
-            // the script runs.
+            // A paused slot does not remove expired keys, so a write would modify an expired value instead of
+            // starting afresh. Unpause the slot while the script runs.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
             self.slots.paused.push(key.slot);
         }
@@ -248,12 +255,14 @@ impl<'c> Run<'_, 'c> {
                 Err(refused) => return Err(script_error(refused)),
             };
             drop(lane);
-            // Each of these waits has its own deadline, after which the check passes or gives an error.
+            // A pause and a MIGRATE each have their own deadline, after which the check passes or gives an
+            // error, so this loop ends.
             self.prepare_wait()?;
             let has_waited = match &stop {
                 WaitReason::Paused => long::block_on(core.engine.pauses.changed(&*core.engine.env.clock)),
                 WaitReason::Moving(way) => long::block_on(way.wait(&*core.engine.env.clock)),
-                // The lane was stale. It will be up to date when it is locked again.
+                // The lane had not yet applied a change of this node's access. Locking it again applies the
+                // change, so there is nothing to wait for.
                 WaitReason::Busy(_) | WaitReason::Long => true,
             };
             if !has_waited {
@@ -290,8 +299,9 @@ impl<'c> Run<'_, 'c> {
         self.publish_held_locks();
     }
 
-    /// Waits for lane `number` without releasing the lanes already held. A command that holds lane `number`
-    /// and needs one of those backs off.
+    /// Locks lane `number`, waiting for it without releasing the lanes that the script already holds. A
+    /// command that holds lane `number` and needs one of the script's lanes backs off, which avoids a
+    /// deadlock.
     fn lock(&mut self, number: usize) -> Result<LaneGuard<'c>, Error> {
         let core = self.ctx.core;
         let gate = &core.running_scripts.gate;
@@ -318,8 +328,8 @@ impl<'c> Run<'_, 'c> {
         lane
     }
 
-    /// Takes the gate. On a standalone node, `dispatch` has already taken it. In a cluster, this fails if the
-    /// gate's holder is waiting for one of this script's lanes.
+    /// Takes the gate, unless this thread already holds it, as it always does on a standalone node. Fails if
+    /// the gate's holder is waiting for one of this script's lanes, which would be a deadlock.
     fn take_gate(&mut self) -> Result<(), Error> {
         let core = self.ctx.core;
         let gate = &core.running_scripts.gate;

@@ -1,9 +1,9 @@
-//! Long-running scripts. Such a script hands off its I/O worker, keeps its lanes, and is listed so that it
-//! can be killed.
+//! Long-running scripts. Such a script stops blocking a worker thread, keeps its lanes, and is listed so that
+//! it can be killed.
 //!
-//! A script starts inline, because its running time is unknown, and it cannot move to another thread once it
-//! has started. So the worker moves instead: its queue of connections goes to a new thread, and the script
-//! keeps the old thread.
+//! A script starts on a worker thread, because its running time is unknown, and it cannot move to another
+//! thread once it has started. So the other tasks move instead: a new thread takes over the connections of
+//! the worker thread, and the script keeps the old thread.
 
 use super::run::Run;
 use crate::clients::scripts::{GATE, Kind, LongScript};
@@ -22,15 +22,16 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// How long a script runs on the I/O worker before it counts as long.
+/// How long a script may block a worker thread. After that it counts as long-running, and the thread's other
+/// tasks are handed to another thread.
 pub(crate) const INLINE_MAX: Duration = Duration::from_millis(1);
-/// The longest wait for a thread to take over the worker.
+/// The longest that a script waits for another thread to take over the tasks of its worker thread.
 const HANDOFF_MAX: Duration = Duration::from_millis(10);
-/// Maximum interval between repeated hand-offs (see [`leave_worker`]). Also the polling interval of this
-/// module's waits.
+/// Maximum interval at which a long-running script repeats handing its thread's tasks to another thread (see
+/// [`leave_worker`]). Also the polling interval of this module's waits.
 const REPEAT_MAX: Duration = Duration::from_millis(100);
-/// A script counts as blocking a promotion once it has run this long, and as blocking replication once that
-/// has waited this long.
+/// The grace period before a script that obstructs a replica may be killed. For a promotion, the script must
+/// have run this long. For replication, the primary's writes must have waited this long.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 
 /// The timing, write status and kill status of a running script.
@@ -43,7 +44,7 @@ pub(super) struct Progress<'c> {
     began: BootInstant,
     /// The last reading of the clock.
     now: BootInstant,
-    /// When the script next hands off its worker.
+    /// When the script next hands its thread's other tokio tasks to another thread.
     next_handoff: BootInstant,
     wrote: bool,
     /// The number of commands that the script has run.
@@ -51,7 +52,7 @@ pub(super) struct Progress<'c> {
     long: Option<Listed<'c>>,
 }
 
-/// Keeps a script in the node's list of long scripts until dropped.
+/// Keeps a script in the node's list of long-running scripts until dropped.
 struct Listed<'c> {
     core: &'c NodeCore,
     script: Arc<LongScript>,
@@ -122,7 +123,8 @@ const fn container(kind: Kind) -> &'static str {
     }
 }
 
-/// Returns the BUSY error for a command that is blocked by an overdue script of `kind`.
+/// Returns the BUSY error for a command that is blocked by a script of `kind` that has run past
+/// `busy-reply-threshold`.
 pub(crate) fn busy(kind: Kind) -> Error {
     let text = "BUSY Redis is busy running a script. You can only call";
     Error::Custom(format!("{text} {} KILL or SHUTDOWN NOSAVE.", container(kind)).into())
@@ -138,19 +140,20 @@ pub(crate) fn is_overdue(core: &NodeCore, script: &LongScript) -> bool {
     threshold(core).is_some_and(|limit| core.now().since(script.began) >= limit)
 }
 
-/// Returns BUSY if an overdue script holds a lane for which `is_wanted` is true.
+/// Returns the BUSY error if a lane for which `is_wanted` is true is held by a script that has run past
+/// `busy-reply-threshold`.
 pub(crate) fn overdue_holder(core: &NodeCore, is_wanted: impl Fn(usize) -> bool) -> Option<Error> {
     let script = core.running_scripts.holder(is_wanted)?;
     is_overdue(core, &script).then(|| busy(script.kind))
 }
 
-/// Returns BUSY if any script is overdue.
+/// Returns the BUSY error if any script has run past `busy-reply-threshold`.
 pub(crate) fn any_overdue(core: &NodeCore) -> Option<Error> {
     let oldest = core.running_scripts.list().into_iter().next()?;
     is_overdue(core, &oldest).then(|| busy(oldest.kind))
 }
 
-/// Returns BUSY once a script is overdue.
+/// Waits until a script has run past `busy-reply-threshold`, and returns the BUSY error.
 pub(crate) async fn until_overdue(core: &NodeCore) -> Error {
     loop {
         if let Some(busy) = any_overdue(core) {
@@ -160,8 +163,8 @@ pub(crate) async fn until_overdue(core: &NodeCore) -> Error {
     }
 }
 
-/// Repeatedly kills overdue scripts that have not written, while the node hands over its shard before
-/// shutdown. Never returns.
+/// Repeatedly kills the scripts that have run past `busy-reply-threshold` and have not written. Runs while
+/// the node hands over its shard before shutdown, and never returns.
 pub(crate) async fn kill_overdue(core: &NodeCore) {
     loop {
         let all = core.running_scripts.list();
@@ -170,15 +173,17 @@ pub(crate) async fn kill_overdue(core: &NodeCore) {
     }
 }
 
-/// Kills every script that has not written. Returns the name of the oldest one that has.
+/// Kills every long-running script that has not written. Returns the name of the oldest one that has written,
+/// and so cannot be killed.
 pub(crate) fn kill_all(core: &NodeCore) -> Option<String> {
     let mut left = core.running_scripts.list();
     left.retain(|script| !script.kill());
     left.first().map(|script| script.name.clone())
 }
 
-/// Waits, during shutdown, until every remaining client is running an overdue script that has written. Such a
-/// script cannot be killed. It never releases its lanes, so none of its changes reach the log.
+/// Waits, during shutdown, until every remaining client is stuck in a script that has written and has run
+/// past `busy-reply-threshold`. Such a script cannot be killed. Exiting is safe: it still holds its lanes, so
+/// none of its changes have reached the log.
 pub(crate) async fn until_only_stuck_clients(core: &NodeCore) {
     loop {
         let all = core.running_scripts.list();
@@ -210,8 +215,8 @@ impl Run<'_, '_> {
         }
     }
 
-    /// Marks the script as long and hands off the worker, unless that is already done. Called before a slow
-    /// operation.
+    /// Marks the script as long-running and hands its worker thread's other tasks to another thread, unless
+    /// that is already done. Called before a slow operation.
     pub(super) fn mark_long(&mut self) {
         if self.progress.long.is_none() {
             self.hand_off_worker();
@@ -225,8 +230,9 @@ impl Run<'_, '_> {
         if self.progress.is_killed() { Err(self.progress.killed()) } else { Ok(()) }
     }
 
-    /// Prepares the script to wait for lane `wanted`, or for the gate. Fails if the script has been killed,
-    /// or with BUSY if the holder is overdue and this script has not written.
+    /// Prepares the script to wait for lane `wanted`, or for the gate if `wanted` is `GATE`. Fails if the
+    /// script has been killed. Also fails, with BUSY, if this script has not written and the lock's holder
+    /// has run past `busy-reply-threshold`.
     pub(super) fn prepare_wait_for(&mut self, wanted: usize) -> Result<(), Error> {
         self.prepare_wait()?;
         if self.progress.wrote {
@@ -256,7 +262,8 @@ impl Run<'_, '_> {
         self.kill_if_blocking_replica(now);
     }
 
-    /// Kills this script if a replica needs its lanes to apply the primary's writes or to be promoted.
+    /// Kills this script if its lanes have kept this node, as a replica, from applying the primary's writes
+    /// or from being promoted for too long.
     fn kill_if_blocking_replica(&mut self, now: BootInstant) {
         let core = self.ctx.core;
         let Some(Listed { script, .. }) = &self.progress.long else { return };
@@ -277,7 +284,8 @@ impl Run<'_, '_> {
         }
     }
 
-    /// If the script is long, publishes the locks that it now holds and marks them as long-held.
+    /// If the script is long-running, records the locks that it now holds in the node's list of such scripts,
+    /// and marks them so that worker threads do not wait for them.
     #[inline]
     pub(super) fn publish_held_locks(&mut self) {
         if let Some(long) = &self.progress.long {
@@ -298,7 +306,8 @@ fn is_promoted(ctx: &Ctx<'_>) -> bool {
         || copied.is_some_and(|(slot, _)| ctx.core.engine.view().access(slot).is_served())
 }
 
-/// Marks the lanes and the gate that this command holds as long-held, so that no I/O worker waits for them.
+/// Marks the lanes and the gate that this command holds as long-held, so that no worker thread waits for
+/// them.
 pub(super) fn mark_locks_long_held(ctx: &mut Ctx<'_>) {
     ctx.data.keep_lanes();
     let gate = &ctx.core.running_scripts.gate;
@@ -320,12 +329,13 @@ pub(super) fn block_on(event: impl Future<Output = ()>) -> bool {
     true
 }
 
-/// Makes another thread take over as this tokio worker. This is harmless on a thread that is not a worker.
+/// Makes another thread take over the tasks of this worker thread. This is harmless on any other kind of
+/// thread.
 ///
-/// `block_in_place` offers the worker to the pool of blocking threads, and takes it back afterwards unless a
-/// thread has accepted it. The pool starts its jobs in order, so once a later job has run, the offer has been
-/// picked up. That thread may still lose the race, and tokio does not report the outcome, so a long script
-/// calls this again at growing intervals.
+/// `block_in_place` offers the tasks to tokio's pool of blocking threads, and takes them back afterwards
+/// unless a thread has accepted them. The pool starts its jobs in order, so once a later job has run, a
+/// thread has picked up the offer. That thread may still be too late, and tokio does not report the outcome,
+/// so a long-running script calls this again at growing intervals.
 pub(super) fn hand_off_worker_thread(ctx: &mut Ctx<'_>) {
     ctx.session.scripts.must_yield = true;
     flush::suspend();

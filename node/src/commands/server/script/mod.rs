@@ -52,10 +52,10 @@ fn evalsha(ctx: &mut Ctx<'_>, args: Args<'_>, form: Form) -> Outcome {
     run_script(ctx, args, form, &script, keys)
 }
 
-/// Refuses EVAL and EVALSHA on a connection that has asked for the debugger.
+/// Refuses EVAL and EVALSHA on a connection that has asked for the Lua debugger, which Capstan lacks.
 ///
-/// `redis-cli --ldb` hides the reply to SCRIPT DEBUG, and tells its user that the script's writes will be
-/// rolled back.
+/// `redis-cli --ldb` hides the error from SCRIPT DEBUG, and tells its user that the script's writes will be
+/// rolled back. Running the script would make them permanent.
 pub(crate) fn check_debugger(state: &ScriptState) -> Result<(), Error> {
     if state.expects_debugger {
         return Err(Error::err(

@@ -15,11 +15,13 @@ use capstan_node_engine::scripting::Reach;
 use capstan_node_lua::{self as lua, Sha};
 use std::time::Duration;
 
-/// A script's first run waits for the gate only until the script that blocks the gate has run for this long.
+/// A script's first run normally waits for the gate. It goes ahead without the gate once the script that
+/// keeps the gate busy has run for this long.
 pub(crate) const FIRST_RUN_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Returns the reach of the script that a command calls. `flags` are the script's declared flags. The digest
-/// of an EVAL's source is stored in `digest`, so that it is computed only once.
+/// Returns whether the script that a command calls is expected to use one slot or several. `flags` are the
+/// script's declared flags. The digest of an EVAL's source is stored in `digest`, so that it is computed only
+/// once.
 pub(crate) fn of_call(
     core: &NodeCore,
     (spec, args): (&Spec, Args<'_>),
@@ -31,8 +33,8 @@ pub(crate) fn of_call(
             return Reach::SeveralSlots;
         }
         (None, "evalsha" | "evalsha_ro") => Sha::parse(args.at(1)),
-        // Hashing a long source is too much work for an I/O worker, so its recorded reach cannot be looked
-        // up.
+        // Hashing a long source is too much work for a worker thread. Without the digest, the script's
+        // earlier runs cannot be looked up, so assume several slots.
         (None, "eval" | "eval_ro") if args.at(1).len() > find::INLINE_SOURCE_BYTES_MAX => {
             return Reach::SeveralSlots;
         }
@@ -42,7 +44,7 @@ pub(crate) fn of_call(
     sha.and_then(|sha| find::by_digest(core, sha)).map_or(Reach::Unknown, |script| script.cached.reach())
 }
 
-/// Returns the widest reach among the scripts that a transaction has queued.
+/// Returns the widest `Reach` (expected number of slots) among the scripts that a transaction has queued.
 pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let scripts = queue.filter(|(command, _)| command.spec.flags.contains(Flags::SCRIPT));
@@ -58,8 +60,8 @@ pub(crate) fn of_transaction(core: &NodeCore, session: &Session) -> Reach {
     reaches.max_by_key(width).unwrap_or(Reach::OneSlot)
 }
 
-/// Returns whether a script's first run proceeds without the gate, so that a long script does not block new
-/// scripts on other lanes.
+/// Returns whether a script's first run should go ahead without the gate, because a long-running script keeps
+/// the gate busy. That script would otherwise block all new scripts, even on other lanes.
 pub(crate) fn first_run_skips_gate(core: &NodeCore) -> bool {
     core.running_scripts.gate_blocker().is_some_and(|holder| {
         core.now().since(holder.began) >= FIRST_RUN_WAIT_MAX || long::is_overdue(core, &holder)

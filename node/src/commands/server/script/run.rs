@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 
 /// Commands that are not writes but are propagated to replicas. Read-only scripts may not call them.
 const REPLICATED: [&str; 3] = ["publish", "spublish", "pfcount"];
-/// Key buffers with a larger capacity than this are not reused by the next script.
+/// `KeyBuffers` with room for more keys than this are freed instead of being reused by the next script.
 const REUSED_KEYS_MAX: usize = 1024;
 
 /// Reusable buffers for the keys of a command.
@@ -158,7 +158,8 @@ impl<'r, 'c> Run<'r, 'c> {
         }
         if spec.flags.contains(Flags::WRITE) {
             self.progress.begin_writing()?;
-            // A dump that is in progress must contain none of the script's changes.
+            // A point-in-time dump that is in progress must contain none of the script's changes, so preserve
+            // the keys' old values for it first.
             let keep = |ctx: &Ctx<'_>, patience| {
                 core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), patience)
             };
@@ -255,8 +256,8 @@ impl KeyBuffers {
     }
 }
 
-/// Returns whether a rejection is attributed to this command. EXEC is excluded, because rejecting it would
-/// clear the caller's WATCH.
+/// Returns whether to pass this command to `call::refuse`, which counts a rejection in its statistics. EXEC
+/// is excluded, because refusing it there would also clear the client's watched keys.
 fn is_counted(row: &Command) -> bool {
     !row.spec.flags.contains(Flags::EXEC)
 }

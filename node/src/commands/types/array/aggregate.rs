@@ -19,7 +19,7 @@ enum Number {
     Infinite {
         negative: bool,
     },
-    /// The sum of both infinities.
+    /// Not a number: the sum of positive and negative infinity.
     Undefined,
 }
 
@@ -62,8 +62,8 @@ impl Number {
     }
 }
 
-/// Parses `text` as a double if Redis would store it as one, and thus calculate with only 53 bits of
-/// precision. Returns `None` otherwise.
+/// Parses `text` as a double if a Redis array would store that value as a double, in which case Redis
+/// calculates with only 53 bits of precision. Returns `None` otherwise.
 fn double(text: &[u8]) -> Option<Extended> {
     if text.len() > DOUBLE_TEXT_MAX || !text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-')) {
         return None;
@@ -73,8 +73,8 @@ fn double(text: &[u8]) -> Option<Extended> {
         .then(|| Extended::of_double(value))
 }
 
-/// Parses `text` as a number and truncates it. Returns `None` if it is not a number or does not fit in an
-/// `i64`.
+/// Parses `text` as a number and drops its fractional part. Returns `None` if it is not a number or does not
+/// fit in an `i64`.
 fn integer(text: &[u8]) -> Option<i64> {
     parse_int(text).or_else(|| match Number::read(text)? {
         Number::Finite(number) => number.truncated(),

@@ -74,8 +74,9 @@ pub(super) fn write_element(out: &mut Reply, (index, value): (u64, &[u8])) {
     out.bulk(value);
 }
 
-/// `ARLASTITEMS key count [REV]`. Returns the values at the indexes just before the cursor, wrapping around
-/// from 0 to the end of the array. A gap is returned as a null and counts towards `count`.
+/// `ARLASTITEMS key count [REV]`. Returns the values just before the array's cursor (the index of the next
+/// insertion), wrapping around from 0 to the end of the array. A gap is returned as a null and counts towards
+/// `count`.
 pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Ok(wanted @ 1..) = u64::try_from(args.int_from(2, i64::MIN, "invalid COUNT")?) else {
         ctx.out.array(0);
@@ -91,7 +92,8 @@ pub(super) fn arlastitems(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     let (count, length, cursor) = array.map_or((0, 0, 0), |it| (it.count() as u64, it.length(), it.cursor()));
     let count = count.min(wanted);
     let newer = count.min(cursor);
-    // Each run is a pair of its exclusive end index and its length.
+    // The reply covers up to two index ranges: the end of the array, and the indexes before the cursor. Each
+    // is given as its exclusive end and its length.
     let runs = [(length, count - newer), (cursor, newer)].into_iter().filter(|(_, width)| *width > 0);
     let spans = runs.map(|(behind, width)| Span { start: behind - width, end: behind - 1 });
     ctx.out.array(count as usize);
@@ -120,7 +122,8 @@ pub(super) fn arcount(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `ARNEXT key`. Replies with null if the cursor is past the highest valid index.
+/// `ARNEXT key`. Replies with the index of the next insertion, or with null if that is past the highest valid
+/// index.
 pub(super) fn arnext(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     match as_array(ctx.data.read(args.key(0)))?.map_or(0, Array::cursor) {
         cursor @ ..=INDEX_MAX => write_index(ctx.out, cursor),
@@ -173,7 +176,7 @@ pub(super) fn arinfo(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Estimates the work of ARINFO, which visits every slice if FULL is given.
+/// Estimates the work of ARINFO. With FULL, it visits every `Slice`, the chunks in which an array is stored.
 pub(super) fn work_of_info(args: Args<'_>, value: &work::Value<'_>) -> usize {
     as_array(value.entry()).ok().flatten().filter(|_| args.len() > 2).map_or(0, Array::slice_count)
 }

@@ -91,7 +91,8 @@ pub(super) fn ardelrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     delete(ctx, args, "ardelrange", spans(args))
 }
 
-/// Estimates the work of ARDELRANGE, which frees whole slices.
+/// Estimates the work of ARDELRANGE from the total width of its ranges, capped at the array's number of
+/// elements.
 pub(super) fn work_of_ranges(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let width = spans(args).flatten().fold(0, |sum, span| span.width().saturating_add(sum));
     value.part(|count| width.min(count as u64) as usize)
@@ -151,7 +152,8 @@ fn needs_resize(array: &Array, size: u64) -> bool {
     size < length || size > length && (1..length).contains(&array.cursor())
 }
 
-/// Keeps up to `size` of the newest elements, stopping at the first gap, and renumbers them from index 0.
+/// Rearranges the ring buffer of ARRING for a new `size`. Keeps up to `size` of the newest elements, stopping
+/// at the first gap, and renumbers them from index 0.
 fn resize(edit: &mut Edit<'_, '_, Array>, size: u64) {
     let Some(array) = edit.view().filter(|array| array.count() > 0) else { return };
     let length = array.length();

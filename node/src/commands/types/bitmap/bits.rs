@@ -1,5 +1,5 @@
-//! Pure bit operations on byte strings: counting, searching, combining, and integers of any width at any
-//! offset.
+//! Bit operations on byte strings: counting, searching, combining, and integers of any width at any offset.
+//! They do no I/O.
 //!
 //! Bit 0 is the most significant bit of the first byte. Bits past the end of a string read as zero.
 

@@ -34,12 +34,14 @@ pub(super) fn bitop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let sources: Vec<&[u8]> = sources.iter().map(Vec::as_slice).collect();
     let result = combine(how, &sources);
     let target = args.key(0);
-    // Look up the target first, so that an expired value is removed as an expiry rather than overwritten.
+    // Look up the destination first. If it has expired, it is then removed and reported as an expired key,
+    // rather than silently overwritten.
     let existed = ctx.data.peek(target).is_some();
     if !result.is_empty() {
         ctx.data.apply(target, Change::set(&result, None));
         if result.len() <= SHORT_MAX {
-            // An empty write makes OBJECT ENCODING report `raw` even for a short result.
+            // Writing zero bytes marks the string as modified in place, so that OBJECT ENCODING reports `raw`
+            // even for a short result, as in Redis.
             ctx.data.apply(target, Change::write(0, b""));
         }
         ctx.data.notify(Class::STRING, "set", target);

@@ -1,5 +1,5 @@
-//! Pure geometry: encodes positions as scores, computes distances, and finds the score ranges that a search
-//! must visit.
+//! Geometry without I/O: encodes positions as scores, computes distances, and finds the score ranges that a
+//! search must visit.
 //!
 //! A score identifies a cell in a grid of 2^26 by 2^26, with the bits of its column and row interleaved. A
 //! search visits the cell of a coarser grid that contains its centre, and that cell's neighbours. The size
@@ -14,9 +14,10 @@ const MERCATOR_MAX_M: f64 = 20_037_726.37;
 const RADIANS: f64 = std::f64::consts::PI / 180.0;
 /// The maximum absolute longitude and latitude, in degrees.
 pub(super) const LIMITS: Point = [180.0, 85.051_128_78];
-/// The number of bits that a score has for the column, and likewise for the row.
+/// The number of bits in a geo score for the grid column (longitude), and likewise for the row (latitude).
 const BITS: u32 = 26;
-/// The cells that a search visits, in order, as steps east and north from the cell of its centre.
+/// The grid cells that a search visits, in order, as offsets east and north from the cell that contains its
+/// centre.
 const CELLS: [[i64; 2]; 9] = [[0, 0], [0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, -1]];
 /// Masks for interleaving: groups of 1, 2, 4 ... 32 ones that alternate with equally long groups of zeros.
 const GROUPS: [u64; 6] = [
@@ -55,8 +56,8 @@ impl Area {
         let is_inside = match &self.shape {
             Shape::Circle(radius) => {
                 let radius_m = radius * self.unit_m;
-                // The latitude alone rules out many points. The margin leaves those near the edge to the
-                // exact test.
+                // The north-south distance is cheap to compute and rules out many points. The margin ensures
+                // that rounding never rules out a point that the exact test would accept.
                 let is_near = north_m <= radius_m * 1.001 + 1.0;
                 return is_near.then(|| distance(self.centre, point)).filter(|metres| *metres <= radius_m);
             }
@@ -100,7 +101,7 @@ impl Area {
     pub(super) fn score_ranges(&self) -> impl Iterator<Item = (u64, u64)> + use<> {
         let (low, high, reach) = self.extent();
         let mut bits = grid_bits(reach, self.centre[1]);
-        // The centroid of a polygon can be closer to a pole than the grid extends.
+        // The centroid of a polygon can lie beyond the grid's latitude limit, so move it onto the grid.
         let [longitude, latitude] = self.centre;
         let centre =
             [longitude, if latitude.abs() > LIMITS[1] { 85f64.copysign(latitude) } else { latitude }];
@@ -117,8 +118,8 @@ impl Area {
                 1 => edge(axis, cell[axis] + 1, bits) > high[axis],
                 _ => false,
             };
-            // A point on the eastern or northern limit falls in a cell beyond the grid, so only the
-            // neighbours wrap around.
+            // Only the neighbours wrap around. The centre's own cell must not, because a point exactly on the
+            // eastern or northern limit is encoded in a cell just beyond the grid.
             let code = interleave([0, 1].map(|axis| match steps[axis] {
                 0 => cell[axis],
                 step => (cell[axis] + step).rem_euclid(1 << bits),

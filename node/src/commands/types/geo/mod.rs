@@ -25,8 +25,8 @@ fn geoadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if from == args.len() || !(args.len() - from).is_multiple_of(3) || (only_new && only_present) {
         return Err(Error::Syntax);
     }
-    // Validate all positions before changing anything. The first is kept separately so that a single position
-    // needs no allocation.
+    // Validate all positions before changing anything. The first score is kept outside the vector, so that
+    // adding a single member needs no allocation.
     let score_at = |at| query::point(args, at).map(grid::score_of);
     let first = score_at(from)?;
     let others = (from + 3..args.len()).step_by(3).map(score_at).collect::<Result<Vec<_>, _>>()?;

@@ -45,8 +45,8 @@ impl Command {
         }
     }
 
-    /// Returns the position of the key after the last `word` (STORE or STOREDIST) in a GEORADIUS or
-    /// GEORADIUSBYMEMBER. The range is empty if there is none.
+    /// Returns the argument index of the key after the last `word` (STORE or STOREDIST) in a GEORADIUS or
+    /// GEORADIUSBYMEMBER, as a range. The range is empty if there is no such key.
     pub(super) fn key_after(self, args: Args<'_>, word: &str) -> Range<usize> {
         let (mut at, mut found) = (self.options_at(), 0..0);
         while at + 1 < args.len() {
@@ -101,7 +101,8 @@ struct Reader<'a> {
     output: Output,
 }
 
-/// Parses a search of the sorted set `source`. If `source` is `None`, the returned area is meaningless.
+/// Parses the arguments of a search in the sorted set `source`. If the key is missing (`source` is `None`),
+/// the returned area is meaningless.
 pub(super) fn read<'a>(
     command: Command,
     args: Args<'a>,

@@ -11,7 +11,8 @@ use crate::store::object::Done;
 use crate::store::object::hash::Change;
 use capstan_proto::level::Level;
 
-/// This and the following constants are the per-field reply codes.
+/// The reply code for a field that does not exist. The following constants are the other per-field reply
+/// codes.
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 const NOT_MET: i64 = 0;
@@ -47,7 +48,8 @@ fn notify(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, expiry: Expiry) {
     }
 }
 
-/// `HEXPIRE key time [NX | XX | GT | LT] FIELDS numfields field [field ...]`, in any unit.
+/// `HEXPIRE key time [NX | XX | GT | LT] FIELDS numfields field [field ...]`. `unit` selects HEXPIRE,
+/// HPEXPIRE, HEXPIREAT or HPEXPIREAT.
 pub(super) fn expire(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> Outcome {
     let parsed = unit.deadline(ctx, args, 2).and_then(|at| Ok((at, field_args::conditional(args)?)));
     let (at, (condition, fields)) = type_first(ctx, args, parsed)?;
@@ -78,7 +80,8 @@ pub(super) fn expire(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> O
     Ok(())
 }
 
-/// `HTTL key FIELDS numfields field [field ...]`, in any unit. Seconds are rounded up.
+/// `HTTL key FIELDS numfields field [field ...]`. `unit` selects HTTL, HPTTL, HEXPIRETIME or HPEXPIRETIME.
+/// Seconds are rounded up.
 pub(super) fn ttl(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> Outcome {
     let fields = type_first(ctx, args, field_args::only_fields(args))?;
     let hash = ctx.data.read_hash(args.key(0), within(args, &fields))?;

@@ -30,7 +30,7 @@ impl Unit {
         let time =
             u64::try_from(args.int(at)?).map_err(|_| Error::err("invalid expire time, must be >= 0"))?;
         let ms = time.saturating_mul(self.ms).saturating_add(if self.is_relative { ctx.now.0 } else { 0 });
-        // An import is exempt, because Valkey's files may contain later deadlines.
+        // An import is exempt from this limit, because Valkey's files may contain later deadlines.
         if ms > SETTABLE_MAX && !ctx.is_import() {
             let name = args.at(0).to_ascii_lowercase();
             return Err(Error::err(format!("invalid expire time in '{}' command", name.escape_ascii())));

@@ -7,19 +7,19 @@ use crate::store::object::Places;
 use crate::store::object::hash::Live;
 use std::iter::empty;
 
-/// The storage positions ("places") of a hash, for sampling and scanning. The place of an expired field
-/// appears empty.
+/// Presents a hash as numbered storage positions (see `Places`), for sampling and scanning. The position of
+/// an expired field appears empty.
 #[derive(Clone, Copy)]
 struct Pool<'a> {
     hash: Live<'a>,
     count: usize,
-    /// The places of the unexpired fields. Listed only if most fields have expired.
+    /// The storage positions of the unexpired fields. `None` unless most fields have expired.
     listed: Option<&'a [usize]>,
 }
 
 impl<'a> Pool<'a> {
-    /// Builds a pool for random sampling. If most fields have expired, collects the remaining places in
-    /// `list`, so that a random probe soon hits a field.
+    /// Builds a pool for random sampling. If most fields have expired, collects the storage positions of the
+    /// others in `list`, so that a random probe need not be retried many times.
     fn dense(hash: Live<'a>, list: &'a mut Vec<usize>) -> Self {
         let count = hash.count();
         if 2 * count >= hash.stored.len() {

@@ -1,5 +1,5 @@
-//! Pure HyperLogLog arithmetic: maps elements to registers, and estimates the cardinality from the registers.
-//! Both match Redis exactly.
+//! HyperLogLog arithmetic, without I/O: maps elements to registers, and estimates the cardinality from the
+//! registers. Both match Redis exactly.
 
 const INDEX_BITS: u32 = 14;
 /// The number of registers in a HyperLogLog.
@@ -41,7 +41,7 @@ fn hash(bytes: &[u8]) -> u64 {
     fold(fold(hash).wrapping_mul(FACTOR))
 }
 
-/// The number of registers with each value.
+/// For each possible register value, the number of registers that have it.
 #[derive(Debug)]
 pub(super) struct Histogram(pub(super) [u32; 64]);
 

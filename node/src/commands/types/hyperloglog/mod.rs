@@ -20,8 +20,8 @@ use estimate::{Histogram, REGISTERS, Register, estimate};
 use sketch::{CACHE_AT, Registers, STALE, STALE_AT, Sketch, View};
 use std::ops::Range;
 
-/// Maximum number of elements that PFADD adds to a dense value in place, with one effect each. For more, it
-/// modifies a copy.
+/// A PFADD with fewer elements than this updates a dense HyperLogLog in place, with one effect per changed
+/// register. A larger one modifies a copy.
 const IN_PLACE_MAX: usize = 32;
 /// Changed byte ranges that are closer than this are merged into one effect, because an effect has about this
 /// much overhead.
@@ -88,7 +88,8 @@ fn store(data: &mut Data<'_>, key: Key<'_>, new: &[u8]) {
     if new.len() < old.len() || new.len() > 2 * old.len() {
         data.apply(key, Change::set(new, expires));
         if new.len() <= SHORT_MAX {
-            // An empty write makes OBJECT ENCODING report `raw` even for a short value.
+            // Writing zero bytes marks the string as modified in place, so that OBJECT ENCODING reports `raw`
+            // even for a short value, as in Redis.
             data.apply(key, Change::write(0, b""));
         }
         return;
@@ -162,8 +163,9 @@ fn count_one(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> Result<i64, Error> {
     Ok(count)
 }
 
-/// Returns whether PFCOUNT may store the count in the value. PFCOUNT is admitted as a read, so it writes only
-/// where a write would be admitted too. It never writes in a script, which may have been declared read-only.
+/// Returns whether PFCOUNT may cache the count in the value. PFCOUNT has passed only the checks for a read,
+/// so this checks that a write would be allowed too. It is never allowed in a script, which may have been
+/// declared read-only.
 fn may_cache(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> bool {
     let lane = ctx.data.lane(key.slot);
     lane.slot(key.slot).access() == Access::Mine

@@ -71,7 +71,8 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// Estimates the work of PFADD. Each element added to a sparse value needs a scan of its runs.
+/// Estimates the work of PFADD. It matters only for a sparse HyperLogLog, whose run-length encoding is
+/// scanned for each added element.
 fn work_of_add(args: Args<'_>, value: &Value<'_>) -> usize {
     let is_dense = || matches!(view(value.entry()), Ok(Some(value)) if value.is_dense());
     if args.len() < IN_PLACE_MAX || is_dense() { 0 } else { args.len() * 32 }

@@ -24,7 +24,8 @@ const DENSE_BYTES: usize = HEADER + REGISTERS * 6 / 8;
 const SPARSE_VALUE_MAX: u8 = 32;
 /// Maximum length of a sparse run of non-zero registers.
 const RUN_MAX: usize = 4;
-/// The number of steps spent on merging adjacent runs after a change.
+/// How many runs of the sparse encoding are examined after a change, to merge neighbours that have the same
+/// value.
 const JOIN_STEPS: usize = 5;
 
 /// One byte for each register.
@@ -40,7 +41,8 @@ struct Run {
     end: usize,
 }
 
-/// The start of a run: its byte offset and the index of its first register.
+/// The start of a run of equal registers in the sparse encoding: its byte offset and the index of its first
+/// register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Position {
     at: usize,
@@ -186,8 +188,8 @@ impl<'a> View<'a> {
 pub(super) struct Sketch {
     bytes: Vec<u8>,
     sparse_bytes_max: usize,
-    /// The start of a run at or before the last change. A merge raises registers in order, so the next search
-    /// can resume here.
+    /// Where the next search for a register may start: at a run at or before the last change. PFMERGE raises
+    /// registers in ascending order, so this saves it from scanning from the start each time.
     resume: Position,
 }
 
@@ -241,10 +243,11 @@ impl Sketch {
         }
     }
 
-    /// Raises a register by splitting its run. Returns `None` if the result does not fit the sparse encoding.
+    /// Raises a register in the sparse encoding, by splitting the run of equal registers that contains it.
+    /// Returns `None` if the result does not fit the sparse encoding.
     fn raise_sparse(&mut self, Register { index, value }: Register) -> Option<()> {
-        // Resume only if the register is after the run at `resume`, because the search must also find the
-        // preceding run.
+        // Start at `self.resume` only if the register comes after the run there, because the search must also
+        // find the run that precedes the register's own.
         let has_passed = self.resume.index + self.view().run_at(self.resume.at)?.len <= index;
         let (before, first, run) =
             self.view().find_run(if has_passed { self.resume } else { START }, index)?;

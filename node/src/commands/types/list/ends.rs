@@ -47,14 +47,16 @@ fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: IfMissing)
     for value in args.from(2) {
         list.apply(Change::Push { end, value });
     }
-    // Count after the push, which has loaded all of a small list into the CPU cache.
+    // Compute the length after the push, when it is cheap: the push has loaded all of a small list into the
+    // CPU cache.
     ctx.out.count(list.view().map_or(0, View::len));
     drop(list);
     notify_push(ctx.data, args.key(0), end);
     Ok(())
 }
 
-/// Returns `len + more`, or an error if that exceeds `u32::MAX`: effects use 32-bit counts (I12).
+/// Returns the new list length `len + more`, or an error if that exceeds `u32::MAX`, because effects store
+/// counts in 32 bits (I12).
 pub(super) fn checked_len(len: usize, more: usize) -> Result<usize, Error> {
     let new = len.saturating_add(more);
     if u32::try_from(new).is_ok() { Ok(new) } else { Err(Error::err("the list would be too long")) }

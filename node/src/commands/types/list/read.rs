@@ -48,7 +48,8 @@ pub(in crate::commands) fn resolve_range(len: usize, start: i64, stop: i64) -> (
     if start > stop { (0, 0) } else { (start as usize, stop as usize + 1) }
 }
 
-/// Estimates `key start stop`: the elements in that index range.
+/// Estimates the work of a command with the arguments `key start stop` that visits the elements in that index
+/// range.
 pub(crate) fn inside_range(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
     value.part(|len| {
@@ -57,7 +58,8 @@ pub(crate) fn inside_range(args: Args<'_>, value: &Value<'_>) -> usize {
     })
 }
 
-/// Estimates `key start stop`: the elements outside that index range.
+/// Estimates the work of a command with the arguments `key start stop` that removes the elements outside that
+/// index range.
 pub(super) fn outside_range(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(start), Ok(stop)) = (args.int(2), args.int(3)) else { return 0 };
     value.part(|len| {

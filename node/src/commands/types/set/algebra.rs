@@ -13,7 +13,7 @@ use crate::store::object::set::{Change, View};
 use crate::store::object::{Places, Set};
 use std::collections::HashSet;
 
-/// The number of places of a large set that an intersection scans at a time.
+/// The number of storage positions of a large set that an intersection scans at a time.
 const INTER_CHUNK_LEN: usize = 1024;
 
 type Members = Vec<Box<[u8]>>;

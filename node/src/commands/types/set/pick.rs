@@ -7,7 +7,7 @@ use crate::store::events::Class;
 use crate::store::object::set::Change;
 use crate::store::object::{Places, Set};
 
-/// `SPOP key [count]`: the effects name the members that were chosen.
+/// `SPOP key [count]`. The effects name the randomly chosen members, so that replicas remove the same ones.
 pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);

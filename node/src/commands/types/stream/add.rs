@@ -11,7 +11,7 @@ use crate::store::object::stream::{Change, Counters, Fields, Id};
 use capstan_proto::level::Level;
 use std::cell::Cell;
 
-/// A larger buffer is not kept for the next XADD.
+/// Maximum capacity, in bytes, of the buffer that a thread keeps between XADDs. A larger buffer is freed.
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
 thread_local! {
@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
                 break;
             }
         }
-        // An imported append-only file contains the ID that was generated for the entry.
+        // An import is exempt, because an append-only file has the generated ID in place of `*`.
         if token.is_some() && requested_id != RequestedId::Next && !is_import {
             return Err(Error::err("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
         }
@@ -123,7 +123,8 @@ fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options<'_>, fields:
     }
     let token = options.token.map(|token| token.resolve(args, options.fields_at));
     if let Some((producer, token)) = &token {
-        // An append-only file has `*` exactly where the server found a duplicate.
+        // An append-only file keeps `*` as the ID only if its server found the entry to be a duplicate, so an
+        // import follows that instead of looking up the idempotent ID.
         let known = match is_import {
             true => (options.requested_id == RequestedId::Next).then_some(Id::MIN),
             false => edit.view().and_then(|stream| idempotent::find(stream, producer, token, now)),

@@ -77,7 +77,8 @@ impl<'a> Claim<'a> {
         Ok(last)
     }
 
-    /// Claims one entry if it may be claimed.
+    /// Transfers the pending entry `id` to the consumer, if it has been idle long enough. If the entry has
+    /// been deleted from the stream, removes it from the pending list instead.
     fn take(&mut self, edit: &mut Edit<'_, '_>, id: Id) {
         let ConsumerRef { group, name } = self.member;
         let Some((stream, found)) = with_group(edit.view(), group) else { return };

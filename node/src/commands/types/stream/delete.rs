@@ -8,7 +8,8 @@ use crate::store::object::stream::{Change, Counters, Id, RawId};
 use crate::store::object::{Done, Stream};
 use std::ops::Range;
 
-/// The per-ID reply codes of XDELEX and XACKDEL.
+/// The reply code of XDELEX and XACKDEL for an ID that was not found. The following constants are their other
+/// per-ID codes.
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;

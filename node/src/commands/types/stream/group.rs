@@ -22,8 +22,8 @@ fn named<'e>(edit: &'e mut Edit<'_, '_>, args: Args<'_>) -> Result<(&'e Stream, 
     with_group(Some(stream), args.at(3)).ok_or_else(|| no_group(args.at(2), args.at(3)))
 }
 
-/// Parses the options of CREATE and SETID. Returns whether MKSTREAM is given, and ENTRIESREAD, which the
-/// callers cap at the number of entries ever added.
+/// Parses the options of XGROUP CREATE and SETID. Returns whether MKSTREAM is given, and the value of
+/// ENTRIESREAD. The callers cap that value at the number of entries ever added.
 fn options(args: Args<'_>) -> Result<(bool, Option<u64>), Error> {
     let (mut may_create, mut read, mut at) = (false, None, 5);
     while at < args.len() {
@@ -129,8 +129,8 @@ pub(super) struct ConsumerRef<'a> {
 }
 
 impl ConsumerRef<'_> {
-    /// Records that the consumer has tried to get entries, and whether it got any. Returns `true` if this
-    /// created the consumer.
+    /// Updates the consumer's `seen-time` after it has tried to get entries, and its `active-time` if it got
+    /// any. Creates the consumer if necessary, and returns `true` if it did.
     pub(super) fn record_attempt(self, edit: &mut Edit<'_, '_>, now: u64, got_any: bool) -> bool {
         let Self { group, name } = self;
         let before = with_group(edit.view(), group).and_then(|(_, it)| Some(it.consumer(name)?.activity));
@@ -143,7 +143,7 @@ impl ConsumerRef<'_> {
     }
 }
 
-/// Returns an upper bound for the work of DESTROY and DELCONSUMER.
+/// Returns an upper bound for the work of XGROUP DESTROY and DELCONSUMER.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     with_group(typed(value.entry()).unwrap_or(None), args.at(3)).map_or(0, |(_, group)| group.pending().len())
 }

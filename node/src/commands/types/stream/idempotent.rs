@@ -10,10 +10,11 @@ use crate::store::object::stream::{Change, Id, Idempotency};
 use std::borrow::Cow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-/// Maximum number of expired tokens that one XADD removes. An XADD adds at most one token.
+/// Maximum number of expired idempotent IDs that one XADD removes. An XADD adds at most one, so removal keeps
+/// up.
 const EXPIRED_PER_ADD_MAX: usize = 8;
 
-/// The IDMP option, or IDMPAUTO if `token` is `None`.
+/// The IDMP option of XADD: a producer and its idempotent ID (`token`). `token` is `None` for IDMPAUTO.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Token<'a> {
     producer: &'a [u8],
@@ -41,7 +42,7 @@ impl<'a> Token<'a> {
         Err(Error::err(format!("syntax error, {problem}")))
     }
 
-    /// Returns the producer and the token. For IDMPAUTO, the token is an order-independent hash of the
+    /// Returns the producer and the idempotent ID. For IDMPAUTO, the ID is an order-independent hash of the
     /// entry's field-value pairs.
     pub(super) fn resolve(self, args: Args<'_>, fields_at: usize) -> (&'a [u8], Cow<'a, [u8]>) {
         let hashed = || {
@@ -53,7 +54,8 @@ impl<'a> Token<'a> {
     }
 }
 
-/// Returns the ID of the entry that was added with `token`, unless the token is unknown or has expired.
+/// Returns the ID of the entry that `producer` added with the idempotent ID `token`, unless `token` is
+/// unknown or has expired.
 pub(super) fn find(stream: &Stream, producer: &[u8], token: &[u8], now: u64) -> Option<Id> {
     let producers = stream.producers();
     producers.get(producer)?.get(token).filter(|id| !producers.idempotency.has_expired(*id, now))
@@ -70,7 +72,8 @@ pub(super) fn count_duplicate(edit: &mut Edit<'_, '_>) {
     update(edit, |it| it.duplicates = it.duplicates.saturating_add(1));
 }
 
-/// Records a token. If the producer is at its limit, its oldest token is evicted.
+/// Records that `producer` added entry `id` with the idempotent ID `token`. If the producer already has the
+/// maximum number of idempotent IDs, its oldest is evicted.
 pub(super) fn record(edit: &mut Edit<'_, '_>, producer: &[u8], token: &[u8], id: Id) {
     let displaced = edit.view().and_then(|stream| {
         let (most, known) = (stream.producers().idempotency.tokens_max, stream.producers().get(producer)?);
@@ -84,7 +87,7 @@ pub(super) fn record(edit: &mut Edit<'_, '_>, producer: &[u8], token: &[u8], id:
     update(edit, |it| it.added = it.added.saturating_add(1));
 }
 
-/// Removes up to `EXPIRED_PER_ADD_MAX` expired tokens.
+/// Removes up to `EXPIRED_PER_ADD_MAX` expired idempotent IDs.
 pub(super) fn remove_expired(edit: &mut Edit<'_, '_>, now: u64) {
     for _ in 0..EXPIRED_PER_ADD_MAX {
         let expired = edit.view().and_then(|stream| {

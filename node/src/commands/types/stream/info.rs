@@ -10,7 +10,7 @@ use crate::resp::{Error, Reply};
 use crate::store::object::Stream;
 use crate::store::object::stream::{Consumer, Group, Id, Producers};
 
-/// The default number of entries that FULL shows, of the stream and of each pending list.
+/// The default number of items that XINFO STREAM FULL shows from the stream and from each pending list.
 const COUNT_DEFAULT: usize = 10;
 
 fn number(out: &mut Reply, name: &str, value: impl Into<Option<i64>>) {
@@ -89,7 +89,8 @@ pub(super) fn stream(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (full, has_producers) = (full(args)?, !stream.producers().is_unused());
     out.map(9 + usize::from(full.is_none()) + if has_producers { 6 } else { 0 });
     number(out, "length", stream.entries.len() as i64);
-    // There is no radix tree. Report the number of storage nodes, plus one for their index.
+    // Capstan has no radix tree. Report the number of chunks in which the entries are stored, and add one
+    // node for the index over them.
     number(out, "radix-tree-keys", stream.entries.node_count() as i64);
     number(out, "radix-tree-nodes", stream.entries.node_count() as i64 + 1);
     id(out, "last-generated-id", stream.counters.last);

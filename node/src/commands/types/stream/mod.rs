@@ -92,8 +92,8 @@ fn write_id(out: &mut Reply, id: Id) {
     out.bulk(id.text(&mut [0; 41]));
 }
 
-/// Writes an entry as an array of its ID and fields. The caller must append `extra_items` more items to the
-/// array.
+/// Writes a stream entry as an array of its ID and its fields. The array is declared `extra_items` longer,
+/// and the caller must append those items.
 fn write_record(out: &mut Reply, record: Record<'_>, extra_items: usize) {
     out.array(2 + extra_items);
     write_id(out, record.id);

@@ -125,9 +125,9 @@ pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
 enum Recount {
     /// SILENT: the last delivery does not count.
     Less,
-    /// FAIL
+    /// FAIL: the count stays the same.
     Same,
-    /// FATAL, or RETRYCOUNT.
+    /// FATAL or RETRYCOUNT: the count is set to this value.
     To(u64),
 }
 

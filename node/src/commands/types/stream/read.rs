@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A blocked reader with CLAIM polls for idle entries once per `min-idle-time`, clamped to these bounds.
+/// A client blocked in XREADGROUP with CLAIM polls for idle entries once per `min-idle-time`. That interval
+/// is clamped between this many milliseconds and `CLAIM_POLL_MS_MAX`.
 const CLAIM_POLL_MS_MIN: u64 = 10;
 const CLAIM_POLL_MS_MAX: u64 = 100;
 
@@ -119,7 +120,7 @@ pub(super) fn begin_reply(out: &mut Reply, streams: usize) {
     if out.resp() == Resp::Two { out.array(streams) } else { out.map(streams) }
 }
 
-/// Begins one stream's part of a reply. The caller then writes the array of its entries.
+/// Begins one stream's part of an XREAD or XREADGROUP reply. The caller then writes the array of its entries.
 pub(super) fn begin_stream(out: &mut Reply, key: Key<'_>) {
     if out.resp() == Resp::Two {
         out.array(2);
@@ -127,8 +128,8 @@ pub(super) fn begin_stream(out: &mut Reply, key: Key<'_>) {
     out.bulk(key.bytes);
 }
 
-/// Calls `write` for each stream index, and frames the parts that it writes as one reply. `write` returns
-/// whether it wrote a part. Returns `false`, without a reply, if there was no part.
+/// Writes the reply of XREAD or XREADGROUP. Calls `write` with the index of each stream, and `write` returns
+/// whether it wrote that stream's part. Returns `false`, without a reply, if no stream had a part.
 pub(super) fn reply(
     out: &mut Reply,
     streams: usize,

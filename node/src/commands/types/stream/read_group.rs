@@ -143,7 +143,8 @@ impl GroupRead<'_> {
         given
     }
 
-    /// Returns the entries that CLAIM takes over, each with its idle time and delivery count.
+    /// Returns the pending entries that XREADGROUP's CLAIM option takes over, each with its idle time and
+    /// delivery count.
     fn claimable<'s>(&self, stream: &'s Stream, group: &Group) -> Vec<(Record<'s>, u64, u64)> {
         let Some(idle_min) = self.read_options.idle_min else { return Vec::new() };
         let idle = |time: u64| self.now.saturating_sub(time);
@@ -153,8 +154,9 @@ impl GroupRead<'_> {
         };
         let Some(first) = stream.entries.first().map(|record| record.id) else { return Vec::new() };
         let untrimmed = group.pending().range(first..);
-        // Trimmed entries stay pending, and have been idle the longest. Skip at most as many of them as there
-        // are untrimmed pending entries.
+        // Entries that were trimmed from the stream stay pending but cannot be claimed, and the loop below
+        // tends to meet them first. To bound its work, it skips at most as many of them as there are
+        // untrimmed pending entries.
         let mut skips_left = untrimmed.clone();
         let mut claimed = Vec::new();
         for candidate in group.longest_idle().take_while(is_due) {

@@ -102,8 +102,8 @@ fn not_negative(args: Args<'_>, at: usize, option: &str) -> Result<usize, Error>
     usize::try_from(args.int(at)?).map_err(|_| Error::err(format!("The {option} argument must be >= 0.")))
 }
 
-/// Returns the entries up to `end` that trimming removes one by one. As in Redis, it stops before a storage
-/// node whose entries might exceed `limit`.
+/// Returns the IDs, up to `end`, of the entries that trimming removes and that `may_remove` allows. As in
+/// Redis, it stops before a storage node (a chunk of entries) that might take the total above `limit`.
 fn excess(
     stream: &Stream,
     keep: Keep,
@@ -149,8 +149,8 @@ pub(super) fn xtrim(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Estimates the work of XTRIM. It frees whole storage nodes, unless it must check the references to each
-/// entry.
+/// Estimates the work of XTRIM. It normally frees entries a whole chunk at a time, but with DELREF or ACKED
+/// it must check each entry against the consumer groups.
 pub(super) fn work(args: Args<'_>, value: &Value<'_>) -> usize {
     let (Ok(Some(stream)), Ok(trimming)) = (super::typed(value.entry()), options(args)) else { return 0 };
     let count = match trimming.keep {

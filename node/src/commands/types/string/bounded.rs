@@ -1,4 +1,5 @@
-//! INCREX: adds to a number within bounds, and sets its expiry in the same step. The effect is the new value.
+//! INCREX: adds to a number within bounds, and sets its expiry in the same step. The effect that is logged
+//! contains the resulting value, not the increment.
 
 use super::options::{Expiry, Options, expiry_word};
 use crate::commands::types::{decimal, typed};
@@ -12,11 +13,11 @@ use crate::store::{Change, Entry};
 use capstan_proto::env::UnixMs;
 use std::cmp::Ordering;
 
-/// The largest and smallest finite values for BYFLOAT.
+/// The largest finite number of INCREX BYFLOAT, and below it the smallest, as hexadecimal floats.
 const FLOAT_MAX: &[u8] = b"0xffffffffffffffffp16320";
 const FLOAT_MIN: &[u8] = b"-0xffffffffffffffffp16320";
 
-/// The options, each of which can be given once.
+/// The parsed options of INCREX. Each can be given at most once.
 #[derive(Debug, Default)]
 struct Request<'a> {
     increment: Option<&'a [u8]>,
@@ -42,7 +43,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns the requested expiry time, if any. Redis validates it after the numbers.
+    /// Returns the requested expiry time, if any. Call this after parsing the increment and the bounds,
+    /// because Redis reports their errors first.
     fn deadline(&self, args: Args<'_>, now: UnixMs) -> Result<Option<UnixMs>, Error> {
         if self.keeps_expiry && self.expiry == Expiry::Unspecified {
             return Err(Error::err("ENX flag requires an expiration"));
@@ -135,8 +137,9 @@ impl Float {
         }
     }
 
-    /// Parses a bound. Returns `None` if it is absent or is the infinity on its own `side`. The opposite
-    /// infinity is an error, because no value could satisfy it.
+    /// Parses LBOUND (`side` is `Less`) or UBOUND (`Greater`). Returns `None` if there is no limit: the
+    /// option is absent, or is `-inf` for LBOUND or `inf` for UBOUND. The opposite infinity is an error,
+    /// because no value could satisfy it.
     fn bound(text: Option<&[u8]>, name: &str, side: Ordering) -> Result<Option<Self>, Error> {
         let Some(text) = text else { return Ok(None) };
         match Self::read(text, name)? {

@@ -111,7 +111,8 @@ fn use_by_delex(args: Args<'_>) -> KeyUse {
     if Comparison::named(args, 2).is_some() { KeyUse::DROPS } else { KeyUse::REMOVES }
 }
 
-/// Estimates the work of DELEX. With a condition, it may read the whole value.
+/// Estimates how much work DELEX does on `value`: all of the value if a condition must be compared with it,
+/// and otherwise none.
 fn delex_work(args: Args<'_>, value: &Value<'_>) -> usize {
     if args.len() > 2 { work::all(args, value) } else { 0 }
 }

@@ -59,7 +59,7 @@ pub(super) fn incrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
     let (old, increment) = (number(old)?, number(extended::read(args.at(2)))?);
     let sum = match (old, increment) {
         (Some(old), Some(increment)) => extended::add(old, increment),
-        // Redis parses infinities, but rejects the resulting sum.
+        // As in Redis, an infinite operand parses, and the command then fails because the sum is not finite.
         (None, _) | (_, None) => None,
     };
     let text = sum.ok_or(Error::NanOrInfinity)?.text();

@@ -2,7 +2,7 @@
 //! it picks the same result among subsequences of equal length. The caller must limit the table's size
 //! ([`table_size`]).
 
-/// A contiguous range that both strings share.
+/// A run of consecutive bytes of the common subsequence, with its location in both strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Match {
     /// The first and last index in the first string.
@@ -27,13 +27,14 @@ pub(crate) struct Common {
     pub matches: Vec<Match>,
 }
 
-/// Returns the size in bytes of the table for strings of lengths `a` and `b`.
+/// Returns the size in bytes of the dynamic programming table for strings of lengths `a` and `b`.
 #[must_use]
 pub(crate) const fn table_size(a: usize, b: usize) -> usize {
     (a + 1).saturating_mul(b + 1).saturating_mul(size_of::<u32>())
 }
 
-/// Returns only the length of the subsequence, which needs just one row of the table at a time.
+/// Returns the length of the longest common subsequence. Keeps only one row of the dynamic programming table
+/// in memory.
 #[must_use]
 pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
     let mut row = vec![0u32; b.len() + 1];
@@ -70,7 +71,8 @@ pub(crate) fn common(a: &[u8], b: &[u8]) -> Common {
             found.bytes.push(a[i - 1]);
             i -= 1;
             j -= 1;
-            // This byte extends the open match, if there is one, because any mismatch closes it.
+            // Extend the range that is being built, if there is one. It is adjacent to this byte, because any
+            // mismatch ends the range.
             open = Some(match open {
                 Some(m) => Match { a: (i, m.a.1), b: (j, m.b.1) },
                 None => Match { a: (i, i), b: (j, j) },

@@ -7,14 +7,14 @@ use crate::commands::types::deadline::{ExpiryFormat, TimeBase, Unit};
 use crate::resp::Error;
 use capstan_proto::env::UnixMs;
 
-/// The command whose options are parsed. Each variant lists the options that it accepts.
+/// The command whose options are parsed, which determines the options that are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionsOf {
-    /// NX, XX, comparisons, GET, KEEPTTL, expiries.
+    /// SET accepts NX, XX, IFEQ, IFNE, IFDEQ, IFDNE, GET, KEEPTTL, EX, PX, EXAT and PXAT.
     Set,
-    /// NX, XX, KEEPTTL, expiries.
+    /// MSETEX accepts NX, XX, KEEPTTL, EX, PX, EXAT and PXAT.
     MsetEx,
-    /// PERSIST, expiries.
+    /// GETEX accepts PERSIST, EX, PX, EXAT and PXAT.
     GetEx,
 }
 
@@ -27,7 +27,7 @@ pub(super) enum Condition {
     Missing,
     /// XX: the key exists.
     Present,
-    /// The comparison holds between the old value and the argument at this index.
+    /// IFEQ, IFNE, IFDEQ or IFDNE: the comparison holds between the old value and the argument at this index.
     Compares(Comparison, usize),
 }
 
@@ -46,7 +46,7 @@ pub(super) enum Expiry {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Options {
-    /// NX, XX or a comparison.
+    /// The condition for writing: NX, XX, or a comparison such as IFEQ.
     pub(super) condition: Condition,
     /// GET: reply with the old value.
     pub(super) get: bool,

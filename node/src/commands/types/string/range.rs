@@ -40,7 +40,8 @@ pub(super) fn setrange(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns the end offset of a write, or an error if the value would exceed the maximum length (I12).
+/// Returns the end offset of a write, or an error if the string would grow beyond the maximum length of a
+/// value (I12).
 fn checked_end(ctx: &DataCtx<'_, '_>, offset: u64, len: usize) -> Result<u64, Error> {
     let end = offset.saturating_add(len as u64);
     if end > ctx.value_bytes_max() { Err(Error::StringTooLong) } else { Ok(end) }

@@ -337,7 +337,8 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// Returns how SET uses its key. Only with GET does it reveal the old value.
+/// Returns the key access flags of this SET call. It reveals the old value only with GET, and a comparison
+/// such as IFEQ makes it an update instead of an overwrite.
 fn use_by_set(args: Args<'_>) -> KeyUse {
     if args.from(3).any(|word| word.eq_ignore_ascii_case(b"GET")) {
         KeyUse::READS_AND_CHANGES

@@ -54,7 +54,8 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 fn overwrite(data: &mut Data<'_>, key: Key<'_>, value: &[u8], expires: Option<UnixMs>) {
     let raises_events = data.raises_events();
     if raises_events {
-        // If the old value has expired, this raises its `expired` event first.
+        // Look the key up, so that an old value that has expired raises its `expired` event before the `set`
+        // event.
         data.peek(key);
     }
     data.apply(key, Change::set(value, expires));
@@ -132,8 +133,8 @@ pub(super) fn getex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let (value, expires) = (typed::text(Some(entry))?.unwrap_or_default(), entry.expires());
-    // The time is validated only if the key exists, but before the reply is written, so that an error leaves
-    // no partial reply.
+    // The expiry argument is validated only if the key exists, but before the reply is written, so that an
+    // error leaves no partial reply.
     let deadline = options.deadline(args, "getex", ctx.now)?;
     ctx.out.bulk(value);
     let (change, event) = match (options.expiry, deadline) {
@@ -185,7 +186,7 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         let mut place = ctx.data.look_up(key);
         let old_expiry = place.entry().and_then(|entry| entry.expires());
         place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
-        // Redis raises these two events in the opposite order to SET.
+        // In Redis, MSETEX raises `expire` before `set`, which is the opposite of SET's order.
         if deadline.is_some() {
             ctx.data.notify(Class::GENERIC, "expire", key);
         }

@@ -69,8 +69,8 @@ impl Options {
 
 /// The result of ZADD for one member.
 enum Added {
-    /// No change. Contains the score if it already had that value, and `None` if the options prevented the
-    /// update.
+    /// The member is unchanged. Contains its score if that already equalled the new one, and `None` if NX,
+    /// XX, GT or LT prevented the write.
     Nothing(Option<Score>),
     New(Score),
     Updated(Score),
@@ -93,7 +93,8 @@ pub(super) fn zincrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: usize, options: Options) -> Outcome {
-    // Parse all scores before applying any. A single score needs no allocation.
+    // Parse all scores first, so that an invalid one changes nothing. The first is kept out of the `Vec`, so
+    // that a single score needs no allocation.
     let first = score(args.at(from))?;
     let others =
         (from + 2..args.len()).step_by(2).map(|i| score(args.at(i))).collect::<Result<Vec<_>, _>>()?;

@@ -47,7 +47,7 @@ impl Aggregate {
 /// Members with their scores, in the order in which they were found.
 type Elements = Vec<(Box<[u8]>, Score)>;
 
-/// Identifies one of this module's commands.
+/// Describes a command such as ZUNIONSTORE: its set operation, what it does with the result, and its name.
 #[derive(Debug, Clone, Copy)]
 struct Shape {
     combine: Combine,

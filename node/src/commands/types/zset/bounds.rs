@@ -42,7 +42,7 @@ impl ByScore {
         Ok(Self { min, max })
     }
 
-    /// Returns the ranks within the range, as half-open `(begin, end)`.
+    /// Returns the ranks of the members whose scores are in this range, as half-open `(begin, end)`.
     pub(super) fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let Self { min, max } = *self;
         let begin = zset.partition(|(_, score)| {
@@ -66,7 +66,7 @@ fn score_bound(text: &[u8]) -> Option<Bound<f64>> {
     let value = if text.is_empty() {
         0.0
     } else {
-        // A number that overflows is infinity here, although it is an error elsewhere.
+        // `parse_float` rejects a number that overflows a double, but a range bound accepts it as infinity.
         parse_float(text).or_else(|| std::str::from_utf8(text).ok()?.parse().ok())?
     };
     Score::new(value).map(|score| Bound { value: score.value(), exclusive })
@@ -79,7 +79,7 @@ impl<'a> ByLex<'a> {
         Ok(Self { min, max })
     }
 
-    /// Returns the ranks within the range, as half-open `(begin, end)`.
+    /// Returns the ranks of the members in this range, as half-open `(begin, end)`.
     pub(super) fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let begin = match self.min {
             Lex::First => 0,

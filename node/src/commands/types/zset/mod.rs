@@ -1,4 +1,5 @@
-//! Sorted set commands. Effects contain a member's resulting score. Removing the last member deletes the key.
+//! Sorted set commands. Effects contain a member's resulting score, not the increment. Removing the last
+//! member deletes the key.
 
 mod add;
 mod algebra;

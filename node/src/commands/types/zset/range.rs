@@ -48,7 +48,8 @@ pub(super) const ZREVRANGEBYLEX: ImpliedOptions =
 pub(super) const ZRANGESTORE: ImpliedOptions = ImpliedOptions { by: None, direction: None, stores: true };
 
 impl ImpliedOptions {
-    /// Estimates the work from the length of the requested range.
+    /// Estimates how much work the command does on `value`, from the number of members in the requested
+    /// range.
     pub(super) fn work(self, args: Args<'_>, value: &Value<'_>) -> usize {
         let Ok(asked) = RangeQuery::read(args, self) else { return 0 };
         let Ok(Some(zset)) = typed::zset(value.entry()) else { return 0 };
@@ -75,7 +76,7 @@ enum Ends<'a> {
     Members(ByLex<'a>),
 }
 
-/// The options, before defaults are applied.
+/// The options of a range command as they were given, before `by` and `direction` get their defaults.
 #[derive(Debug)]
 struct Options {
     by: Option<By>,

@@ -42,12 +42,12 @@ pub(super) fn zremrangebylex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outco
     remove(ctx, args.key(0), "zremrangebylex", |zset| range.ranks(zset))
 }
 
-/// Estimates the work from the number of members in the score range.
+/// Estimates how much work ZREMRANGEBYSCORE does on `value`, from the number of members in its range.
 pub(super) fn zremrangebyscore_work(args: Args<'_>, value: &Value<'_>) -> usize {
     ByScore::read(args.at(2), args.at(3)).map_or(0, |range| length(value, |zset| range.ranks(zset)))
 }
 
-/// Estimates the work from the number of members in the lexicographic range.
+/// Estimates how much work ZREMRANGEBYLEX does on `value`, from the number of members in its range.
 pub(super) fn zremrangebylex_work(args: Args<'_>, value: &Value<'_>) -> usize {
     ByLex::read(args.at(2), args.at(3)).map_or(0, |range| length(value, |zset| range.ranks(zset)))
 }

@@ -28,7 +28,7 @@ pub enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Appends the effect's value, and returns its op.
+    /// Appends the encoded change, which becomes the effect's value, to `out`, and returns its op code.
     pub fn encode(self, out: &mut Vec<u8>) -> u8 {
         let mut put = |number: u64, rest: &[u8], op: u8| {
             out.extend_from_slice(&number.to_le_bytes());

@@ -21,20 +21,22 @@ use slice::Slice;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
-/// The highest index. `INDEX_MAX + 1` is the maximum length, and the value of an exhausted cursor.
+/// The highest index of an array. `INDEX_MAX + 1` is the maximum length, and the value of an insertion cursor
+/// that has run out of indexes.
 pub const INDEX_MAX: u64 = u64::MAX - 1;
 /// The B-tree's memory per slice. Its nodes are about half full after insertions in order.
 const TREE_BYTES: usize = 2 * size_of::<(u64, Slice)>();
-/// The estimated size of an effect, excluding its value.
+/// The estimated size in bytes of an effect, excluding the element that it carries.
 const EFFECT_BYTES: usize = 32;
 
 pub(super) static EMPTY: Array = Array::new();
 
-/// A sparse array. Each slice covers the indexes from its key in the tree up to the next key.
+/// A sparse array. Its elements are packed into slices, which a B-tree maps by start index; each slice covers
+/// the indexes up to the start of the next.
 #[derive(Debug, Default)]
 pub struct Array {
-    /// The slice for the indexes below all keys, so that a small array needs no tree. Only this one may be
-    /// empty.
+    /// The slice for the indexes below the first slice in `rest`, so that a small array needs no tree. It is
+    /// the only slice that may be empty.
     first: Slice,
     rest: BTreeMap<u64, Slice>,
     count: usize,
@@ -117,10 +119,11 @@ impl Array {
         self.bytes + self.rest.len() * TREE_BYTES
     }
 
-    /// Calls `each` with the effects that rebuild the elements in `from..=to`: about `bytes` of them, and at
-    /// least one.
+    /// Calls `each` with the effects that rebuild the elements in `from..=to`, stopping after about `bytes`
+    /// bytes but not before the first element.
     ///
-    /// Returns the index at which to continue. At the end of the range, emits the cursor and returns `None`.
+    /// Returns the index at which to continue. At the end of the range, emits the array's insertion cursor
+    /// unless it is 0, and returns `None`.
     pub fn describe(
         &self,
         (from, to): (u64, u64),
@@ -193,8 +196,8 @@ impl Array {
     }
 }
 
-/// Formats a double as Redis does in arrays, where a short decimal fraction is stored as a double whose two
-/// lowest bits are zero.
+/// Formats the `bits` of a floating-point array element as Redis does. Redis stores a short decimal fraction
+/// as a double whose two lowest bits are zero, so those bits are ignored.
 #[must_use]
 pub fn text_of_double(bits: u64) -> Vec<u8> {
     let mut text = double::grisu_text(f64::from_bits(bits & !3));

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 /// The maximum number of elements in a slice.
 pub const SLICE_ELEMENTS_MAX: usize = 512;
-/// The maximum total size of a slice's values, unless it has only one. This bounds how much a write has to
-/// move.
+/// The maximum total bytes of a slice's values, unless it has only one value. This bounds how many bytes a
+/// write has to shift.
 const BYTES_MAX: usize = 8192;
 const _: () = assert!(BYTES_MAX <= u16::MAX as usize);
 
@@ -22,7 +22,7 @@ struct Cell {
 /// Elements whose indexes differ in the low 16 bits only, in ascending order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Slice {
-    /// The high bits that all indexes share, not shifted.
+    /// The bits above the low 16 that all indexes in the slice share, as an index whose low 16 bits are zero.
     high: u64,
     cells: Vec<Cell>,
     values: Vec<u8>,
@@ -166,10 +166,11 @@ impl Slice {
         gone.len()
     }
 
-    /// Splits a slice that cannot hold `index`. Returns the first index that the upper part covers, and that
-    /// part.
+    /// Splits a slice that has no room for `index`. Returns the first index that the new upper slice covers,
+    /// and that slice.
     ///
-    /// An index beyond all elements gets an empty slice, so insertions in order leave full slices behind.
+    /// If `index` is beyond all elements, the upper slice is empty, so that insertions in ascending order
+    /// leave the earlier slices full.
     pub(super) fn split_for(&mut self, index: u64) -> (u64, Self) {
         let (key, upper) = match self.last().filter(|last| *last < index) {
             Some(last) => (last + 1, Self::new()),

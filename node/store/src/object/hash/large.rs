@@ -12,7 +12,7 @@ use capstan_base::time::UnixMs;
 
 /// The heap position of a pair that has no deadline.
 const NO_TIMER: u32 = u32::MAX;
-/// The heap position that marks the one pair whose timer is being moved.
+/// A placeholder for `Pair::timer` that marks the one pair whose deadline is being moved within the heap.
 const MOVING: u32 = u32::MAX - 1;
 
 /// A field and its value in one allocation.
@@ -46,7 +46,7 @@ impl Keyed for Pair {
 #[derive(Debug, Clone, Copy)]
 struct Timer {
     at: UnixMs,
-    /// The hash of the field in the table.
+    /// The hash code of the field's name, by which the field is found in the table.
     hash: u64,
 }
 
@@ -56,7 +56,8 @@ struct Timers {
 }
 
 impl Timers {
-    /// Inserts the timer of the [`MOVING`] pair into the heap, sifting from the unused position `hole`.
+    /// Puts `timer` into the heap, sifting up or down from the unused position `hole`. Its field's pair must
+    /// be marked [`MOVING`], and receives the final position.
     fn settle(&mut self, table: &mut Table<Pair>, mut hole: usize, timer: Timer) {
         while let Some(next) = self.next_to_sift(hole, timer.at) {
             self.put(table, self.heap[next], next as u32, hole);
@@ -81,7 +82,8 @@ impl Timers {
         }
     }
 
-    /// Removes a timer to which no pair points any more.
+    /// Removes the deadline at `position` from the heap. No pair in `table` may refer to that position any
+    /// more.
     fn remove(&mut self, table: &mut Table<Pair>, position: usize) {
         let Some(last) = self.heap.pop() else { return };
         let len = self.heap.len();
@@ -162,7 +164,8 @@ impl Large {
         self.heap().get(pair.timer as usize).map(|timer| timer.at)
     }
 
-    /// Returns the field, value and deadline at a place of the table.
+    /// Returns the field, value and deadline in bucket `place` of the table, or `None` if the bucket is
+    /// empty.
     pub(super) fn at_place(&self, place: usize) -> Option<super::Field<'_>> {
         (&self.table).at_place(place).map(|pair| self.field(pair))
     }

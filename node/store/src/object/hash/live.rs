@@ -70,7 +70,8 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// Returns the field and value at a place of [`Self::stored`], unless the field has expired.
+    /// Returns the field and value at the index `place` of [`Self::stored`], or `None` if there is none or it
+    /// has expired.
     #[must_use]
     pub fn at_place(self, place: usize) -> Option<(&'a [u8], &'a [u8])> {
         let field = self.stored.field_at(place).filter(|field| !field.has_expired(self.now))?;

@@ -140,7 +140,8 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
     }
 }
 
-/// Sets a field of a hash that is not in the plain packed form.
+/// Sets a field's value and deadline in a hash that is in the `Timed` or the table form. Converts the hash to
+/// a table if the field does not fit the `Timed` form.
 fn set_timed(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Done {
     timed::set(entry, field, value, at)
         .or_else(|| Some(enlarged(entry, hasher)?.set(field, value, at)))
@@ -251,7 +252,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the field at `place`; see [`Places`].
+    /// Returns the field at the index `place`, which in a table is a bucket and may be empty; see [`Places`].
     #[must_use]
     pub fn field_at(self, place: usize) -> Option<Field<'a>> {
         match self {
@@ -354,7 +355,7 @@ impl<'a> Places for View<'a> {
     }
 }
 
-/// A `Places` view of a hash whose items include the deadlines.
+/// A view of a hash that implements `Places` with items that include the fields' deadlines.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WithDeadlines<'a>(pub(crate) View<'a>);
 

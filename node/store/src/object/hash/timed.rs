@@ -4,9 +4,9 @@
 //! mark | the earliest deadline, 8 bytes | field, value, deadline | field, value, deadline | ...
 //! ```
 //!
-//! Fields, values and deadlines are [`Packed`] texts. A deadline is little-endian without its high zero
-//! bytes, and empty
-//! if the field has none. The earliest one is stored, because every change of a hash and the sweep need it.
+//! Fields, values and deadlines are [`Packed`] strings. A deadline is little-endian without its high zero
+//! bytes, and empty if the field has none. The earliest one is stored, because every change of a hash and the
+//! background expiry need it.
 
 use super::{Field, View};
 use crate::object::packed::{self, Head, Packed};
@@ -14,14 +14,14 @@ use crate::object::{Done, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX};
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 
-/// The values of the mark byte: `SOME` if a field currently has a deadline, otherwise `NONE`.
+/// The values of this form's first byte: `SOME` if a field currently has a deadline, otherwise `NONE`.
 const SOME: u8 = 0xff;
 const NONE: u8 = 0xfe;
 /// The offset of the first field.
 const FIELDS_AT: usize = 1 + size_of::<u64>();
 
-// The plain packed form starts with a field's length, whose low seven bits are in the first byte. It must
-// never look like a mark.
+// A packed hash without deadlines starts with a field's length, whose low seven bits are in the first byte.
+// That byte must never equal `SOME` or `NONE`, which identify a packed hash with deadlines.
 const _: () = assert!(PACKED_TEXT_MAX < (NONE & 0x7f) as usize);
 
 /// Fields with their values and deadlines, in insertion order.
@@ -109,7 +109,8 @@ fn of(entry: &Entry) -> Option<Timed<'_>> {
     Timed::new(entry.inline_value()?)
 }
 
-/// Converts a hash from the plain packed form to this one. Does nothing to other forms.
+/// Converts a packed hash without deadlines to the `Timed` form, which can store them. Does nothing to a hash
+/// in another form.
 pub(super) fn convert(entry: &mut Entry) {
     let Some(plain) = entry.inline_value().filter(|bytes| Timed::new(bytes).is_none()) else { return };
     let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + PACKED_ELEMENTS_MAX);
@@ -120,7 +121,8 @@ pub(super) fn convert(entry: &mut Entry) {
     entry.splice(0, plain.len(), &[&bytes]);
 }
 
-/// Sets a field's value and deadline. Returns `None` if the hash has another form or would outgrow this one.
+/// Sets a field's value and deadline. Returns `None` if the hash is not in the `Timed` form, or would become
+/// too large for it.
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
     let timed = of(entry).filter(|_| field.len().max(value.len()) <= PACKED_TEXT_MAX)?;
     let (heads, deadline) = ([Head::of(field.len()), Head::of(value.len())], Deadline::of(at));

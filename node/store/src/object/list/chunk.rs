@@ -39,7 +39,8 @@ pub(super) const fn span(len: usize) -> usize {
 }
 
 impl Chunk {
-    /// Creates a bare chunk whose element is the concatenation of `parts`.
+    /// Creates a chunk with a single element, the concatenation of `parts`. It is bare: stored without an
+    /// element count or lengths.
     #[must_use]
     pub(super) fn bare(parts: &[&[u8]]) -> Self {
         let mut bytes = Vec::with_capacity(class(parts.iter().map(|part| part.len()).sum()));
@@ -47,7 +48,8 @@ impl Chunk {
         Self { bytes, is_bare: true }
     }
 
-    /// Converts a bare chunk to the usual layout before a change. Offsets stay the same.
+    /// Adds the element count and lengths to a bare chunk, which stores only its one element, so that it can
+    /// be changed. Offsets stay the same.
     #[inline]
     fn frame(&mut self) {
         if self.is_bare {
@@ -76,7 +78,8 @@ impl Chunk {
         if self.is_bare { span(self.bytes.len()) } else { self.bytes.len().saturating_sub(COUNT_BYTES) }
     }
 
-    /// Returns the encoded elements. The chunk must not be bare.
+    /// Returns the encoded elements. Must not be called on a chunk with `is_bare` set, whose one element is
+    /// not encoded.
     fn data(&self) -> &[u8] {
         self.bytes.get(COUNT_BYTES..).unwrap_or_default()
     }

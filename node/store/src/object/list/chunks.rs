@@ -20,7 +20,7 @@ pub struct Chunks {
     heap: usize,
     /// Whether the list has outgrown one chunk and not shrunk back. Determines OBJECT ENCODING.
     is_long: bool,
-    /// Counts changes, for a copy in progress.
+    /// Counts the changes, so that a slot stream can copy the list in parts while it changes.
     pub(crate) changes: ChangeCounters,
 }
 

@@ -17,11 +17,12 @@ pub use chunks::Chunks;
 
 /// A list of up to this many bytes is packed into its entry, where a push may move all elements.
 const SMALL_BYTES: usize = 512;
-/// A list of up to this many bytes also stays packed while it has at most [`FEW_ELEMENTS`] elements: it is as
-/// fast to scan, and chunks are three pointers away.
+/// A list of up to this many bytes stays packed in its entry if it has at most [`FEW_ELEMENTS`] elements.
+/// Scanning so few is fast, whereas reaching a chunk means following three pointers.
 const FEW_BYTES: usize = 2048;
 const FEW_ELEMENTS: usize = 64;
-/// The elements are counted each time the list has grown by this many bytes, not on every push.
+/// Counting a packed list's elements takes a scan, so they are counted only each time the list has grown by
+/// this many bytes.
 const COUNT_INTERVAL_BYTES: usize = 256;
 /// A large list is packed again when it shrinks to this many bytes.
 const REPACK_BYTES: usize = SMALL_BYTES / 2;
@@ -29,9 +30,9 @@ const REPACK_BYTES: usize = SMALL_BYTES / 2;
 /// An end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The head.
+    /// The end that LPUSH prepends to.
     Left,
-    /// The tail.
+    /// The end that RPUSH appends to.
     Right,
 }
 

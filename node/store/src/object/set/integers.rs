@@ -69,8 +69,8 @@ impl<'a> Integers<'a> {
         Err(low)
     }
 
-    /// Returns the little-endian bytes of `value` and the current width, or `None` if the set is empty or
-    /// `value` needs more bytes.
+    /// Encodes `value` for insertion without widening the set: returns its little-endian bytes and how many
+    /// of them to store. Returns `None` if the set is empty or `value` needs a greater width.
     #[must_use]
     pub fn narrow(self, value: i64) -> Option<([u8; 8], usize)> {
         (!self.bytes.is_empty() && width(value) <= self.width).then_some((value.to_le_bytes(), self.width))

@@ -71,8 +71,8 @@ impl Deref for Member<'_> {
     }
 }
 
-/// Returns the inline value for a set of `members`, or `None` if the first member is an integer or `fit`
-/// returns false.
+/// Returns the inline value for a set that stores `members` as packed strings. Returns `None` if the first
+/// member is an integer, since the set may then need the integer form, or if `fit` returns false.
 pub(super) fn of_texts(members: Packed<'_>, fit: impl FnOnce() -> bool) -> Option<Vec<u8>> {
     (parse_int(members.get(0)?).is_none() && fit()).then(|| [&[TEXTS], members.bytes()].concat())
 }

@@ -37,7 +37,8 @@ pub enum Change<'a> {
     /// Adds an entry.
     Add {
         id: Id,
-        /// If not 0: the new count of entries ever added, and `id` becomes the stream's last ID.
+        /// If not 0, the stream's new count of entries ever added; `id` then becomes its last ID. If 0, the
+        /// counters stay unchanged.
         added: u64,
         fields: Fields<'a>,
     },
@@ -58,7 +59,7 @@ pub enum Change<'a> {
     /// Marks entries as pending.
     Deliver {
         group: &'a [u8],
-        /// The consumer that owns the entries, or `None` if they are released.
+        /// The consumer that owns the entries, or `None` if XNACK has released them.
         owner: Option<&'a [u8]>,
         delivery: Delivery,
         ids: &'a [RawId],
@@ -69,14 +70,14 @@ pub enum Change<'a> {
     IndexByTime(&'a [u8]),
     /// Sets the settings and counters of idempotent XADD.
     Idempotency(Idempotency),
-    /// Maps a producer's token to an entry, or removes the token.
+    /// Records which entry a producer added with a token of idempotent XADD, or removes the token.
     Token {
         producer: &'a [u8],
         token: &'a [u8],
         /// The entry, or `None` to remove the token.
         id: Option<Id>,
     },
-    /// Removes all tokens.
+    /// Removes the tokens of idempotent XADD for all producers.
     ForgetTokens,
 }
 
@@ -87,7 +88,7 @@ impl<'a> Change<'a> {
         matches!(self, Self::Add { .. } | Self::DestroyGroup(_) | Self::Deliver { owner: None, .. })
     }
 
-    /// Appends the effect's value, and returns its op.
+    /// Appends the encoded change, which becomes the effect's value, to `out`, and returns its op code.
     pub fn encode(self, out: &mut Vec<u8>) -> u8 {
         let out = Writer(out);
         match self {

@@ -24,12 +24,13 @@ impl Keep {
     }
 }
 
-/// Entries in the order of their IDs. No node is empty, and the ID ranges of nodes do not overlap.
+/// A stream's entries in ID order, packed into `Node`s. No `Node` is empty, and their ID ranges do not
+/// overlap.
 #[derive(Debug, Clone, Default)]
 pub struct Entries {
     nodes: VecDeque<Node>,
     len: usize,
-    /// The bytes allocated by the nodes.
+    /// The bytes allocated by `nodes` for the packed entries.
     bytes: usize,
 }
 
@@ -57,7 +58,7 @@ impl Entries {
         self.bytes + self.nodes.capacity() * size_of::<Node>()
     }
 
-    /// Returns the index of the first node that may contain `id` or a higher ID.
+    /// Returns the index in `nodes` of the first one that may contain `id` or a higher ID.
     #[inline]
     fn locate(&self, id: Id) -> usize {
         match self.nodes.back() {
@@ -90,7 +91,7 @@ impl Entries {
         ((self.locate(end) + 1).saturating_sub(self.locate(start)) * NODE_ENTRIES_MAX).min(self.len)
     }
 
-    /// Iterates over the entries, grouped by node.
+    /// Iterates over the entries, grouped by the `Node` that they are packed in.
     pub fn by_node(&self) -> impl ExactSizeIterator<Item = impl Iterator<Item = Record<'_>> + Clone> {
         self.nodes.iter().map(Node::records)
     }
@@ -113,7 +114,7 @@ impl Entries {
     }
 
     /// Returns the highest ID that trimming would remove and the number of entries removed, or `None` if
-    /// there are none. With a `limit`, only whole nodes are removed, and at most `limit` entries.
+    /// there are none. With a `limit`, trimming removes only whole `Node`s, and at most `limit` entries.
     #[must_use]
     pub fn excess(&self, keep: Keep, limit: Option<usize>) -> Option<(Id, usize)> {
         let (mut through, mut count) = (None, 0);
@@ -134,8 +135,8 @@ impl Entries {
         through.map(|id| (id, count))
     }
 
-    /// Inserts an entry, or returns `false` if `id` exists. Only a copy in progress inserts anywhere but at
-    /// the end.
+    /// Inserts an entry, or returns `false` if `id` exists. Entries are normally appended; they arrive out of
+    /// order only while the stream is being copied from elsewhere.
     #[inline]
     pub(super) fn insert(&mut self, id: Id, fields: Fields<'_>) -> bool {
         let at = self.locate(id);

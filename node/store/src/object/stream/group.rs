@@ -9,7 +9,7 @@ use std::sync::Arc;
 const CONSUMER_BYTES: usize = 320;
 const PENDING_BYTES: usize = 112;
 const INDEXED_BYTES: usize = 44;
-/// An estimate of a group's fixed memory: the first leaves of its trees.
+/// An estimate of a consumer group's fixed memory in bytes: the first leaf of each of its B-trees.
 const GROUP_BYTES: usize = 1024;
 
 /// How far a group has read.
@@ -17,24 +17,24 @@ const GROUP_BYTES: usize = 1024;
 pub struct Progress {
     /// The highest ID delivered to the group.
     pub last: Id,
-    /// The number of entries ever added up to that ID, if known.
+    /// The number of entries ever added to the stream up to `last`, if known.
     pub read: Option<u64>,
 }
 
 /// A consumer's activity times, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// The last attempt to read or claim.
+    /// The time at which the consumer last tried to read or claim entries.
     pub seen: u64,
-    /// The last attempt that returned an entry.
+    /// The time at which the consumer last succeeded in reading or claiming an entry.
     pub active: Option<u64>,
 }
 
 /// The delivery state of a pending entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// The time of the last delivery, in Unix milliseconds. For a released entry, its rank in the order of
-    /// release instead.
+    /// The time of the last delivery, in Unix milliseconds. For an entry that XNACK has released, a sequence
+    /// number instead, which orders the released entries.
     pub time: u64,
     /// The number of deliveries.
     pub count: u64,
@@ -54,14 +54,14 @@ impl Pending {
         self.owner.as_deref()
     }
 
-    /// Returns the time of the last delivery, or 0 if the entry is released.
+    /// Returns the time of the last delivery, or 0 if XNACK has released the entry.
     #[must_use]
     pub const fn delivered(&self) -> u64 {
         if self.owner.is_some() { self.delivery.time } else { 0 }
     }
 }
 
-/// A member of a group.
+/// A consumer in a stream's consumer group.
 #[derive(Debug, Clone)]
 pub struct Consumer {
     name: Arc<[u8]>,
@@ -76,7 +76,8 @@ pub struct Group {
     pub progress: Progress,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
     pending: BTreeMap<Id, Pending>,
-    /// The pending entries without an owner, by rank.
+    /// The pending entries that XNACK has released from their consumer, each with a sequence number that
+    /// gives the order of release.
     released: BTreeSet<(u64, Id)>,
     /// The pending entries with an owner, by delivery time. Built only for a group that is read with CLAIM.
     by_time: Option<BTreeSet<(u64, Id)>>,
@@ -104,19 +105,21 @@ impl Group {
         rest.map(|(name, consumer)| (&**name, consumer))
     }
 
-    /// Iterates over the pending entries without an owner, in the order of their release.
+    /// Iterates over the pending entries that XNACK has released from their consumer, in the order of their
+    /// release.
     pub fn released(&self) -> impl ExactSizeIterator<Item = Id> {
         self.released.iter().map(|(_, id)| *id)
     }
 
-    /// Returns the rank for the next released entry.
+    /// Returns the sequence number for the next entry that XNACK releases, which sorts it after those
+    /// released before.
     #[must_use]
     pub fn next_rank(&self) -> u64 {
         self.released.last().map_or(0, |(rank, _)| rank.saturating_add(1))
     }
 
-    /// Iterates over the delivery times and IDs of the pending entries, longest idle first. Requires
-    /// [`super::Change::IndexByTime`].
+    /// Iterates over the delivery times and IDs of the pending entries, longest idle first. Entries that a
+    /// consumer owns are included only after [`super::Change::IndexByTime`] has been applied.
     pub fn longest_idle(&self) -> impl Iterator<Item = (u64, Id)> {
         self.released().map(|id| (0, id)).chain(self.by_time.iter().flatten().copied())
     }
@@ -154,7 +157,8 @@ impl Group {
 
     /// Makes `ids` pending for `owner`, replacing any previous owner.
     pub(super) fn deliver(&mut self, owner: Option<&[u8]>, ids: &[RawId], delivery: Delivery) {
-        // The consumer is missing only in a copy in progress, whose later parts will set its activity.
+        // The consumer can be missing only while the stream is being copied in parts. Create it now; a later
+        // part will set its activity times.
         if let Some(name) = owner.filter(|name| !self.consumers.contains_key(*name)) {
             self.set_consumer(name, Activity::default());
         }

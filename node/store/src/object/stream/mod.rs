@@ -28,11 +28,12 @@ use crate::hash::Hasher;
 use crate::raw::Entry;
 use std::collections::BTreeMap;
 
-/// The maximum length in bytes of the name of a group, consumer or producer. The log repeats the name for
-/// each pending entry and each token.
+/// The maximum length in bytes of the name of a group, consumer or producer. It is limited because the log
+/// repeats the name for each pending entry and each idempotency token.
 pub const NAME_MAX: usize = 1024;
 
-/// In estimates of work, this many bytes of groups and tokens count as one element.
+/// When estimating the work that a stream causes, this many bytes of consumer groups and idempotency tokens
+/// count as one element.
 const ELEMENT_BYTES: usize = 128;
 
 /// The counters of a stream, which also cover entries that have been removed.
@@ -56,7 +57,7 @@ pub struct Stream {
     producers: Option<Box<Producers>>,
 }
 
-/// The view of a stream key that has had no change yet.
+/// The empty stream that readers see for a stream key whose first change has not been applied yet.
 pub(super) static EMPTY: Stream = Stream {
     entries: Entries::new(),
     counters: Counters { last: Id::MIN, max_deleted: Id::MIN, added: 0 },
@@ -119,7 +120,7 @@ impl Stream {
         !self.entries.is_empty() && self.counters.max_deleted != Id::MIN && id <= self.counters.max_deleted
     }
 
-    /// Returns a group's progress after it reads its next entry, `id`.
+    /// Returns a consumer group's progress after it reads its next entry, `id`.
     #[must_use]
     pub fn advance(&self, Progress { last, read }: Progress, id: Id) -> Progress {
         let read = match read {
@@ -149,7 +150,8 @@ impl Stream {
         self.group_bytes + self.producers.as_deref().map_or(0, Producers::memory)
     }
 
-    /// Returns the number of entries, plus an equivalent for the groups and tokens.
+    /// Returns the stream's size for estimates of work: the number of entries, plus one for every
+    /// `ELEMENT_BYTES` of consumer groups and idempotency tokens.
     pub(super) fn elements(&self) -> usize {
         self.entries.len() + self.bytes_beside_entries() / ELEMENT_BYTES
     }

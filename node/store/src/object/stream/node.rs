@@ -13,11 +13,11 @@ use super::Id;
 use crate::object::packed::{self, Head, Packed};
 use crate::raw::{Lines, class};
 
-/// The maximum number of entries ever added to a node, including deleted ones (Redis'
+/// The maximum number of entries ever added to one `Node` of a stream, including deleted ones (Redis'
 /// `stream-node-max-entries`).
 pub const NODE_ENTRIES_MAX: usize = 100;
-/// A node accepts no further entry that would bring its entries to this many bytes (Redis'
-/// `stream-node-max-bytes`).
+/// A stream's `Node` is full if the next entry would bring the size of its entries to this many bytes or more
+/// (Redis' `stream-node-max-bytes`).
 const NODE_BYTES_MAX: usize = 4096;
 
 /// The alternating field names and values of an entry: at least one pair, and at most [`Fields::BYTES_MAX`]
@@ -73,7 +73,7 @@ impl<'a> Fields<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct Record<'a> {
     pub id: Id,
-    /// The node's shared field names, or `None` if the body has its own.
+    /// The field names that the entries of a `Node` share, or `None` if `body` has its own names.
     names: Option<Packed<'a>>,
     body: Packed<'a>,
 }
@@ -127,7 +127,7 @@ pub(super) struct Node {
 }
 
 impl Clone for Node {
-    /// Preserves the capacity, which the stream's memory count includes.
+    /// Preserves the buffer's capacity, because the stream's memory count is based on it.
     fn clone(&self) -> Self {
         let mut bytes = Vec::with_capacity(self.bytes.capacity());
         bytes.extend_from_slice(&self.bytes);
@@ -136,8 +136,8 @@ impl Clone for Node {
 }
 
 impl Node {
-    /// Creates a node with one entry. Reserves the size of the previous node, `before`, which it will
-    /// probably reach.
+    /// Creates a node with one entry. Reserves as many bytes as the previous node, `before`, has, because the
+    /// new one will probably grow as large.
     pub(super) fn new(id: Id, fields: Fields<'_>, before: Option<&Self>) -> Self {
         let expected = before.map_or(0, |node| node.bytes.len().min(NODE_BYTES_MAX));
         let needed =
@@ -188,8 +188,8 @@ impl Node {
         (self.last, self.live, self.taken) = (id, self.live + 1, self.taken + 1);
     }
 
-    /// Releases spare capacity. Copies the bytes, because the allocator would keep a block that shrinks by
-    /// less than half.
+    /// Frees spare capacity. Copies the bytes to a new buffer, because the allocator would not move a block
+    /// that shrinks by less than half.
     pub(super) fn shrink(&mut self) {
         let size = class(self.bytes.len());
         if size < self.bytes.capacity() {

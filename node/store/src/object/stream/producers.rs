@@ -12,7 +12,8 @@ const TOKEN_BYTES: usize = 128;
 /// The settings and counters of idempotent XADD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Idempotency {
-    /// How many seconds a token stays valid after the time in its entry's ID.
+    /// How many seconds a producer's token is remembered, counted from the time in the ID of the entry that
+    /// it added.
     pub seconds: u64,
     /// The maximum number of tokens kept per producer.
     pub tokens_max: u64,
@@ -37,7 +38,7 @@ impl Idempotency {
     }
 }
 
-/// The tokens of one producer. Never empty.
+/// The tokens that one producer has used for idempotent XADD. Never empty.
 #[derive(Debug, Clone, Default)]
 pub struct Producer {
     by_token: BTreeMap<Arc<[u8]>, Id>,
@@ -66,7 +67,7 @@ impl Producer {
     }
 }
 
-/// The producers of a stream.
+/// The producers that have used idempotent XADD on a stream, with their tokens.
 #[derive(Debug, Clone)]
 pub struct Producers {
     pub idempotency: Idempotency,

@@ -11,18 +11,18 @@ const OVERHEAD: usize = 48;
 
 type Name = Box<[u8]>;
 
-/// The position at which a walk resumes.
+/// The progress of emitting a stream in parts: where the next part starts.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Walk(Stage);
 
-/// A stage of the walk. A range of IDs ends at the highest one that existed when the stage began, because
-/// later ones are in the log.
+/// The part of the stream to emit next. A range of IDs ends at the highest one that existed when the stage
+/// began, because the receiver gets later ones from the log.
 #[derive(Debug, Clone, Default)]
 enum Stage {
     #[default]
     Counters,
     Entries(Id, Id),
-    /// The group after the named one, or the first group.
+    /// Emit the consumer group that follows the named one, or the first group for `None`.
     Group(Option<Name>),
     /// A group's name, and the consumer to resume at.
     Consumers(Name, Name),
@@ -33,7 +33,8 @@ enum Stage {
 }
 
 impl Walk {
-    /// Calls `each` with about `bytes` of effects. Returns whether there may be more.
+    /// Calls `each` with the next effects that rebuild `stream`, about `bytes` bytes in total. Returns
+    /// whether there may be more.
     pub(crate) fn part(&mut self, stream: &Stream, bytes: usize, each: &mut dyn FnMut(Change<'_>)) -> bool {
         let mut part = Part { stream, left: bytes.max(1), each };
         while part.left > 0 {

@@ -58,7 +58,7 @@ impl Keyed for Scored {
         &self.member
     }
 
-    /// Includes the two reference counts of the `Arc`.
+    /// Returns the heap size of the member, including the two reference counts of its `Arc`.
     fn heap(&self) -> usize {
         class(self.member.len() + 16)
     }
@@ -293,8 +293,8 @@ impl Indexed {
         self.ranks.find(|there| order((&there.member, there.score), element))
     }
 
-    /// Adds `member` or updates its score. An existing member keeps its bucket, so iterations in progress do
-    /// not miss it.
+    /// Adds `member` or updates its score. An existing member stays in its hash table bucket, so a scan in
+    /// progress does not miss it.
     fn set(&mut self, member: &[u8], score: Score) -> Done {
         let Some(there) = self.members.get_mut(member) else {
             let element = Scored { member: member.into(), score };
@@ -331,9 +331,9 @@ pub enum Range<'a> {
         begin: usize,
         /// One past the last remaining rank.
         end: usize,
-        /// The remaining elements of the current leaf at the front.
+        /// The remaining elements of the B-tree leaf that `next` is reading.
         front: &'a [Scored],
-        /// The remaining elements of the current leaf at the back.
+        /// The remaining elements of the B-tree leaf that `next_back` is reading.
         back: &'a [Scored],
     },
 }

@@ -28,7 +28,8 @@ pub enum RdbItem<'a> {
         what: Foreign,
         expires: Option<UnixMs>,
     },
-    /// A slot import that was in progress, so the file has only some of the keys of these slots.
+    /// A slot import that was in progress on the Valkey server that wrote the file. The file has only some of
+    /// the keys of these slots.
     Import {
         /// The server's name for the import.
         name: &'a [u8],
@@ -67,8 +68,8 @@ pub enum RdbFileError {
     Checksum,
 }
 
-/// Reads a file and calls `visit` for each item. Returns the file's length in bytes, because a command log
-/// may follow it. After an error, the caller must discard the items that it has received.
+/// Reads a file and calls `visit` for each item. Returns the length in bytes of the RDB data, which in an AOF
+/// is followed by commands. After an error, the caller must discard the items that it has received.
 pub fn read(
     bytes: &[u8],
     hasher: &Hasher,
@@ -142,7 +143,7 @@ pub struct RdbReader<'h> {
     at: usize,
     sum: u64,
     has_ended: bool,
-    /// The database of the next key. The following fields also apply to that key.
+    /// The database of the next key. `expires` and `active_times` also apply to the next key.
     db: u8,
     expires: Option<UnixMs>,
     active_times: Option<Vec<u8>>,
@@ -212,8 +213,8 @@ impl<'h> RdbReader<'h> {
         match decode::value(form, self.origin, input, place) {
             Ok(mut entry) => {
                 if let Some(times) = self.active_times.take() {
-                    // Errors are ignored: another tool may have removed the stream and left its auxiliary
-                    // field.
+                    // Ignore an error: another tool may have removed the stream from the file and left the
+                    // auxiliary field with its consumers' active times, which then precedes another key.
                     let _ = stream::activity::restore(&mut entry, &times);
                 }
                 if expires.is_some() {
@@ -284,7 +285,7 @@ fn slot(input: &mut Input<'_>) -> Result<Slot, FormatError> {
         .ok_or(FormatError::Corrupt("a slot is out of range"))
 }
 
-/// Converts a timestamp. A time before 1970 becomes 0, which is equally in the past.
+/// Converts a Unix time in milliseconds. A time before 1970 becomes 0, which is also in the past.
 fn time(ms: i64) -> UnixMs {
     UnixMs(ms.try_into().unwrap_or(0))
 }

@@ -11,10 +11,11 @@ use crate::object::Object;
 use crate::object::stream::{Activity, Change};
 use crate::rdb::{FormatError, form, output};
 
-/// The name of the auxiliary field.
+/// The name of the RDB auxiliary field that holds the active times of a stream's consumers.
 pub(in crate::rdb) const FIELD: &[u8] = b"capstan-active-times";
 
-/// Returns the encoded name and value of the field, or `None` unless `entry` is a stream that needs it.
+/// Returns the encoded name and value of the auxiliary field that holds the active times of a stream's
+/// consumers. Returns `None` if `entry` is not a stream, or its own encoding preserves those times.
 pub(in crate::rdb) fn field(entry: &Entry) -> Option<Vec<u8>> {
     let Some(Object::Stream(stream)) = entry.object() else { return None };
     let all = || stream.groups().flat_map(|(_, group)| group.consumers()).map(|(_, it)| it.activity);
@@ -26,7 +27,8 @@ pub(in crate::rdb) fn field(entry: &Entry) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Sets the active times of a stream's consumers from `times`, the field's value.
+/// Sets the active times of a stream's consumers from `times`, the value of the auxiliary field that `field`
+/// encodes.
 pub(in crate::rdb) fn restore(entry: &mut Entry, times: &[u8]) -> Result<(), FormatError> {
     const MISMATCH: FormatError =
         FormatError::Corrupt("the active times do not match the consumers of a stream");

@@ -24,5 +24,6 @@ pub(super) use write::{oldest_form, write};
 /// Entry flags: the entry was deleted; the entry uses the field names of its node.
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
-/// Stands for an unknown number of entries read, and for a consumer that was never active.
+/// In an encoded stream, stands for a group's unknown count of entries read, and for the active time of a
+/// consumer that was never active.
 const NONE: u64 = u64::MAX;

@@ -11,18 +11,19 @@ use crate::rdb::{FormatError, form};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// The maximum factor by which a node may grow when the shared field names are copied into each entry. A node
-/// of Redis' default size has 100 entries, so it stays below this limit.
+/// The maximum factor by which a stream's listpack node may grow in decoding, which copies its shared field
+/// names into each entry. A node of Redis' default size has 100 entries, so it stays below this limit.
 const EXPANSION_MAX: usize = 256;
-/// Maximum total length of the field names that the entries of a default-sized node can share.
+/// The maximum total length in bytes of the field names that the entries in a stream node of Redis' default
+/// size can share.
 const SHARED_NAMES_MAX: usize = 4096;
-/// The maximum growth factor of a node with longer field names. These are not shared, so the node grows only
-/// by the digits of its integers.
+/// The maximum growth factor in decoding a stream node whose field names exceed `SHARED_NAMES_MAX`. Redis
+/// does not share such long names between entries, so the node grows only as its integers become text.
 const EXPANSION_UNSHARED_MAX: usize = 4;
 
 const BAD_NODE: FormatError = FormatError::Corrupt("corrupt stream node");
 
-/// Decodes a stream in any of its five forms.
+/// Decodes a stream in any of its five RDB encodings. `form` is the type byte.
 pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Result<Stream, FormatError> {
     let (mut stream, mut highest) = (Stream::default(), Id::MIN);
     for _ in 0..input.count()? {
@@ -68,7 +69,8 @@ fn integer(items: &mut Items<'_>) -> Result<i64, FormatError> {
     }
 }
 
-/// Reads a count of following listpack items. The caller must not allocate for items before reading them.
+/// Reads a count of following listpack items. The count is untrusted, so the caller must not allocate for
+/// items before reading them.
 fn count(items: &mut Items<'_>) -> Result<usize, FormatError> {
     u32::try_from(integer(items)?).map(|count| count as usize).map_err(|_| BAD_NODE)
 }

@@ -1,12 +1,12 @@
-//! Encodes a stream in the oldest form that can represent it.
+//! Encodes a stream in the oldest RDB encoding that can represent it.
 
 use super::{NONE, SAME_NAMES};
 use crate::object::stream::{Group, Id, Producers, Record, Stream};
 use crate::rdb::listpack::ListpackBuilder;
 use crate::rdb::{form, output};
 
-/// Returns the oldest form, starting with that of Redis 7.0, that can represent `stream` with the help of
-/// [`super::activity`].
+/// Returns the oldest RDB type byte, starting with that of Redis 7.0, that can represent `stream`. Consumers'
+/// active times do not need a newer one, because [`super::activity`] stores them separately.
 pub(in crate::rdb) fn oldest_form(stream: &Stream) -> u8 {
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
         form::STREAM_5
@@ -17,7 +17,7 @@ pub(in crate::rdb) fn oldest_form(stream: &Stream) -> u8 {
     }
 }
 
-/// Appends `stream` in `form`, which must be 19 or later.
+/// Appends `stream` in the encoding of the type byte `form`, which must be `STREAM_2` (19) or later.
 pub(in crate::rdb) fn write(stream: &Stream, form: u8, out: &mut Vec<u8>) {
     output::number(out, stream.entries.node_count() as u64);
     stream.entries.by_node().for_each(|records| node(records, out));

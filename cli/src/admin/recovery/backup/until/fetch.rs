@@ -20,7 +20,8 @@ impl Lineage {
         Some(Position { epoch: start.epoch, batch: BatchNumber(batch) })
     }
 
-    /// Returns the leading `frames` that continue this log after `batch` without a gap.
+    /// Returns the longest prefix of `frames` that belongs to this log, judged by epoch, and follows `batch`
+    /// without a gap.
     fn frames_after(&self, mut batch: u64, frames: impl Iterator<Item = Frame>) -> Vec<Frame> {
         let follows = |frame: &Frame| {
             batch = batch.saturating_add(1);

@@ -30,11 +30,11 @@ use timeline::Timeline;
 const SKEW_MAX_MS: u64 = 500;
 /// Maximum number of missing slot ranges listed in an error.
 const LISTED_RANGES_MAX: usize = 8;
-/// The target size of a block. A block ends with the frame that reaches this size.
+/// The target size of a block in a backup file. Whole frames are added until a block has at least this size.
 const BLOCK_BYTES: usize = 4 << 20;
 
-/// Builds the backup for the time `until` and returns its directory. A backup built by an earlier attempt is
-/// reused, because the WALs may be gone by now.
+/// Builds the backup for the time `until` and returns its directory. If an earlier invocation has built it
+/// already, that one is reused, because the WALs may be gone by now.
 pub(super) async fn backup(
     args: &RestoreArgs,
     until: UnixMs,
@@ -62,13 +62,14 @@ struct BackupBuilder<'a> {
     until: UnixMs,
 }
 
-/// A shard's log, as known after the first pass.
+/// What is known about a shard's log after it has been scanned up to the time to restore.
 struct Log<'a> {
     shard: &'a ShardRow,
-    /// The shard number and the file in the base backup that this log continues, if there is one.
+    /// The shard's number and data file in the backup that this log is replayed onto, or `None` if that
+    /// backup has no file for the shard.
     file: Option<(u32, &'a Data)>,
     lineage: Lineage,
-    /// The log has no gap after this batch. The second pass starts here.
+    /// The batch after which copying the log into the new backup starts. The log has no gap from there on.
     from: u64,
     timeline: Timeline,
 }
@@ -140,8 +141,9 @@ impl<'a> BackupBuilder<'a> {
         draft.finish(&manifest).await
     }
 
-    /// Runs the first pass over a log, up to the target time. It starts at the backup's cut, or at the oldest
-    /// retained batch if the shard had no slots in the backup.
+    /// Reads a shard's log up to the time to restore, to find its position and slots at that time. It starts
+    /// at the shard's position in the base backup, or at the oldest retained batch if the shard had no slots
+    /// there.
     async fn scan_log(&self, log: &mut Log<'a>) -> Result<(), Ended> {
         log.lineage = self.lineage(log.shard).await?;
         if let Some((_, Data { position, .. })) = log.file {
@@ -207,8 +209,8 @@ impl<'a> BackupBuilder<'a> {
         self.base.slots().flat_map(SlotRange::slots).collect()
     }
 
-    /// Returns the slots to take from each log. If some slots are not covered, the error explains why and
-    /// suggests a time that can be restored.
+    /// Returns the slots to restore from each of `logs`. If some slots can be restored from none, the error
+    /// explains why and suggests a time that can be restored.
     fn assign_slots(&self, logs: &[Log<'_>], errors: &[String]) -> Result<Vec<Vec<SlotRange>>, Ended> {
         let (timelines, needed) =
             (Vec::from_iter(logs.iter().map(|log| &log.timeline)), self.slots_of_base());
@@ -232,8 +234,8 @@ impl<'a> BackupBuilder<'a> {
         })
     }
 
-    /// Writes a shard's file: the effects for its slots from the base backup, then those from the log up to
-    /// its last stamp before the target time.
+    /// Writes a shard's file of the new backup: the effects for its slots from the base backup, then those
+    /// from its log up to the last timestamp record before the time to restore.
     async fn write(
         &self,
         log: &Log<'_>,

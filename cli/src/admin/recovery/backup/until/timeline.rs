@@ -1,4 +1,5 @@
-//! Determines which slots each shard's log can restore at which times, and picks a log for each slot. Pure.
+//! Determines which slots each shard's log can restore at which times, and picks a log for each slot. It does
+//! no I/O.
 //!
 //! A migrated slot is written to its target's log from scratch. The base backup and the log of the slot's
 //! final owner therefore contain the whole slot, wherever it was before, and logs never have to be merged.
@@ -9,8 +10,8 @@ use capstan_proto::slot::{Slot, SlotRange};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A stamp covers the time up to the next stamp if that follows within this interval. A longer gap may mean
-/// that the clock has jumped.
+/// The longest gap between two timestamp records (`Stamp`) of a log within which any time can be restored. A
+/// longer gap may mean that the clock has jumped.
 const GAP_MAX_MS: u64 = 2000;
 
 /// The slots that a log can restore for times after `from`, up to and including `to`.
@@ -20,26 +21,26 @@ struct Span {
     slots: Vec<SlotRange>,
 }
 
-/// The times and slots that a log covers, as far as it has been read.
+/// The times to which a shard's log can be restored, and for which slots, as far as the log has been read.
 pub(super) struct Timeline {
-    /// The target time.
+    /// The time to restore, as given with `--until`.
     until: UnixMs,
     /// Slots that may hold data that is in neither the base backup nor the log read so far.
     unknown: BTreeSet<Slot>,
-    /// The last batch that emptied one of the `unknown` slots, or the batch after which reading began. Stamps
-    /// for earlier positions are ignored.
+    /// The last batch that emptied one of the `unknown` slots, or the batch after which reading began.
+    /// Timestamp records for earlier positions are ignored.
     known_since: u64,
     /// The last batch that changed anything.
     changed: u64,
     spans: Vec<Span>,
-    /// The last stamp before the target time, limited to slots that are not `unknown`. It is the default
-    /// value at first and after a gap.
+    /// The log's last timestamp record before the time to restore, without the slot ranges that include
+    /// `unknown` slots. It has the default value before the first record, and after a gap in the log.
     pub(super) stamp: Stamp,
-    /// Every write acknowledged before this time is in the log up to `stamp`.
+    /// Every write acknowledged before this time is in the log at or before the position of `stamp`.
     pub(super) complete: UnixMs,
-    /// The last batch after which the shard had no slots or parts of slots.
+    /// The last batch at which the shard was recorded as having no slot, not even part of one.
     pub(super) last_empty: u64,
-    /// Whether the log has been read up to the target time.
+    /// Whether the log has been read up to the time to restore.
     pub(super) is_finished: bool,
 }
 
@@ -112,14 +113,15 @@ impl Timeline {
         (time <= span.to).then_some(&span.slots)
     }
 
-    /// Returns whether `stamp` is valid for the target time.
+    /// Returns whether the log can be restored to the requested time, by replaying it up to `stamp`.
     pub(super) fn covers_target(&self) -> bool {
         self.slots_at(self.until).is_some() && self.stamp != Stamp::default()
     }
 }
 
-/// Returns the slots to take from each log, or as an error the `needed` slots that no log has. If two logs
-/// have a slot, the one with the newer cluster state wins, because it received the slot from the other.
+/// Returns the slots to restore from each shard's log, or as an error the `needed` slots that no log has. If
+/// two logs have a slot, the one that recorded the newer cluster state wins, because its shard received the
+/// slot from the other.
 pub(super) fn assign_slots(
     timelines: &[&Timeline],
     needed: &BTreeSet<Slot>,

@@ -1,4 +1,4 @@
-//! Computes the slot moves that give each shard its share of the load. Pure.
+//! Computes the slot moves that give each shard its share of the load. It does no I/O.
 //!
 //! Shards above their share give slots to shards below it, starting from their highest slots so that ranges
 //! stay contiguous. If all slots have the same load, the result is exact and uses the fewest moves. Otherwise
@@ -84,8 +84,9 @@ fn owner_indexes<'h>(holders: impl Iterator<Item = &'h ShardLoad>) -> BTreeMap<S
         .collect()
 }
 
-/// Computes each shard's share. Shares are rounded down, and the remainder goes to the fullest shards,
-/// starting with those that then need no move at all.
+/// Computes each shard's share of the total load. Shares are rounded down, and the remainder is handed out
+/// one unit at a time: first to shards that are exactly one unit over, which then need no move, and then to
+/// those that are furthest over.
 fn initial_buckets(shards: &[ShardLoad]) -> Vec<Bucket> {
     let load = |holder: &ShardLoad| holder.slots.iter().map(|(_, load)| i128::from(*load)).sum::<i128>();
     let total: i128 = shards.iter().map(load).sum();
@@ -135,8 +136,9 @@ fn distribute_excess(buckets: &mut [Bucket], at: usize) {
     buckets[at] = giver;
 }
 
-/// Moves to `taker` the slots that fit both its deficit and the excess of `giver`. Empty slots between two
-/// moved slots move too, which costs nothing and keeps the range contiguous.
+/// Moves slots from `giver` to `taker`, as far as possible without taking `giver` below its share or `taker`
+/// above its share. Empty slots between two moved slots move too, which costs nothing and keeps the range
+/// contiguous.
 fn fill(giver: &mut Bucket, taker: &mut Bucket) {
     let (mut kept, mut empty, mut in_run) = (Vec::new(), Vec::new(), false);
     while let Some(slot @ (_, load)) = giver.shard.slots.pop() {
@@ -156,8 +158,9 @@ fn fill(giver: &mut Bucket, taker: &mut Bucket) {
     giver.shard.slots = kept.into_iter().chain(empty).rev().collect();
 }
 
-/// Gives the shard that is furthest below its share one slot whose load is less than the difference in excess
-/// between the two shards. Returns `None` if there is no such slot.
+/// Moves one slot to the shard that is furthest below its share. The slot's load must be less than the
+/// difference between the two shards' `excess`, so that the move improves the balance. Returns `None` if
+/// there is no such slot.
 fn reassign_one(buckets: &mut [Bucket]) -> Option<()> {
     let taker = neediest(buckets)?;
     let (giver, at) = fullest_first(buckets).into_iter().find_map(|giver| {

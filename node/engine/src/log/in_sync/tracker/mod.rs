@@ -16,10 +16,11 @@ use capstan_proto::settings::STALLED_MEMBER_TIMEOUT;
 use capstan_proto::topology::Topology;
 use std::time::Duration;
 
-/// A longer gap between two reviews means that this process was suspended.
+/// A longer gap between two calls of `Tracker::review` is taken to mean that this process was suspended.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(250);
-/// The longest sampling period for "nearly caught up": a replica qualifies if it has the batch that was
-/// newest one or two periods ago. Clients may wait that long when it joins.
+/// The longest interval at which the tracker samples the newest batch number. A replica that has the previous
+/// sample counts as nearly caught up, and replies start to wait for it. They may then be delayed by one or
+/// two intervals.
 const CATCH_UP_PERIOD_MAX: Duration = Duration::from_millis(250);
 
 /// The parts of the cluster state that the primary of a strict shard needs.
@@ -57,11 +58,13 @@ impl StrictParams {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Stage {
-    /// The replica was just added. Replies that are already being sent may not have waited for it.
+    /// The primary has just started to wait for the replica. Replies that are already being sent may not have
+    /// waited for it.
     Noticed,
-    /// No reply for a later batch than this one was sent without waiting for the replica.
+    /// Replies for all batches after this one wait for the replica. It can be proposed for the in-sync set
+    /// once it has this batch.
     Joining(u64),
-    /// The replica is in the set, or in a proposal that may still be committed.
+    /// The replica is in the in-sync set, or in a proposed set that the meta group may still commit.
     Bound,
 }
 
@@ -82,7 +85,8 @@ impl Awaited {
     }
 }
 
-/// A primary's view of its in-sync set.
+/// A primary's record of the replicas that replies wait for in strict mode, and of the in-sync set to
+/// propose.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Tracker {
     rules: Rules,
@@ -90,7 +94,7 @@ pub struct Tracker {
     awaited: Vec<Awaited>,
     proposal: Option<InSyncSet>,
     last_review: BootInstant,
-    /// A replica that has acknowledged this batch has nearly caught up.
+    /// The batch that a replica must have acknowledged before the primary starts to wait for it.
     near: u64,
     /// The next value of `near`, and the time at which that batch was the newest.
     next_near: Option<(u64, BootInstant)>,
@@ -111,7 +115,8 @@ impl Tracker {
         }
     }
 
-    /// Applies a new cluster state. Call [`Self::review`] before reading any result.
+    /// Applies the strict-mode parameters of a new cluster state; `None` means that this node is not a strict
+    /// primary. Call [`Self::review`] before reading the gate or the proposal.
     pub fn follow(&mut self, orders: Option<StrictParams>) {
         let before = self.params.take();
         if before.as_ref().map(|it| it.epoch) != orders.as_ref().map(|it| it.epoch) {
@@ -119,8 +124,9 @@ impl Tracker {
         }
         let Some(orders) = orders else { return };
         if before.is_none_or(|before| before.set.revision != orders.set.revision) {
-            // No earlier proposal can be committed any more. Bound replicas have been waited for all along,
-            // so they need not catch up again.
+            // The set has a new revision, so no earlier proposal can be committed any more. Replicas that
+            // were in the set or proposed have been waited for all along, so they may be proposed again
+            // without catching up.
             self.proposal = None;
             let unbound = self.awaited.iter_mut().filter(|it| it.stage == Stage::Bound);
             unbound.for_each(|it| it.stage = Stage::Joining(0));
@@ -144,13 +150,14 @@ impl Tracker {
         }
     }
 
-    /// Decides which replicas join or leave the set. `newest` is the newest batch that a reply may depend on,
-    /// and must be read after the result of the previous review took effect.
+    /// Decides which replicas join or leave the in-sync set. `newest` is the newest batch that a reply may
+    /// depend on. The caller must read it after publishing the gate of the previous review, so that it covers
+    /// every reply that did not wait for a newly added replica.
     pub fn review(&mut self, followers: &[FollowerStatus], newest: u64, now: BootInstant) {
         let Some(orders) = self.params.take() else { return };
         let looked = std::mem::replace(&mut self.last_review, now);
-        // A primary that was suspended has not read its replicas' acknowledgements yet, so it must not blame
-        // them.
+        // If this process was suspended, acknowledgements may be waiting unread, so restart the timers that
+        // detect stalled replicas.
         let was_paused = now.since(looked) > SUSPEND_THRESHOLD;
         for it in &mut self.awaited {
             let owed = it.outstanding.filter(|(batch, _)| it.acked < *batch && !was_paused);
@@ -171,7 +178,8 @@ impl Tracker {
             let member = Member { node: follower.node, incarnation: follower.incarnation };
             let is_near = follower.is_streaming && follower.acked >= near.max(1);
             match self.awaited.iter_mut().find(|it| it.member == member) {
-                // Its acknowledgement may have arrived just before it was added to `awaited`.
+                // Take over the follower's acknowledgement, which `acked` ignored if it arrived just before
+                // the replica was added to `awaited`.
                 Some(known) => known.acked = known.acked.max(follower.acked),
                 None if is_near && orders.is_running(member) => {
                     self.awaited.push(Awaited::new(member, Stage::Noticed, follower.acked));
@@ -183,12 +191,13 @@ impl Tracker {
         self.params = Some(orders);
     }
 
-    /// Returns the batch that a replica must have before the primary waits for it. This lags behind `newest`,
-    /// which a distant replica or one with a slow disk never reaches under steady writes.
+    /// Returns the batch that a replica must have before the primary starts to wait for it. It lags `newest`
+    /// by one or two `period`s, because under steady writes a distant or slow replica never has the newest
+    /// batch.
     fn near(&mut self, newest: u64, now: BootInstant, period: Duration) -> u64 {
         let Some((batch, since)) = self.next_near else {
-            // When a shard becomes strict, its current followers qualify immediately, so that no write is
-            // refused.
+            // The shard has just become strict. Return 0 so that all current followers are waited for at
+            // once; otherwise writes would be refused for lack of in-sync replicas.
             (self.near, self.next_near) = (newest, Some((newest, now)));
             return 0;
         };
@@ -209,8 +218,8 @@ impl Tracker {
         let bound = || self.awaited.iter().filter(|it| it.stage == Stage::Bound);
         let mut members: Vec<Member> = bound().filter(|it| !it.is_stalled).map(|it| it.member).collect();
         members.sort_unstable();
-        // A proposed replica that has stalled is dropped only by a new revision, so propose one even if the
-        // members are unchanged.
+        // If a proposed replica has stalled, its proposal could still be committed until the revision
+        // changes. To be able to stop waiting for it, propose a set even if its members are unchanged.
         let is_settled = members == orders.set.members && bound().count() == members.len();
         self.proposal = (!is_settled).then_some(InSyncSet { revision: orders.set.revision, members });
     }
@@ -221,8 +230,8 @@ impl Tracker {
         self.params.is_some()
     }
 
-    /// Returns the newest batch that all awaited replicas have acknowledged. Replies up to that batch may be
-    /// sent.
+    /// Returns the newest batch that every replica that the primary waits for has acknowledged, or `u64::MAX`
+    /// if there is no such replica. Replies up to that batch may be sent.
     #[must_use]
     pub fn gate(&self) -> u64 {
         let Some(orders) = self.params.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
@@ -241,15 +250,16 @@ impl Tracker {
         self.params.as_ref().is_some_and(|orders| self.awaited.len() < orders.min)
     }
 
-    /// Returns whether fewer than `min-in-sync` awaited replicas are healthy, in which case new writes are
-    /// refused.
+    /// Returns whether new writes must be refused, because fewer than `min-in-sync` of the replicas that the
+    /// primary waits for are keeping up.
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         let healthy = self.awaited.iter().filter(|it| !it.is_stalled).count();
         self.params.as_ref().is_some_and(|orders| healthy < orders.min)
     }
 
-    /// Returns this primary's epoch and the proposed set, whose `revision` is the one that it should replace.
+    /// Returns this primary's epoch and the in-sync set that it proposes, if any. The proposal's `revision`
+    /// is that of the set that it is to replace.
     #[must_use]
     pub fn proposal(&self) -> Option<(ShardEpoch, InSyncSet)> {
         Some((self.params.as_ref()?.epoch, self.proposal.clone()?))

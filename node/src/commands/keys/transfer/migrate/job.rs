@@ -23,13 +23,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Errors for the cases in which keys cannot be deleted from this node.
+/// The error for a key that was modified during its transfer, and so is not deleted from this node.
 const CHANGED: &str = "a key was changed while it was sent: it stays here, and the target has its old value";
 const NOT_OURS: &str =
     "this node no longer serves the keys and has not removed them: the target may also have them";
 const CRASHED: &str = "internal error: keys that were sent may also still be on this node";
 
-/// Dropping a job with more keys than this takes too long for an I/O worker.
+/// Dropping a `MigrateJob` with more keys than this takes too long for a worker thread.
 const INLINE_DROP_KEYS_MAX: usize = 1024;
 
 /// A key that is being migrated.
@@ -110,7 +110,7 @@ impl MigrateJob {
         Box::new(Self { core, order, db, way, slots, migrating_keys, read: 0, failure: None })
     }
 
-    /// Reads the next keys into a part. Their lanes must be held.
+    /// Serializes the next keys into a `Part`, to be sent in one round trip. Their lanes must be locked.
     pub(super) fn next_part(&mut self, data: &mut Data<'_>) -> Part {
         let (mut part, now) = (Part::default(), data.now());
         while let Some(traveller) = self.migrating_keys.get_mut(self.read).filter(|_| !part.is_full()) {
@@ -129,8 +129,8 @@ impl MigrateJob {
         part
     }
 
-    /// Deletes the acknowledged keys that have not changed. Returns `false` if any has changed other than by
-    /// expiring. The lanes must be held.
+    /// Deletes the keys that the target has acknowledged and that have not changed since they were read.
+    /// Returns `false` if an acknowledged key has changed other than by expiring. The lanes must be locked.
     fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
         for traveller in self.migrating_keys.iter().filter(|traveller| traveller.arrived) {
@@ -151,7 +151,8 @@ impl MigrateJob {
         all
     }
 
-    /// Runs the migration, starting with the part that has already been read, and returns the reply.
+    /// Sends the keys, starting with those already read into `first`, deletes them here unless COPY was
+    /// given, and returns MIGRATE's reply.
     pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
         match self.transfer(first).await {
             Some((mut journey, stamp)) => {
@@ -165,8 +166,8 @@ impl MigrateJob {
         }
     }
 
-    /// Sends all parts and deletes the keys. Returns `None` if a thread panicked, in which case the keys
-    /// remain.
+    /// Sends the keys to the target, and deletes them here unless COPY was given. Returns `None` if a thread
+    /// panicked, in which case the keys may remain.
     async fn transfer(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, Stamp)> {
         let mut target = None;
         while !part.is_empty() {
@@ -182,13 +183,14 @@ impl MigrateJob {
             part = next.map(|(part, _)| part).unwrap_or_default();
         }
         let mut removes = !self.order.copy && self.migrating_keys.iter().any(|traveller| traveller.arrived);
-        // Make the target sync first. Otherwise the deletion could be durable here before the keys are
+        // Make the target fsync first. Otherwise the deletion could be durable here before the keys are
         // durable there.
         if removes && self.core.engine.log.wal().is_on() {
             if let Some(to) = &mut target
                 && let Err(error) = to.sync().await
             {
-                // This replaces an earlier BUSYKEY, which would imply that the other keys were moved.
+                // The fsync error replaces any earlier error such as BUSYKEY, from which the client would
+                // conclude that the other keys were moved.
                 (self.failure, target) = (Some(error), None);
             }
             removes = target.is_some();
@@ -197,7 +199,8 @@ impl MigrateJob {
             self.core.targets.keep(self.order.to.clone(), target, self.core.now());
         }
         if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
-            // Any reply other than NOKEY reveals that a key existed, so it counts as a read (I8).
+            // Any reply other than NOKEY reveals that a key existed. In strict mode it must therefore wait,
+            // like a read, until the in-sync set has the writes that it saw (I8).
             let (journey, looked) = self.with_lanes(|_, _| ()).await?;
             return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
         }
@@ -218,7 +221,7 @@ impl MigrateJob {
         self.failure.get_or_insert(error);
     }
 
-    /// Sends a part, and reads the target's reply for each key.
+    /// Sends the keys of `part` to the target, and reads the target's reply for each key.
     async fn send(&mut self, to: &mut Option<Target>, part: Part) -> Result<(), Error> {
         let command = match self.core.engine.mode {
             Mode::Cluster => "RESTORE-ASKING",
@@ -263,8 +266,9 @@ impl MigrateJob {
         Ok(())
     }
 
-    /// Locks the keys' lanes again and calls `act`. The inner option is `None` if this node no longer serves
-    /// the keys, and the outer one if the thread panicked.
+    /// Locks the keys' lanes again and calls `act`, on a blocking thread. Returns `None` if that thread
+    /// panicked. Otherwise returns the job with the result of `act`, or with `None` if this node no longer
+    /// serves the keys.
     async fn with_lanes<T: Send + 'static>(
         mut self: Box<Self>,
         act: fn(&mut Self, &mut Data<'_>) -> T,

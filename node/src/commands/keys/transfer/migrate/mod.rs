@@ -14,7 +14,7 @@
 //!   the acknowledged keys are deleted (subject to the next item), and the rest stay.
 //! * Power fails. To survive this, a node with a WAL deletes keys only after a Capstan target with a WAL has
 //!   synced them. If the target cannot be asked to sync, all keys stay.
-//! * The target has closed a cached connection. The current part is sent again over a new connection.
+//! * The target has closed a cached connection. The last request is sent again over a new connection.
 //! * The target is this server. It would wait for itself, so the command is rejected before any key is sent.
 //! * The client disconnects. The command still runs to completion.
 //! * The command is inside EXEC. It is rejected, because lanes must not be held while waiting for another
@@ -39,14 +39,14 @@ use std::time::Duration;
 const KEY: usize = 3;
 /// The index of the first option.
 const OPTIONS: usize = 6;
-/// The timeout for each step with the target if the command's timeout is not positive.
+/// The timeout for each network operation on the target, used if MIGRATE's timeout is not positive.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 const TIMEOUT_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// The parsed arguments of MIGRATE.
 pub(super) struct MigrateArgs {
     to: Arc<Address>,
-    /// The timeout for each step with the target.
+    /// The timeout for each network operation on the target.
     timeout: Duration,
     /// COPY: keep the keys on this node.
     copy: bool,
@@ -65,7 +65,7 @@ fn values(args: Args<'_>, at: usize) -> usize {
     }
 }
 
-/// Returns the indices of the option keywords. KEYS is the last, because all arguments after it are keys.
+/// Returns the indices of MIGRATE's option keywords. Stops at KEYS, because all arguments after it are keys.
 fn options(args: Args<'_>) -> impl Iterator<Item = usize> {
     let next = move |at: &usize| (!args.is(*at, "KEYS")).then(|| at + 1 + values(args, *at));
     std::iter::successors(Some(OPTIONS), next).take_while(move |at| *at < args.len())

@@ -3,10 +3,11 @@
 use crate::rdb::payload;
 use crate::resp::{Reply, Resp};
 
-/// A part is full at this many bytes. A single larger value exceeds the limit, but is held in memory only
-/// once.
+/// No more keys are added to a `Part` once it has this many bytes. A single value may be larger, but is held
+/// in memory only once.
 const PART_BYTES_MAX: usize = 1 << 20;
-/// A part is full at this many keys, because the target's replies are not read while a part is being sent.
+/// Maximum keys in a `Part`. The target's replies are not read while a part is being sent, so they must fit
+/// in the socket buffers.
 const PART_KEYS_MAX: usize = 1024;
 /// A value of at least this many bytes is sent from its own buffer, without being copied.
 const LARGE_VALUE_BYTES: usize = 64 * 1024;
@@ -29,10 +30,10 @@ pub(super) struct Part {
     bytes: usize,
 }
 
-/// A part encoded as commands.
+/// A `Part` encoded as RESTORE commands.
 pub(super) struct Packed {
     pub(super) pieces: Vec<Vec<u8>>,
-    /// The index of the key that each reply refers to.
+    /// For each expected reply, the index of its key among MIGRATE's keys.
     pub(super) numbers: Vec<usize>,
 }
 
@@ -45,7 +46,7 @@ impl Part {
         self.bytes >= PART_BYTES_MAX || self.numbers.len() >= PART_KEYS_MAX
     }
 
-    /// Returns whether packing the part would take too long for an I/O worker.
+    /// Returns whether encoding the part would take too long for a worker thread.
     pub(super) const fn is_heavy(&self) -> bool {
         self.bytes >= LARGE_VALUE_BYTES
     }
