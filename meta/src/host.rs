@@ -79,9 +79,9 @@ impl Host {
     /// Like `member`, but also fails until the group's id is known. A command served before that would be
     /// rejected merely for arriving too early, and its retries would get the same stored rejection.
     pub(crate) fn in_group(&self) -> Result<&GroupMember, Status> {
-        let seated = self.member()?;
-        match seated.raft.state().group() {
-            Some(_) => Ok(seated),
+        let member = self.member()?;
+        match member.raft.state().group() {
+            Some(_) => Ok(member),
             None => Err(Status::unavailable("this meta server does not know the identity of its group yet")),
         }
     }
@@ -101,7 +101,7 @@ impl Host {
         self.renewed.send_replace(true);
     }
 
-    /// Waits until `renew` has been called.
+    /// Waits until `request_restart` has been called.
     pub(crate) async fn renewed(&self) {
         let mut renewed = self.renewed.subscribe();
         // This cannot fail, because `self` owns the sender.
@@ -188,13 +188,13 @@ impl Host {
             status.term = metrics.current_term;
             status.quorum = raft.leads().is_some();
             status.disk_hangs_ms = raft.disk_stall_ms();
-            let seated = raft.members().into_iter().map(|row| v1::SeatedServer {
+            let member = raft.members().into_iter().map(|row| v1::SeatedServer {
                 id: row.id.0,
                 address: row.node.address,
                 store: row.node.store.0.to_vec().into(),
                 voter: row.voter,
             });
-            status.members = seated.collect();
+            status.members = member.collect();
         }
         status
     }

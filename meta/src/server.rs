@@ -209,8 +209,8 @@ async fn serve(
     let host = Arc::new(Host::new(env.clone(), (address, peers), (log, machine, links), identity));
     config.monitor.attach(&host);
     let (end_port, port_ends) = tokio::sync::oneshot::channel::<()>();
-    let door = Authenticator::new(env, &config.secret, Service::Meta);
-    let port = tokio::spawn(serve_grpc(door, Arc::clone(&host), listener, async {
+    let authenticator = Authenticator::new(env, &config.secret, Service::Meta);
+    let port = tokio::spawn(serve_grpc(authenticator, Arc::clone(&host), listener, async {
         let _ = port_ends.await;
     }));
     let ended = run_member(&host, config, stop).await;
@@ -225,7 +225,7 @@ async fn serve(
 
 /// Serves gRPC on `listener` until `end` completes.
 async fn serve_grpc(
-    door: Authenticator,
+    authenticator: Authenticator,
     host: Arc<Host>,
     listener: Box<dyn Listener>,
     end: impl Future<Output = ()>,
@@ -235,7 +235,9 @@ async fn serve_grpc(
         .http2_keepalive_interval(Some(PING_EVERY))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .tcp_nodelay(true);
-    if let Err(error) = server.serve_with_incoming_shutdown(gate, incoming(door, listener), end).await {
+    if let Err(error) =
+        server.serve_with_incoming_shutdown(gate, incoming(authenticator, listener), end).await
+    {
         tracing::error!(%error, "the listener has failed");
     }
 }

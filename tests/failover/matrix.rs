@@ -186,10 +186,10 @@ impl Matrix {
             MigrationFault::Cut(side) => {
                 let Shard { number, primary, .. } = *sides.of(side);
                 cluster.cuts.cut_only(&[Link::Meta(primary), Link::Peers(primary)]);
-                let heir = sides.of(side).replicas[0];
-                let role = || ask(heir, [encode(&["ROLE"])].into_iter()).unwrap_or_default().concat();
+                let successor = sides.of(side).replicas[0];
+                let role = || ask(successor, [encode(&["ROLE"])].into_iter()).unwrap_or_default().concat();
                 cluster.wait("its replica leads", || String::from_utf8_lossy(&role()).contains("master"));
-                assert_eq!(cluster.shard(number).primary, heir);
+                assert_eq!(cluster.shard(number).primary, successor);
             }
         }
     }

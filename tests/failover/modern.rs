@@ -130,7 +130,7 @@ fn client_following_notices_avoids_moved_and_learns_of_a_failover() {
     let two = TwoShards::start(1);
     let (cluster, from, to, key) = (&two.cluster, two.from, two.to, key_in(9));
     cluster.done(&["settings", "set", "cluster-node-timeout", "60000"]);
-    let (incr, heir) = (format!("INCR {key}"), cluster.shard(2).replicas[0]);
+    let (incr, successor) = (format!("INCR {key}"), cluster.shard(2).replicas[0]);
     let [mut here, mut there] = [from, to].map(|port| listener(port, "attentive"));
     let mut pooled = listener(from, "redis-py");
     let mut deaf = ["CLIENT MAINT_NOTIFICATIONS OFF", "HELLO 2", "RESET"].map(|line| {
@@ -154,13 +154,13 @@ fn client_following_notices_avoids_moved_and_learns_of_a_failover() {
     pooled.say(&exists);
     assert_eq!([push(&mut pooled), pooled.hear()], [&moved, ":0"]);
 
-    assert_eq!(ask(heir, "CLUSTER FAILOVER"), "+OK");
+    assert_eq!(ask(successor, "CLUSTER FAILOVER"), "+OK");
     let mut heard = push(&mut there);
     // Of what is over before a connection has its turn, only the outcome is told.
     if heard == r#">4 FAILING_OVER ["2"]"# {
         assert_eq!(push(&mut there), r#">3 FAILED_OVER ["2"]"#);
         heard = push(&mut there);
     }
-    assert_eq!(heard, format!(">3 SMIGRATED *1 *3 127.0.0.1:{to} 127.0.0.1:{heir} 1-5,9,8192-16383"));
-    cluster.wait("it serves", || ask(heir, &incr) == ":3");
+    assert_eq!(heard, format!(">3 SMIGRATED *1 *3 127.0.0.1:{to} 127.0.0.1:{successor} 1-5,9,8192-16383"));
+    cluster.wait("it serves", || ask(successor, &incr) == ":3");
 }

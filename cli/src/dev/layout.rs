@@ -201,8 +201,8 @@ mod tests {
     use capstan_proto::slot::SLOTS;
 
     fn layout(shards: u16) -> Layout {
-        let wish = LayoutRequest { shards: Some(shards), replicas: Some(0), ..LayoutRequest::default() };
-        Layout::generate(&Env::real(), wish).expect("possible")
+        let request = LayoutRequest { shards: Some(shards), replicas: Some(0), ..LayoutRequest::default() };
+        Layout::generate(&Env::real(), request).expect("possible")
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn invalid_layout_is_refused_before_anything_starts() {
-        let found = |wish| Layout::generate(&Env::real(), wish);
+        let found = |request| Layout::generate(&Env::real(), request);
         let many = LayoutRequest { shards: Some(30), replicas: Some(1), ..LayoutRequest::default() };
         assert!(found(many).expect_err("60 data nodes").contains("1 to 50 data nodes"));
         assert!(found(LayoutRequest { port: Some(60_000), ..LayoutRequest::default() }).is_err());

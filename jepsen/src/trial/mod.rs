@@ -166,15 +166,10 @@ async fn with_own_cluster(
     if let Err(why) =
         evidence::of_capstan(flags, admin, first_event, stopwatch, &mut history, stop_nodes).await
     {
-        history
-            .run
-            .incomplete
-            .push(format!("the failovers are not known, so losses cannot be judged: {why}"));
-        history.windows.push(evidence::all_slots(
-            0,
-            stopwatch.now(),
-            "failovers that are not known".to_owned(),
-        ));
+        let why = format!("the failovers are not known, so losses cannot be judged: {why}");
+        history.run.incomplete.push(why);
+        let whole_run = evidence::all_slots(0, stopwatch.now(), "failovers that are not known".to_owned());
+        history.windows.push(whole_run);
     }
     site.kill(&Vec::from_iter(0..site.hosts.len()));
     match evidence::tenures(&site.hosts[..cluster.nodes.len()], stopwatch) {

@@ -24,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// `stop-granting-first` and `death-needs-proof`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FenceResult {
-    /// The incarnation holds no lease, and gets none until the outcome of [`Controller::propose_end`] is
+    /// The incarnation holds no lease, and gets none until the outcome of [`Controller::propose_fenced`] is
     /// known.
     Fenced {
         /// The meta leader that checked the lease. The proposal must carry this id (rule
@@ -48,7 +48,7 @@ fn wait(left: Duration, why: String) -> FenceResult {
 
 impl Controller {
     /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
-    /// [`Controller::propose_end`].
+    /// [`Controller::propose_fenced`].
     pub(crate) fn try_fence(&self, node: NodeId, incarnation: Incarnation) -> FenceResult {
         let judged = self.raft.leads().and_then(|mine| self.try_fence_under(mine, (node, incarnation)));
         judged.unwrap_or_else(|| wait(RETRY_DELAY, "the meta group has no leader".to_owned()))
@@ -136,8 +136,8 @@ fn heartbeat_age(
     (node, incarnation): (NodeId, Incarnation),
     now: BootInstant,
 ) -> Option<Duration> {
-    let said = leader.heartbeats.get(&node).filter(|said| said.incarnation == incarnation)?;
-    Some(now.since(said.received))
+    let heartbeat = leader.heartbeats.get(&node).filter(|heartbeat| heartbeat.incarnation == incarnation)?;
+    Some(now.since(heartbeat.received))
 }
 
 /// Returns whether a promotion of this incarnation is pending.

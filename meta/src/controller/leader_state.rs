@@ -219,10 +219,11 @@ impl LeaderState {
     pub(super) fn must_delay_failover(&self, topology: &Topology, body: &Body, now: BootInstant) -> bool {
         let Body::BeginPlanned { shard, candidate, .. } = body else { return false };
         let Some(shard) = topology.shards.get(shard) else { return false };
-        if self.heartbeats.get(&shard.primary).is_some_and(|said| said.wants_handover) {
+        if self.heartbeats.get(&shard.primary).is_some_and(|heartbeat| heartbeat.wants_handover) {
             return false;
         }
-        let position = self.heartbeats.get(candidate).and_then(|said| said.position).unwrap_or_default();
+        let position =
+            self.heartbeats.get(candidate).and_then(|heartbeat| heartbeat.position).unwrap_or_default();
         !self.drains.may_begin(shard, position, now)
     }
 
@@ -283,10 +284,10 @@ impl LeaderState {
     /// its copy in between, so its report counts only if it has seen the shard's latest change (rule
     /// `validate-promotion`).
     fn ignore_stale_copy_reports(&mut self, state: &State) {
-        for (node, said) in &mut self.heartbeats {
+        for (node, heartbeat) in &mut self.heartbeats {
             let is_unrecorded = || state.topology().nodes.get(node).is_some_and(|row| !row.whole);
             let seen = || Version::try_from(self.reports.get(node)?.last.version?).ok();
-            said.synced_with.take_if(|(shard, _)| {
+            heartbeat.synced_with.take_if(|(shard, _)| {
                 is_unrecorded() && seen().is_some_and(|seen| seen < state.grant_version(*shard))
             });
         }
@@ -303,8 +304,9 @@ impl LeaderState {
             };
             let course = self.migrations.entry(*id).or_insert(fresh);
             let primary = topology.shards.get(&id.source).map(|source| source.primary);
-            let said = primary.and_then(|primary| self.heartbeats.get(&primary));
-            let let_go = said.is_some_and(|said| said.stopped_serving.iter().any(|(let_go, _)| let_go == id));
+            let heartbeat = primary.and_then(|primary| self.heartbeats.get(&primary));
+            let let_go = heartbeat
+                .is_some_and(|heartbeat| heartbeat.stopped_serving.iter().any(|(let_go, _)| let_go == id));
             course.source_stopped = let_go.then(|| course.source_stopped.unwrap_or(now));
         }
     }

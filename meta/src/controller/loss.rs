@@ -23,8 +23,8 @@ pub(super) struct PositionHistory(BTreeMap<ShardId, Vec<TimeMark>>);
 
 impl PositionHistory {
     /// Records the position in a primary's heartbeat.
-    pub(super) fn record(&mut self, said: &LastHeartbeat, beat: &v1::HeartbeatRequest) {
-        if let Some(((shard, _), mark)) = said.claim.zip(mark(said, beat)) {
+    pub(super) fn record(&mut self, heartbeat: &LastHeartbeat, beat: &v1::HeartbeatRequest) {
+        if let Some(((shard, _), mark)) = heartbeat.claim.zip(mark(heartbeat, beat)) {
             add(self.0.entry(shard).or_default(), mark);
         }
     }
@@ -43,13 +43,13 @@ fn add(marks: &mut Vec<TimeMark>, mark: TimeMark) {
     marks.push(mark);
 }
 
-fn mark(said: &LastHeartbeat, beat: &v1::HeartbeatRequest) -> Option<TimeMark> {
+fn mark(heartbeat: &LastHeartbeat, beat: &v1::HeartbeatRequest) -> Option<TimeMark> {
     let health = beat.health.as_ref()?;
     let lag_ms = health.lag_ms?;
     Some(TimeMark {
-        position: said.position?,
+        position: heartbeat.position?,
         wall: UnixMs(health.wall_ms.saturating_sub(lag_ms)),
-        at: BootInstant(said.received.0.saturating_sub(lag_ms.saturating_mul(1_000_000))),
+        at: BootInstant(heartbeat.received.0.saturating_sub(lag_ms.saturating_mul(1_000_000))),
     })
 }
 
@@ -79,9 +79,9 @@ impl Controller {
             let beat = leader.reports.get(&promote.candidate).map(|report| &report.last);
             let last = view.current_heartbeat(promote.candidate).zip(beat);
             let mut marks = leader.marks.0.get(&shard.id).cloned().unwrap_or_default();
-            marks.extend(last.and_then(|(said, beat)| mark(said, beat)));
-            let candidate_now = last.and_then(|(said, beat)| {
-                let since = view.now.since(said.received).as_millis() as u64;
+            marks.extend(last.and_then(|(heartbeat, beat)| mark(heartbeat, beat)));
+            let candidate_now = last.and_then(|(heartbeat, beat)| {
+                let since = view.now.since(heartbeat.received).as_millis() as u64;
                 Some(UnixMs(beat.health.as_ref()?.wall_ms.saturating_add(since)))
             });
             let began = |epoch| began(moment.state, shard.id, epoch);

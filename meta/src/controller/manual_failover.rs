@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn impossible_failover_is_rejected_with_a_reason() {
         let mut scene = scene_with_heartbeats();
-        let refused = |scene: &Scene, wish: &ManualFailover| {
-            begin(&scene.view(), wish).expect_err("refused").to_string()
+        let refused = |scene: &Scene, wanted: &ManualFailover| {
+            begin(&scene.view(), wanted).expect_err("refused").to_string()
         };
         let planned = |candidate| request(candidate, FailoverKind::Planned);
         assert!(refused(&scene, &planned(Some(PRIMARY))).contains("not a member"));

@@ -20,6 +20,7 @@
 
 mod drains;
 mod fencing;
+mod heartbeat;
 mod importing;
 mod layout;
 mod leader_state;
@@ -240,7 +241,7 @@ fn all_reports(leader: &LeaderState, state: &State, now: BootInstant) -> Vec<v1:
     let report = |(node, report): (&NodeId, &leader_state::Report)| v1::NodeReport {
         node: report.last.node.clone(),
         heartbeat_age_ms: millis(
-            leader.heartbeats.get(node).map(|said| now.since(said.received)).unwrap_or_default(),
+            leader.heartbeats.get(node).map(|heartbeat| now.since(heartbeat.received)).unwrap_or_default(),
         ),
         last: Some(report.last.clone()),
         lease_left_ms: millis(leader.table.granted_left(*node, leads_since(*node), now)),

@@ -13,7 +13,10 @@ const OFFSETS_PER_REPLY: usize = 32;
 
 /// Returns the offsets of all nodes, from their last heartbeats.
 pub(super) fn of(heartbeats: &BTreeMap<NodeId, LastHeartbeat>) -> Vec<(NodeId, u64)> {
-    heartbeats.iter().map(|(node, said)| (*node, said.position.unwrap_or_default().batch.0)).collect()
+    heartbeats
+        .iter()
+        .map(|(node, heartbeat)| (*node, heartbeat.position.unwrap_or_default().batch.0))
+        .collect()
 }
 
 /// Returns the replication offsets to send in reply to the heartbeat with number `sequence`. Successive

@@ -12,6 +12,7 @@
 use super::Controller;
 use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
 use super::pauses::Situation;
+use crate::lease::Holder;
 use crate::planner::{self, Decision, PositionQuery, Promotion};
 use crate::state::{Body, Command, Done, Fence, MigrationOutcome, Outcome, Promote};
 use capstan_proto::env::BootInstant;
@@ -124,22 +125,13 @@ impl Controller {
         decision: Decision,
         due: &mut Due,
     ) {
-        let PlanningSnapshot { state, now, ttl_max, .. } = *snapshot;
+        let PlanningSnapshot { state, now, .. } = *snapshot;
         let situation = |shard| Situation::of(state.topology(), shard);
-        // Rule `stop-granting-first`: checking the lease and stopping the grants happen under the same lock.
-        let stop = |leader: &mut LeaderState, old, fence| match fence {
-            Fence::ProvenDead | Fence::HandedOver => {
-                leader.table.stop_unconditionally(old);
-                true
-            }
-            Fence::LeaseOver => leader.table.stop(old, ttl_max, now).is_ok(),
-        };
         match decision {
             Decision::Ask { old, fence, candidates } => {
-                if stop(leader, old, fence) {
-                    leader
-                        .asked
-                        .insert(old.shard, PositionQuery { old, at: now, after: leader.heartbeat_count });
+                if stop_granting(leader, old, fence, snapshot) {
+                    let query = PositionQuery { old, at: now, after: leader.heartbeat_count };
+                    leader.asked.insert(old.shard, query);
                     due.ask.extend(candidates);
                 }
             }
@@ -157,12 +149,11 @@ impl Controller {
             Decision::Promote(promotion)
                 if leader.table.is_leaving(promotion.candidate, promotion.incarnation) => {}
             Decision::Promote(promotion) => {
-                if stop(leader, promotion.old, promotion.fence) {
+                if stop_granting(leader, promotion.old, promotion.fence, snapshot) {
                     let old = promotion.old;
                     let command = self.command(mine, self.with_loss(leader, snapshot, promote(*promotion)));
-                    leader
-                        .pending
-                        .insert(old.shard, Pending { command, old, situation: situation(old.shard) });
+                    let pending = Pending { command, old, situation: situation(old.shard) };
+                    leader.pending.insert(old.shard, pending);
                     leader.proposed.insert(old.shard, now);
                 }
             }
@@ -176,11 +167,8 @@ impl Controller {
                 due.proposals.push(Proposal { about: About::Migration(id), body });
             }
             Decision::Record { node, body } => {
-                if leader
-                    .refused
-                    .get(&node)
-                    .is_some_and(|refused| refused.iter().any(|b| is_same_report(b, &body)))
-                {
+                let mut refused = leader.refused.get(&node).into_iter().flatten();
+                if refused.any(|refused| is_same_report(refused, &body)) {
                     return;
                 }
                 // The history already has this event, recorded by an earlier leader.
@@ -264,7 +252,7 @@ impl Controller {
     }
 
     async fn propose_once(&self, mine: LeaderId, proposals: &[Proposal]) {
-        let commands = proposals.iter().map(|wish| self.command(mine, wish.body.clone())).collect();
+        let commands = proposals.iter().map(|request| self.command(mine, request.body.clone())).collect();
         // If the outcome is unknown, the next pass decides again.
         let Some(outcomes) = self.propose(mine, commands).await else { return };
         self.with_leader(mine, |leader, now| {
@@ -310,6 +298,24 @@ impl Controller {
     }
 }
 
+/// Stops granting leases to `old` if `fence` allows it, and returns whether it did.
+///
+/// Rule `stop-granting-first`: checking the lease and stopping the grants happen under the same lock.
+fn stop_granting(
+    leader: &mut LeaderState,
+    old: Holder,
+    fence: Fence,
+    snapshot: &PlanningSnapshot<'_>,
+) -> bool {
+    match fence {
+        Fence::ProvenDead | Fence::HandedOver => {
+            leader.table.stop_unconditionally(old);
+            true
+        }
+        Fence::LeaseOver => leader.table.stop(old, snapshot.ttl_max, snapshot.now).is_ok(),
+    }
+}
+
 /// Returns whether two commands report the same fact. Two `Body::Note`s may differ in their evidence.
 fn is_same_report(known: &Body, body: &Body) -> bool {
     match (known, body) {
@@ -334,13 +340,13 @@ fn counted(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> Migr
 fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
-        (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(said))
+        (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(heartbeat))
             if course.epoch == epoch =>
         {
-            let ago = said.first_served.map(|(_, ago)| ago).unwrap_or_default();
+            let ago = heartbeat.first_served.map(|(_, ago)| ago).unwrap_or_default();
             let since =
                 |later: BootInstant| format!("{:.1} ms", later.since(course.proposed).as_secs_f64() * 1e3);
-            let served = BootInstant(said.received.0.saturating_sub(ago.as_nanos() as u64));
+            let served = BootInstant(heartbeat.received.0.saturating_sub(ago.as_nanos() as u64));
             format!(
                 "after the promotion was proposed: committed {}, granted {}, first command {}",
                 since(course.committed),

@@ -6,22 +6,15 @@
 //! how a heartbeat is answered.
 
 use super::Controller;
+use super::heartbeat::{ParsedHeartbeat, parse_heartbeat};
 use super::leader_state::{LeaderState, Report};
 use crate::group_fencing;
-use crate::lease::{Heartbeat, StreamId};
+use crate::lease::StreamId;
 use crate::planner::LastHeartbeat;
-use crate::planner::disks::{Disk, PrimaryProgress};
-use crate::planner::migrations::ImportReport;
-use crate::state::{MIGRATIONS_MAX, NODES_MAX};
-use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{
-    AttemptId, BatchNumber, Incarnation, LeaderId, NodeId, Position, ShardEpoch, ShardId, SpawnToken, Version,
-};
+use crate::state::NODES_MAX;
+use capstan_proto::ids::{Incarnation, LeaderId, NodeId, ShardId, SpawnToken};
 use capstan_proto::level::Level;
-use capstan_proto::migration::MigrationId;
-use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::topology::Addresses;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::time::Duration;
@@ -37,9 +30,6 @@ const REPLIES_MAX: usize = 8;
 /// A heartbeat stream is closed after this long without a heartbeat. A running node sends at least two per
 /// second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The maximum length of a string in a heartbeat, in bytes. It also limits the number of entries in some of
-/// the heartbeat's lists.
-const TEXT_MAX: usize = 512;
 
 type Reply = Result<v1::HeartbeatReply, Status>;
 /// The replies on a heartbeat stream.
@@ -127,14 +117,6 @@ impl Streams {
             let _ = open.replies.try_send(Err(why));
         }
     }
-}
-
-/// A validated heartbeat.
-struct ParsedHeartbeat {
-    heartbeat: Heartbeat,
-    /// The planner's part of the heartbeat. The receiver fills in `number` and `received`.
-    said: LastHeartbeat,
-    last: v1::HeartbeatRequest,
 }
 
 impl Controller {
@@ -232,22 +214,23 @@ impl Controller {
             let mut wakes_planner = false;
             if let Some((shard, reach)) = known {
                 let refused = leader.reports.remove(&sender.0).map(|old| old.refused).unwrap_or_default();
-                let ParsedHeartbeat { said, last, .. } = beat;
+                let ParsedHeartbeat { reported, last, .. } = beat;
                 leader.heartbeat_count += 1;
-                leader.drains.record_position(sender.0, said.position.unwrap_or_default(), now);
-                let reached = said.reached.or_else(|| leader.heartbeats.get(&sender.0)?.reached);
+                leader.drains.record_position(sender.0, reported.position.unwrap_or_default(), now);
+                let reached = reported.reached.or_else(|| leader.heartbeats.get(&sender.0)?.reached);
                 let seen = last.version.and_then(|version| version.try_into().ok()).unwrap_or_default();
-                let whole_of = said.synced_with.filter(|_| self.raft.state().believes_copy(sender.0, seen));
-                let said = LastHeartbeat {
+                let synced_with =
+                    reported.synced_with.filter(|_| self.raft.state().believes_copy(sender.0, seen));
+                let reported = LastHeartbeat {
                     received: now,
                     number: leader.heartbeat_count,
                     reached,
-                    synced_with: whole_of,
-                    ..said
+                    synced_with,
+                    ..reported
                 };
-                wakes_planner = reach.unreachable || is_awaited(leader, (sender.0, shard), &said);
-                leader.marks.record(&said, &last);
-                leader.heartbeats.insert(sender.0, said);
+                wakes_planner = reach.unreachable || is_awaited(leader, (sender.0, shard), &reported);
+                leader.marks.record(&reported, &last);
+                leader.heartbeats.insert(sender.0, reported);
                 leader.reports.insert(sender.0, Report { last, refused });
             }
             leader.table.arrived(beat.heartbeat, now);
@@ -280,145 +263,15 @@ async fn read(
     }
 }
 
-/// Validates and parses a heartbeat. A missing or oversized field is an error (I12).
-fn parse_heartbeat(stream: StreamId, mut last: v1::HeartbeatRequest) -> Result<ParsedHeartbeat, BadMessage> {
-    let health = last.health.take().unwrap_or_default();
-    if health.busy_command.len() > TEXT_MAX {
-        return Err(BadMessage::Field { field: "busy command", why: "it is too long".to_owned() });
-    }
-    if health.settings.len() > TEXT_MAX
-        || health.settings.iter().any(|it| it.name.len() + it.value.len() > TEXT_MAX)
-    {
-        return Err(BadMessage::Field { field: "settings", why: "they are too long".to_owned() });
-    }
-    last.health = Some(health);
-    if last.disk.as_ref().is_some_and(|disk| {
-        disk.trouble.len().max(disk.outrun_by.len()).max(disk.disconnected.len()) > TEXT_MAX
-    }) {
-        return Err(BadMessage::Field { field: "disk status", why: "it is too long".to_owned() });
-    }
-    let trouble = last.taken_in.iter().any(|taken| taken.trouble.len() > TEXT_MAX);
-    if trouble || last.let_go.len().max(last.taken_in.len()) > MIGRATIONS_MAX {
-        return Err(BadMessage::Field {
-            field: "migrations",
-            why: "they are too many or too long".to_owned(),
-        });
-    }
-    let addresses: Addresses = last.addresses.clone().unwrap_or_default().try_into()?;
-    if addresses.ip.len() > TEXT_MAX || addresses.hostname.len() > TEXT_MAX {
-        return Err(BadMessage::Field { field: "addresses", why: "they are too long".to_owned() });
-    }
-    let incarnation = last.incarnation.clone().ok_or(BadMessage::Missing("incarnation"))?;
-    let confirmed: Version = last.confirmed.unwrap_or_default().try_into()?;
-    let claim = match last.shard.is_empty() {
-        true => None,
-        false => Some((ShardId::from_slice(&last.shard)?, ShardEpoch(last.epoch))),
-    };
-    let incarnation: Incarnation = incarnation.try_into()?;
-    let node = NodeId::from_slice(&last.node)?;
-    let heartbeat = Heartbeat { stream, sequence: last.sequence, node, incarnation, claim, confirmed };
-    let said = planner_input(&last, incarnation, addresses, claim)?;
-    Ok(ParsedHeartbeat { heartbeat, said, last })
-}
-
-/// Extracts the parts of a heartbeat that the planner uses.
-fn planner_input(
-    last: &v1::HeartbeatRequest,
-    incarnation: Incarnation,
-    addresses: Addresses,
-    claim: Option<(ShardId, ShardEpoch)>,
-) -> Result<LastHeartbeat, BadMessage> {
-    let handed_over = |over: &v1::HandedOver| {
-        let position = over.position.ok_or(BadMessage::Missing("position"))?;
-        Ok::<_, BadMessage>((AttemptId(over.attempt), Position::try_from(position)?))
-    };
-    let whole_of = match last.whole_of.is_empty() {
-        true => None,
-        false => Some((ShardId::from_slice(&last.whole_of)?, ShardEpoch(last.whole_epoch))),
-    };
-    let held = |held: &v1::Held| {
-        Ok::<_, BadMessage>((ShardId::from_slice(&held.shard)?, AttemptId(held.attempt), held.hold_us))
-    };
-    let served = |first: v1::FirstServed| (ShardEpoch(first.epoch), Duration::from_micros(first.ago_us));
-    let position = last.position.map(Position::try_from).transpose()?;
-    let led = position.filter(|_| claim.is_some()).zip(last.disk.as_ref());
-    Ok(LastHeartbeat {
-        incarnation,
-        received: BootInstant(0),
-        number: 0,
-        addresses,
-        claim,
-        position,
-        handed_over: last.handed_over.as_ref().map(handed_over).transpose()?,
-        synced_with: whole_of,
-        wants_handover: last.wants_handover,
-        busy: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.busy_ms)),
-        link_down: Duration::from_millis(last.health.as_ref().map_or(0, |health| health.link_down_ms)),
-        first_served: last.first_served.map(served),
-        client_pause: last.held.as_ref().map(held).transpose()?,
-        stopped_serving: last.let_go.iter().map(let_go).collect::<Result<_, _>>()?,
-        broken_links: last
-            .let_go
-            .iter()
-            .filter(|said| said.broken)
-            .flat_map(let_go)
-            .map(|(id, _)| id)
-            .collect(),
-        imports: last.taken_in.iter().map(taken_in).collect::<Result<_, _>>()?,
-        disk: last.disk.as_ref().map(disk),
-        outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
-        disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
-        in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
-        reached: led.map(|(last, disk)| PrimaryProgress {
-            last,
-            near: Position { batch: BatchNumber(disk.near), ..last },
-        }),
-    })
-}
-
-fn nodes<'a>(ids: impl Iterator<Item = &'a bytes::Bytes>) -> Result<Vec<NodeId>, BadMessage> {
-    Ok(ids.map(|id| NodeId::from_slice(id)).collect::<Result<_, _>>()?)
-}
-
-fn in_sync(
-    report: &v1::InSyncProposal,
-) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
-    let set = report.set.as_ref().filter(|set| set.members.len() <= crate::state::REPLICAS_MAX);
-    Ok((ShardEpoch(report.epoch), set.ok_or(BadMessage::Missing("in-sync set"))?.clone().try_into()?))
-}
-
-fn disk(report: &v1::DiskLog) -> Disk {
-    let (of, sick) = (ShardId::from_slice(&report.shard).ok(), !report.trouble.is_empty());
-    let v1::DiskLog { loading, intact, stale, basing, astray, was_outrun, .. } = *report;
-    Disk {
-        loading,
-        of,
-        intact,
-        stale,
-        needs_checkpoint: basing,
-        long_disconnected: astray,
-        failed: sick,
-        was_outrun,
-    }
-}
-
-fn let_go(report: &v1::LetGo) -> Result<(MigrationId, u64), BadMessage> {
-    Ok((report.id.clone().ok_or(BadMessage::Missing("migration"))?.try_into()?, report.keys))
-}
-
-fn taken_in(report: &v1::TakenIn) -> Result<ImportReport, BadMessage> {
-    Ok(ImportReport {
-        id: report.id.clone().ok_or(BadMessage::Missing("migration"))?.try_into()?,
-        source: ShardEpoch(report.source_epoch),
-        complete_at: report.whole_at.map(Position::try_from).transpose()?,
-    })
-}
-
 /// Returns whether a heartbeat should wake the planner: it differs from the node's previous one in a way that
 /// matters, or a failover of the node's shard is waiting for the members' positions.
-fn is_awaited(leader: &LeaderState, (node, shard): (NodeId, Option<ShardId>), said: &LastHeartbeat) -> bool {
+fn is_awaited(
+    leader: &LeaderState,
+    (node, shard): (NodeId, Option<ShardId>),
+    heartbeat: &LastHeartbeat,
+) -> bool {
     shard.is_some_and(|shard| leader.asked.contains_key(&shard))
-        || leader.heartbeats.get(&node).is_none_or(|old| differs(old, said))
+        || leader.heartbeats.get(&node).is_none_or(|old| differs(old, heartbeat))
 }
 
 /// Returns whether `new` differs from `old` in a way that the planner should see immediately.
@@ -441,10 +294,12 @@ fn differs(old: &LastHeartbeat, new: &LastHeartbeat) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::controller::heartbeat::TEXT_MAX;
     use crate::lease::LeaseTable;
     use crate::planner::scene::{REPLICA, SHARD, Scene};
     use crate::planner::{PositionQuery, holder};
     use bytes::Bytes;
+    use capstan_proto::env::BootInstant;
     use capstan_proto::ids::MetaId;
     use capstan_proto::rules::Rules;
 
@@ -456,13 +311,13 @@ mod tests {
             Rules::ALL,
         ));
         let mut scene = Scene::new(&[REPLICA]);
-        let said = scene.heartbeat(REPLICA).clone();
-        leader.heartbeats.insert(REPLICA, said.clone());
+        let heartbeat = scene.heartbeat(REPLICA).clone();
+        leader.heartbeats.insert(REPLICA, heartbeat.clone());
         leader
             .asked
             .insert(SHARD, PositionQuery { old: holder(scene.shard()), at: BootInstant(0), after: 0 });
-        assert!(is_awaited(&leader, (REPLICA, Some(SHARD)), &said));
-        assert!(!is_awaited(&leader, (REPLICA, Some(ShardId([77; 20]))), &said));
+        assert!(is_awaited(&leader, (REPLICA, Some(SHARD)), &heartbeat));
+        assert!(!is_awaited(&leader, (REPLICA, Some(ShardId([77; 20]))), &heartbeat));
     }
 
     #[test]

@@ -188,7 +188,7 @@ struct Round {
 ///   returns it.
 /// * No grant is issued to a primary in `stopped`, not even for a heartbeat that arrived before the stop
 ///   (rule `stop-granting-first`).
-/// * No grant is computed from a cluster state older than the version in `floor`. So a primary that was
+/// * No grant is computed from a cluster state older than the version in `min_version`. So a primary that was
 ///   stopped for a proposal gets no grant from a state that lacks the proposal's outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LeaseTable {

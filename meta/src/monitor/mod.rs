@@ -27,12 +27,12 @@ impl Monitor {
 impl Source for Monitor {
     fn collect(&self, page: &mut Page) {
         let host = self.0.get().and_then(Weak::upgrade);
-        let seated = host.as_ref().and_then(|host| host.member().ok());
-        let id = seated.map(|seated| seated.raft.me().0.to_string()).unwrap_or_default();
+        let member = host.as_ref().and_then(|host| host.member().ok());
+        let id = member.map(|member| member.raft.me().0.to_string()).unwrap_or_default();
         let help = "Always 1. The id label is empty until the server is a member of a group";
         page.gauges("capstan_meta_info", help, ["id", "version"], [([id, SOFTWARE.to_owned()], true)]);
-        let leader = seated.and_then(|seated| seated.raft.leader_now().0);
-        let leads = seated.and_then(|seated| seated.raft.leads());
+        let leader = member.and_then(|member| member.raft.leader_now().0);
+        let leads = member.and_then(|member| member.raft.leads());
         page.gauge(
             "capstan_raft_has_leader",
             "1 if this server knows a leader with a quorum",
@@ -43,7 +43,7 @@ impl Source for Monitor {
             "1 if this server is the leader and has a quorum",
             leads.is_some(),
         );
-        let (Some(host), Some(GroupMember { raft, controller })) = (&host, seated) else { return };
+        let (Some(host), Some(GroupMember { raft, controller })) = (&host, member) else { return };
         raft_log(page, raft);
         page.gauge("capstan_raft_log_bytes", "Size of the retained Raft log", host.log.bytes());
         let state = raft.state();

@@ -45,7 +45,8 @@ pub fn of<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow> {
 /// Returns whether the last heartbeat of `node` reports a complete copy from the shard's current primary.
 #[must_use]
 pub fn follows(view: &View<'_>, shard: &ShardRow, node: NodeId) -> bool {
-    view.current_heartbeat(node).is_some_and(|said| said.synced_with == Some((shard.id, shard.epoch)))
+    view.current_heartbeat(node)
+        .is_some_and(|heartbeat| heartbeat.synced_with == Some((shard.id, shard.epoch)))
 }
 
 /// Returns the best replica for a planned failover: the eligible one with the highest position.
@@ -58,12 +59,13 @@ pub fn best(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
 /// Returns the best eligible replica whose disk is ahead of the primary's stalled disk, and has not recently
 /// stalled itself.
 pub(super) fn best_with_faster_disk(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
-    let said =
-        view.current_heartbeat(shard.primary).filter(|said| said.claim == Some((shard.id, shard.epoch)))?;
+    let heartbeat = view
+        .current_heartbeat(shard.primary)
+        .filter(|heartbeat| heartbeat.claim == Some((shard.id, shard.epoch)))?;
     let is_steady = |row: &NodeRow| {
         view.current_heartbeat(row.id).and_then(|it| it.disk).is_some_and(|it| !it.was_outrun)
     };
-    let ahead = said
+    let ahead = heartbeat
         .outrun_by
         .iter()
         .filter(|id| shard.replicas.contains(id))
@@ -139,14 +141,15 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
 }
 
 fn is_unreachable(view: &View<'_>, node: NodeId) -> bool {
-    view.current_heartbeat(node).is_none_or(|said| view.now.since(said.received) > HEARTBEAT_AGE_MAX)
+    view.current_heartbeat(node)
+        .is_none_or(|heartbeat| view.now.since(heartbeat.received) > HEARTBEAT_AGE_MAX)
 }
 
 /// Returns the position that the current incarnation of `node` last reported.
 #[must_use]
 pub fn reported_position(view: &View<'_>, node: NodeId) -> Option<CandidatePosition> {
     view.current_heartbeat(node)
-        .map(|said| CandidatePosition { node, position: said.position.unwrap_or_default() })
+        .map(|heartbeat| CandidatePosition { node, position: heartbeat.position.unwrap_or_default() })
 }
 
 /// Returns the candidate with the highest position. The lowest node id wins a tie, so that the choice is

@@ -186,24 +186,24 @@ impl LayoutPass<'_> {
         let is_blocked =
             topology.led_by(wanted.primary).is_some_and(|other| self.staying.contains(&other.id))
                 && wanted.nodes().all(|node| node != shard.primary);
-        let heirs: Vec<NodeId> = match is_able && !is_blocked && shard.epoch <= planned.epoch {
+        let successors: Vec<NodeId> = match is_able && !is_blocked && shard.epoch <= planned.epoch {
             true => vec![wanted.primary],
             false => wanted.nodes().collect(),
         };
-        if heirs.contains(&shard.primary) {
+        if successors.contains(&shard.primary) {
             return Ok(None);
         }
         self.require_idle(shard)?;
         let is_fit = |row: &&NodeRow| {
-            heirs.contains(&row.id) && candidates::why_ineligible(self.view, shard, row).is_none()
+            successors.contains(&row.id) && candidates::why_ineligible(self.view, shard, row).is_none()
         };
-        let Some(heir) =
+        let Some(successor) =
             replicas::replicas_of(topology, shard).filter(is_fit).min_by_key(|row| row.id != wanted.primary)
         else {
             let is_coming = |id: &NodeId| {
                 topology.nodes.get(id).is_some_and(|row| !row.is_failed()) && !topology.drained.contains(id)
             };
-            return Err(match heirs.iter().any(is_coming) {
+            return Err(match successors.iter().any(is_coming) {
                 true => Wait::Turn,
                 false => Wait::Trouble(format!(
                     "every node that may lead shard {} is down or drained",
@@ -213,7 +213,7 @@ impl LayoutPass<'_> {
         };
         let body = Body::BeginPlanned {
             shard: shard.id,
-            candidate: heir.id,
+            candidate: successor.id,
             expected_epoch: shard.epoch,
             last_attempt: shard.last_attempt,
             why: self.why(),

@@ -144,7 +144,7 @@ impl View<'_> {
     #[must_use]
     pub fn current_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node)?;
-        self.heartbeats.get(&node).filter(|said| said.incarnation == row.incarnation)
+        self.heartbeats.get(&node).filter(|heartbeat| heartbeat.incarnation == row.incarnation)
     }
 }
 
@@ -249,8 +249,10 @@ pub fn next_deadline(view: &View<'_>) -> Option<BootInstant> {
 
 /// Describes the age of the old primary's last heartbeat, for the history.
 fn last_heartbeat(view: &View<'_>, old: Holder) -> String {
-    match view.heartbeats.get(&old.node).filter(|said| said.incarnation == old.incarnation) {
-        Some(said) => format!("last heartbeat {} ms before", view.now.since(said.received).as_millis()),
+    match view.heartbeats.get(&old.node).filter(|heartbeat| heartbeat.incarnation == old.incarnation) {
+        Some(heartbeat) => {
+            format!("last heartbeat {} ms before", view.now.since(heartbeat.received).as_millis())
+        }
         None => "this leader has had no heartbeat from it".to_owned(),
     }
 }

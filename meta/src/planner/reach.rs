@@ -36,8 +36,9 @@ impl Detector {
         });
         let change = |row: &NodeRow| {
             let (_, listening) = *self.since.entry(row.id).or_insert((row.incarnation, now));
-            let is_heard =
-                view.current_heartbeat(row.id).is_some_and(|said| now.since(said.received) < timeout);
+            let is_heard = view
+                .current_heartbeat(row.id)
+                .is_some_and(|heartbeat| now.since(heartbeat.received) < timeout);
             let is_due = match row.reach.unreachable {
                 true => is_heard,
                 false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,

@@ -14,20 +14,20 @@ use capstan_proto::topology::NodeRow;
 /// Returns the updates to propose from the nodes' last heartbeats.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
     let mut news = Vec::new();
-    for (node, said) in view.heartbeats {
+    for (node, heartbeat) in view.heartbeats {
         let Some(row) = view.topology.nodes.get(node) else { continue };
-        if row.incarnation != said.incarnation || row.dead {
+        if row.incarnation != heartbeat.incarnation || row.dead {
             continue;
         }
         let bodies = [
-            address_update(row, said),
-            wal_update(view, row, said),
-            sync_update(view, row, said),
-            super::in_sync::proposal(view, row, said),
-            first_served_note(view, row, said),
-            pause_note(view, *node, said),
+            address_update(row, heartbeat),
+            wal_update(view, row, heartbeat),
+            sync_update(view, row, heartbeat),
+            super::in_sync::proposal(view, row, heartbeat),
+            first_served_note(view, row, heartbeat),
+            pause_note(view, *node, heartbeat),
         ];
-        let bodies = bodies.into_iter().flatten().chain(missed_writes(view, row, said));
+        let bodies = bodies.into_iter().flatten().chain(missed_writes(view, row, heartbeat));
         news.extend(bodies.map(|body| Decision::Record { node: *node, body }));
     }
     news
@@ -37,26 +37,28 @@ fn update(row: &NodeRow, what: NodeUpdate) -> Body {
     Body::Update { node: row.id, incarnation: row.incarnation, what }
 }
 
-fn address_update(row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
-    (row.addresses != said.addresses).then(|| update(row, NodeUpdate::Addresses(said.addresses.clone())))
+fn address_update(row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+    (row.addresses != heartbeat.addresses)
+        .then(|| update(row, NodeUpdate::Addresses(heartbeat.addresses.clone())))
 }
 
 /// Returns the update that records whether a member keeps a WAL, if that has changed. It is proposed before
 /// [`sync_update`], so that the cluster state lists a node as a holder before it records the node's copy as
 /// complete (rule `wait-for-holders`).
-fn wal_update(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
-    let (shard, kept) = (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, said.disk.is_some());
+fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+    let (shard, kept) =
+        (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, heartbeat.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
 }
 
 /// Returns the updates that record which in-sync replicas have missed writes, as reported by their primary
 /// `row`. Restarted replicas are skipped: a failover to one of them waits in any case for the old primary to
 /// report what is on its disk.
-fn missed_writes(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Vec<Body> {
-    let led = view.topology.led_by(row.id).filter(|shard| said.claim == Some((shard.id, shard.epoch)));
+fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Vec<Body> {
+    let led = view.topology.led_by(row.id).filter(|shard| heartbeat.claim == Some((shard.id, shard.epoch)));
     let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };
     let news = |replica: &NodeRow| {
-        let missed = said.disconnected.contains(&replica.id);
+        let missed = heartbeat.disconnected.contains(&replica.id);
         let what = NodeUpdate::MissedWrites { shard: shard.id, epoch: shard.epoch, missed };
         (replica.whole && !replica.dead && replica.holding.missed_writes != missed)
             .then(|| update(replica, what))
@@ -64,23 +66,23 @@ fn missed_writes(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Vec<Bo
     replicas::replicas_of(view.topology, shard).filter_map(news).collect()
 }
 
-fn sync_update(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
-    let (id, epoch) = said.synced_with?;
+fn sync_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+    let (id, epoch) = heartbeat.synced_with?;
     let shard = view.topology.shards.get(&id)?;
     let fits = row.shard == Some(id) && shard.epoch == epoch && shard.primary != row.id && !row.whole;
     fits.then(|| update(row, NodeUpdate::Whole { shard: id, epoch }))
 }
 
-fn first_served_note(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
-    let (epoch, ago) = said.first_served?;
+fn first_served_note(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+    let (epoch, ago) = heartbeat.first_served?;
     let shard = view.topology.led_by(row.id).filter(|shard| shard.epoch == epoch)?;
-    let before = (view.now.since(said.received) + ago).as_millis();
+    let before = (view.now.since(heartbeat.received) + ago).as_millis();
     let what = NodeEvent::FirstServed { epoch };
     Some(Body::Note { shard: shard.id, node: row.id, what, evidence: format!("{before} ms before") })
 }
 
-fn pause_note(view: &View<'_>, node: NodeId, said: &LastHeartbeat) -> Option<Body> {
-    let (shard, attempt, hold_us) = said.client_pause?;
+fn pause_note(view: &View<'_>, node: NodeId, heartbeat: &LastHeartbeat) -> Option<Body> {
+    let (shard, attempt, hold_us) = heartbeat.client_pause?;
     view.topology.shards.get(&shard)?;
     Some(Body::Note { shard, node, what: NodeEvent::Held { attempt, hold_us }, evidence: String::new() })
 }

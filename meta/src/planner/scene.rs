@@ -103,7 +103,7 @@ impl Scene {
         let leads = self.topology.led_by(id).filter(|shard| shard.incarnation == row.incarnation);
         let follows = row.whole && leads.is_none();
         let shard = &self.topology.shards[&SHARD];
-        let said = LastHeartbeat {
+        let heartbeat = LastHeartbeat {
             incarnation: row.incarnation,
             received: self.now,
             number: self.beats,
@@ -124,9 +124,9 @@ impl Scene {
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
             in_sync: None,
-            reached: self.heartbeats.get(&id).and_then(|said| said.reached),
+            reached: self.heartbeats.get(&id).and_then(|heartbeat| heartbeat.reached),
         };
-        self.heartbeats.insert(id, said);
+        self.heartbeats.insert(id, heartbeat);
         self.heartbeats.get_mut(&id).expect("just put in")
     }
 

@@ -48,8 +48,9 @@ pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -
 /// to lack writes.
 fn missed_writes_for(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Duration {
     let last = view.heartbeats.get(&shard.primary);
-    let last =
-        last.filter(|said| said.incarnation == shard.incarnation && said.position > Some(best.position));
+    let last = last.filter(|heartbeat| {
+        heartbeat.incarnation == shard.incarnation && heartbeat.position > Some(best.position)
+    });
     last.zip(view.current_heartbeat(best.node)).map_or(Duration::ZERO, |(last, replica)| {
         replica.link_down.saturating_sub(replica.received.since(last.received))
     })
@@ -72,9 +73,9 @@ mod tests {
         scene.node(PRIMARY).dead = true;
         scene.advance(HOUR_MS);
         scene.ask();
-        let said = scene.heartbeat(REPLICA);
-        said.position = Some(at(4, batch));
-        said.link_down = Duration::from_millis(HOUR_MS + disconnected_ms);
+        let heartbeat = scene.heartbeat(REPLICA);
+        heartbeat.position = Some(at(4, batch));
+        heartbeat.link_down = Duration::from_millis(HOUR_MS + disconnected_ms);
         scene
     }
 
@@ -125,9 +126,9 @@ mod tests {
         for (factor, decisions) in [(0, 1), (10, 0)] {
             let mut scene = failed(factor, 8000, 50);
             scene.node(REPLICA).holding.missed_writes = true;
-            let said = scene.heartbeats.get_mut(&PRIMARY).expect("heard");
-            said.disk = Some(Disk { of: Some(SHARD), ..Disk::default() });
-            said.reached = Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) });
+            let heartbeat = scene.heartbeats.get_mut(&PRIMARY).expect("heard");
+            heartbeat.disk = Some(Disk { of: Some(SHARD), ..Disk::default() });
+            heartbeat.reached = Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) });
             assert_eq!(scene.plan(), []);
             scene.advance(10_000);
             assert_eq!(scene.plan().len(), decisions, "factor {factor}");

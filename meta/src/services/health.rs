@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct HealthService(pub(crate) Arc<Host>);
 
 fn status(host: &Host, service: &str) -> ServingStatus {
-    let raft = host.in_group().ok().map(|seated| &seated.raft).filter(|_| !*host.stopping().borrow());
+    let raft = host.in_group().ok().map(|member| &member.raft).filter(|_| !*host.stopping().borrow());
     let is_serving = match service {
         LEADER => raft.is_some_and(|raft| raft.leads().is_some()),
         "" | admin_server::SERVICE_NAME | watch_server::SERVICE_NAME => {

@@ -21,12 +21,12 @@ const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
 
 /// Declares `node` lost, or returns a rejection that explains why that is not possible yet.
 pub(super) async fn declare(
-    seated: &GroupMember,
+    member: &GroupMember,
     node: NodeId,
     (request, other): (RequestId, RequestId),
     command: impl Fn(RequestId, Option<LeaderId>, Body) -> Command,
 ) -> Result<v1::ProposeReply, Status> {
-    let (raft, controller) = (&seated.raft, &seated.controller);
+    let (raft, controller) = (&member.raft, &member.controller);
     raft.read_index().await.map_err(read_status)?;
     let state = raft.state();
     let no = |code: &str, text: String| {

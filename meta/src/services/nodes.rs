@@ -83,11 +83,11 @@ fn wait(raft: &MetaRaft, at_least: Duration, why: String) -> v1::RegisterReply {
 impl NodesService {
     async fn register_here(
         &self,
-        seated: &GroupMember,
+        member: &GroupMember,
         asked: ParsedRegistration,
     ) -> Result<v1::RegisterReply, Status> {
         let ParsedRegistration { mut register, reads, group, adopted } = asked;
-        let raft = &seated.raft;
+        let raft = &member.raft;
         raft.read_index().await.map_err(read_status)?;
         let state = raft.state();
         // A node of another meta group that this group may still adopt gets a retryable error here. A final
@@ -110,7 +110,7 @@ impl NodesService {
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
         if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
             let incarnation = present.incarnation;
-            match seated.controller.try_fence(register.node, incarnation) {
+            match member.controller.try_fence(register.node, incarnation) {
                 FenceResult::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
                 FenceResult::Fenced { leader, evidence } => {
                     register.lease_over = Some(LeaseOver { incarnation: incarnation, evidence });
@@ -131,7 +131,7 @@ impl NodesService {
         };
         let answer = match waited_for {
             Some((incarnation, leader)) => {
-                seated.controller.propose_fenced((node, incarnation), leader, command).await
+                member.controller.propose_fenced((node, incarnation), leader, command).await
             }
             None => raft.propose(command).await,
         };
@@ -143,7 +143,7 @@ impl NodesService {
     /// Records a supervisor's report that its worker has exited (rule `death-needs-proof`).
     async fn dead_here(
         &self,
-        seated: &GroupMember,
+        member: &GroupMember,
         node: NodeId,
         token: SpawnToken,
         exit: Option<v1::Exit>,
@@ -155,12 +155,12 @@ impl NodesService {
             author: format!("supervisor of node {node}"),
             at: self.0.env.clock.wall(),
             leader: None,
-            body: match exit.filter(|_| seated.raft.level() >= Level::SIXTH) {
+            body: match exit.filter(|_| member.raft.level() >= Level::SIXTH) {
                 Some(exit) => Body::Exited { node, token, exit },
                 None => Body::Dead { node, token },
             },
         };
-        let raft = &seated.raft;
+        let raft = &member.raft;
         let outcome = raft.propose(command).await.map_err(|error| propose_status(&error))?;
         let version = Some((&raft.state().version()).into());
         match outcome {

@@ -16,17 +16,17 @@ const MIGRATION_TIMEOUT: Duration = Duration::from_secs(8);
 /// Returns the final outcome of `ask`. If it began a migration, waits for that migration and returns its
 /// outcome.
 pub(super) async fn settled(
-    seated: &GroupMember,
+    member: &GroupMember,
     ask: &ClusterRequest,
     outcome: Outcome,
 ) -> Result<Outcome, Status> {
     let Outcome::Done { done: Done::MigrationBegun { migration }, .. } = outcome else { return Ok(outcome) };
     let late = |_| Status::unknown(format!("migration {migration} is still under way: ask for its outcome"));
-    tokio::time::timeout(MIGRATION_TIMEOUT, wait_for_end(seated, migration)).await.map_err(late)?;
+    tokio::time::timeout(MIGRATION_TIMEOUT, wait_for_end(member, migration)).await.map_err(late)?;
     // If this leader aborted the migration, it knows why. Otherwise the current owners of the slots show
     // whether the migration completed.
-    let state = seated.raft.state();
-    Ok(match seated.controller.why_undone(migration) {
+    let state = member.raft.state();
+    Ok(match member.controller.why_undone(migration) {
         Some(why) => Outcome::Rejected(why),
         None if ask.is_fulfilled(&state) => {
             Outcome::Done { version: state.version(), done: Done::MigrationEnded }
@@ -35,9 +35,9 @@ pub(super) async fn settled(
     })
 }
 
-async fn wait_for_end(seated: &GroupMember, id: MigrationId) {
-    let mut changes = seated.raft.watch();
-    while seated.raft.state().topology().migrations.contains_key(&id) {
+async fn wait_for_end(member: &GroupMember, id: MigrationId) {
+    let mut changes = member.raft.watch();
+    while member.raft.state().topology().migrations.contains_key(&id) {
         if let Err(RecvError::Closed) = changes.recv().await {
             return;
         }

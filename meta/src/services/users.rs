@@ -13,20 +13,20 @@ use tonic::Status;
 /// users, and waits until every node has stored it. A node unaware of them would keep serving its
 /// unrestricted default user when cut off.
 pub(super) async fn prepare(
-    seated: &GroupMember,
+    member: &GroupMember,
     judged: PreparedProposal,
     command: impl FnOnce(Body) -> Command,
 ) -> Result<PreparedProposal, Status> {
     let Ok((_, FailoverCommands { body: Body::Users(change), .. })) = &judged else { return Ok(judged) };
-    let users = seated.raft.state().topology().users.clone();
+    let users = member.raft.state().topology().users.clone();
     let changes_default = change.edits.iter().any(|edit| edit.name == DEFAULT_USER);
     if !changes_default || users.get(DEFAULT_USER).is_some() || users.judge(change, 1).is_err() {
         return Ok(judged);
     }
-    let announced = seated.raft.submit(command(Body::Users(UserChange::default()))).await;
+    let announced = member.raft.submit(command(Body::Users(UserChange::default()))).await;
     match announced.map_err(|error| propose_status(&error))?.outcome {
         Outcome::Done { version, .. } => {
-            Ok(seated.controller.until_all_know_of_users(version).await?.and(judged))
+            Ok(member.controller.until_all_know_of_users(version).await?.and(judged))
         }
         Outcome::Rejected(rejection) => Ok(Err(rejection)),
     }
@@ -52,12 +52,12 @@ impl Propagation {
         }
     }
 
-    pub(super) async fn wait(self, seated: &GroupMember, outcome: &Outcome) -> Result<(), Status> {
+    pub(super) async fn wait(self, member: &GroupMember, outcome: &Outcome) -> Result<(), Status> {
         let Outcome::Done { version, .. } = outcome else { return Ok(()) };
         match self {
             Self::NoNodes => Ok(()),
-            Self::LiveMembers => seated.controller.until_spread(*version).await,
-            Self::AllNodes => seated.controller.until_users_apply(*version).await,
+            Self::LiveMembers => member.controller.until_spread(*version).await,
+            Self::AllNodes => member.controller.until_users_apply(*version).await,
         }
     }
 }

@@ -91,7 +91,8 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
     let attempt = row.last_attempt.next();
     let id = MigrationId { source: *source, attempt };
     let migration = Migration { id, target: *target, slots: SlotRange::of(&named), way: *way };
-    let what = format!("began migration {attempt} of shard {}: {}", row.number, describe_slots(&migration, to));
+    let what =
+        format!("began migration {attempt} of shard {}: {}", row.number, describe_slots(&migration, to));
     let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::with_event(Done::MigrationBegun { migration: id }, rows, told))

@@ -163,8 +163,8 @@ impl Gate {
     /// Locks the gate, which must be done before locking any lane. A caller that may not block gets `Busy` if
     /// the current owner has announced that it may keep the gate for long.
     #[inline]
-    pub(crate) fn claim(&self, patience: WaitPolicy) -> Result<GateGuard<'_>, Busy> {
-        if patience == WaitPolicy::Blocks {
+    pub(crate) fn claim(&self, wait_policy: WaitPolicy) -> Result<GateGuard<'_>, Busy> {
+        if wait_policy == WaitPolicy::Blocks {
             let guard = GateGuard { gate: self, _lock: self.lock.lock() };
             self.mark_long_hold();
             return Ok(guard);

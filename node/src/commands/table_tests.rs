@@ -280,12 +280,12 @@ const NEED_ANOTHER_SERVER: &[&str] = &["migrate"];
 
 /// Returns a node with the data of [`SETUP`] and no recorded effects.
 fn prepared() -> TestNode {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for command in SETUP {
-        desk.run_line(command);
+        node.run_line(command);
     }
-    desk.take_effects();
-    desk
+    node.take_effects();
+    node
 }
 
 /// Returns the log record of a command that flushes or swaps databases. It is a batch of its own rather than
@@ -323,12 +323,12 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
         };
         let levels = [Level::FIRST, Level::SECOND];
         for (example, level) in examples.iter().flat_map(|example| levels.map(|level| (example, level))) {
-            let mut desk = prepared();
+            let mut node = prepared();
             let copy = prepared();
-            desk.core.lanes().open_batch().raise_level(level);
-            assert_eq!(desk.content(), copy.content());
-            let reply = desk.run_line(example);
-            let recorded = desk.take_effects();
+            node.core.lanes().open_batch().raise_level(level);
+            assert_eq!(node.content(), copy.content());
+            let reply = node.run_line(example);
+            let recorded = node.take_effects();
             let applied = copy.replay(&recorded);
             match node_wide(&name) {
                 Some(record) => {
@@ -340,10 +340,10 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
                 }
                 None => assert_eq!(applied, 0, "{example} is a read"),
             }
-            assert_eq!(desk.content(), copy.content(), "{example}");
+            assert_eq!(node.content(), copy.content(), "{example}");
             assert_ne!(
                 flags.contains(Flags::WRITE),
-                desk.content() == prepared().content(),
+                node.content() == prepared().content(),
                 "{example}: {reply}"
             );
         }
@@ -365,13 +365,13 @@ fn every_row_with_keys_is_flagged_write_or_readonly() {
 #[test]
 fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
     for command in ["GET brief", "INCR brief", "APPEND brief x", "EXISTS brief", "RENAME brief brief"] {
-        let mut desk = prepared();
+        let mut node = prepared();
         let copy = prepared();
-        desk.now.0 += 2_000_000;
-        desk.run_line(command);
-        let recorded = desk.take_effects();
+        node.now.0 += 2_000_000;
+        node.run_line(command);
+        let recorded = node.take_effects();
         assert!(copy.replay(&recorded) > 0, "primary-expires-keys: {command} logs the deletion");
-        assert_eq!(desk.content(), copy.content(), "{command}");
+        assert_eq!(node.content(), copy.content(), "{command}");
     }
 }
 
@@ -394,26 +394,26 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
             .chain(crate::commands::types::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name);
         let example = examples.map(|(_, examples)| examples[0]).expect("every row has an example");
-        let mut desk = prepared();
+        let mut node = prepared();
         // Replace every key of the example with a value of a type that the command does not accept.
         let other = if matches!(family, Group::Hash) { "LPUSH" } else { "HSET" };
         for word in example.split_whitespace().skip(1) {
-            if desk.content().keys().any(|(_, key)| key == word.as_bytes()) || word.ends_with("nokey") {
-                desk.run_line(&format!("DEL {word}"));
-                desk.run_line(&if other == "LPUSH" {
+            if node.content().keys().any(|(_, key)| key == word.as_bytes()) || word.ends_with("nokey") {
+                node.run_line(&format!("DEL {word}"));
+                node.run_line(&if other == "LPUSH" {
                     format!("LPUSH {word} x")
                 } else {
                     format!("HSET {word} f v")
                 });
             }
         }
-        desk.take_effects();
-        let before = desk.content();
-        let reply = desk.run_line(example);
+        node.take_effects();
+        let before = node.content();
+        let reply = node.run_line(example);
         let refused = reply.starts_with("-WRONGTYPE")
             || reply.starts_with("-ERR The specified keys must contain")
             || reply.starts_with("-ERR Key should be of string type");
         assert!(refused, "{example}: {reply}");
-        assert_eq!((desk.take_effects().len(), desk.content()), (0, before), "{example}");
+        assert_eq!((node.take_effects().len(), node.content()), (0, before), "{example}");
     }
 }

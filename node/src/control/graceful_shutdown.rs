@@ -213,15 +213,15 @@ mod tests {
 
     #[test]
     fn shutdown_waits_for_the_full_sync_of_the_only_running_replica() {
-        let heir = |dead, serving: Option<SessionPhase>| {
+        let successor = |dead, serving: Option<SessionPhase>| {
             let served = serving.map(|serving| (NodeId([2; 20]), serving)).into_iter().collect();
             find_successor(&topology(dead), NodeId([1; 20]), &served)
         };
         // The cluster state marks the replica as in sync in each case, because it was in sync earlier.
-        assert_eq!(heir(false, Some(SessionPhase::Copying)), Successor::InFullSync);
-        assert_eq!(heir(false, Some(SessionPhase::Following)), Successor::Available);
-        assert_eq!(heir(false, None), Successor::Available, "its link may be back in a moment");
-        assert_eq!(heir(true, None), Successor::Missing);
+        assert_eq!(successor(false, Some(SessionPhase::Copying)), Successor::InFullSync);
+        assert_eq!(successor(false, Some(SessionPhase::Following)), Successor::Available);
+        assert_eq!(successor(false, None), Successor::Available, "its link may be back in a moment");
+        assert_eq!(successor(true, None), Successor::Missing);
     }
 
     #[test]

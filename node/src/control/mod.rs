@@ -237,24 +237,7 @@ async fn run_incarnation(
     // Tell the supervisor of the registration only once the data has loaded. It restarts a worker that got
     // this far, and a failure to load would only repeat.
     tell(WorkerMessage::Registered);
-    tasks.start("log on disk", on_disk::run(Arc::clone(&context)));
-    tasks.start("install", install::run(Arc::clone(&context), installed));
-    tasks.start("lanes", install::settle(Arc::clone(&context)));
-    tasks.start("disk", topology_cache::run(Arc::clone(&context), kept));
-    tasks.start("hand-overs", handover::run(Arc::clone(&context)));
-    tasks.start("imports", install::import_slots(Arc::clone(&context)));
-    tasks.start("imported libraries", libraries::run(Arc::clone(&context)));
-    tasks.start("unexplained keys", unexplained::run(Arc::clone(&context)));
-    let in_force = || context.in_force.subscribe();
-    tasks.start(
-        "stamps",
-        crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()),
-    );
-    let retention =
-        crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
-    tasks.start("kept log", retention);
-    tasks.start("in-sync set", in_sync::run(Arc::clone(&context)));
-    tasks.start("silence", silence::run(Arc::clone(&context)));
+    start_serving_tasks(&mut tasks, &context, installed, kept);
     let result = tokio::select! {
         biased;
         () = core.engine.stopping.begun() => Ok(()),
@@ -272,6 +255,35 @@ async fn run_incarnation(
         context.with_lease(|lease, _| lease.give_up());
     }
     result
+}
+
+/// Starts the tasks that need the node's data to be loaded. `installed` and `kept` both deliver each new cluster
+/// state: the first for serving, the second for the copy on disk.
+fn start_serving_tasks(
+    tasks: &mut Tasks,
+    context: &Arc<IncarnationContext>,
+    installed: tokio::sync::watch::Receiver<Arc<Topology>>,
+    kept: tokio::sync::watch::Receiver<Arc<Topology>>,
+) {
+    let (core, node, incarnation) = (&context.core, context.node, context.id);
+    tasks.start("log on disk", on_disk::run(Arc::clone(context)));
+    tasks.start("install", install::run(Arc::clone(context), installed));
+    tasks.start("lanes", install::settle(Arc::clone(context)));
+    tasks.start("disk", topology_cache::run(Arc::clone(context), kept));
+    tasks.start("hand-overs", handover::run(Arc::clone(context)));
+    tasks.start("imports", install::import_slots(Arc::clone(context)));
+    tasks.start("imported libraries", libraries::run(Arc::clone(context)));
+    tasks.start("unexplained keys", unexplained::run(Arc::clone(context)));
+    let in_force = || context.in_force.subscribe();
+    tasks.start(
+        "stamps",
+        crate::backup::stamps::run(core.engine.clone(), in_force(), context.duty.subscribe()),
+    );
+    let retention =
+        crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
+    tasks.start("kept log", retention);
+    tasks.start("in-sync set", in_sync::run(Arc::clone(context)));
+    tasks.start("silence", silence::run(Arc::clone(context)));
 }
 
 /// Opens the data directory. Returns it with the node's identity, the cached cluster state and the process's

@@ -74,7 +74,7 @@ impl LongCall {
         let _running = self.command.map(|command| core.control.busy.begin(command.spec.name, now.boot));
         let touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
-        let mut runner = Runner { patience: WaitPolicy::Blocks, now, account };
+        let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account };
         ran.under_lease = match one(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
             Err(WaitReason::Moving(way)) => return Err(Some(way)),
@@ -99,7 +99,7 @@ impl LongCall {
 /// that may block.
 pub(super) struct Runner<'c> {
     /// Whether the thread may wait for a lane.
-    pub(super) patience: WaitPolicy,
+    pub(super) wait_policy: WaitPolicy,
     /// The time used for lease checks and key expiry.
     pub(super) now: Now,
     /// Records the commands' statistics.
@@ -190,25 +190,25 @@ fn attempt(
 ) -> Result<bool, Refused> {
     let command = call::admit(core, session, call)?;
     let spec = command.spec;
-    let (patience, now, account) = (runner.patience, &mut runner.now, &mut runner.account);
+    let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
         pause::check(core, session, (spec, call.args), now.boot)?;
-        return super::queue::push(core, session, out, call, command, (*now, patience)).map(|()| false);
+        return super::queue::push(core, session, out, call, command, (*now, wait_policy)).map(|()| false);
     }
     let leased = core.engine.serving.covers(now.boot);
     let runs_scripts =
         spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::runs_script(session, spec);
     let (_gate, routed) =
-        if runs_scripts { script::before(core, session, spec, call, patience)? } else { (None, spec) };
+        if runs_scripts { script::before(core, session, spec, call, wait_policy)? } else { (None, spec) };
     let (locked, access) = match call.keys {
-        [] => (lock_keyless(core, session, spec, now, patience)?, Access::Mine),
-        [key] if !takes_all_lanes(core, spec, call, patience) => {
-            let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
-            now.renew(core, patience);
+        [] => (lock_keyless(core, session, spec, now, wait_policy)?, Access::Mine),
+        [key] if !takes_all_lanes(core, spec, call, wait_policy) => {
+            let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
+            now.renew(core, wait_policy);
             let access = locks::may_touch(core, session, routed, &held, key, *now)?;
             (Locked::One(held), access)
         }
-        _ => lock_multi_key(core, session, routed, call, now, patience)?,
+        _ => lock_multi_key(core, session, routed, call, now, wait_policy)?,
     };
     let _keep_expired = pause::check(core, session, (spec, call.args), now.boot)?;
     if runs_scripts {
@@ -218,7 +218,7 @@ fn attempt(
         open::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
     }
     let mut under_lease = depends_on_lease(core, (spec, call), &locked, (*now, leased))?;
-    match patience {
+    match wait_policy {
         WaitPolicy::Worker => {
             let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
             if work::may_be_long(spec, call.args) && work::of(spec, call.args, session.db, lane) > work::LARGE
@@ -243,8 +243,8 @@ fn attempt(
 /// Returns whether a command with keys locks every lane, which some forms of SORT need. That happens only on
 /// a thread that may block, never on a worker thread.
 #[inline]
-fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, patience: WaitPolicy) -> bool {
-    patience == WaitPolicy::Blocks && sort_needs_all_lanes(core, spec, call.args)
+fn takes_all_lanes(core: &NodeCore, spec: &Spec, call: &Call<'_>, wait_policy: WaitPolicy) -> bool {
+    wait_policy == WaitPolicy::Blocks && sort_needs_all_lanes(core, spec, call.args)
 }
 
 /// Locks the lanes of a command with several keys, and returns them with this node's access to the keys'
@@ -256,19 +256,19 @@ fn lock_multi_key<'c>(
     spec: &'static Spec,
     call: &Call<'_>,
     now: &mut Now,
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<(Locked<'c>, Access), Refused> {
-    let locked = match takes_all_lanes(core, spec, call, patience) {
-        true => locks::claim_all(core, patience)?,
-        false => locks::claim_keys(core, call.keys, patience)?,
+    let locked = match takes_all_lanes(core, spec, call, wait_policy) {
+        true => locks::claim_all(core, wait_policy)?,
+        false => locks::claim_keys(core, call.keys, wait_policy)?,
     };
-    now.renew(core, patience);
+    now.renew(core, wait_policy);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
     if spec.flags.contains(Flags::WRITE) {
         core.disk
             .saves
             .frozen
-            .keep(core.lanes(), &locked, call.args.keys(), patience)
+            .keep(core.lanes(), &locked, call.args.keys(), wait_policy)
             .ok_or(WaitReason::Long)?;
     }
     Ok((locked, access))
@@ -281,19 +281,19 @@ fn lock_keyless<'c>(
     session: &Session,
     spec: &'static Spec,
     now: &mut Now,
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
     if spec.flags.contains(Flags::EXEC) {
-        return super::queue::lock(core, session, now, patience);
+        return super::queue::lock(core, session, now, wait_policy);
     }
-    if patience == WaitPolicy::Worker && spec.flags.contains(Flags::LONG) {
+    if wait_policy == WaitPolicy::Worker && spec.flags.contains(Flags::LONG) {
         return Err(WaitReason::Long.into());
     }
     if !(spec.flags.contains(Flags::WHOLE_NODE) && spec.flags.contains(Flags::WRITE)) {
-        return Ok(Locked::nothing(patience));
+        return Ok(Locked::nothing(wait_policy));
     }
-    let locked = locks::claim_all(core, patience)?;
-    now.renew(core, patience);
+    let locked = locks::claim_all(core, wait_policy)?;
+    now.renew(core, wait_policy);
     locks::may_write_node_wide(core, &locked, *now)?;
     Ok(locked)
 }

@@ -235,10 +235,9 @@ fn run_chunk(
     ran.at = now.boot;
     let mut touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
-    let mut runner = Runner { patience: WaitPolicy::Worker, now, account };
+    let mut runner = Runner { wait_policy: WaitPolicy::Worker, now, account };
     batch.prefetch(core.lanes());
-    let mut done = 0;
-    let mut step = None;
+    let (mut done, mut step) = (0, None);
     for call in batch.calls() {
         ran.last_command = call.command.map(|command| command.id).or(ran.last_command);
         match execute::one(core, session, out, &call, &mut runner) {
@@ -255,9 +254,8 @@ fn run_chunk(
                     }
                     WaitReason::Busy(busy) => Some(Step::Busy(busy)),
                     WaitReason::Paused => Some(Step::Paused),
-                    WaitReason::Moving(way) => Some(Step::Moving(way)),
-                    // Stop before the long command, so that the replies of the commands before it are sent
-                    // first.
+                    WaitReason::Moving(transfer) => Some(Step::Moving(transfer)),
+                    // Send the replies of the earlier commands before the long one runs.
                     WaitReason::Long if done > 0 => None,
                     WaitReason::Long => Some(long(&call)),
                 };
@@ -276,14 +274,12 @@ fn run_chunk(
     let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
     touched.into_iter().for_each(TracedChunk::end);
-    // A command that is handed to a blocking thread has not run yet, but is removed from the input like the
-    // executed ones.
+    // A long command has not run yet, but it leaves the input like the executed ones.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =
         batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
-    ran.reply_delay = ran
-        .reply_delay
-        .max(core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot));
+    let delay = core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot);
+    ran.reply_delay = ran.reply_delay.max(delay);
     if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
         set_log_wait(core, session, batch.calls().take(taken), ran);
     }

@@ -24,11 +24,11 @@ pub(super) fn push(
     out: &mut Reply,
     call: &Call<'_>,
     command: Command,
-    (mut now, patience): (Now, WaitPolicy),
+    (mut now, wait_policy): (Now, WaitPolicy),
 ) -> Result<(), Refused> {
     for key in call.keys {
-        let held = core.lanes().claim(core.lanes().of(key.slot), patience)?;
-        now.renew(core, patience);
+        let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
+        now.renew(core, wait_policy);
         if locks::may_touch(core, session, command.spec, &held, key, now)?.is_open() {
             // `may_run` has checked all keys of the command, which are in this one slot.
             let (spec, held) = (Some(command.spec), Locked::One(held));
@@ -71,22 +71,22 @@ pub(super) fn lock<'c>(
     core: &'c NodeCore,
     session: &Session,
     now: &mut Now,
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Refused> {
     if session.multi.as_ref().is_none_or(|multi| multi.aborted) {
-        return Ok(Locked::nothing(patience));
+        return Ok(Locked::nothing(wait_policy));
     }
-    let locked = locks::claim_set(core, &lanes(core, session), patience)?;
-    now.renew(core, patience);
+    let locked = locks::claim_set(core, &lanes(core, session), wait_policy)?;
+    now.renew(core, wait_policy);
     // The transaction is run, paused or refused as a whole.
     check(core, session, &locked, *now)?;
-    if patience == WaitPolicy::Worker && is_long(core, session, &locked) {
+    if wait_policy == WaitPolicy::Worker && is_long(core, session, &locked) {
         return Err(WaitReason::Long.into());
     }
     let queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let writes = queue.filter(|(command, _)| command.spec.flags.contains(Flags::WRITE));
     let keys = writes.flat_map(|(_, args)| args.args().keys());
-    core.disk.saves.frozen.keep(core.lanes(), &locked, keys, patience).ok_or(WaitReason::Long)?;
+    core.disk.saves.frozen.keep(core.lanes(), &locked, keys, wait_policy).ok_or(WaitReason::Long)?;
     Ok(locked)
 }
 

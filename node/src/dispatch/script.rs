@@ -41,31 +41,31 @@ pub(super) fn before<'c>(
     session: &mut Session,
     spec: &'static Spec,
     call: &Call<'_>,
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<(Option<GateGuard<'c>>, &'static Spec), Refused> {
     // Reject EVAL after SCRIPT DEBUG before checking the slot's owner. Otherwise the client would follow
     // MOVED on a new connection without debug mode, which would run the script.
     if spec.name.starts_with("eval") {
         script::check_debugger(&session.scripts)?;
     }
-    if patience == WaitPolicy::Worker && core.running_scripts.count() >= LONG_SCRIPTS_MAX {
+    if wait_policy == WaitPolicy::Worker && core.running_scripts.count() >= LONG_SCRIPTS_MAX {
         return Err(WaitReason::Long.into());
     }
     session.scripts.is_out_of_memory =
         !spec.flags.contains(Flags::READONLY) && !crate::expiry::make_room(core);
     if core.engine.mode == Mode::Emulated {
-        return Ok((Some(core.running_scripts.gate.claim(patience)?), spec));
+        return Ok((Some(core.running_scripts.gate.claim(wait_policy)?), spec));
     }
     session.scripts.source_digest = None;
     if spec.flags.contains(Flags::EXEC) {
         let lanes = || super::queue::lanes(core, session);
-        return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, patience)?, spec));
+        return Ok((gate_in_cluster(core, reach::of_transaction(core, session), lanes, wait_policy)?, spec));
     }
     let flags = script::declared_flags(core, spec, call.args);
     let reach = reach::of_call(core, (spec, call.args), flags, &mut session.scripts.source_digest);
     let lanes = || LaneSet::of(core, call.keys);
     let may_read = session.readonly && flags.is_none_or(|flags| flags.contains(lua::Flags::NO_WRITES));
-    Ok((gate_in_cluster(core, reach, lanes, patience)?, if may_read { &ON_REPLICA } else { spec }))
+    Ok((gate_in_cluster(core, reach, lanes, wait_policy)?, if may_read { &ON_REPLICA } else { spec }))
 }
 
 /// Locks the script gate if `reach` says that the script may use several slots. `next_lanes` returns the
@@ -74,11 +74,11 @@ fn gate_in_cluster(
     core: &NodeCore,
     reach: Reach,
     next_lanes: impl FnOnce() -> LaneSet,
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<Option<GateGuard<'_>>, Busy> {
     let gate = &core.running_scripts.gate;
     let guard = loop {
-        match (reach, patience) {
+        match (reach, wait_policy) {
             (Reach::OneSlot, _) => return Ok(None),
             (Reach::Unknown, _) if reach::first_run_skips_gate(core) => return Ok(None),
             (Reach::Unknown, WaitPolicy::Blocks) => {
@@ -86,10 +86,10 @@ fn gate_in_cluster(
                     break guard;
                 }
             }
-            (Reach::Unknown | Reach::SeveralSlots, _) => break gate.claim(patience)?,
+            (Reach::Unknown | Reach::SeveralSlots, _) => break gate.claim(wait_policy)?,
         }
     };
-    if patience == WaitPolicy::Blocks {
+    if wait_policy == WaitPolicy::Blocks {
         // This thread will wait for its lanes while it holds the gate. Record which lanes, so that a script
         // that holds one of them and wants the gate can detect the deadlock.
         let lanes = next_lanes();

@@ -45,9 +45,9 @@ impl StaleInterest {
         match self.interest {
             Interest::Waited(waiter) => lane.waiting.remove(self.db, &self.key, &*waiter),
             Interest::Watched(flag) => lane.watchers.remove(self.db, &self.key, &flag),
-            Interest::Moved(way) => {
+            Interest::Moved(transfer) => {
                 let hash = lane.hasher().hash(&self.key);
-                lane.moving.remove(hash, &way);
+                lane.moving.remove(hash, &transfer);
             }
         }
     }

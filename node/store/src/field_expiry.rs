@@ -61,14 +61,14 @@ impl Lane {
     /// LRU or LFU data. Returns whether the key still exists.
     fn remove_fields(&mut self, db: u8, key: Key<'_>, bucket: usize, fields: &[impl AsRef<[u8]>]) -> bool {
         let (slot, hasher) = (key.slot, self.hasher.clone());
-        let (spot, mut is_empty) = (KeyLocation { slot, hash: key.hash, db, key: key.bytes }, false);
+        let (location, mut is_empty) = (KeyLocation { slot, hash: key.hash, db, key: key.bytes }, false);
         for field in fields {
             let Some(entry) = places::entry_mut(self, slot, bucket) else { return false };
             let (before, change) = (Footprint::of(entry), hash::Change::Delete { field: field.as_ref() });
             if Hash::change(entry, &hasher, change) == Done::Removed {
                 let after = Footprint::of(entry);
                 is_empty = Value::of(entry).is_empty();
-                places::recount(self, spot, before, after);
+                places::recount(self, location, before, after);
                 self.log.record(&Effect { slot, db, key: key.bytes, change: Change::Hash(change) });
                 self.counters().expire_field();
             }

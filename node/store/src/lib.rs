@@ -95,7 +95,7 @@ pub enum Locked<'a> {
 /// The state of a command that locks one lane after another.
 #[allow(missing_debug_implementations)]
 pub struct Visit<'a> {
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
     held: Option<LaneGuard<'a>>,
     /// The lane that the command could not lock, if any.
     busy: Option<Busy>,
@@ -105,8 +105,8 @@ impl<'a> Locked<'a> {
     /// Creates the state of a command that holds no lane yet.
     #[inline]
     #[must_use]
-    pub const fn nothing(patience: WaitPolicy) -> Self {
-        Self::Visiting(Visit { patience, held: None, busy: None })
+    pub const fn nothing(wait_policy: WaitPolicy) -> Self {
+        Self::Visiting(Visit { wait_policy, held: None, busy: None })
     }
 
     /// Returns lane `number` if it is held.
@@ -202,7 +202,7 @@ impl<'a> Data<'a> {
         {
             // Release the previous lane first, so that two visiting commands cannot deadlock.
             visit.held = None;
-            match self.lanes.claim(number, visit.patience) {
+            match self.lanes.claim(number, visit.wait_policy) {
                 Ok(held) => visit.held = Some(held),
                 Err(busy) => {
                     visit.busy = Some(busy);

@@ -56,7 +56,7 @@ impl Moving {
     #[inline]
     #[must_use]
     pub fn transfer_of(&self, hash: u64, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
-        self.by_hash.get(&hash).filter(|way| way.is_waited_for(now))
+        self.by_hash.get(&hash).filter(|transfer| transfer.is_waited_for(now))
     }
 
     #[inline]
@@ -69,7 +69,7 @@ impl Moving {
     /// write to any key.
     #[must_use]
     pub fn any_transfer(&self, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
-        self.by_hash.values().find(|way| way.is_waited_for(now))
+        self.by_hash.values().find(|transfer| transfer.is_waited_for(now))
     }
 
     /// Registers a key as part of `transfer`.
@@ -92,16 +92,16 @@ mod tests {
 
     #[test]
     fn writes_wait_until_the_transfer_ends_or_times_out() {
-        let (way, other) = (KeyTransfer::new(BootInstant(10)), KeyTransfer::new(BootInstant(10)));
+        let (transfer, other) = (KeyTransfer::new(BootInstant(10)), KeyTransfer::new(BootInstant(10)));
         let mut moving = Moving::default();
-        moving.add(1, &way);
+        moving.add(1, &transfer);
         assert!(
             moving.transfer_of(1, BootInstant(9)).is_some()
                 && moving.transfer_of(2, BootInstant(9)).is_none()
         );
         assert!(moving.transfer_of(1, BootInstant(10)).is_none(), "it has lasted for too long");
         moving.add(1, &other);
-        moving.remove(1, &way);
+        moving.remove(1, &transfer);
         assert!(moving.transfer_of(1, BootInstant(9)).is_some(), "the next one goes on");
         other.end();
         assert!(moving.transfer_of(1, BootInstant(9)).is_none());

@@ -8,7 +8,9 @@
 
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
-use super::object::{EncodedCollection, End, Kind, Places, Preallocation, Value, array, hash, list, set, whole, zset};
+use super::object::{
+    EncodedCollection, End, Kind, Places, Preallocation, Value, array, hash, list, set, whole, zset,
+};
 use super::raw::Entry;
 use capstan_base::level::Level;
 

@@ -240,17 +240,17 @@ impl Lane {
     /// Updates the access stamp of a changed key under [`Measure::Modification`]. Under other measures this
     /// does nothing, because looking the key up has already updated the stamp.
     #[inline(always)]
-    pub(crate) fn stamp_change(&mut self, spot: KeyLocation<'_>) {
+    pub(crate) fn stamp_change(&mut self, location: KeyLocation<'_>) {
         if self.stamper.only_changes() {
-            self.use_key(spot);
+            self.use_key(location);
         }
     }
 
     /// Returns the entry that an effect changes, and records an access.
     #[inline]
-    pub(crate) fn use_key(&mut self, spot: KeyLocation<'_>) -> Option<&mut Entry> {
-        let entries = &mut self.slots[spot.slot.index() >> self.shift].entries;
-        let entry = entries.find_mut(spot.hash, |entry| entry.is(spot.db, spot.key))?;
+    pub(crate) fn use_key(&mut self, location: KeyLocation<'_>) -> Option<&mut Entry> {
+        let entries = &mut self.slots[location.slot.index() >> self.shift].entries;
+        let entry = entries.find_mut(location.hash, |entry| entry.is(location.db, location.key))?;
         self.stamper.touch(entry);
         Some(entry)
     }

@@ -360,9 +360,10 @@ impl Model for Leases {
             world.serves(&model.bounds, 1)
         }));
         if self.bounds.second_incarnation {
-            properties.push(Property::sometimes("the next incarnation serves", |model: &Self, world: &World| {
-                world.serves(&model.bounds, 2)
-            }));
+            properties
+                .push(Property::sometimes("the next incarnation serves", |model: &Self, world: &World| {
+                    world.serves(&model.bounds, 2)
+                }));
         }
         properties
     }

@@ -184,10 +184,10 @@ impl Operator {
                 let has_nothing = |disk: &v1::DiskLog| !disk.loading && disk.shard != SHARD.0[..];
                 last_heartbeat(&reports, row).is_some_and(|said| said.disk.as_ref().is_none_or(has_nothing))
             });
-            if no_copy && let Some(heir) = replicas().find(incarnations) {
-                self.shared.lock().judge.repair_candidate = Some(heir.id);
+            if no_copy && let Some(successor) = replicas().find(incarnations) {
+                self.shared.lock().judge.repair_candidate = Some(successor.id);
                 let forced =
-                    v1::FailoverVerb { shard: wire(SHARD.0), candidate: Some(wire(heir.id.0)), kind: 1 };
+                    v1::FailoverVerb { shard: wire(SHARD.0), candidate: Some(wire(successor.id.0)), kind: 1 };
                 if self.request("promote an empty node", Verb::Failover(forced)).await.done {
                     return;
                 }

@@ -182,9 +182,9 @@ impl Cluster {
 
     /// Until the last replica of a half is a primary under a lease.
     fn replaced(&mut self, half: usize, since: BootInstant, how: &str, bound: f64) -> io::Result<Row> {
-        let heirs = &mut self.halves[half].replicas;
-        heirs.until(Wanted::Serving)?;
-        Ok(row(&format!("{} replaced {how}", heirs.incarnations.len()), "s", seconds(since), bound))
+        let successors = &mut self.halves[half].replicas;
+        successors.until(Wanted::Serving)?;
+        Ok(row(&format!("{} replaced {how}", successors.incarnations.len()), "s", seconds(since), bound))
     }
 }
 

@@ -64,8 +64,8 @@ pub(super) fn members<'a>(view: &View<'a>, shard: &ShardRow) -> Vec<&'a NodeRow>
 /// Returns the position of the copy that a member recovered from disk, if the cluster state does not record
 /// its current incarnation as in sync.
 pub(super) fn recovered(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> Option<Position> {
-    let said = loaded_heartbeat(view, row).filter(|_| !row.whole)?;
-    said.position.filter(|_| said.disk.is_some_and(|disk| disk.of == Some(shard.id)))
+    let heartbeat = loaded_heartbeat(view, row).filter(|_| !row.whole)?;
+    heartbeat.position.filter(|_| heartbeat.disk.is_some_and(|disk| disk.of == Some(shard.id)))
 }
 
 /// Returns the `Consent` that allows promoting a member whose copy was recovered from disk, or `None` if that
@@ -80,7 +80,8 @@ pub(super) fn consent(view: &View<'_>, shard: &ShardRow) -> Option<Consent> {
 
 /// Returns the last heartbeat of a member that is not dead and has finished loading its data.
 pub(super) fn loaded_heartbeat<'v>(view: &'v View<'_>, row: &NodeRow) -> Option<&'v LastHeartbeat> {
-    view.current_heartbeat(row.id).filter(|said| !row.dead && said.disk.is_none_or(|disk| !disk.loading))
+    view.current_heartbeat(row.id)
+        .filter(|heartbeat| !row.dead && heartbeat.disk.is_none_or(|disk| !disk.loading))
 }
 
 /// Returns the members that may have more data than `best` and have not reported otherwise.
@@ -90,8 +91,8 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
         Some(_) if !row.whole => recovered(view, shard, row) > Some(best.position),
         // An in-sync member may have received more batches since its last heartbeat, unless it is a replica
         // that sent the heartbeat after the leader asked for the positions.
-        Some(said) => {
-            let answered = view.asked.get(&shard.id).is_some_and(|asked| said.number > asked.after);
+        Some(heartbeat) => {
+            let answered = view.asked.get(&shard.id).is_some_and(|asked| heartbeat.number > asked.after);
             row.id == shard.primary || !answered
         }
         None => (row.whole && !row.dead) || keeps_log(view, shard, row),
@@ -102,7 +103,8 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
 /// Returns whether a member keeps a WAL, according to the cluster state or to the member's last heartbeat.
 /// The heartbeat matters until the fact is committed, which below feature level 6 never happens.
 fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let has_said = |other: &NodeRow| view.heartbeats.get(&other.id).is_some_and(|said| said.disk.is_some());
+    let has_said =
+        |other: &NodeRow| view.heartbeats.get(&other.id).is_some_and(|heartbeat| heartbeat.disk.is_some());
     match (row.holding.log, view.heartbeats.get(&row.id)) {
         (_, Some(LastHeartbeat { disk: Some(_), .. })) | (DiskLog::Kept, _) => true,
         // Nothing is known about this member. From feature level 5, which added WALs, assume that it has one.
@@ -176,7 +178,7 @@ pub(super) fn wait<'a>(
 /// cluster to a new meta group. Adoption keeps the primary but raises the epoch (rule `one-meta-group`), and
 /// the primary is then unreachable only if the operator did not adopt it.
 fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let followed = view.current_heartbeat(row.id).and_then(|said| said.synced_with);
+    let followed = view.current_heartbeat(row.id).and_then(|heartbeat| heartbeat.synced_with);
     row.whole
         && !row.holding.missed_writes
         && followed
@@ -186,9 +188,9 @@ fn was_connected_before_adoption(view: &View<'_>, shard: &ShardRow, row: &NodeRo
 /// Returns whether a member is loading its data after a restart, in which case a failover waits for it to
 /// finish. A primary counts as loading from its registration, which precedes its first heartbeat.
 fn is_loading(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
-    let is_reading = |said: &LastHeartbeat| {
-        view.now.since(said.received) <= restart_wait(view)
-            && said.disk.is_some_and(|disk| disk.loading && !disk.failed)
+    let is_reading = |heartbeat: &LastHeartbeat| {
+        view.now.since(heartbeat.received) <= restart_wait(view)
+            && heartbeat.disk.is_some_and(|disk| disk.loading && !disk.failed)
     };
     let has_registered = row.id == shard.primary
         && row.incarnation != shard.incarnation

@@ -30,8 +30,8 @@ fn scene(replicas: &[NodeId]) -> Scene {
 
 /// Delivers a heartbeat with this disk state and position. Batch 0 means that the node has no data.
 fn report(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
-    let said = scene.heartbeat(node);
-    (said.disk, said.position) = (Some(disk), (batch > 0).then_some(at(4, batch)));
+    let heartbeat = scene.heartbeat(node);
+    (heartbeat.disk, heartbeat.position) = (Some(disk), (batch > 0).then_some(at(4, batch)));
 }
 
 fn is_back(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
@@ -44,8 +44,8 @@ fn is_back(scene: &mut Scene, node: NodeId, disk: Disk, batch: u64) {
 /// `replica`.
 fn killed(replica: u64) -> Scene {
     let mut scene = scene(&[REPLICA]);
-    let said = scene.heartbeat(PRIMARY);
-    (said.disk, said.reached) =
+    let heartbeat = scene.heartbeat(PRIMARY);
+    (heartbeat.disk, heartbeat.reached) =
         (Some(TRUNCATED), Some(PrimaryProgress { last: at(4, 100), near: at(4, 80) }));
     scene.node(PRIMARY).dead = true;
     scene.ask();
@@ -282,8 +282,8 @@ fn stalled_primary_hands_over_to_a_replica_that_has_not_stalled() {
     let mut scene = scene(&[REPLICA, OTHER]);
     report(&mut scene, REPLICA, TRUNCATED, 9);
     report(&mut scene, OTHER, Disk { was_outrun: true, ..TRUNCATED }, 8);
-    let said = scene.heartbeat(PRIMARY);
-    (said.claim, said.outrun_by) = (Some((SHARD, at(4, 9).epoch)), vec![OTHER]);
+    let heartbeat = scene.heartbeat(PRIMARY);
+    (heartbeat.claim, heartbeat.outrun_by) = (Some((SHARD, at(4, 9).epoch)), vec![OTHER]);
     assert_eq!(scene.plan(), []);
     report(&mut scene, OTHER, TRUNCATED, 8);
     assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));

@@ -182,17 +182,19 @@ pub(super) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
 /// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within
 /// `ALIVE_WINDOW` that claims the shard in its current epoch.
 pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
-    let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
-    said.is_some_and(|said| {
-        said.claim == Some((shard.id, shard.epoch)) && view.now.since(said.received) < ALIVE_WINDOW
+    let heartbeat =
+        view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation);
+    heartbeat.is_some_and(|heartbeat| {
+        heartbeat.claim == Some((shard.id, shard.epoch)) && view.now.since(heartbeat.received) < ALIVE_WINDOW
     })
 }
 
 /// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within the
 /// last five heartbeat intervals.
 pub(crate) fn is_primary_reachable(view: &View<'_>, shard: &ShardRow) -> bool {
-    let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation);
-    said.is_some_and(|said| view.now.since(said.received) < 2 * ALIVE_WINDOW)
+    let heartbeat =
+        view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation);
+    heartbeat.is_some_and(|heartbeat| view.now.since(heartbeat.received) < 2 * ALIVE_WINDOW)
 }
 
 /// Returns the positions that candidates reported after they were asked, omitting those below the shard's
@@ -203,8 +205,9 @@ fn answers(
     candidates: &[&NodeRow],
     asked: &PositionQuery,
 ) -> Vec<CandidatePosition> {
-    let answered =
-        |row: &&&NodeRow| view.current_heartbeat(row.id).is_some_and(|said| said.number > asked.after);
+    let answered = |row: &&&NodeRow| {
+        view.current_heartbeat(row.id).is_some_and(|heartbeat| heartbeat.number > asked.after)
+    };
     let standings =
         candidates.iter().filter(answered).filter_map(|row| candidates::reported_position(view, row.id));
     standings.filter(|standing| shard.floor.is_none_or(|floor| standing.position >= floor)).collect()

@@ -130,8 +130,8 @@ fn a_drained_replica_takes_over_only_with_what_no_other_copy_has() {
 
 /// Makes `OTHER` the primary of an earlier epoch that has returned and not yet caught up.
 fn old_copy(scene: &mut Scene) {
-    let said = scene.heartbeat(OTHER);
-    (said.position, said.synced_with) = (Some(at(3, 900)), None);
+    let heartbeat = scene.heartbeat(OTHER);
+    (heartbeat.position, heartbeat.synced_with) = (Some(at(3, 900)), None);
 }
 
 #[test]

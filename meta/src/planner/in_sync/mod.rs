@@ -54,7 +54,7 @@ fn holds_all(view: &View<'_>, shard: &ShardRow, answer: CandidatePosition) -> bo
     }
     // An intact disk has the writes that the node's previous incarnation acknowledged, but proves nothing
     // about earlier incarnations. So the incarnation in the in-sync set must be the previous one.
-    let disk = view.current_heartbeat(row.id).and_then(|said| said.disk);
+    let disk = view.current_heartbeat(row.id).and_then(|heartbeat| heartbeat.disk);
     member.counter.checked_add(1) == Some(row.incarnation.counter)
         && !row.holding.directory_replaced
         && disk.is_some_and(|disk| disk.intact && !disk.stale)
@@ -86,9 +86,9 @@ pub(super) fn must_wait(view: &View<'_>, shard: &ShardRow, best: CandidatePositi
 
 /// Returns the update for the in-sync set that a primary proposes, if the proposal is based on the current
 /// epoch and revision.
-pub(super) fn proposal(view: &View<'_>, row: &NodeRow, said: &LastHeartbeat) -> Option<Body> {
+pub(super) fn proposal(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
     let shard = view.topology.led_by(row.id)?;
-    let (epoch, set) = said.in_sync.clone()?;
+    let (epoch, set) = heartbeat.in_sync.clone()?;
     let fits = epoch == shard.epoch && set.revision == shard.safety.in_sync.revision;
     let what = NodeUpdate::InSync { shard: shard.id, epoch, set };
     fits.then_some(Body::Update { node: row.id, incarnation: row.incarnation, what })

@@ -41,8 +41,8 @@ fn set_condition(scene: &mut Scene, node: NodeId, fate: NodeCondition) {
     };
     let row = scene.node(node);
     (row.incarnation, row.whole) = (nth_incarnation(counter), counter == 1);
-    let said = scene.heartbeat(node);
-    (said.disk, said.position) =
+    let heartbeat = scene.heartbeat(node);
+    (heartbeat.disk, heartbeat.position) =
         (Some(Disk { of: Some(SHARD), intact, ..Disk::default() }), Some(at(4, batch)));
 }
 

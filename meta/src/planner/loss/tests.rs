@@ -91,9 +91,9 @@ fn only_a_handover_in_sync_member_or_intact_disk_rules_out_loss() {
     (scene.node(PRIMARY).incarnation, scene.node(PRIMARY).whole) = (nth_incarnation(2), false);
     let restarted = Promote { candidate: PRIMARY, consent: Consent::Recovered, ..promote };
     for (intact, loss) in [(true, Loss::None), (false, between(Some(BEGAN), NOW))] {
-        let said = scene.heartbeat(PRIMARY);
-        said.position = Some(at(4, 80));
-        said.disk = Some(Disk { of: Some(SHARD), intact, ..Disk::default() });
+        let heartbeat = scene.heartbeat(PRIMARY);
+        heartbeat.position = Some(at(4, 80));
+        heartbeat.disk = Some(Disk { of: Some(SHARD), intact, ..Disk::default() });
         assert_eq!(judged(&scene, &restarted, &[], 0), loss);
     }
 }

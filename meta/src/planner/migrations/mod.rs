@@ -114,17 +114,20 @@ fn all_members_dead(view: &View<'_>, shard: &ShardRow) -> bool {
 #[must_use]
 pub fn keys_when_stopped(view: &View<'_>, id: MigrationId) -> Option<u64> {
     let source = view.topology.shards.get(&id.source)?;
-    let said = view.heartbeats.get(&source.primary).filter(|said| said.incarnation == source.incarnation)?;
-    if said.claim != Some((source.id, source.epoch)) {
+    let heartbeat = view
+        .heartbeats
+        .get(&source.primary)
+        .filter(|heartbeat| heartbeat.incarnation == source.incarnation)?;
+    if heartbeat.claim != Some((source.id, source.epoch)) {
         return None;
     }
-    said.stopped_serving.iter().find(|(stopped, _)| *stopped == id).map(|(_, keys)| *keys)
+    heartbeat.stopped_serving.iter().find(|(stopped, _)| *stopped == id).map(|(_, keys)| *keys)
 }
 
 /// Returns whether the target has sent any report about migration `id`.
 fn has_reported(view: &View<'_>, target: Option<&ShardRow>, id: MigrationId) -> bool {
-    let said = target.and_then(|target| view.heartbeats.get(&target.primary));
-    said.is_some_and(|said| said.imports.iter().any(|taken| taken.id == id))
+    let heartbeat = target.and_then(|target| view.heartbeats.get(&target.primary));
+    heartbeat.is_some_and(|heartbeat| heartbeat.imports.iter().any(|taken| taken.id == id))
 }
 
 fn import_complete_at(
@@ -133,11 +136,14 @@ fn import_complete_at(
     target: &ShardRow,
     id: MigrationId,
 ) -> Option<Position> {
-    let said = view.heartbeats.get(&target.primary).filter(|said| said.incarnation == target.incarnation)?;
-    if said.claim != Some((target.id, target.epoch)) {
+    let heartbeat = view
+        .heartbeats
+        .get(&target.primary)
+        .filter(|heartbeat| heartbeat.incarnation == target.incarnation)?;
+    if heartbeat.claim != Some((target.id, target.epoch)) {
         return None;
     }
-    said.imports.iter().find(|taken| taken.id == id && taken.source == source.epoch)?.complete_at
+    heartbeat.imports.iter().find(|taken| taken.id == id && taken.source == source.epoch)?.complete_at
 }
 
 /// Returns an abort if `migration` has passed its deadline.

@@ -42,9 +42,9 @@ fn end(scene: &Scene) -> Option<MigrationOutcome> {
 /// Delivers a heartbeat in which `node` claims the shard and epoch that the cluster state assigns to it.
 fn hear(scene: &mut Scene, node: capstan_proto::ids::NodeId) -> &mut super::super::LastHeartbeat {
     let claim = scene.topology.led_by(node).map(|shard| (shard.id, shard.epoch));
-    let said = scene.heartbeat(node);
-    said.claim = claim;
-    said
+    let heartbeat = scene.heartbeat(node);
+    heartbeat.claim = claim;
+    heartbeat
 }
 
 #[test]
@@ -80,13 +80,13 @@ fn slots_leave_a_dead_shard_only_without_their_keys() {
 #[test]
 fn only_reports_of_the_current_incarnation_and_epoch_count() {
     let (mut scene, id) = scene(MigrationKind::Emptied);
-    let said = hear(&mut scene, PRIMARY);
-    said.stopped_serving = vec![(id, 0)];
-    said.claim = Some((SHARD, ShardEpoch(3)));
+    let heartbeat = hear(&mut scene, PRIMARY);
+    heartbeat.stopped_serving = vec![(id, 0)];
+    heartbeat.claim = Some((SHARD, ShardEpoch(3)));
     assert_eq!(end(&scene), None, "of an earlier epoch");
-    let said = hear(&mut scene, PRIMARY);
-    said.stopped_serving = vec![(id, 0)];
-    said.incarnation = nth_incarnation(2);
+    let heartbeat = hear(&mut scene, PRIMARY);
+    heartbeat.stopped_serving = vec![(id, 0)];
+    heartbeat.incarnation = nth_incarnation(2);
     assert_eq!(scene.plan().iter().filter(|d| matches!(d, Decision::Migration { .. })).count(), 0);
 }
 
@@ -124,8 +124,8 @@ fn client_pause_is_limited_but_copying_is_not() {
 #[test]
 fn migration_is_aborted_if_the_link_breaks_before_completion() {
     let (mut scene, id) = scene(MigrationKind::Copied);
-    let said = hear(&mut scene, PRIMARY);
-    (said.stopped_serving, said.broken_links) = (vec![(id, 7)], vec![id]);
+    let heartbeat = hear(&mut scene, PRIMARY);
+    (heartbeat.stopped_serving, heartbeat.broken_links) = (vec![(id, 7)], vec![id]);
     assert!(matches!(end(&scene), Some(MigrationOutcome::Aborted { why }) if why.contains("broke")));
     hear(&mut scene, OTHER).imports =
         vec![ImportReport { id, source: ShardEpoch(4), complete_at: Some(at(3, 9)) }];

@@ -37,15 +37,16 @@ impl PollInput<'_> {
     /// Returns the last heartbeat of `node`, if it is recent and comes from the node's current incarnation.
     fn recent_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node).filter(|row| !row.dead)?;
-        let lately = |said: &&LastHeartbeat| {
-            said.incarnation == row.incarnation && self.now.since(said.received) <= HEARTBEAT_AGE_MAX
+        let lately = |heartbeat: &&LastHeartbeat| {
+            heartbeat.incarnation == row.incarnation
+                && self.now.since(heartbeat.received) <= HEARTBEAT_AGE_MAX
         };
         self.heartbeats.get(&node).filter(lately)
     }
 
     /// Like `recent_heartbeat`, but returns `None` if the node is about to stop.
     fn staying(&self, node: NodeId) -> Option<&LastHeartbeat> {
-        self.recent_heartbeat(node).filter(|said| !said.wants_handover)
+        self.recent_heartbeat(node).filter(|heartbeat| !heartbeat.wants_handover)
     }
 }
 
@@ -128,26 +129,30 @@ fn offer(
 ) -> Option<(MoveScore, ReplicaMove)> {
     let (topology, from, to) = (sight.topology, &donor.shard, &orphan.shard);
     let needed = donor.positions[0].max(from.floor).unwrap_or_default();
-    let keeps_up = |said: &LastHeartbeat| {
-        said.synced_with == Some((from.id, from.epoch)) && said.position.unwrap_or_default() >= needed
+    let keeps_up = |heartbeat: &LastHeartbeat| {
+        heartbeat.synced_with == Some((from.id, from.epoch))
+            && heartbeat.position.unwrap_or_default() >= needed
     };
-    let heirs: Vec<&NodeRow> = replicas::promotable(topology, from)
+    let successors: Vec<&NodeRow> = replicas::promotable(topology, from)
         .filter(|row| sight.staying(row.id).is_some_and(keeps_up))
         .collect();
     let home = |shard: &ShardRow| topology.nodes.get(&shard.primary).map(NodeRow::machine);
     let merit = |row: &&NodeRow| MoveScore {
         apart_from_orphan: home(to) != Some(row.machine()),
-        donor_replicas: heirs.len(),
+        donor_replicas: successors.len(),
         shares_primary_host: home(from) == Some(row.machine()),
         lowest_id: Reverse(row.id),
     };
-    let best =
-        heirs.iter().filter(|row| replicas::can_spare(topology, from, &heirs, row.id)).map(merit).max()?;
+    let best = successors
+        .iter()
+        .filter(|row| replicas::can_spare(topology, from, &successors, row.id))
+        .map(merit)
+        .max()?;
     let what = ReplicaMove {
         node: best.lowest_id.0,
         from: from.id,
         expected_epoch: from.epoch,
-        following: heirs.iter().map(|row| row.incarnation.token).collect(),
+        following: successors.iter().map(|row| row.incarnation.token).collect(),
         to: to.id,
         absent: replicas::replicas_of(topology, to).map(|row| row.incarnation.token).collect(),
         alone_ms: u64::try_from(sight.now.since(orphan.since).as_millis()).unwrap_or(u64::MAX),

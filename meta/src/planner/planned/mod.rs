@@ -57,7 +57,7 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     if failover::fence(view, shard).is_some() && !failover::is_primary_reachable(view, shard) {
         return None;
     }
-    let wants = view.current_heartbeat(shard.primary).is_some_and(|said| said.wants_handover);
+    let wants = view.current_heartbeat(shard.primary).is_some_and(|heartbeat| heartbeat.wants_handover);
     let quicker = candidates::best_with_faster_disk(view, shard);
     let why = match (view.topology.drained.contains(&shard.primary), wants) {
         (true, _) => "the primary is drained",
@@ -101,8 +101,9 @@ fn handed_over(
     due: (AttemptId, NodeId),
     consent: Consent,
 ) -> Option<Decision> {
-    let said = view.heartbeats.get(&shard.primary).filter(|said| said.incarnation == shard.incarnation)?;
-    let (_, position) = said.handed_over.filter(|(attempt, _)| *attempt == due.0)?;
+    let heartbeat =
+        view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation)?;
+    let (_, position) = heartbeat.handed_over.filter(|(attempt, _)| *attempt == due.0)?;
     if consent == Consent::None && !running_replica(view, shard, due.1)?.whole {
         // The candidate has restarted and is not in sync. Its promotion would always be rejected, so the
         // attempt must be aborted.

@@ -64,8 +64,8 @@ fn no_handover_begins_during_a_long_command() {
     let mut scene = Scene::new(&[REPLICA]);
     scene.heartbeat(REPLICA);
     for (busy_ms, begins) in [(501, false), (500, true)] {
-        let said = scene.heartbeat(PRIMARY);
-        (said.wants_handover, said.busy) = (true, Duration::from_millis(busy_ms));
+        let heartbeat = scene.heartbeat(PRIMARY);
+        (heartbeat.wants_handover, heartbeat.busy) = (true, Duration::from_millis(busy_ms));
         assert_eq!(!scene.plan().is_empty(), begins, "{busy_ms} ms of a hold limit of 2000");
     }
 }

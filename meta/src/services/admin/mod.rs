@@ -5,23 +5,21 @@
 //! [`tonic::Code::Unknown`], and the sender retries with the same request id. Reads that must not be stale
 //! are first confirmed by a quorum.
 
+mod parse;
+
+use self::parse::{body, change, invalid_argument, parse_failover, request_id};
 use super::access::{self, Caller};
 use super::settled::settled;
 use super::{layout, lost, past, propose_status, read_status, restart, users};
-use crate::controller::{FailoverCommands, FailoverKind, ManualFailover};
+use crate::controller::FailoverCommands;
 use crate::group_fencing::{self, RestoreWait};
 use crate::host::{GroupMember, Host};
-use crate::members::{self, Change};
+use crate::members;
 use crate::raft::MetaRaft;
-use crate::state::{
-    Body, Command, Done, Draining, Event, JoinRole, LayoutChange, MigrationOutcome, Outcome, Rejection,
-    Restore, read_asked,
-};
-use capstan_proto::ids::{AttemptId, LeaderId, NodeId, RequestId, ShardId, Version};
+use crate::state::{Body, Command, Done, Event, LayoutChange, Outcome, Rejection, Restore, read_asked};
+use capstan_proto::ids::{LeaderId, NodeId, RequestId, Version};
 use capstan_proto::level::Level;
-use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::slot::SlotRange;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
@@ -65,103 +63,6 @@ impl AdminService {
     }
 }
 
-fn invalid_argument(why: impl std::fmt::Display) -> Status {
-    Status::invalid_argument(why.to_string())
-}
-
-fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
-    RequestId::from_slice(bytes).map_err(invalid_argument)
-}
-
-/// Converts an admin command to a Raft log command. Fails for failover, `lost` and restore.
-fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
-    let verb =
-        verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
-    Ok(match verb {
-        v1::verb::Verb::Join(join) => {
-            let node = NodeId::from_slice(&join.node).map_err(invalid_argument)?;
-            let role = match join.shard {
-                Some(shard) => {
-                    JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(invalid_argument)? }
-                }
-                None => JoinRole::Primary {
-                    new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)?,
-                },
-            };
-            Body::Join { node, role }
-        }
-        v1::verb::Verb::AddSlots(add) => {
-            let ranges: Result<Vec<SlotRange>, BadMessage> =
-                add.runs.into_iter().map(TryInto::try_into).collect();
-            let shard = ShardId::from_slice(&add.shard).map_err(invalid_argument)?;
-            Body::AddSlots { shard, ranges: ranges.map_err(invalid_argument)? }
-        }
-        v1::verb::Verb::Replicate(replicate) => Body::Replicate {
-            node: NodeId::from_slice(&replicate.node).map_err(invalid_argument)?,
-            shard: ShardId::from_slice(&replicate.shard).map_err(invalid_argument)?,
-        },
-        v1::verb::Verb::SetSetting(setting) => Body::SetSetting { name: setting.name, value: setting.value },
-        v1::verb::Verb::Drain(drain) => Body::Drain {
-            node: NodeId::from_slice(&drain.node).map_err(invalid_argument)?,
-            what: if drain.end { Draining::Ends } else { Draining::Begins },
-        },
-        v1::verb::Verb::Evict(evict) => Body::Evict {
-            node: NodeId::from_slice(&evict.node).map_err(invalid_argument)?,
-            incarnation: evict.incarnation.unwrap_or_default().try_into().map_err(invalid_argument)?,
-            why: format!("requested by {who}"),
-        },
-        v1::verb::Verb::EndAttempt(end) => Body::EndAttempt {
-            shard: ShardId::from_slice(&end.shard).map_err(invalid_argument)?,
-            attempt: AttemptId(end.attempt),
-            why: format!("requested by {who}"),
-        },
-        v1::verb::Verb::Asked(asked) => {
-            let (node, ask) = read_asked(asked).map_err(invalid_argument)?;
-            Body::Asked { node, ask }
-        }
-        v1::verb::Verb::Layout(layout) => {
-            Body::Layout(LayoutChange::Declare(layout.try_into().map_err(invalid_argument)?))
-        }
-        v1::verb::Verb::BeginMigration(what) => Body::BeginMigration {
-            request: what.try_into().map_err(invalid_argument)?,
-            why: format!("requested by {who}"),
-        },
-        v1::verb::Verb::CancelMigration(id) => Body::EndMigration {
-            migration: id.try_into().map_err(invalid_argument)?,
-            end: MigrationOutcome::Aborted { why: format!("requested by {who}") },
-        },
-        v1::verb::Verb::Access(change) => Body::Access(change.try_into().map_err(invalid_argument)?),
-        v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(invalid_argument)?),
-        v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(invalid_argument)?),
-        v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
-            return Err(invalid_argument("only the meta leader can decide this request"));
-        }
-    })
-}
-
-fn parse_failover(failover: &v1::FailoverVerb, who: &str) -> Result<ManualFailover, Status> {
-    let kind = match failover.kind {
-        0 => FailoverKind::Planned,
-        1 => FailoverKind::Forced,
-        other => {
-            return Err(invalid_argument(format!(
-                "a kind of failover that this version does not know: {other}"
-            )));
-        }
-    };
-    Ok(ManualFailover {
-        shard: ShardId::from_slice(&failover.shard).map_err(invalid_argument)?,
-        candidate: failover
-            .candidate
-            .as_deref()
-            .map(NodeId::from_slice)
-            .transpose()
-            .map_err(invalid_argument)?,
-        kind,
-        who: who.to_owned(),
-    })
-}
-
 /// The commands to propose for an admin request, or the reason for rejecting it. The leader id is set only
 /// for a failover, because a failover is based on what that leader knows (rule `decision-names-leader`).
 pub(super) type PreparedProposal = Result<(Option<LeaderId>, FailoverCommands), Rejection>;
@@ -169,47 +70,47 @@ pub(super) type PreparedProposal = Result<(Option<LeaderId>, FailoverCommands), 
 /// Validates an admin command and prepares its proposal. A failover depends on the leader's knowledge of the
 /// replicas, so the leader first applies everything that is committed.
 async fn prepare_proposal(
-    seated: &GroupMember,
+    member: &GroupMember,
     verb: v1::Verb,
     who: &str,
 ) -> Result<PreparedProposal, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
         let body = body(verb, who)?;
         if let Body::SetSetting { name, .. } = &body
-            && let Err(rejection) = crate::maintenance::await_level_of(&seated.raft, name).await
+            && let Err(rejection) = crate::maintenance::await_level_of(&member.raft, name).await
         {
             return Ok(Err(rejection));
         }
         if let Body::Access(_) | Body::Libraries(_) | Body::Users(_) = &body
-            && let Err(rejection) = crate::maintenance::await_level(&seated.raft, Level::SIXTH).await
+            && let Err(rejection) = crate::maintenance::await_level(&member.raft, Level::SIXTH).await
         {
             return Ok(Err(rejection));
         }
         if let Body::Layout(LayoutChange::Declare(wanted)) = &body
-            && let Err(rejection) = layout::admit(seated, wanted).await
+            && let Err(rejection) = layout::admit(member, wanted).await
         {
             return Ok(Err(rejection));
         }
         let judged =
-            seated.controller.check_leaving(&body).and(seated.controller.check_migration_target(&body).await);
+            member.controller.check_leaving(&body).and(member.controller.check_migration_target(&body).await);
         return Ok(judged.map(|()| (None, FailoverCommands { first: None, body })));
     };
-    let wish = parse_failover(failover, who)?;
-    seated.controller.wait_for_candidate(&wish).await;
-    seated.raft.read_index().await.map_err(read_status)?;
-    match seated.controller.failover(&wish) {
+    let request = parse_failover(failover, who)?;
+    member.controller.wait_for_candidate(&request).await;
+    member.raft.read_index().await.map_err(read_status)?;
+    match member.controller.failover(&request) {
         Some(judged) => Ok(judged.map(|(leader, begun)| (Some(leader), begun))),
-        None => Err(redirect::not_leader(seated.raft.leader_address().as_deref())),
+        None => Err(redirect::not_leader(member.raft.leader_address().as_deref())),
     }
 }
 
 /// Returns the reply to a request that has already been carried out, or `None` if it needs a proposal.
 async fn cached_reply(
-    seated: &GroupMember,
+    member: &GroupMember,
     verb: &v1::Verb,
     id: &RequestId,
 ) -> Result<Option<v1::ProposeReply>, Status> {
-    let raft = &seated.raft;
+    let raft = &member.raft;
     // The log rejects a known request id that comes with a different body. A failover or a declaration of
     // loss is decided afresh on each try, so its body can differ. A retry of one is therefore answered here,
     // from the remembered outcome. Retries of all other commands go through the log.
@@ -219,7 +120,7 @@ async fn cached_reply(
         ours?;
         return Ok(Some(reply(known, true, raft.state().version())));
     }
-    layout::known(seated, verb).await
+    layout::known(member, verb).await
 }
 
 /// Returns the outcome of the requested command, which is the last one if it was part of a `Body::Batch`.
@@ -292,8 +193,8 @@ pub(super) fn event(event: &Event) -> v1::HistoryEvent {
 }
 
 /// Returns the requested history events, oldest first.
-fn history(seated: &GroupMember, request: &v1::HistoryRequest) -> v1::HistoryReply {
-    let state = seated.raft.state();
+fn history(member: &GroupMember, request: &v1::HistoryRequest) -> v1::HistoryReply {
+    let state = member.raft.state();
     let limit = match request.limit as usize {
         0 => EVENTS_MAX,
         limit => limit.min(EVENTS_MAX),
@@ -315,37 +216,17 @@ fn history(seated: &GroupMember, request: &v1::HistoryRequest) -> v1::HistoryRep
     v1::HistoryReply { events, version: Some((&state.version()).into()) }
 }
 
-fn state(seated: &GroupMember) -> v1::StateReply {
-    let state = seated.raft.state();
-    let (leader, age) = seated.raft.leader_now();
+fn state(member: &GroupMember) -> v1::StateReply {
+    let state = member.raft.state();
+    let (leader, age) = member.raft.leader_now();
     v1::StateReply {
         version: Some((&state.version()).into()),
         rows: state.topology().rows().iter().map(Into::into).collect(),
-        reports: seated.controller.reports(),
+        reports: member.controller.reports(),
         leader: leader.map_or(0, |leader| leader.node.0),
         term: leader.map_or(0, |leader| leader.term),
         leader_since_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
     }
-}
-
-fn change(change: Option<v1::change_members_request::Change>) -> Result<Change, Status> {
-    use v1::change_members_request::Change as Wire;
-    let numbered = |id: u64| (id != 0).then_some(id);
-    Ok(
-        match change
-            .ok_or_else(|| invalid_argument("a change of the members that this version does not know"))?
-        {
-            Wire::Add(fresh) => Change::Add { id: numbered(fresh.id), address: fresh.address },
-            Wire::Remove(id) => Change::Remove { id },
-            Wire::Replace(replace) => {
-                let fresh =
-                    replace.fresh.ok_or_else(|| invalid_argument("a replacement without the new server"))?;
-                Change::Replace { old: replace.old, id: numbered(fresh.id), address: fresh.address }
-            }
-            Wire::Moved(moved) => Change::Move { id: moved.id, address: moved.address },
-            Wire::Lead(id) => Change::Lead { id: numbered(id) },
-        },
-    )
 }
 
 #[tonic::async_trait]
@@ -356,12 +237,12 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::ProposeReply>, Status> {
         let v1::ProposeRequest { request_id: id, author, verb, obeys } = access::authorize(request).await?;
         let id = request_id(&id)?;
-        let seated = self.host.in_group()?;
-        let raft = &seated.raft;
+        let member = self.host.in_group()?;
+        let raft = &member.raft;
         group_fencing::check_group(&raft.state(), obeys.as_ref(), self.host.env.rules)
             .map_err(Status::unavailable)?;
         let verb = verb.unwrap_or_default();
-        if let Some(known) = cached_reply(seated, &verb, &id).await? {
+        if let Some(known) = cached_reply(member, &verb, &id).await? {
             return Ok(Response::new(known));
         }
         // A forwarded CLUSTER subcommand is answered only after it has taken effect, as in Redis.
@@ -382,13 +263,13 @@ impl v1::admin_server::Admin for AdminService {
         };
         if let Some(v1::verb::Verb::Lost(verb)) = &verb.verb {
             let node = NodeId::from_slice(&verb.node).map_err(invalid_argument)?;
-            return lost::declare(seated, node, (id, fresh()), command).await.map(Response::new);
+            return lost::declare(member, node, (id, fresh()), command).await.map(Response::new);
         }
         let judged = match verb.verb {
             Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
-            Some(_) | None => prepare_proposal(seated, verb, &author).await?,
+            Some(_) | None => prepare_proposal(member, verb, &author).await?,
         };
-        let judged = users::prepare(seated, judged, |body| command(fresh(), None, body)).await?;
+        let judged = users::prepare(member, judged, |body| command(fresh(), None, body)).await?;
         let (leader, FailoverCommands { first, body }) = match judged {
             Ok(begun) => begun,
             Err(rejection) => {
@@ -410,9 +291,9 @@ impl v1::admin_server::Admin for AdminService {
         let mut proposed = raft.submit(command).await.map_err(|error| propose_status(&error))?;
         proposed.outcome = own_outcome(raft, proposed.outcome)?;
         if let Some(ask) = asked {
-            proposed.outcome = settled(seated, &ask, proposed.outcome).await?;
+            proposed.outcome = settled(member, &ask, proposed.outcome).await?;
         }
-        spread.wait(seated, &proposed.outcome).await?;
+        spread.wait(member, &proposed.outcome).await?;
         Ok(Response::new(reply(&proposed.outcome, proposed.repeated, raft.state().version())))
     }
 
@@ -430,11 +311,11 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn state(&self, request: Request<v1::StateRequest>) -> Result<Response<v1::StateReply>, Status> {
-        let seated = self.host.in_group()?;
+        let member = self.host.in_group()?;
         if request.get_ref().linearizable {
-            seated.raft.read_index().await.map_err(read_status)?;
+            member.raft.read_index().await.map_err(read_status)?;
         }
-        let mut reply = state(seated);
+        let mut reply = state(member);
         Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
         Ok(Response::new(reply))
     }
@@ -443,12 +324,12 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryReply>, Status> {
-        let seated = self.host.in_group()?;
+        let member = self.host.in_group()?;
         if request.get_ref().linearizable {
-            seated.raft.read_index().await.map_err(read_status)?;
+            member.raft.read_index().await.map_err(read_status)?;
         }
         Caller::of(&request)?;
-        Ok(Response::new(history(seated, request.get_ref())))
+        Ok(Response::new(history(member, request.get_ref())))
     }
 
     async fn past(&self, request: Request<v1::PastRequest>) -> Result<Response<v1::PastReply>, Status> {

@@ -72,8 +72,8 @@ pub(super) fn rows(state: &State, node: &NodeRow, old: &ShardRow) -> Result<Vec<
 /// decide alike (I1).
 fn is_only_synced_replica(state: &State, node: NodeId, shard: &ShardRow) -> bool {
     let replicas = shard.replicas.iter().filter_map(|id| state.topology.nodes.get(id));
-    let heirs = replicas.filter(|row| row.whole && !row.dead);
-    heirs.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
+    let successors = replicas.filter(|row| row.whole && !row.dead);
+    successors.map(|row| row.id).eq([node]) && !state.topology.runs_of(shard.id).is_empty()
 }
 
 /// Returns why `shard` cannot be removed, or `None` if it can.

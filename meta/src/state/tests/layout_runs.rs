@@ -96,12 +96,12 @@ fn planner_pass(bench: &mut Fixture) -> bool {
 /// Returns whether a shard could fail over.
 fn fail_over(bench: &mut Fixture) -> bool {
     let topology = bench.state.topology();
-    let heir = |row: &ShardRow| {
+    let successor = |row: &ShardRow| {
         let whole = row.replicas.iter().find(|id| topology.nodes[*id].whole && row.phase.planned().is_none());
         whole.map(|id| (row.id, *id))
     };
-    let Some((shard, heir)) = topology.shards.values().find_map(heir) else { return false };
-    commit(bench, Body::Promote(promotion(&bench.state, shard, heir)));
+    let Some((shard, successor)) = topology.shards.values().find_map(successor) else { return false };
+    commit(bench, Body::Promote(promotion(&bench.state, shard, successor)));
     true
 }
 

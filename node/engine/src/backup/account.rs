@@ -65,8 +65,8 @@ impl AdoptionReport {
 /// Builds the node's report for `capstan adopt`. It includes the node's cluster state if that is newer than
 /// `known`. Blocking.
 pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
-    let (view, allegiance) = (core.engine.view_snapshot(), &core.engine.group_binding);
-    let seen = allegiance.seen.get().map(|seen| Arc::clone(&seen.borrow()));
+    let (view, binding) = (core.engine.view_snapshot(), &core.engine.group_binding);
+    let seen = binding.seen.get().map(|seen| Arc::clone(&seen.borrow()));
     let state =
         seen.as_ref().filter(|seen| seen.version > view.topology().version).unwrap_or(view.topology());
     let mut filled = BTreeSet::new();
@@ -76,7 +76,7 @@ pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
     let mut versions = versions::stored(&core.engine.lanes).runs().to_vec();
     versions.retain(|(_, version)| *version != SlotVersion::IMPORTED);
     let account = AdoptionReport {
-        adopter: allegiance.adopter(),
+        adopter: binding.adopter(),
         group: state.group,
         version: state.version,
         is_state_current: state
@@ -84,7 +84,7 @@ pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
             .get(&view.me())
             .is_some_and(|row| Some(row.incarnation) == view.incarnation()),
         has_lease: super::has_lease(core),
-        leases_ms: allegiance.leases_end().since(core.engine.now()).as_millis() as u64,
+        leases_ms: binding.leases_end().since(core.engine.now()).as_millis() as u64,
         shard: core.engine.log_shard(),
         position: core.engine.log.last(),
         filled: SlotRange::of(&filled),

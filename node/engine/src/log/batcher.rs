@@ -124,7 +124,8 @@ impl Log {
     /// worker thread is in a WAL write. Returns `None` otherwise.
     #[must_use]
     pub fn pending_work(&self) -> Option<u64> {
-        (self.lanes.open_batch().has_work() || self.wal.is_blocking_a_worker()).then(|| self.sent.load(SeqCst))
+        (self.lanes.open_batch().has_work() || self.wal.is_blocking_a_worker())
+            .then(|| self.sent.load(SeqCst))
     }
 
     /// Collects the effects that `lanes` have recorded for the batch that was just closed.

@@ -30,9 +30,9 @@ const SHORT_ROUND: Duration = Duration::from_millis(2);
 const FEW_BYTES: u64 = 16 * 1024;
 /// The first delay imposed on each write to migrating slots, which allows 250,000 writes per second. It
 /// doubles whenever the copy fails to gain on the writers.
-const PRICE_FIRST: Duration = Duration::from_micros(4);
+const WRITE_DELAY_FIRST: Duration = Duration::from_micros(4);
 /// The maximum delay imposed on each write to migrating slots, which allows 1,000 writes per second.
-pub(super) const PRICE_MAX: Duration = Duration::from_millis(1);
+pub(super) const WRITE_DELAY_MAX: Duration = Duration::from_millis(1);
 /// A write to a migrating slot is charged one delay, plus one more for every this many bytes of its
 /// arguments.
 const BYTES_PER_WRITE: usize = 256;
@@ -56,7 +56,7 @@ pub(super) enum Verdict {
 pub(super) struct Rounds {
     count: u32,
     last: Option<Duration>,
-    price: Duration,
+    write_delay: Duration,
 }
 
 impl Rounds {
@@ -71,15 +71,15 @@ impl Rounds {
         // Slow the writers down further, unless this round was at least a third shorter than the last, or
         // sent little data.
         if bytes >= FEW_BYTES && self.last.is_some_and(|last| took * 3 > last * 2) {
-            self.price = (self.price * 2).clamp(PRICE_FIRST, PRICE_MAX);
+            self.write_delay = (self.write_delay * 2).clamp(WRITE_DELAY_FIRST, WRITE_DELAY_MAX);
         }
         (self.count, self.last) = (self.count + 1, Some(took));
-        Verdict::Again(self.price)
+        Verdict::Again(self.write_delay)
     }
 
     /// Returns the current delay per write.
     pub(super) const fn write_delay(&self) -> Duration {
-        self.price
+        self.write_delay
     }
 }
 
@@ -97,7 +97,7 @@ pub struct Pressure {
 #[derive(Debug)]
 struct Slowed {
     slots: Arc<SlotSet>,
-    price: Duration,
+    write_delay: Duration,
     /// The time at which all delays charged so far have elapsed.
     paid_until: BootInstant,
 }
@@ -105,7 +105,7 @@ struct Slowed {
 impl Slowed {
     /// Adds the delay for `writes` more writes, and returns how long their replies must wait.
     fn charge(&mut self, writes: usize, now: BootInstant) -> Duration {
-        let cost = self.price.saturating_mul(u32::try_from(writes).unwrap_or(u32::MAX));
+        let cost = self.write_delay.saturating_mul(u32::try_from(writes).unwrap_or(u32::MAX));
         let pause = (self.paid_until.since(now) + cost).min(PAUSE_MAX);
         self.paid_until = now.after(pause);
         if pause < PAUSE_MIN { Duration::ZERO } else { pause }
@@ -114,11 +114,11 @@ impl Slowed {
 
 impl Pressure {
     /// Sets the delay per write for the slots of a migration. Zero removes it.
-    pub fn set(&self, id: MigrationId, slots: &Arc<SlotSet>, price: Duration) {
+    pub fn set(&self, id: MigrationId, slots: &Arc<SlotSet>, write_delay: Duration) {
         let mut slowed = self.slowed.lock();
         let paid = slowed.remove(&id).map(|before| before.paid_until).unwrap_or_default();
-        if !price.is_zero() {
-            slowed.insert(id, Slowed { slots: Arc::clone(slots), price, paid_until: paid });
+        if !write_delay.is_zero() {
+            slowed.insert(id, Slowed { slots: Arc::clone(slots), write_delay, paid_until: paid });
         }
         self.on.store(!slowed.is_empty(), Relaxed);
     }
@@ -172,12 +172,12 @@ mod tests {
     #[test]
     fn price_rises_while_rounds_do_not_shrink_and_rounds_end() {
         let mut rounds = Rounds::default();
-        let mut prices = Vec::new();
-        while let Verdict::Again(price) = rounds.took(ms(900), 1 << 20) {
-            prices.push(price);
+        let mut delays = Vec::new();
+        while let Verdict::Again(write_delay) = rounds.took(ms(900), 1 << 20) {
+            delays.push(write_delay);
         }
-        assert_eq!(prices[..5], [0, 4, 8, 16, 32].map(Duration::from_micros));
-        assert!(prices.len() < 80 && prices.last() == Some(&PRICE_MAX), "{}", prices.len());
+        assert_eq!(delays[..5], [0, 4, 8, 16, 32].map(Duration::from_micros));
+        assert!(delays.len() < 80 && delays.last() == Some(&WRITE_DELAY_MAX), "{}", delays.len());
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         for (connections, pipeline) in [(1, 1), (1, 1000), (1000, 1), (50, 64)] {
             let mut line = Slowed {
                 slots: Arc::default(),
-                price: Duration::from_micros(20),
+                write_delay: Duration::from_micros(20),
                 paid_until: BootInstant(0),
             };
             let mut ready: std::collections::VecDeque<BootInstant> = vec![BootInstant(0); connections].into();

@@ -7,7 +7,7 @@
 //! `commit-ends-attempt`). No error here resumes them, and no other connection can fetch them in the same
 //! attempt.
 
-use super::pressure::{PRICE_MAX, Rounds, Verdict};
+use super::pressure::{Rounds, Verdict, WRITE_DELAY_MAX};
 use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
 use crate::config::Key;
@@ -189,7 +189,7 @@ struct SendProgress {
     /// Bytes that were sent.
     sent: u64,
     rounds: Rounds,
-    price: Duration,
+    write_delay: Duration,
 }
 
 impl Session<'_> {
@@ -248,7 +248,7 @@ impl Session<'_> {
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),
-            price: Duration::ZERO,
+            write_delay: Duration::ZERO,
         };
         self.copy(copy, &mut course).await?;
         self.catch_up_and_pause(&mut course).await?;
@@ -367,10 +367,11 @@ impl Session<'_> {
         let ((first, bytes), last) = (log.backlog(), log.last().batch.0);
         let (behind, held) = (last.saturating_sub(course.position.batch.0), last.saturating_sub(first));
         let is_full = bytes as u64 > self.core.engine.config.size(Key::ReplBacklogSize) / 2;
-        let price = if is_full && behind > held / 2 { PRICE_MAX } else { course.rounds.write_delay() };
-        if course.price != price {
-            course.price = price;
-            self.core.pressure.set(self.migration.id, &self.slots, price);
+        let write_delay =
+            if is_full && behind > held / 2 { WRITE_DELAY_MAX } else { course.rounds.write_delay() };
+        if course.write_delay != write_delay {
+            course.write_delay = write_delay;
+            self.core.pressure.set(self.migration.id, &self.slots, write_delay);
         }
     }
 

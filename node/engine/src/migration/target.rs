@@ -149,7 +149,7 @@ async fn import(
     (lead, source): (Lead, ShardEpoch),
     turn: Permit<'_>,
 ) -> Endless {
-    let (stream, wish) = dial(core, migration, lead, source).await?;
+    let (stream, wanted) = dial(core, migration, lead, source).await?;
     let (read, write) = tokio::io::split(stream);
     let lanes = 0..core.engine.lanes.count();
     let mut swept = Vec::with_capacity(lanes.len());
@@ -160,7 +160,7 @@ async fn import(
         core,
         migration,
         lead,
-        request: wish,
+        request: wanted,
         node_wide_changes: swept,
         slots: SlotSet::of(&migration.slots),
         progress: Mutex::default(),
@@ -191,7 +191,7 @@ async fn dial(
 ) -> Result<(Stream, MigrationRequest), TargetError> {
     let view = core.engine.view_snapshot();
     let owner = view.topology().shards.get(&migration.id.source).ok_or(TargetError::Unknown)?;
-    let wish = MigrationRequest {
+    let request = MigrationRequest {
         group: view.topology().group.ok_or(TargetError::Unknown)?,
         source: owner.id,
         source_epoch: source,
@@ -204,9 +204,9 @@ async fn dial(
     let address = receiver::address(&core.replication, owner.primary).ok_or(TargetError::Unknown)?;
     let secret = core.replication.secret();
     let mut stream = transport::dial(&core.engine.env, Service::Peer, &secret, &address).await?;
-    stream.write_all(&Message::Migration(MigrationMessage::Request(wish.clone())).to_bytes()?).await?;
+    stream.write_all(&Message::Migration(MigrationMessage::Request(request.clone())).to_bytes()?).await?;
     stream.flush().await?;
-    Ok((stream, wish))
+    Ok((stream, request))
 }
 
 /// The progress of an import.

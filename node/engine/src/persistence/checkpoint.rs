@@ -70,12 +70,12 @@ pub(super) async fn write(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manif
 }
 
 async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, CheckpointError> {
-    let (journal, checkpoint) = (core.engine.log.wal(), core.engine.env.random.u64());
+    let (wal, checkpoint) = (core.engine.log.wal(), core.engine.env.random.u64());
     let (files, path) = (Arc::clone(&dir.files), dir.path(FileName::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
     let file =
         monitored_io(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
-    let start = journal.change(|State { watermarks: ledger, .. }| {
+    let start = wal.change(|State { watermarks: ledger, .. }| {
         ledger.end_segment();
         let history = &ledger.current;
         (ledger.phase != StreamPhase::Off).then_some((
@@ -98,9 +98,9 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
     monitored_io(core, move || file.sync()).await?;
     // The pieces were copied at different times, and are consistent only together with the WAL up to the last
     // of them. So fsync that much of the WAL before writing the manifest.
-    journal.request_fsync(manifest.to);
-    let logged = journal.until(|journal| {
-        let state = journal.state.lock();
+    wal.request_fsync(manifest.to);
+    let logged = wal.until(|wal| {
+        let state = wal.state.lock();
         match (&state.watermarks.current, &state.writing.failure) {
             (history, _) if history.stream != stream => Some(Err(CheckpointError::Cancelled)),
             (history, _) if history.synced >= manifest.to || !Safeguard::AwaitLog.is_enabled() => {
@@ -115,7 +115,7 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
     let dir = dir.clone();
     let (manifest, confirmed) =
         monitored_io(core, move || dir.commit(&manifest).map(|()| (manifest, dir.confirm()))).await?;
-    journal.change(|State { watermarks: ledger, .. }| {
+    wal.change(|State { watermarks: ledger, .. }| {
         (ledger.current.stream == stream).then(|| ledger.current.needed.set_manifest(&manifest))
     });
     confirmed?;
@@ -123,7 +123,7 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
         let of = Arc::clone(core);
         Offload::of(&core.engine.env).run(move || super::import::rename_postponed(&of)).await;
     }
-    journal.change(|state| {
+    wal.change(|state| {
         state.watermarks.commit(stream, manifest.to, needless);
         state.checkpointing.failure.take_if(|_| state.watermarks.phase == StreamPhase::Active);
     });

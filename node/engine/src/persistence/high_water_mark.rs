@@ -39,8 +39,8 @@ fn record(dir: &WalDir, offset: u64, shard: Option<ShardId>) -> Option<Position>
 fn durable(core: &Engine) -> Option<(u64, Reached)> {
     let state = &core.log.wal().state;
     let (stream, shard, batch) = {
-        let ledger = &state.lock().watermarks;
-        (ledger.current.stream, ledger.shard, BatchNumber(ledger.durable()?))
+        let watermarks = &state.lock().watermarks;
+        (watermarks.current.stream, watermarks.shard, BatchNumber(watermarks.durable()?))
     };
     let epoch = core.log.epochs().iter().rfind(|start| start.first <= batch).map(|start| start.epoch);
     // Return `None` if the WAL has started over meanwhile, because `epoch` may then not belong to `batch`.
@@ -74,7 +74,7 @@ pub(super) async fn persist(core: &Engine, dir: &WalDir) -> io::Result<()> {
 pub(super) async fn run(core: &Engine, dir: &WalDir) -> Infallible {
     let mut attested = None;
     loop {
-        core.log.wal().until(|journal| journal.is_on().then_some(())).await;
+        core.log.wal().until(|wal| wal.is_on().then_some(())).await;
         tokio::time::sleep(RECORD_INTERVAL).await;
         let now = durable(core);
         if now != attested && persist(core, dir).await.is_ok() {

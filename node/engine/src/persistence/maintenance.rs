@@ -52,8 +52,8 @@ pub(super) fn is_wal_configured(core: &Persistence) -> bool {
 /// Applies the WAL settings. The fsync and write policies apply from the next reply on. A change of
 /// `appendonly` follows shortly, in the background.
 pub fn apply_settings(core: &Persistence) {
-    let journal = core.engine.log.wal();
-    journal.change(|state| {
+    let wal = core.engine.log.wal();
+    wal.change(|state| {
         state.watermarks.policy = match core.engine.config.shown(Key::Appendfsync).as_str() {
             "always" => FsyncPolicy::Always,
             "no" => FsyncPolicy::No,
@@ -61,7 +61,7 @@ pub fn apply_settings(core: &Persistence) {
         };
         state.workers_write = core.engine.config.shown(Key::Appendwrite) == "inline";
     });
-    journal.alarm.send_replace(());
+    wal.alarm.send_replace(());
 }
 
 /// Switches the WAL on or off between two batches. `change` receives the position of the last batch.
@@ -116,17 +116,17 @@ impl Closed {
 /// Syncs all data at shutdown, after the last client has been served. Gives up if the disk takes too long.
 pub async fn close(core: &Persistence) -> Closed {
     let Some(mut task) = core.maintenance_task.lock().take() else { return Closed::default() };
-    let journal = core.engine.log.wal();
+    let wal = core.engine.log.wal();
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, until_switched_on(core)).await;
     core.engine.log.drain();
     core.close_requested.store(true, Relaxed);
-    journal.change(|state| state.watermarks.policy = FsyncPolicy::Always);
-    journal.alarm.send_replace(());
-    if journal.disk_failure().is_none() || journal.durable().is_none() {
+    wal.change(|state| state.watermarks.policy = FsyncPolicy::Always);
+    wal.alarm.send_replace(());
+    if wal.disk_failure().is_none() || wal.durable().is_none() {
         // Wait for the final fsync or checkpoint. If the WAL has no checkpoint yet, nothing on disk is
         // recoverable without one, so wait for as long as it makes progress.
         let mut copied = None;
-        while tokio::time::timeout(SHUTDOWN_GRACE, &mut task).await.is_err() && journal.durable().is_none() {
+        while tokio::time::timeout(SHUTDOWN_GRACE, &mut task).await.is_err() && wal.durable().is_none() {
             let now = core.checkpoints.lock().under_way.map(|progress| progress.last_advanced);
             if std::mem::replace(&mut copied, now) == now {
                 break;
@@ -135,16 +135,14 @@ pub async fn close(core: &Persistence) -> Closed {
     }
     let mut closed = Closed { is_busy: !task.is_finished(), failure: None };
     task.abort();
-    if (journal.is_on() || is_wal_configured(core))
-        && journal.durable() < Some(core.engine.log.last().batch.0)
-    {
-        tracing::warn!(synced = journal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
+    if (wal.is_on() || is_wal_configured(core)) && wal.durable() < Some(core.engine.log.last().batch.0) {
+        tracing::warn!(synced = wal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
         // Report a failure only if the disk caused it. A replica in a full sync also lacks its data on disk,
         // but that is expected.
-        closed.failure = match journal.disk_failure() {
+        closed.failure = match wal.disk_failure() {
             None if core.checkpoints.lock().failures > 0 => Some("no checkpoint could be written".into()),
             None if closed.is_busy => Some("the last sync or checkpoint did not end in time".into()),
-            sickness => sickness,
+            disk_failure => disk_failure,
         };
     }
     closed
@@ -160,10 +158,10 @@ fn perform(core: &Persistence, job: Job) {
 /// Runs the WAL's disk jobs once the WAL is switched on: on two threads, or in this task if the disk is
 /// simulated and never blocks.
 async fn run_disk_jobs(core: &Arc<Persistence>) -> Infallible {
-    let journal = core.engine.log.wal();
-    journal.until(|journal| journal.is_on().then_some(())).await;
+    let wal = core.engine.log.wal();
+    wal.until(|wal| wal.is_on().then_some(())).await;
     while core.engine.env.disk.inline() {
-        let take = journal.until(|journal| journal.state.lock().take(core.engine.now()));
+        let take = wal.until(|wal| wal.state.lock().take(core.engine.now()));
         tokio::time::timeout(TICK, take).await.into_iter().for_each(|job| perform(core, job));
     }
     let thread = |core: Arc<Persistence>| {
@@ -213,9 +211,9 @@ fn disk_failure(state: &State, limit: Duration, awake: BootInstant, now: BootIns
 /// Checks whether a primary's disk is stalled while the disks of its replicas make progress, and records
 /// those replicas.
 fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootInstant) {
-    let (journal, sent) = (core.engine.log.wal(), core.engine.log.sent());
+    let (wal, sent) = (core.engine.log.wal(), core.engine.log.sent());
     let wait = {
-        let state = journal.state.lock();
+        let state = wal.state.lock();
         let sync = state.syncing.since.filter(|_| state.watermarks.waits_for_syncs());
         let (gate, call) = (state.watermarks.gate(), sync.or(state.writing.since));
         let waits = core.engine.log.primary_epoch().0 != 0
@@ -237,45 +235,44 @@ fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootIn
         }
         Verdict::OutrunBy(replicas) => replicas,
     };
-    if by != journal.outrun().0 {
+    if by != wal.outrun().0 {
         if !by.is_empty() {
             tracing::warn!(
                 "writers wait for this disk while a replica's disk responds: asking the replica to take over"
             );
         }
-        journal.change(|state| (state.outrun_by, state.outrun_at) = (by, Some(now)));
-        journal.health.send_modify(|_| ());
+        wal.change(|state| (state.outrun_by, state.outrun_at) = (by, Some(now)));
+        wal.health.send_modify(|_| ());
     }
 }
 
 /// Switches the WAL on or off according to `appendonly`, and publishes the disk's health.
 async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
-    let (journal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
+    let (wal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
     let (mut awake, mut looked, mut detector, mut was_shut) =
         (BootInstant(0), BootInstant(0), StallDetector::default(), false);
     loop {
-        if is_wal_configured(core) != journal.is_on() {
-            let (of, footing) =
-                (Arc::clone(core), if journal.is_on() { StreamPhase::Off } else { StreamPhase::Enabling });
-            if footing == StreamPhase::Off && journal.disk_failure().is_none() {
+        if is_wal_configured(core) != wal.is_on() {
+            let (of, phase) =
+                (Arc::clone(core), if wal.is_on() { StreamPhase::Off } else { StreamPhase::Enabling });
+            if phase == StreamPhase::Off && wal.disk_failure().is_none() {
                 // The WAL is about to be switched off, so first update the sync mark to stop guaranteeing
                 // that the WAL holds every acknowledged write.
-                journal.change(|state| state.watermarks.withdraw_promise());
-                let said =
-                    journal.until(|journal| (!journal.state.lock().watermarks.is_mark_outdated()).then_some(()));
+                wal.change(|state| state.watermarks.withdraw_promise());
+                let said = wal.until(|wal| (!wal.state.lock().watermarks.is_mark_outdated()).then_some(()));
                 let _ = tokio::time::timeout(SHUTDOWN_GRACE, said).await;
             }
             Offload::of(&core.engine.env)
-                .run(move || switch(&of, |ledger, last| ledger.begin(footing, last)))
+                .run(move || switch(&of, |ledger, last| ledger.begin(phase, last)))
                 .await;
         }
         let (now, limit) =
             (core.engine.now(), Duration::from_millis(core.engine.config.size(Key::DiskTimeout)));
-        if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && journal.disk_failure().is_none() {
+        if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && wal.disk_failure().is_none() {
             awake = now;
         }
-        let (sick, fails, queued) = {
-            let mut state = journal.state.lock();
+        let (failure, fails, queued) = {
+            let mut state = wal.state.lock();
             // A worker thread stuck in a WAL write counts as a stalled batcher, which would cost the node its
             // lease. Stop counting it once the watchdog thread has started a replacement batcher, since this
             // task evidently still runs.
@@ -287,28 +284,28 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
             )
         };
         check_for_stall(core, &mut detector, now);
-        let is_shut = journal.gate() == 0;
-        journal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
-        let is_stuck = fails || sick.is_some();
+        let is_shut = wal.gate() == 0;
+        wal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
+        let is_stuck = fails || failure.is_some();
         core.set(Trouble::BEHIND, queued > THROTTLE_QUEUE_BYTES && !is_stuck);
-        core.set(Trouble::SICK, sick.is_some());
-        if sick != journal.disk_failure() {
-            match &sick {
+        core.set(Trouble::DISK_FAILED, failure.is_some());
+        if failure != wal.disk_failure() {
+            match &failure {
                 Some(why) => {
                     tracing::error!(why, "the log cannot be written: writes are refused until it can")
                 }
                 None => tracing::info!("writes are accepted again"),
             }
-            journal.health.send_replace(sick.clone());
+            wal.health.send_replace(failure.clone());
         }
-        if sick.is_some() {
+        if failure.is_some() {
             core.engine.releases.abandon(&core.engine);
         }
         // Drop the queue of a failed disk if it has grown too large. Even if not, `change` wakes the disk
         // threads, which then write any frames that a broken replication connection left queued. No disk I/O
         // happens here.
         if is_stuck || queued > 0 {
-            journal.change(|State { watermarks: ledger, .. }| {
+            wal.change(|State { watermarks: ledger, .. }| {
                 (is_stuck && queued > FAILED_QUEUE_BYTES_MAX)
                     .then(|| ledger.restart_stream(ledger.current.last))
             });
@@ -320,13 +317,13 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
 
 /// Returns whether a checkpoint should start now.
 fn is_due(
-    ledger: &Watermarks,
+    watermarks: &Watermarks,
     last: &Checkpoints,
     (percentage, size_min): (u64, u64),
     now: BootInstant,
 ) -> bool {
     let (rested, took, grown) =
-        (now.since(last.ended), last.took.unwrap_or_default(), ledger.current.bytes_since_checkpoint);
+        (now.since(last.ended), last.took.unwrap_or_default(), watermarks.current.bytes_since_checkpoint);
     let is_long = percentage > 0
         && last.bytes + grown >= size_min
         && grown.saturating_mul(100) > last.bytes.saturating_mul(percentage);
@@ -337,7 +334,7 @@ fn is_due(
         // needs.
         failures => (CHECKPOINT_PAUSE_FACTOR * took).max(TICK) * (1 << failures.min(10)),
     };
-    match ledger.phase {
+    match watermarks.phase {
         StreamPhase::Off => false,
         StreamPhase::Enabling | StreamPhase::AwaitingCheckpoint => {
             last.failures == 0 || rested >= took.clamp(2 * TICK, 10 * TICK)
@@ -350,7 +347,7 @@ fn is_due(
 
 /// Writes checkpoints when they are due. At shutdown, makes all data durable and returns.
 async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
-    let (journal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
+    let (wal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
     let check_files = || {
         let (of, dir) = (Arc::clone(core), dir.clone());
         Offload::of(&core.engine.env).run(move || file_check::verify(of.engine.log.wal(), &dir))
@@ -366,7 +363,7 @@ async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
             core.engine.config.size(Key::AutoAofRewriteMinSize),
         );
         let last = *core.checkpoints.lock();
-        if is_due(&journal.state.lock().watermarks, &last, limits, core.engine.now()) {
+        if is_due(&wal.state.lock().watermarks, &last, limits, core.engine.now()) {
             run_checkpoint(core, dir).await;
         } else {
             next_check(core, &mut alarm).await;
@@ -385,15 +382,15 @@ async fn checkpoints(core: &Arc<Persistence>, dir: &WalDir) {
 /// The WAL may start over at any step, because it is still being switched on or off, or an fsync fails. It
 /// then needs a new checkpoint, so this retries.
 pub(super) async fn make_durable(core: &Arc<Persistence>, dir: &WalDir) {
-    let journal = core.engine.log.wal();
+    let wal = core.engine.log.wal();
     for _ in 0..SHUTDOWN_ATTEMPTS_MAX {
         until_switched_on(core).await;
-        let grown = journal.state.lock().watermarks.current.bytes_since_checkpoint;
+        let grown = wal.state.lock().watermarks.current.bytes_since_checkpoint;
         let is_long = grown > SHUTDOWN_CHECKPOINT_BYTES.max(core.checkpoints.lock().bytes);
-        let is_due = journal.is_on() && (journal.durable().is_none() || is_long);
+        let is_due = wal.is_on() && (wal.durable().is_none() || is_long);
         let has_failed = is_due && !run_checkpoint(core, dir).await;
-        journal.until(|journal| journal.state.lock().watermarks.is_settled().then_some(())).await;
-        if has_failed || !is_wal_configured(core) || journal.durable().is_some() {
+        wal.until(|wal| wal.state.lock().watermarks.is_settled().then_some(())).await;
+        if has_failed || !is_wal_configured(core) || wal.durable().is_some() {
             return;
         }
     }
@@ -401,7 +398,7 @@ pub(super) async fn make_durable(core: &Arc<Persistence>, dir: &WalDir) {
 
 /// Waits until the WAL is on. Returns at once if no WAL is configured.
 async fn until_switched_on(core: &Persistence) {
-    core.engine.log.wal().until(|journal| (journal.is_on() || !is_wal_configured(core)).then_some(())).await;
+    core.engine.log.wal().until(|wal| (wal.is_on() || !is_wal_configured(core)).then_some(())).await;
 }
 
 /// Writes a checkpoint and records the outcome. Returns `false` after an I/O error.

@@ -123,11 +123,11 @@ impl Limits {
 /// segments for retention, and removes unused label files. Blocking.
 fn enforce_limits(core: &Persistence, limits: Limits) -> io::Result<()> {
     let Some(dir) = WalDir::of(&core.engine.env, &core.engine.config) else { return Ok(()) };
-    let (journal, files, now, is_on) =
+    let (wal, files, now, is_on) =
         (core.engine.log.wal(), &dir.files, core.engine.wall_time(), limits.age_ms > 0);
     let own = {
-        let ledger = &journal.state.lock().watermarks;
-        ledger.shard.filter(|_| is_on && journal.is_on()).map(|shard| (ledger.current.stream, shard))
+        let watermarks = &wal.state.lock().watermarks;
+        watermarks.shard.filter(|_| is_on && wal.is_on()).map(|shard| (watermarks.current.stream, shard))
     };
     let (segments, labels) = list(core, &dir)?;
     let surplus = limits.surplus(&segments, files.room(&dir.root).unwrap_or(u64::MAX), now);

@@ -38,18 +38,18 @@ pub(crate) fn log_end(core: &Persistence) -> Option<String> {
 /// Returns the words of the `Stamp` for a dump that starts now. They let a later start compare the dump with
 /// the WAL.
 pub(crate) fn stamp_words(core: &Persistence) -> Vec<String> {
-    let (on_disk, journal) = (end_on_disk(core), core.engine.log.wal());
-    let next = journal.is_on().then(|| {
+    let (on_disk, wal) = (end_on_disk(core), core.engine.log.wal());
+    let next = wal.is_on().then(|| {
         let last = core.engine.log.seal().batch.0;
         // Sync now: if a power failure shortened the WAL, it would no longer match the stamp.
-        journal.request_fsync(last);
-        (journal.state.lock().watermarks.current.stream, last)
+        wal.request_fsync(last);
+        (wal.state.lock().watermarks.current.stream, last)
     });
     let mut words = Vec::from_iter(on_disk.into_iter().chain(next).map(word));
     words.extend(core.engine.id().map(|node| format!("node={node}")));
     // The data can be ahead of the WAL on disk in two cases: the WAL is off, or it has just been switched on
     // and its first checkpoint is not finished. Otherwise writers wait for that checkpoint (the gate is 0).
-    let is_left_behind = next.is_none() || journal.durable().is_none() && journal.gate() != 0;
+    let is_left_behind = next.is_none() || wal.durable().is_none() && wal.gate() != 0;
     if on_disk.is_some() && is_left_behind && !core.ignores_log.load(Relaxed) {
         words.push("ahead".into());
     }

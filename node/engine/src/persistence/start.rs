@@ -141,8 +141,8 @@ fn place_import(core: &Persistence, dir: &WalDir, outcome: &ImportOutcome, log: 
 
 /// Recovers the WAL, imports other files if needed, and prepares the WAL for new batches. Blocking.
 pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, DiskError> {
-    let journal = core.engine.log.wal();
-    journal.prepare(dir, core.engine.env.random.u64());
+    let wal = core.engine.log.wal();
+    wal.prepare(dir, core.engine.env.random.u64());
     maintenance::apply_settings(core);
     let is_wanted = maintenance::is_wal_configured(core);
     libraries::open(core)?;
@@ -163,7 +163,9 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
     }
     let Some((found, mut recovered)) = loaded else {
         if is_wanted {
-            maintenance::switch(core, |ledger, last| ledger.begin(StreamPhase::AwaitingCheckpoint, last));
+            maintenance::switch(core, |watermarks, last| {
+                watermarks.begin(StreamPhase::AwaitingCheckpoint, last)
+            });
         }
         return Ok(outcome);
     };
@@ -173,15 +175,15 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
     let ended = found
         .truncate_after(end)
         .and_then(|()| if recovered.stale { found.mark_incomplete(end) } else { Ok(()) });
-    maintenance::switch(core, |ledger, last| {
-        ledger.shard = recovered.shard;
-        ledger.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
-        ledger.current.needed = found.needed.take();
-        ledger.current.needed.set_manifest(&found.manifest);
+    maintenance::switch(core, |watermarks, last| {
+        watermarks.shard = recovered.shard;
+        watermarks.resume(found.manifest.stream, last, recovered.bytes - found.manifest.tally.bytes);
+        watermarks.current.needed = found.needed.take();
+        watermarks.current.needed.set_manifest(&found.manifest);
     });
     if let Err(error) = &ended {
         tracing::warn!(%error, "cannot append to the recovered log: writing a checkpoint first");
-        journal.change(|state| state.watermarks.abandon_stream(found.synced()));
+        wal.change(|state| state.watermarks.abandon_stream(found.synced()));
     }
     match recovered.shard {
         Some(shard) if core.engine.mode == Mode::Cluster => _ = core.engine.set_log_shard(shard),
@@ -192,7 +194,7 @@ pub(super) fn open(core: &Persistence, dir: &WalDir) -> Result<ImportOutcome, Di
         {
             (recovered.shard, recovered.position) = (None, Position::default());
             core.engine.log.start_over(recovered.position, Vec::new());
-            maintenance::switch(core, |ledger, _| ledger.shard = None);
+            maintenance::switch(core, |watermarks, _| watermarks.shard = None);
         }
         Some(_) | None => {}
     }

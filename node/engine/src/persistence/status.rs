@@ -31,7 +31,7 @@ bitflags::bitflags! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(super) struct Trouble: u8 {
         const LOADING = 1;
-        const SICK = 1 << 1;
+        const DISK_FAILED = 1 << 1;
         const BEHIND = 1 << 2;
     }
 }
@@ -199,7 +199,7 @@ impl Persistence {
 
     /// Returns whether writes are refused because the disk has failed.
     pub fn has_disk_failed(&self) -> bool {
-        self.has(Trouble::SICK)
+        self.has(Trouble::DISK_FAILED)
     }
 
     /// Returns how long a writing client or a replica's link should sleep to let the disk catch up. Zero
@@ -335,7 +335,7 @@ pub fn refusal(
 /// Returns the persistence fields of INFO. The `aof_*` fields describe the WAL and its checkpoint, and a
 /// checkpoint counts as an AOF rewrite.
 pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
-    let (journal, now, mut facts) = (core.engine.log.wal(), core.engine.now(), Vec::new());
+    let (wal, now, mut facts) = (core.engine.log.wal(), core.engine.now(), Vec::new());
     let mut add = |name, value: &dyn ToString| facts.push((name, value.to_string()));
     let (loading, checkpoints) = (*core.loading.lock(), *core.checkpoints.lock());
     add("loading", &u8::from(loading.is_some()));
@@ -346,8 +346,8 @@ pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
         add("loading_loaded_perc", &loading.percent());
         add("loading_eta_seconds", &loading.seconds_left(now));
     }
-    let (is_wanted, sickness) = (maintenance::is_wal_configured(core), journal.disk_failure());
-    let state = journal.state.lock();
+    let (is_wanted, disk_failure) = (maintenance::is_wal_configured(core), wal.disk_failure());
+    let state = wal.state.lock();
     let is_owed = core.rewrite_dumps.load(Relaxed) > 0
         || is_wanted && (checkpoints.is_requested || state.watermarks.phase != StreamPhase::Active);
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
@@ -359,8 +359,8 @@ pub fn info_fields(core: &Persistence) -> Vec<(&'static str, String)> {
     add("aof_last_bgrewrite_status", &if checkpoints.failures == 0 { "ok" } else { "err" });
     add("aof_rewrites", &checkpoints.count);
     add("aof_rewrites_consecutive_failures", &checkpoints.failures);
-    add("aof_last_write_status", &if sickness.is_none() { "ok" } else { "err" });
-    sickness.iter().for_each(|why| add("capstan_disk_trouble", why));
+    add("aof_last_write_status", &if disk_failure.is_none() { "ok" } else { "err" });
+    disk_failure.iter().for_each(|why| add("capstan_disk_trouble", why));
     if is_wanted {
         add("aof_current_size", &(checkpoints.bytes + state.watermarks.current.bytes_since_checkpoint));
         add("aof_base_size", &checkpoints.bytes);

@@ -61,11 +61,11 @@ pub(super) fn watch(core: &Arc<Engine>) {
 
 /// Runs a replacement batcher until the write that started at `began` returns.
 async fn stand_in(core: Arc<Engine>, began: BootInstant) {
-    let (journal, tagging) = (core.log.wal(), core.lanes.open_batch());
-    journal.state.lock().replaced_write_since = Some(began);
+    let (wal, tagging) = (core.log.wal(), core.lanes.open_batch());
+    wal.state.lock().replaced_write_since = Some(began);
     tokio::select! {
         biased;
-        () = journal.until(|journal| (journal.state.lock().writing.since != Some(began)).then_some(())) => {}
+        () = wal.until(|wal| (wal.state.lock().writing.since != Some(began)).then_some(())) => {}
         () = tokio::task::unconstrained(run_batcher(Arc::clone(&core))) => {}
     }
     // The replacement batcher may have consumed a wake-up without handling it, so wake the regular one again.

@@ -239,8 +239,8 @@ async fn follow(
 }
 
 /// Returns the last batch that the WAL allows to be acknowledged, and the last batch that is fsynced.
-fn on_disk(journal: &Wal) -> (u64, Option<u64>) {
-    (journal.gate(), journal.durable())
+fn on_disk(wal: &Wal) -> (u64, Option<u64>) {
+    (wal.gate(), wal.durable())
 }
 
 /// An open connection to the primary.
@@ -292,13 +292,13 @@ impl<'a> Link<'a> {
     pub(super) async fn run(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
         loop {
             let patience = if self.ack_pending { ACK_INTERVAL } else { LINK_TIMEOUT };
-            let (journal, known) = (self.core.engine.log.wal(), self.on_disk);
-            let heeds_disk = journal.is_on() && !self.ack_pending;
+            let (wal, known) = (self.core.engine.log.wal(), self.on_disk);
+            let heeds_disk = wal.is_on() && !self.ack_pending;
             let got = tokio::select! {
                 biased;
                 () = stop_requested(stop) => return self.drain().await,
                 got = tokio::time::timeout(patience, self.read()) => got,
-                () = journal.until(|journal| (on_disk(journal) != known).then_some(())), if heeds_disk => {
+                () = wal.until(|wal| (on_disk(wal) != known).then_some(())), if heeds_disk => {
                     self.acknowledge().await?;
                     continue;
                 }

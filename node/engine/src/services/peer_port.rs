@@ -160,8 +160,8 @@ pub(crate) async fn serve(
     let permit = sessions.try_acquire().map_err(|_| Refusal::Full);
     let hello = match (first, &permit) {
         (FirstMessage::Replica(hello), _) => hello,
-        (FirstMessage::Target(wish), Ok(_)) => {
-            return source::serve(&core.migrations, read, out, inbox, wish).await.into();
+        (FirstMessage::Target(request), Ok(_)) => {
+            return source::serve(&core.migrations, read, out, inbox, request).await.into();
         }
         (FirstMessage::Target(_), Err(_)) => return source::refuse(&out, moving::Refusal::Full).await.into(),
     };
@@ -190,8 +190,8 @@ async fn read_first_message(
         match inbox.pop()? {
             None => {}
             Some(Received::Message(Message::Hello(hello))) => return Ok(Some(FirstMessage::Replica(hello))),
-            Some(Received::Message(Message::Migration(MigrationMessage::Request(wish)))) => {
-                return Ok(Some(FirstMessage::Target(wish)));
+            Some(Received::Message(Message::Migration(MigrationMessage::Request(request)))) => {
+                return Ok(Some(FirstMessage::Target(request)));
             }
             Some(Received::Message(Message::Admin)) => return Ok(None),
             Some(Received::Message(_) | Received::Frame(_)) => return Err(WireError::Foreign.into()),

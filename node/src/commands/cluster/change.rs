@@ -122,8 +122,8 @@ async fn once_registered(
     while is_registering(&core) && core.now().since(began) < REGISTRATION_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let deed = judge(&ChangeRequest { core: &core, view: &core.engine.view_now(), args: args.args() })?;
-    match deed {
+    let action = judge(&ChangeRequest { core: &core, view: &core.engine.view_now(), args: args.args() })?;
+    match action {
         ChangeAction::Done(done) => Ok(done),
         ChangeAction::Propose(verbs) => {
             let admin = meta_proposer(&core, name)?;

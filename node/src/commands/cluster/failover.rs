@@ -116,14 +116,14 @@ mod tests {
 
     #[test]
     fn standalone_node_refuses_failover_and_unknown_options() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for (words, told) in [
             ("cluster failover", "-ERR You should send CLUSTER FAILOVER to a replica"),
             ("cluster failover force", "-ERR You should send CLUSTER FAILOVER to a replica"),
             ("cluster failover now", "-ERR syntax error"),
             ("cluster failover force takeover", "-ERR syntax error"),
         ] {
-            assert_eq!(desk.run_line(words), format!("{told}\\r\\n"), "{words}");
+            assert_eq!(node.run_line(words), format!("{told}\\r\\n"), "{words}");
         }
     }
 }

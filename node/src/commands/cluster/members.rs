@@ -146,25 +146,30 @@ mod tests {
 
     #[test]
     fn a_node_with_keys_does_not_replicate_with_or_without_a_shard() {
-        let (mut desk, mut topology, line) = (TestNode::new(), cluster(), format!("REPLICATE {}", node(1)));
+        let (mut test_node, mut topology, line) =
+            (TestNode::new(), cluster(), format!("REPLICATE {}", node(1)));
         let owner = topology.led_by(node(1)).map(|shard| shard.id);
         topology.set(Row::Slots(SlotRun { first: slot(0), last: slot(16383), owner }));
-        assert!(on(&desk.core, &seen_by(2, topology.clone()), &line, replicate).is_ok());
-        desk.run_line("SET k v");
+        assert!(on(&test_node.core, &seen_by(2, topology.clone()), &line, replicate).is_ok());
+        test_node.run_line("SET k v");
         let refusal =
-            on(&desk.core, &seen_by(2, topology.clone()), &line, replicate).expect_err("it has a key");
+            on(&test_node.core, &seen_by(2, topology.clone()), &line, replicate).expect_err("it has a key");
         assert!(refusal.to_string().contains("the node must be empty"), "{refusal}");
-        assert!(on(&desk.core, &seen_by(5, topology), &line, replicate).is_err());
+        assert!(on(&test_node.core, &seen_by(5, topology), &line, replicate).is_err());
     }
 
     #[test]
     fn just_forgotten_replica_can_be_reset_while_it_still_has_its_copy() {
-        let (mut desk, topology) = (TestNode::new(), cluster());
-        desk.run_line("SET k v");
-        let reset = || on(&desk.core, &seen_by(5, topology.clone()), "RESET", reset);
+        let (mut test_node, topology) = (TestNode::new(), cluster());
+        test_node.run_line("SET k v");
+        let reset = || on(&test_node.core, &seen_by(5, topology.clone()), "RESET", reset);
         assert!(reset().is_err_and(|why| why.to_string().contains("containing keys")));
         let shard = topology.led_by(node(1)).expect("it leads");
-        desk.core.engine.report.set_synced_with(Some(SyncedWith { shard: shard.id, epoch: shard.epoch }));
+        test_node
+            .core
+            .engine
+            .report
+            .set_synced_with(Some(SyncedWith { shard: shard.id, epoch: shard.epoch }));
         assert!(reset().is_ok());
     }
 

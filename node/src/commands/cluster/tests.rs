@@ -5,34 +5,34 @@ use crate::commands::test_harness::TestNode;
 
 #[test]
 fn readonly_readwrite_and_asking_answer_ok_and_are_remembered() {
-    let mut desk = TestNode::new();
-    assert_eq!(desk.run_line("readonly"), "+OK\\r\\n");
-    assert!(desk.session.readonly);
-    assert_eq!(desk.run_line("readwrite"), "+OK\\r\\n");
-    assert!(!desk.session.readonly);
-    assert_eq!(desk.run_line("asking"), "+OK\\r\\n");
-    assert!(desk.session.asking);
+    let mut node = TestNode::new();
+    assert_eq!(node.run_line("readonly"), "+OK\\r\\n");
+    assert!(node.session.readonly);
+    assert_eq!(node.run_line("readwrite"), "+OK\\r\\n");
+    assert!(!node.session.readonly);
+    assert_eq!(node.run_line("asking"), "+OK\\r\\n");
+    assert!(node.session.asking);
 }
 
 #[test]
 fn keys_are_counted_and_listed_by_slot_and_database() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for key in ["{t}1", "{t}2", "{t}3", "other"] {
-        desk.run_line(&format!("set {key} v"));
+        node.run_line(&format!("set {key} v"));
     }
-    assert_eq!(desk.run_line("cluster keyslot {t}1"), ":15891\\r\\n");
-    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":3\\r\\n");
-    assert_eq!(desk.run_line("cluster countkeysinslot 0"), ":0\\r\\n");
-    assert!(desk.run_line("cluster getkeysinslot 15891 2").starts_with("*2\\r\\n$4\\r\\n{t}"));
-    assert_eq!(desk.run_line("cluster getkeysinslot 15891 0"), "*0\\r\\n");
-    desk.session.db = 1;
-    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":0\\r\\n");
-    assert_eq!(desk.run_line("cluster getkeysinslot 15891 9"), "*0\\r\\n");
+    assert_eq!(node.run_line("cluster keyslot {t}1"), ":15891\\r\\n");
+    assert_eq!(node.run_line("cluster countkeysinslot 15891"), ":3\\r\\n");
+    assert_eq!(node.run_line("cluster countkeysinslot 0"), ":0\\r\\n");
+    assert!(node.run_line("cluster getkeysinslot 15891 2").starts_with("*2\\r\\n$4\\r\\n{t}"));
+    assert_eq!(node.run_line("cluster getkeysinslot 15891 0"), "*0\\r\\n");
+    node.session.db = 1;
+    assert_eq!(node.run_line("cluster countkeysinslot 15891"), ":0\\r\\n");
+    assert_eq!(node.run_line("cluster getkeysinslot 15891 9"), "*0\\r\\n");
 }
 
 #[test]
 fn invalid_slots_numbers_and_nodes_are_refused_as_in_redis() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for (words, text) in [
         ("cluster countkeysinslot 16384", "-ERR Invalid slot"),
         ("cluster countkeysinslot -1", "-ERR Invalid slot"),
@@ -43,26 +43,26 @@ fn invalid_slots_numbers_and_nodes_are_refused_as_in_redis() {
         ("cluster replicas abc", "-ERR Unknown node abc"),
         ("cluster count-failure-reports abc", "-ERR Unknown node abc"),
     ] {
-        assert_eq!(desk.run_line(words), format!("{text}\\r\\n"), "{words}");
+        assert_eq!(node.run_line(words), format!("{text}\\r\\n"), "{words}");
     }
 }
 
 #[test]
 fn standalone_node_answers_as_a_cluster_of_one() {
-    let mut desk = TestNode::new();
-    let me = desk.core.engine.view_now().me().to_string();
-    assert_eq!(desk.run_line("cluster myid"), format!("$40\\r\\n{me}\\r\\n"));
-    assert_eq!(desk.run_line("cluster myshardid"), format!("$40\\r\\n{me}\\r\\n"));
-    assert_eq!(desk.run_line(&format!("cluster replicas {me}")), "*0\\r\\n");
-    assert_eq!(desk.run_line(&format!("cluster slaves {}", me.to_uppercase())), "*0\\r\\n");
-    assert_eq!(desk.run_line(&format!("cluster count-failure-reports {me}")), ":0\\r\\n");
-    assert_eq!(desk.run_line("cluster links"), "*0\\r\\n");
-    assert_eq!(desk.run_line("cluster saveconfig"), "+OK\\r\\n");
+    let mut node = TestNode::new();
+    let me = node.core.engine.view_now().me().to_string();
+    assert_eq!(node.run_line("cluster myid"), format!("$40\\r\\n{me}\\r\\n"));
+    assert_eq!(node.run_line("cluster myshardid"), format!("$40\\r\\n{me}\\r\\n"));
+    assert_eq!(node.run_line(&format!("cluster replicas {me}")), "*0\\r\\n");
+    assert_eq!(node.run_line(&format!("cluster slaves {}", me.to_uppercase())), "*0\\r\\n");
+    assert_eq!(node.run_line(&format!("cluster count-failure-reports {me}")), ":0\\r\\n");
+    assert_eq!(node.run_line("cluster links"), "*0\\r\\n");
+    assert_eq!(node.run_line("cluster saveconfig"), "+OK\\r\\n");
     assert!(
-        desk.run_line("cluster info").contains("cluster_state:ok\\r\\ncluster_slots_assigned:16384\\r\\n")
+        node.run_line("cluster info").contains("cluster_state:ok\\r\\ncluster_slots_assigned:16384\\r\\n")
     );
-    assert!(desk.run_line("cluster nodes").ends_with("myself,master - 0 0 1 connected 0-16383\\n\\r\\n"));
-    assert!(desk.run_line("cluster slots").starts_with("*1\\r\\n*3\\r\\n:0\\r\\n:16383\\r\\n"));
+    assert!(node.run_line("cluster nodes").ends_with("myself,master - 0 0 1 connected 0-16383\\n\\r\\n"));
+    assert!(node.run_line("cluster slots").starts_with("*1\\r\\n*3\\r\\n:0\\r\\n:16383\\r\\n"));
 }
 
 #[test]
@@ -78,46 +78,46 @@ fn all_subcommands_of_redis_7_2_are_there() {
 
 #[test]
 fn standalone_node_refuses_cluster_changes() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for (words, told) in [
         ("cluster addslots 1 2", "-ERR Slot 1 is already busy"),
         ("cluster setslot 1 stable", "+OK"),
         ("cluster meet 127.0.0.1 7001", "-ERR CLUSTER MEET failed: this node belongs to no cluster"),
         ("cluster delslots 1", "-ERR CLUSTER DELSLOTS failed: this node belongs to no cluster"),
     ] {
-        assert_eq!(desk.run_line(words), format!("{told}\\r\\n"), "{words}");
+        assert_eq!(node.run_line(words), format!("{told}\\r\\n"), "{words}");
     }
 }
 
 #[test]
 fn a_key_that_has_expired_is_in_no_slot() {
-    let mut desk = TestNode::new();
-    desk.run_line("set {t}1 v px 5");
-    desk.run_line("set {t}2 v");
-    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":2\\r\\n");
-    desk.now.0 += 5;
-    assert_eq!(desk.run_line("cluster countkeysinslot 15891"), ":1\\r\\n");
-    assert_eq!(desk.run_line("cluster getkeysinslot 15891 9"), "*1\\r\\n$4\\r\\n{t}2\\r\\n");
+    let mut node = TestNode::new();
+    node.run_line("set {t}1 v px 5");
+    node.run_line("set {t}2 v");
+    assert_eq!(node.run_line("cluster countkeysinslot 15891"), ":2\\r\\n");
+    node.now.0 += 5;
+    assert_eq!(node.run_line("cluster countkeysinslot 15891"), ":1\\r\\n");
+    assert_eq!(node.run_line("cluster getkeysinslot 15891 9"), "*1\\r\\n$4\\r\\n{t}2\\r\\n");
 }
 
 #[test]
 fn slot_stats_selects_by_range_or_by_size() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for key in ["{t}1", "{t}2", "other"] {
-        desk.run_line(&format!("set {key} v"));
+        node.run_line(&format!("set {key} v"));
     }
     let slots = |reply: String| -> Vec<String> {
         let parts = reply.split("*2\\r\\n:").skip(1);
         parts.map(|part| part.split("\\r").next().unwrap_or_default().to_owned()).collect()
     };
     assert_eq!(
-        slots(desk.run_line("cluster slot-stats slotsrange 15890 15892")),
+        slots(node.run_line("cluster slot-stats slotsrange 15890 15892")),
         ["15890", "15891", "15892"]
     );
-    assert_eq!(slots(desk.run_line("cluster slot-stats orderby key-count limit 1")), ["15891"]);
-    assert_eq!(slots(desk.run_line("cluster slot-stats orderby key-count asc limit 2")), ["0", "1"]);
+    assert_eq!(slots(node.run_line("cluster slot-stats orderby key-count limit 1")), ["15891"]);
+    assert_eq!(slots(node.run_line("cluster slot-stats orderby key-count asc limit 2")), ["0", "1"]);
     assert!(
-        desk.run_line("cluster slot-stats slotsrange 15891 15891")
+        node.run_line("cluster slot-stats slotsrange 15891 15891")
             .contains("$9\\r\\nkey-count\\r\\n:2\\r\\n")
     );
     for (words, told) in [
@@ -126,6 +126,6 @@ fn slot_stats_selects_by_range_or_by_size() {
         ("cluster slot-stats orderby size", "-ERR Unrecognized sort metric for ORDERBY."),
         ("cluster slot-stats orderby key-count limit", "-ERR syntax error"),
     ] {
-        assert_eq!(desk.run_line(words), format!("{told}\\r\\n"), "{words}");
+        assert_eq!(node.run_line(words), format!("{told}\\r\\n"), "{words}");
     }
 }

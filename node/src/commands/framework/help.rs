@@ -60,10 +60,10 @@ mod tests {
 
     #[test]
     fn help_shows_every_subcommand_with_its_arguments_and_what_it_does() {
-        let mut desk = TestNode::new();
-        desk.allow_debug();
+        let mut node = TestNode::new();
+        node.allow_debug();
         for container in table().all().iter().filter(|row| !row.spec.subcommands.is_empty()) {
-            let told = desk.run_line(&format!("{} HELP", container.spec.name));
+            let told = node.run_line(&format!("{} HELP", container.spec.name));
             for row in container.spec.subcommands {
                 let shown = format!("+{}\\r\\n+    {}\\r\\n", usage(row), row.summary.replace('\'', "\\'"));
                 assert!(told.contains(&shown), "{shown} in {told}");

@@ -126,8 +126,8 @@ pub enum KeyPositions {
     Hidden,
 }
 
-/// The key positions that COMMAND INFO reports for `Place::Chosen`, for clients that do not call COMMAND
-/// GETKEYS.
+/// The key positions that COMMAND INFO reports for `KeyPositions::Chosen`, for clients that do not call
+/// COMMAND GETKEYS.
 #[derive(Debug, Clone, Copy)]
 pub enum Advertised {
     /// The argument after the given keyword, which is searched for from the given position.

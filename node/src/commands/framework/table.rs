@@ -7,7 +7,7 @@ use super::work::Work;
 use super::{Args, Ctx, DataCtx, Outcome};
 
 pub(crate) use super::categories::Categories;
-pub(crate) use super::key_specs::{Advertised, KeySpec, KeyUse, Keys, KeyPositions};
+pub(crate) use super::key_specs::{Advertised, KeyPositions, KeySpec, KeyUse, Keys};
 
 /// Returns the positions of the arguments that logs must hide, in ascending order.
 pub(crate) type FindSecrets = fn(Args<'_>) -> Vec<usize>;

@@ -40,18 +40,18 @@ impl Importer<'_> {
 /// Replays `HSETEX key [options] FIELDS numfields field value [field value ...] [options]`. Conditions are
 /// ignored, because a logged command has met them. The normal handler cannot be used, since Valkey has
 /// conditions that Capstan's HSETEX lacks.
-pub(super) fn hsetex(filling: &mut Importer<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn hsetex(importer: &mut Importer<'_>, args: Args<'_>) -> Outcome {
     let word = (2..args.len()).find(|at| args.is(*at, "FIELDS")).ok_or(Error::Syntax)?;
     let end = args.count(word + 1)?.saturating_mul(2).saturating_add(word + 2);
     if end > args.len() {
         return Err(Error::Syntax);
     }
-    let expiry = filling.expiry(args, (2..word).chain(end..args.len()))?;
-    if filling.is_placeholder(args.at(1)) {
+    let expiry = importer.expiry(args, (2..word).chain(end..args.len()))?;
+    if importer.is_placeholder(args.at(1)) {
         return Ok(());
     }
-    let key = filling.key(args.at(1));
-    let mut hash = filling.ctx.data.edit::<Hash>(key)?;
+    let key = importer.key(args.at(1));
+    let mut hash = importer.ctx.data.edit::<Hash>(key)?;
     for at in (word + 2..end).step_by(2) {
         let field = args.at(at);
         let deadline = match expiry {

@@ -17,36 +17,36 @@ fn commands(lines: &str) -> Vec<u8> {
 }
 
 /// Imports `bytes`. Returns the result, and the offset at which a torn tail begins, if there is one.
-fn read(desk: &mut TestNode, bytes: &[u8]) -> Result<(ImportResult, Option<u64>), Unreadable> {
-    desk.run_line("FLUSHALL");
-    desk.now = desk.core.engine.wall_time();
-    import::fill(&desk.core, |hasher, show| Window::open(bytes, show)?.append_only_file(hasher))
+fn read(node: &mut TestNode, bytes: &[u8]) -> Result<(ImportResult, Option<u64>), Unreadable> {
+    node.run_line("FLUSHALL");
+    node.now = node.core.engine.wall_time();
+    import::fill(&node.core, |hasher, show| Window::open(bytes, show)?.append_only_file(hasher))
 }
 
 #[test]
 fn commands_after_a_dump_see_keys_that_have_since_expired() {
-    let mut desk = TestNode::new();
-    desk.run_line("SET kept 1 EX 5");
-    desk.run_line("SET gone 1 EX 5");
-    let dump = Dump::new(desk.now).piece(desk.core.lanes(), &[]);
+    let mut node = TestNode::new();
+    node.run_line("SET kept 1 EX 5");
+    node.run_line("SET gone 1 EX 5");
+    let dump = Dump::new(node.now).piece(node.core.lanes(), &[]);
     let later =
         commands("INCR gone; INCR kept; PEXPIREAT kept 7; PERSIST kept; SCRIPT LOAD x; SETEX old 5000 x");
-    let (filled, torn) = read(&mut desk, &[&dump[..], b"#TS:1\r\n", &later].concat()).unwrap();
+    let (filled, torn) = read(&mut node, &[&dump[..], b"#TS:1\r\n", &later].concat()).unwrap();
     assert_eq!((filled.keys, filled.expired, torn), (2, 1, None));
-    assert_eq!([desk.run_line("INCR kept"), desk.run_line("PERSIST old")], [":3\\r\\n", ":1\\r\\n"]);
+    assert_eq!([node.run_line("INCR kept"), node.run_line("PERSIST old")], [":3\\r\\n", ":1\\r\\n"]);
 }
 
 #[test]
 fn truncated_or_zero_padded_file_yields_only_complete_transactions() {
-    let (mut desk, first) = (TestNode::new(), commands("SET a 1"));
+    let (mut node, first) = (TestNode::new(), commands("SET a 1"));
     let all = [first.clone(), commands("MULTI; SET b 22; SET c 3; EXEC")].concat();
     for (cut, zeros) in (first.len() + 1..all.len()).flat_map(|cut| [(cut, 0), (cut, 100)]) {
-        let (filled, torn) = read(&mut desk, &[&all[..cut], &vec![0; zeros]].concat()).unwrap();
+        let (filled, torn) = read(&mut node, &[&all[..cut], &vec![0; zeros]].concat()).unwrap();
         assert_eq!((filled.keys, torn), (1, Some(first.len() as u64)), "{cut} bytes, {zeros} zeros");
     }
-    assert_eq!(read(&mut desk, &all).unwrap().0.keys, 3);
-    assert!(read(&mut desk, &[&b"*1\r\n$900\r\nx\r\n"[..], &first].concat()).is_err(), "a wrong length");
-    let hole = read(&mut desk, &[&first[..], &[0; 100], &first].concat());
+    assert_eq!(read(&mut node, &all).unwrap().0.keys, 3);
+    assert!(read(&mut node, &[&b"*1\r\n$900\r\nx\r\n"[..], &first].concat()).is_err(), "a wrong length");
+    let hole = read(&mut node, &[&first[..], &[0; 100], &first].concat());
     assert!(matches!(hole, Err(Unreadable::Commands(at)) if at == first.len() as u64));
 }
 
@@ -97,8 +97,8 @@ fn expired_unsupported_keys_are_not_reported() {
 #[test]
 fn files_of_a_real_redis_6_load_with_the_expected_data() {
     // The files do not record whether a string was modified in place, so ignore that.
-    let values = |desk: &TestNode| {
-        let mut all = desk.content();
+    let values = |node: &TestNode| {
+        let mut all = node.content();
         all.values_mut().for_each(|(changes, _)| changes.retain(|change| !change.ends_with("bytes: [] })")));
         all
     };
@@ -110,10 +110,10 @@ fn files_of_a_real_redis_6_load_with_the_expected_data() {
         let source = Source::AppendOnly(
             [env!("CARGO_MANIFEST_DIR"), "src/commands/import/tests/redis-6.2.6", name].iter().collect(),
         );
-        let desk = TestNode::new();
-        let (filled, torn) = import::fill(&desk.core, |hasher, show| source.read(hasher, show)).expect(name);
+        let node = TestNode::new();
+        let (filled, torn) = import::fill(&node.core, |hasher, show| source.read(hasher, show)).expect(name);
         assert!(filled.unknown.is_empty() && torn.is_none());
-        assert_eq!(values(&desk), values(&told), "{name}");
+        assert_eq!(values(&node), values(&told), "{name}");
     }
 }
 

@@ -134,7 +134,7 @@ pub(super) fn fill<T, E>(
     let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
     let data = Data::new(core.lanes(), Locked::Many(core.lanes().lock_several(|_| true)), 0, now);
     let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec };
-    let mut filling = Importer {
+    let mut importer = Importer {
         ctx,
         db: 0,
         placeholder_prefix: [0; 16],
@@ -142,15 +142,15 @@ pub(super) fn fill<T, E>(
         imports: BTreeMap::new(),
         result: ImportResult::default(),
     };
-    core.engine.env.random.fill(&mut filling.placeholder_prefix);
-    let read_result = read(&hasher, &mut |item| filling.take(item))?;
+    core.engine.env.random.fill(&mut importer.placeholder_prefix);
+    let read_result = read(&hasher, &mut |item| importer.take(item))?;
     let now = core.engine.wall_time();
-    filling.drop_unfinished_imports();
+    importer.drop_unfinished_imports();
     for slot in Slot::all() {
-        filling.expire_fields(slot, now);
-        filling.sweep(slot, now);
+        importer.expire_fields(slot, now);
+        importer.sweep(slot, now);
     }
-    Ok((filling.result, read_result))
+    Ok((importer.result, read_result))
 }
 
 impl Importer<'_> {

@@ -51,9 +51,9 @@ impl Importer<'_> {
 }
 
 /// Replays `PFCOUNT key`, which Redis logs when it has cached the count in the string.
-pub(super) fn pfcount(filling: &mut Importer<'_>, args: Args<'_>) -> Outcome {
-    let key = filling.key(args.at(1));
-    hyperloglog::cache_count(&mut filling.ctx.data, key)
+pub(super) fn pfcount(importer: &mut Importer<'_>, args: Args<'_>) -> Outcome {
+    let key = importer.key(args.at(1));
+    hyperloglog::cache_count(&mut importer.ctx.data, key)
 }
 
 /// Returns the position of the first option of a ZUNIONSTORE or ZINTERSTORE.
@@ -70,7 +70,7 @@ pub(super) fn counts_members(args: Args<'_>) -> bool {
 
 /// Replays `ZUNIONSTORE | ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] AGGREGATE
 /// COUNT`. A member's score is the sum of the weights of the sets that contain it.
-pub(super) fn store_counts(filling: &mut Importer<'_>, args: Args<'_>) -> Outcome {
+pub(super) fn store_counts(importer: &mut Importer<'_>, args: Args<'_>) -> Outcome {
     let keys = 3..options_at(args);
     let weights = (keys.end..args.len()).rfind(|at| args.is(*at, "WEIGHTS"));
     let mut sums: BTreeMap<Vec<u8>, (usize, Score)> = BTreeMap::new();
@@ -80,7 +80,7 @@ pub(super) fn store_counts(filling: &mut Importer<'_>, args: Args<'_>) -> Outcom
             let add = |(sets, sum): &mut (usize, Score)| (*sets, *sum) = (*sets + 1, sum.plus(weight));
             sums.entry(member.to_vec()).and_modify(add).or_insert((1, weight));
         };
-        match filling.source(args.at(at))?.map(Value::of) {
+        match importer.source(args.at(at))?.map(Value::of) {
             Some(Value::Zset(zset)) => zset.iter().for_each(|(member, _)| count(member)),
             Some(Value::Set(set)) => set.iter().for_each(|member| count(&member)),
             Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_)) => {
@@ -92,6 +92,6 @@ pub(super) fn store_counts(filling: &mut Importer<'_>, args: Args<'_>) -> Outcom
     let sets_min = if args.is(0, "ZINTERSTORE") { keys.len() } else { 1 };
     let kept =
         sums.into_iter().filter_map(|(member, (sets, sum))| (sets >= sets_min).then_some((member, sum)));
-    filling.set_sorted(args.at(1), &kept.collect::<Vec<_>>());
+    importer.set_sorted(args.at(1), &kept.collect::<Vec<_>>());
     Ok(())
 }

@@ -13,10 +13,10 @@ fn load(dump: &[u8], lines: &str) -> Result<(TestNode, ImportResult), Unreadable
             line.split_whitespace().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
         bytes.extend(format!("*{}\r\n{}", words.len(), words.concat()).bytes());
     }
-    let desk = TestNode::new();
+    let node = TestNode::new();
     let (filled, _) =
-        fill(&desk.core, |hasher, show| Window::open(&bytes[..], show)?.append_only_file(hasher))?;
-    Ok((desk, filled))
+        fill(&node.core, |hasher, show| Window::open(&bytes[..], show)?.append_only_file(hasher))?;
+    Ok((node, filled))
 }
 
 #[test]
@@ -34,8 +34,8 @@ fn keys_of_an_import_are_kept_only_if_it_has_finished() {
 
 #[test]
 fn opcode_f3_is_key_metadata_in_a_redis_dump() {
-    let (mut desk, _) = load(b"REDIS0014\xf3\x01name\x05\x02xy\x00\0\x01b\x011", "").unwrap();
-    assert_eq!(desk.run_line("INCR b"), ":2\\r\\n");
+    let (mut node, _) = load(b"REDIS0014\xf3\x01name\x05\x02xy\x00\0\x01b\x011", "").unwrap();
+    assert_eq!(node.run_line("INCR b"), ":2\\r\\n");
 }
 
 #[test]
@@ -50,14 +50,14 @@ fn fields_keep_their_deadlines_and_expired_ones_are_dropped() {
         ("HPEXPIREAT k 5 XX FIELDS 2 f g", 1),
         ("HPEXPIREAT k 5 FIELDS 2 f g LT", 0),
     ] {
-        let (mut desk, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
+        let (mut node, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
         assert!(filled.unknown.is_empty(), "{end}");
-        assert_eq!(desk.run_line("HLEN k"), format!(":{fields}\\r\\n"), "{end}");
+        assert_eq!(node.run_line("HLEN k"), format!(":{fields}\\r\\n"), "{end}");
     }
     for end in ["HINCRBY k f 1", "HSETEX k KEEPTTL FIELDS 1 f 1", "HPEXPIREAT k 5 NX FIELDS 2 f g"] {
-        let (mut desk, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
+        let (mut node, filled) = load(b"", &format!("{begin}; {end}")).unwrap();
         assert!(filled.unknown.is_empty(), "{end}");
-        assert_eq!(desk.run_line("HPEXPIRETIME k FIELDS 1 f"), "*1\\r\\n:99999999999999\\r\\n", "{end}");
+        assert_eq!(node.run_line("HPEXPIRETIME k FIELDS 1 f"), "*1\\r\\n:99999999999999\\r\\n", "{end}");
     }
 }
 

@@ -15,22 +15,22 @@ const FAMILIES: [Family; 4] = [
     ["ZADD key 1 #", "ZREM key #", "ZSCAN key #"],
 ];
 
-fn run(desk: &mut TestNode, command: &str, word: &str) -> String {
-    let reply = desk.run_line(&command.replace('#', word));
+fn run(node: &mut TestNode, command: &str, word: &str) -> String {
+    let reply = node.run_line(&command.replace('#', word));
     assert!(!reply.starts_with('-'), "{command}: {reply}");
     reply
 }
 
-fn fill(desk: &mut TestNode, [add, ..]: Family, prefix: &str, count: usize) -> BTreeSet<String> {
+fn fill(node: &mut TestNode, [add, ..]: Family, prefix: &str, count: usize) -> BTreeSet<String> {
     let names: BTreeSet<String> = (0..count).map(|n| format!("{prefix}{n}")).collect();
-    names.iter().for_each(|name| drop(run(desk, add, name)));
+    names.iter().for_each(|name| drop(run(node, add, name)));
     names
 }
 
 /// Makes one scan call. Returns the next cursor, rounded as Lua's `tostring` would round it, and the strings
 /// of the reply.
-fn page(desk: &mut TestNode, scan: &str, cursor: u64) -> (u64, Vec<String>) {
-    let reply = run(desk, scan, &cursor.to_string());
+fn page(node: &mut TestNode, scan: &str, cursor: u64) -> (u64, Vec<String>) {
+    let reply = run(node, scan, &cursor.to_string());
     let mut bulks = reply.split_terminator("\\r\\n").filter(|line| !line.starts_with(['*', '$']));
     let double: f64 = bulks.next().unwrap().parse().unwrap();
     assert!(double < 1e14, "Lua prints {double} with an exponent");
@@ -39,20 +39,20 @@ fn page(desk: &mut TestNode, scan: &str, cursor: u64) -> (u64, Vec<String>) {
 
 /// Scans from `cursor` to the end. After each call but the last, calls `between` with the call's number.
 fn pages(
-    desk: &mut TestNode,
+    node: &mut TestNode,
     scan: &str,
     mut cursor: u64,
     mut between: impl FnMut(&mut TestNode, usize),
 ) -> Vec<Vec<String>> {
     let mut pages = Vec::new();
     loop {
-        let (next, found) = page(desk, scan, cursor);
+        let (next, found) = page(node, scan, cursor);
         pages.push(found);
         if next == 0 {
             return pages;
         }
         assert!(pages.len() < 50_000, "the iteration does not end");
-        between(desk, pages.len());
+        between(node, pages.len());
         cursor = next;
     }
 }
@@ -73,14 +73,14 @@ proptest! {
         count in 1..40,
         sizes in prop::collection::vec(prop_oneof![Just(0), 0..6000usize], 0..6),
     ) {
-        let (mut desk, [add, remove, scan]) = (TestNode::new(), family);
-        run(&mut desk, "SELECT #", &db.to_string());
-        let names = fill(&mut desk, family, prefix, lasting);
+        let (mut node, [add, remove, scan]) = (TestNode::new(), family);
+        run(&mut node, "SELECT #", &db.to_string());
+        let names = fill(&mut node, family, prefix, lasting);
         let mut size = 0;
-        let found = pages(&mut desk, &format!("{scan} COUNT {count}"), 0, |desk, call| {
+        let found = pages(&mut node, &format!("{scan} COUNT {count}"), 0, |node, call| {
             let Some(&wanted) = sizes.get(call / 2) else { return };
             let (command, range) = if wanted > size { (add, size..wanted) } else { (remove, wanted..size) };
-            range.for_each(|n| drop(run(desk, command, &format!("{prefix}brief{n}"))));
+            range.for_each(|n| drop(run(node, command, &format!("{prefix}brief{n}"))));
             size = wanted;
         });
         prop_assert!(union(found).is_superset(&names));
@@ -101,10 +101,10 @@ fn a_script_that_keeps_the_cursor_as_a_number_deletes_by_pattern_and_ends() {
             return 'the iteration does not end'"
         );
         for (prefix, count) in [("key:", 3000), ("{t}:", 300), ("{queue}:", 5000)] {
-            let mut desk = TestNode::new();
-            fill(&mut desk, KEYS, prefix, count);
-            fill(&mut desk, KEYS, "cache:", 100);
-            let reply = desk.run(&[b"EVAL", script.as_bytes(), b"0"]);
+            let mut node = TestNode::new();
+            fill(&mut node, KEYS, prefix, count);
+            fill(&mut node, KEYS, "cache:", 100);
+            let reply = node.run(&[b"EVAL", script.as_bytes(), b"0"]);
             assert_eq!(String::from_utf8_lossy(&reply), format!(":{count}\r\n"), "{argument}, {prefix}");
         }
     }
@@ -113,9 +113,9 @@ fn a_script_that_keeps_the_cursor_as_a_number_deletes_by_pattern_and_ends() {
 #[test]
 fn huge_table_is_returned_once_in_small_pages() {
     for family in [KEYS, FAMILIES[2]] {
-        let mut desk = TestNode::new();
-        let names = fill(&mut desk, family, "{t}", 60_000);
-        let found = pages(&mut desk, family[2], 0, |_, _| {});
+        let mut node = TestNode::new();
+        let names = fill(&mut node, family, "{t}", 60_000);
+        let found = pages(&mut node, family[2], 0, |_, _| {});
         assert!(found.iter().all(|page| page.len() < 20));
         assert_eq!(found.iter().map(Vec::len).sum::<usize>(), names.len());
         assert_eq!(union(found), names);
@@ -125,13 +125,13 @@ fn huge_table_is_returned_once_in_small_pages() {
 #[test]
 fn a_cursor_of_release_0_2_misses_nothing_in_its_table() {
     for family in FAMILIES {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         // This hash tag maps to slot 0, where cursors of both formats have the same magnitude.
-        let names = fill(&mut desk, family, "{afps}", 1000);
+        let names = fill(&mut node, family, "{afps}", 1000);
         for old in [500, 500 | 0x1234 << 31, 500 | 0xffff << 31] {
-            assert!(union(pages(&mut desk, family[2], old, |_, _| {})).is_superset(&names), "{old}");
+            assert!(union(pages(&mut node, family[2], old, |_, _| {})).is_superset(&names), "{old}");
         }
-        let (next, found) = page(&mut desk, family[2], 500 | 1 << 47);
+        let (next, found) = page(&mut node, family[2], 500 | 1 << 47);
         assert!(union(vec![found]).is_superset(&names), "a restarted one finishes the table");
         assert!(family == KEYS || next == 0);
     }

@@ -123,16 +123,16 @@ mod tests {
     use crate::commands::test_harness::TestNode;
 
     /// Runs `commands`, and returns the encoding of `key`.
-    fn encoding(desk: &mut TestNode, commands: &[&str], key: &str) -> String {
-        commands.iter().for_each(|command| drop(desk.run_line(command)));
-        desk.run_line(&format!("OBJECT ENCODING {key}")).split("\\r\\n").nth(1).unwrap_or_default().to_owned()
+    fn encoding(node: &mut TestNode, commands: &[&str], key: &str) -> String {
+        commands.iter().for_each(|command| drop(node.run_line(command)));
+        node.run_line(&format!("OBJECT ENCODING {key}")).split("\\r\\n").nth(1).unwrap_or_default().to_owned()
     }
 
     #[test]
     fn thresholds_determine_the_reported_encoding() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         let mut check = |commands: &[&str], key: &str, want: &str| {
-            assert_eq!(encoding(&mut desk, commands, key), want, "{commands:?} {key}");
+            assert_eq!(encoding(&mut node, commands, key), want, "{commands:?} {key}");
         };
         check(&["HSET h a 1 b 2 c 3", "SADD i 1 2 3", "SADD s a b c", "ZADD z 1 a 2 b 3 c"], "h", "listpack");
         check(&["CONFIG SET hash-max-listpack-entries 2"], "h", "hashtable");
@@ -150,9 +150,9 @@ mod tests {
 
     #[test]
     fn string_modified_in_place_is_raw_until_replaced() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         let mut check = |commands: &[&str], key: &str, want: &str| {
-            assert_eq!(encoding(&mut desk, commands, key), want, "{commands:?} {key}");
+            assert_eq!(encoding(&mut node, commands, key), want, "{commands:?} {key}");
         };
         check(&["SET a 12", "APPEND a 3"], "a", "raw");
         check(&["SET b abc", "SETRANGE b 1 x", "EXPIRE b 100", "PERSIST b"], "b", "raw");
@@ -172,12 +172,12 @@ mod tests {
 
     #[test]
     fn hash_is_packed_up_to_512_fields_and_never_converts_back() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         let fill = |fields: usize| (0..fields).fold("HSET h".to_owned(), |line, i| format!("{line} f{i} v"));
-        assert_eq!(encoding(&mut desk, &[&fill(512)], "h"), "listpack");
-        assert_eq!(encoding(&mut desk, &[&fill(513)], "h"), "hashtable");
+        assert_eq!(encoding(&mut node, &[&fill(512)], "h"), "listpack");
+        assert_eq!(encoding(&mut node, &[&fill(513)], "h"), "hashtable");
         let long = "x".repeat(65);
         let commands = [format!("HSET g a {long}"), "HSET g a short".into()];
-        assert_eq!(encoding(&mut desk, &[&commands[0], &commands[1]], "g"), "hashtable");
+        assert_eq!(encoding(&mut node, &[&commands[0], &commands[1]], "g"), "hashtable");
     }
 }

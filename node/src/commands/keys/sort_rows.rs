@@ -2,7 +2,7 @@
 
 use super::sort;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Arg, ArgKind, Categories, Flags, Group, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 
 /// The ACL categories of SORT. It is `@dangerous` because its patterns can read any key in the database.

@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn errors_have_the_texts_of_redis() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for (text, want) in [
             ("WAIT x 0", "-ERR value is not an integer or out of range"),
             ("WAIT 0 x", "-ERR timeout is not an integer or out of range"),
@@ -225,23 +225,23 @@ mod tests {
             ("WAITAOF 0 0 -1", "-ERR timeout is negative"),
             ("WAITAOF 1 0 0", "-ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."),
         ] {
-            assert_eq!(desk.run_line(text), format!("{want}\\r\\n"), "{text}");
+            assert_eq!(node.run_line(text), format!("{want}\\r\\n"), "{text}");
         }
     }
 
     #[test]
     fn wait_returns_at_once_for_zero_replicas_and_in_a_transaction() {
-        let mut desk = TestNode::new();
-        assert_eq!(desk.run_line("WAIT 0 0"), ":0\\r\\n");
-        assert_eq!(desk.run_line("WAIT -1 0"), ":0\\r\\n");
-        assert_eq!(desk.run_line("WAITAOF 0 0 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
-        desk.within = Within::Exec;
-        assert_eq!(desk.run_line("WAIT 5 0"), ":0\\r\\n");
-        assert_eq!(desk.run_line("WAITAOF 0 5 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
+        let mut node = TestNode::new();
+        assert_eq!(node.run_line("WAIT 0 0"), ":0\\r\\n");
+        assert_eq!(node.run_line("WAIT -1 0"), ":0\\r\\n");
+        assert_eq!(node.run_line("WAITAOF 0 0 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
+        node.within = Within::Exec;
+        assert_eq!(node.run_line("WAIT 5 0"), ":0\\r\\n");
+        assert_eq!(node.run_line("WAITAOF 0 5 0"), "*2\\r\\n:0\\r\\n:0\\r\\n");
     }
 
-    async fn answer(desk: &mut TestNode) -> String {
-        let later = desk.session.later.take().expect("it waits");
+    async fn answer(node: &mut TestNode) -> String {
+        let later = node.session.later.take().expect("it waits");
         let reply = later.answer.await.reply.expect("no error").expect("a reply");
         reply.escape_ascii().to_string()
     }
@@ -257,39 +257,39 @@ mod tests {
 
     #[tokio::test]
     async fn wait_returns_when_enough_replicas_acknowledge_or_on_timeout() {
-        let mut desk = TestNode::new();
-        let log = desk.core.engine.log.clone();
+        let mut node = TestNode::new();
+        let log = node.core.engine.log.clone();
         let follower = lead(&log, 1);
-        assert_eq!(desk.run_line("SET a 1"), "+OK\\r\\n");
+        assert_eq!(node.run_line("SET a 1"), "+OK\\r\\n");
         log.drain();
-        assert_eq!(desk.run_line("WAIT 1 5"), "");
-        assert_eq!(answer(&mut desk).await, ":0\\r\\n", "the time is up");
-        assert_eq!(desk.run_line("WAIT 1 0"), "");
+        assert_eq!(node.run_line("WAIT 1 5"), "");
+        assert_eq!(answer(&mut node).await, ":0\\r\\n", "the time is up");
+        assert_eq!(node.run_line("WAIT 1 0"), "");
         follower.acked(log.last().batch.0, 0);
-        assert_eq!(answer(&mut desk).await, ":1\\r\\n");
-        assert_eq!(desk.run_line("WAIT 1 0"), ":1\\r\\n", "at once");
-        assert_eq!(desk.run_line("WAITAOF 0 1 5"), "");
-        assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:0\\r\\n");
-        assert_eq!(desk.run_line("WAITAOF 0 1 0"), "");
+        assert_eq!(answer(&mut node).await, ":1\\r\\n");
+        assert_eq!(node.run_line("WAIT 1 0"), ":1\\r\\n", "at once");
+        assert_eq!(node.run_line("WAITAOF 0 1 5"), "");
+        assert_eq!(answer(&mut node).await, "*2\\r\\n:0\\r\\n:0\\r\\n");
+        assert_eq!(node.run_line("WAITAOF 0 1 0"), "");
         follower.synced(log.last().batch.0);
-        assert_eq!(answer(&mut desk).await, "*2\\r\\n:0\\r\\n:1\\r\\n");
+        assert_eq!(answer(&mut node).await, "*2\\r\\n:0\\r\\n:1\\r\\n");
     }
 
     /// Writes a key, and records the position in the session as a connection does.
-    fn write(desk: &mut TestNode, epoch: u64) -> Position {
-        assert_eq!(desk.run_line("SET a 1"), "+OK\\r\\n");
-        desk.core.engine.log.drain();
-        desk.session.note_written(ShardEpoch(epoch), take_logged());
-        desk.session.written
+    fn write(node: &mut TestNode, epoch: u64) -> Position {
+        assert_eq!(node.run_line("SET a 1"), "+OK\\r\\n");
+        node.core.engine.log.drain();
+        node.session.note_written(ShardEpoch(epoch), take_logged());
+        node.session.written
     }
 
     #[test]
     fn write_lost_in_a_failover_and_back_is_never_acknowledged() {
         for (newest, says) in [(0, ":1\\r\\n"), (1, ":0\\r\\n")] {
-            let mut desk = TestNode::new();
-            let log = desk.core.engine.log.clone();
+            let mut node = TestNode::new();
+            let log = node.core.engine.log.clone();
             drop(lead(&log, 1));
-            let written = write(&mut desk, 1);
+            let written = write(&mut node, 1);
             log.step_down();
             // The next primary had everything either including or excluding this write, and has written much
             // since.
@@ -300,21 +300,21 @@ mod tests {
             log.start_over(Position { epoch: two, batch: BatchNumber(99) }, epochs);
             let follower = lead(&log, 3);
             follower.acked(log.last().batch.0, 0);
-            assert_eq!(desk.run_line("WAIT 1 0"), says);
-            let again = write(&mut desk, 3);
+            assert_eq!(node.run_line("WAIT 1 0"), says);
+            let again = write(&mut node, 3);
             follower.acked(again.batch.0, 0);
-            assert_eq!(desk.run_line("WAIT 1 0"), ":1\\r\\n");
+            assert_eq!(node.run_line("WAIT 1 0"), ":1\\r\\n");
         }
     }
 
     #[tokio::test]
     async fn waiting_client_gets_an_error_when_the_primary_steps_down() {
-        let mut desk = TestNode::new();
-        let log = desk.core.engine.log.clone();
+        let mut node = TestNode::new();
+        let log = node.core.engine.log.clone();
         let _follower = lead(&log, 1);
-        write(&mut desk, 1);
-        assert_eq!(desk.run_line("WAIT 1 0"), "");
-        let later = desk.session.later.take().expect("it waits");
+        write(&mut node, 1);
+        assert_eq!(node.run_line("WAIT 1 0"), "");
+        let later = node.session.later.take().expect("it waits");
         let waiting = tokio::spawn(later.answer);
         log.step_down();
         let error = waiting.await.expect("no panic").reply.expect_err("it cannot be known");

@@ -156,20 +156,20 @@ mod tests {
 
     #[test]
     fn redis_replication_commands_are_known_and_refused() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for words in ["psync ? -1", "replconf listening-port 1"] {
-            let told = desk.run_line(words);
+            let told = node.run_line(words);
             assert!(
                 told.starts_with("-ERR this node does not speak Redis\\' replication"),
                 "{words}: {told}"
             );
         }
-        assert!(desk.session.closing, "a Redis that wants to follow does not go on with SYNC");
-        assert_eq!(desk.run_line("replconf capa eof rdb-only 1"), "+OK\\r\\n");
+        assert!(node.session.closing, "a Redis that wants to follow does not go on with SYNC");
+        assert_eq!(node.run_line("replconf capa eof rdb-only 1"), "+OK\\r\\n");
         for (words, name) in
             [("replicaof no one", "REPLICAOF"), ("slaveof h 1", "SLAVEOF"), ("failover", "FAILOVER")]
         {
-            assert_eq!(desk.run_line(words), format!("-ERR {name} not allowed in cluster mode.\\r\\n"));
+            assert_eq!(node.run_line(words), format!("-ERR {name} not allowed in cluster mode.\\r\\n"));
         }
     }
 }

@@ -35,7 +35,9 @@
 //! checked against the available input before anything is allocated (I12).
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
-use super::object::{EncodedCollection, End, Kind, Preallocation, Score, array, hash, list, set, stream, zset};
+use super::object::{
+    EncodedCollection, End, Kind, Preallocation, Score, array, hash, list, set, stream, zset,
+};
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
@@ -327,8 +329,11 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         }
         OP_ROOM => {
             let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;
-            let room =
-                Preallocation { kind, size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?), expires };
+            let room = Preallocation {
+                kind,
+                size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?),
+                expires,
+            };
             Change::Key(KeyChange::Preallocate(room.is_bounded().then_some(room).ok_or(refused)?))
         }
         OP_RENAME => Change::Key(KeyChange::Rename { to: value }),

@@ -1,6 +1,6 @@
 //! Handles that let a command read and change a key with a single lookup.
 //!
-//! A [`Place`] is a key that can be set to a string. An [`Edit`] changes a collection step by step: it
+//! A [`KeyLookup`] is a key that can be set to a string. An [`Edit`] changes a collection step by step: it
 //! applies each change, and logs it if it had an effect. When the edit ends, an empty collection is deleted,
 //! and counters, watchers and blocked clients are updated once for all changes. Whole values are put and
 //! renamed in one step.
@@ -66,8 +66,8 @@ impl KeyLookup<'_, '_> {
         let counts_as_before = self.entry().is_some_and(|old| old.expires().is_some() == expires.is_some());
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
-        places::set_at(lane, spot(db, key), (self.bucket, false), value, expires);
-        lane.stamp_change(spot(db, key));
+        places::set_at(lane, location(db, key), (self.bucket, false), value, expires);
+        lane.stamp_change(location(db, key));
         if !counts_as_before {
             lane.publish_count(db.into());
         }
@@ -145,7 +145,7 @@ impl<'l> Data<'l> {
     fn place(&mut self, key: Key<'_>, entry: Entry) {
         let db = self.db;
         let lane = self.lane(key.slot);
-        places::put(lane, spot(db, key), entry);
+        places::put(lane, location(db, key), entry);
         lane.publish_count(db.into());
         self.signal_change(key, true);
     }
@@ -157,7 +157,7 @@ impl<'l> Data<'l> {
         // Expire the old value first if it is due, so that it counts as expired and not as overwritten.
         self.peek(to);
         self.db = from_db;
-        let Some(entry) = places::take(self.lane(from.slot), spot(from_db, from)) else { return };
+        let Some(entry) = places::take(self.lane(from.slot), location(from_db, from)) else { return };
         self.lane(to.slot).is_renaming = true;
         let lane = self.lane(from.slot);
         let entry = entry.renamed(to_db, to.bytes);
@@ -176,7 +176,7 @@ impl<'l> Data<'l> {
             note(self.lane(from.slot), Change::DELETE);
         }
         self.lane(to.slot).is_renaming = false;
-        self.lane(to.slot).stamp_change(spot(to_db, to));
+        self.lane(to.slot).stamp_change(location(to_db, to));
         self.lane(from.slot).publish_count(from_db.into());
         self.signal_change(from, false);
     }
@@ -193,7 +193,7 @@ impl<'l> Data<'l> {
     }
 }
 
-const fn spot(db: u8, key: Key<'_>) -> KeyLocation<'_> {
+const fn location(db: u8, key: Key<'_>) -> KeyLocation<'_> {
     KeyLocation { slot: key.slot, hash: key.hash, db, key: key.bytes }
 }
 
@@ -215,7 +215,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         if self.bucket.is_none() && T::creates(change) {
             let entry = Entry::packed(db, key.bytes, T::KIND, b"", None);
             let share = Footprint::of(&entry);
-            self.bucket = Some((places::insert(lane, spot(db, key), entry), share));
+            self.bucket = Some((places::insert(lane, location(db, key), entry), share));
             self.key_count_changed = true;
         }
         let Some((at, _)) = self.bucket else { return Done::Nothing };
@@ -241,9 +241,9 @@ impl<T: Collection> Edit<'_, '_, T> {
         let lane = self.data.lane(key.slot);
         if let Some(entry) = places::entry_mut(lane, key.slot, at) {
             let now = Footprint::of(entry);
-            places::recount(lane, spot(db, key), before, now);
+            places::recount(lane, location(db, key), before, now);
         }
-        places::delete(lane, spot(db, key));
+        places::delete(lane, location(db, key));
         lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
         (self.changed, self.key_count_changed) = (true, true);
     }
@@ -263,10 +263,10 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
             && let Some(entry) = places::entry_mut(lane, key.slot, at)
         {
             let (is_empty, now) = (Value::of(entry).is_empty(), Footprint::of(entry));
-            places::recount(lane, spot(db, key), before, now);
+            places::recount(lane, location(db, key), before, now);
             if is_empty {
                 self.key_count_changed = true;
-                places::delete(lane, spot(db, key));
+                places::delete(lane, location(db, key));
                 if self.changed {
                     lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change: Change::DELETE });
                 }
@@ -276,7 +276,7 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
             lane.publish_count(db.into());
         }
         if self.changed {
-            lane.stamp_change(spot(db, key));
+            lane.stamp_change(location(db, key));
             self.data.signal_change(key, self.may_unblock);
         } else if self.may_unblock && lane.waiting.has_waiters(db, key.bytes) {
             self.data.note_ready(key);

@@ -6,7 +6,8 @@
 
 use super::lane::{Access, DatabaseCount, Lane, SlotTable};
 use super::object::{
-    Array, EncodedCollection, Hash, Kind, List, Preallocation, Set, Stream, Zset, array, hash, list, set, stream, zset,
+    Array, EncodedCollection, Hash, Kind, List, Preallocation, Set, Stream, Zset, array, hash, list, set,
+    stream, zset,
 };
 use super::raw::Entry;
 use super::reclaim::Garbage;
@@ -201,36 +202,36 @@ pub enum NodeWide {
 /// Applies an effect; `hash` is the key's hash in its slot's table.
 #[inline]
 pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
-    let spot = KeyLocation { slot: effect.slot, hash, db: effect.db, key: effect.key };
+    let location = KeyLocation { slot: effect.slot, hash, db: effect.db, key: effect.key };
     match effect.change {
-        Change::Text(TextChange::Set { value, expires }) => places::set(lane, spot, value, expires),
+        Change::Text(TextChange::Set { value, expires }) => places::set(lane, location, value, expires),
         Change::Text(TextChange::Write { offset, bytes }) => {
-            places::write(lane, spot, offset as usize, bytes)
+            places::write(lane, location, offset as usize, bytes)
         }
         Change::Key(KeyChange::Put { value, expires }) => {
             let entry = value.entry((effect.db, effect.key), expires, &lane.hasher);
-            places::put(lane, spot, entry);
+            places::put(lane, location, entry);
         }
         Change::Key(KeyChange::Preallocate(room)) => {
             let entry = room.entry((effect.db, effect.key), &lane.hasher);
-            places::put(lane, spot, entry);
+            places::put(lane, location, entry);
         }
         Change::Key(KeyChange::Rename { to }) => {
             let hash = lane.hasher.hash(to);
-            places::rename(lane, spot, KeyLocation { hash, key: to, ..spot });
+            places::rename(lane, location, KeyLocation { hash, key: to, ..location });
         }
-        Change::Key(KeyChange::Expire { at }) => places::expire(lane, spot, at),
-        Change::Key(KeyChange::Delete) => places::delete(lane, spot),
+        Change::Key(KeyChange::Expire { at }) => places::expire(lane, location, at),
+        Change::Key(KeyChange::Delete) => places::delete(lane, location),
         Change::Key(KeyChange::Clear) => clear_slot(lane, effect.slot),
         Change::Key(KeyChange::Version(version)) => lane.slot_mut(effect.slot).version = version,
         Change::Key(KeyChange::Marker { .. }) => {}
-        Change::Hash(change) => places::change::<Hash>(lane, spot, change),
-        Change::List(change) => places::change::<List>(lane, spot, change),
-        Change::Set(change) => places::change::<Set>(lane, spot, change),
-        Change::Zset(change) => places::change::<Zset>(lane, spot, change),
-        Change::Array(change) => places::change::<Array>(lane, spot, change),
+        Change::Hash(change) => places::change::<Hash>(lane, location, change),
+        Change::List(change) => places::change::<List>(lane, location, change),
+        Change::Set(change) => places::change::<Set>(lane, location, change),
+        Change::Zset(change) => places::change::<Zset>(lane, location, change),
+        Change::Array(change) => places::change::<Array>(lane, location, change),
         Change::Stream(change) => {
-            places::change::<Stream>(lane, spot, change);
+            places::change::<Stream>(lane, location, change);
             // Wake the clients blocked in XREAD. On a primary the writing command serves them, but a replica
             // runs no such command.
             if change.wakes_readers() {

@@ -47,21 +47,23 @@ impl Footprint {
 
 /// Updates the slot, database and lane counters for an entry that changed from `old` to `new`.
 #[inline]
-pub(crate) fn recount(lane: &mut Lane, spot: KeyLocation<'_>, old: Footprint, new: Footprint) {
-    let slot = lane.slot_mut(spot.slot);
+pub(crate) fn recount(lane: &mut Lane, location: KeyLocation<'_>, old: Footprint, new: Footprint) {
+    let slot = lane.slot_mut(location.slot);
     slot.bytes = slot.bytes + new.bytes - old.bytes;
     if old.has_deadline() || new.has_deadline() {
-        lane.recount_deadlines(spot, old, new);
+        lane.recount_deadlines(location, old, new);
     }
     if old.bytes != new.bytes {
-        lane.account(spot.slot, new.bytes as i64 - old.bytes as i64);
+        lane.account(location.slot, new.bytes as i64 - old.bytes as i64);
     }
 }
 
 /// Returns the bucket of a key's entry.
 #[inline]
-pub(crate) fn find(lane: &Lane, spot: KeyLocation<'_>) -> Option<usize> {
-    lane.slot(spot.slot).entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))
+pub(crate) fn find(lane: &Lane, location: KeyLocation<'_>) -> Option<usize> {
+    lane.slot(location.slot)
+        .entries
+        .find_bucket_index(location.hash, |entry| entry.is(location.db, location.key))
 }
 
 /// Returns the entry in bucket `at`.
@@ -71,10 +73,10 @@ pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut E
 }
 
 #[inline]
-pub(super) fn set(lane: &mut Lane, spot: KeyLocation<'_>, value: &[u8], expires: Option<UnixMs>) {
-    let found = find(lane, spot);
-    set_at(lane, spot, (found, true), value, expires);
-    lane.stamp_change(spot);
+pub(super) fn set(lane: &mut Lane, location: KeyLocation<'_>, value: &[u8], expires: Option<UnixMs>) {
+    let found = find(lane, location);
+    set_at(lane, location, (found, true), value, expires);
+    lane.stamp_change(location);
 }
 
 /// Like `set`, for a caller that has already looked the key up. `found` is its bucket, if it exists, and
@@ -82,63 +84,63 @@ pub(super) fn set(lane: &mut Lane, spot: KeyLocation<'_>, value: &[u8], expires:
 #[inline(always)]
 pub(crate) fn set_at(
     lane: &mut Lane,
-    spot: KeyLocation<'_>,
+    location: KeyLocation<'_>,
     (found, touches): (Option<usize>, bool),
     value: &[u8],
     expires: Option<UnixMs>,
 ) {
-    if let Some(entry) = found.and_then(|at| lane.use_entry(spot.slot, at, touches)) {
+    if let Some(entry) = found.and_then(|at| lane.use_entry(location.slot, at, touches)) {
         let old = Footprint::of(entry);
         if old.bytes >= Garbage::BACKGROUND_BYTES_MIN || entry.kind() == Kind::Stream {
-            let mut new = Entry::new(spot.db, spot.key, value, expires);
+            let mut new = Entry::new(location.db, location.key, value, expires);
             new.set_access(entry.access());
-            return put(lane, spot, new);
+            return put(lane, location, new);
         }
-        entry.replace(spot.key, value, expires);
+        entry.replace(location.key, value, expires);
         let new = Footprint::of(entry);
-        recount(lane, spot, old, new);
+        recount(lane, location, old, new);
     } else {
-        insert(lane, spot, Entry::new(spot.db, spot.key, value, expires));
+        insert(lane, location, Entry::new(location.db, location.key, value, expires));
     }
 }
 
 /// Inserts an entry for a key that does not exist, and returns its bucket.
-pub(crate) fn insert(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) -> usize {
+pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) -> usize {
     lane.stamper.create(&mut entry);
     let share = Footprint::of(&entry);
     let hasher = lane.hasher.clone();
-    let slot = lane.slot_mut(spot.slot);
+    let slot = lane.slot_mut(location.slot);
     let before = slot.entries.allocation_size();
     let full = slot.entries.capacity() == slot.entries.len();
-    let at = slot.entries.insert_unique(spot.hash, entry, |entry| hasher.hash(entry.key()));
+    let at = slot.entries.insert_unique(location.hash, entry, |entry| hasher.hash(entry.key()));
     if full && slot.entries.capacity() > slot.entries.len() {
         // The table was full and now has free capacity, so it was rebuilt and entries have moved.
         slot.moves = slot.moves.wrapping_add(1);
     }
     let table = slot.entries.allocation_size() as i64 - before as i64;
     if table != 0 {
-        lane.account(spot.slot, table);
-        lane.reindex_deadlines(spot.slot);
+        lane.account(location.slot, table);
+        lane.reindex_deadlines(location.slot);
     }
-    if let Some(database) = lane.count_mut(spot.slot, spot.db) {
+    if let Some(database) = lane.count_mut(location.slot, location.db) {
         database.keys += 1;
     }
-    recount(lane, spot, Footprint::NONE, share);
-    lane.notify_new(spot.slot, spot.db, spot.key);
+    recount(lane, location, Footprint::NONE, share);
+    lane.notify_new(location.slot, location.db, location.key);
     at
 }
 
 /// Stores `entry` under the key, in the bucket of the previous entry if there is one.
-pub(crate) fn put(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) {
+pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) {
     if let Some(Object::List(list)) = entry.object_mut() {
         list.changes = ChangeCounters::default();
     }
     if field_expiry::earliest(&entry).is_some() && !lane.is_renaming {
         lane.owe_deadlines(Hash::of(Value::of(&entry)).map_or(0, |hash| hash.len()));
     }
-    let found = find(lane, spot).inspect(|at| lane.inherit_stamp(spot.slot, *at, &mut entry));
-    let Some(there) = found.and_then(|at| entry_mut(lane, spot.slot, at)) else {
-        insert(lane, spot, entry);
+    let found = find(lane, location).inspect(|at| lane.inherit_stamp(location.slot, *at, &mut entry));
+    let Some(there) = found.and_then(|at| entry_mut(lane, location.slot, at)) else {
+        insert(lane, location, entry);
         return;
     };
     if let (Some(new), Some(old)) = (entry.object_mut(), there.object()) {
@@ -147,8 +149,8 @@ pub(crate) fn put(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) {
     let new = Footprint::of(&entry);
     let gone = std::mem::replace(there, entry);
     let old = Footprint::of(&gone);
-    nudge_readers(lane, spot, &gone);
-    recount(lane, spot, old, new);
+    nudge_readers(lane, location, &gone);
+    recount(lane, location, old, new);
     if old.bytes >= Garbage::BACKGROUND_BYTES_MIN {
         // `recount` has reported only the difference in size as allocated. Report the rest too, because the
         // whole new value was allocated while the old one still exists.
@@ -160,9 +162,9 @@ pub(crate) fn put(lane: &mut Lane, spot: KeyLocation<'_>, mut entry: Entry) {
 /// If `entry` is a stream, wakes the clients blocked on the key in XREAD or XREADGROUP. This is done here
 /// because a stream can also appear or disappear without a client's command, for example through replication.
 #[inline]
-fn nudge_readers(lane: &Lane, spot: KeyLocation<'_>, entry: &Entry) {
+fn nudge_readers(lane: &Lane, location: KeyLocation<'_>, entry: &Entry) {
     if entry.kind() == Kind::Stream {
-        lane.waiting.nudge(spot.db, spot.key);
+        lane.waiting.nudge(location.db, location.key);
     }
 }
 
@@ -186,54 +188,54 @@ pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
     slot.renames = slot.renames.wrapping_add(1);
 }
 
-pub(super) fn write(lane: &mut Lane, spot: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
-    let found = lane.use_key(spot);
+pub(super) fn write(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
+    let found = lane.use_key(location);
     if let Some(entry) = found {
         let old = Footprint::of(entry);
         entry.write(offset, bytes);
         let new = Footprint::of(entry);
-        recount(lane, spot, old, new);
+        recount(lane, location, old, new);
     } else {
-        let mut entry = Entry::new(spot.db, spot.key, b"", None);
+        let mut entry = Entry::new(location.db, location.key, b"", None);
         entry.write(offset, bytes);
-        insert(lane, spot, entry);
+        insert(lane, location, entry);
     }
 }
 
-pub(super) fn expire(lane: &mut Lane, spot: KeyLocation<'_>, at: Option<UnixMs>) {
-    let found = lane.use_key(spot);
+pub(super) fn expire(lane: &mut Lane, location: KeyLocation<'_>, at: Option<UnixMs>) {
+    let found = lane.use_key(location);
     if let Some(entry) = found {
         let old = Footprint::of(entry);
         entry.set_expires(at);
         let new = Footprint::of(entry);
-        recount(lane, spot, old, new);
+        recount(lane, location, old, new);
     }
 }
 
 /// Applies a change to a collection. Like every effect, it cannot fail: adding to a value of another type
 /// replaces that value, and removing from a missing one does nothing.
-pub(super) fn change<T: Collection>(lane: &mut Lane, spot: KeyLocation<'_>, change: T::Change<'_>) {
+pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
-    let found = lane.use_key(spot);
+    let found = lane.use_key(location);
     match found {
         Some(entry) if entry.kind() == T::KIND => {
             let old = Footprint::of(entry);
             // The encoding, and so the size, may change even if the elements do not.
             T::change(entry, &hasher, change);
             let new = Footprint::of(entry);
-            recount(lane, spot, old, new);
+            recount(lane, location, old, new);
         }
         Some(_) | None if T::creates(change) => {
-            let mut entry = Entry::packed(spot.db, spot.key, T::KIND, b"", None);
+            let mut entry = Entry::packed(location.db, location.key, T::KIND, b"", None);
             T::change(&mut entry, &hasher, change);
-            put(lane, spot, entry);
+            put(lane, location, entry);
         }
         Some(_) | None => {}
     }
 }
 
-pub(crate) fn delete(lane: &mut Lane, spot: KeyLocation<'_>) {
-    if let Some(entry) = take(lane, spot)
+pub(crate) fn delete(lane: &mut Lane, location: KeyLocation<'_>) {
+    if let Some(entry) = take(lane, location)
         && entry.allocated() >= Garbage::BACKGROUND_BYTES_MIN
     {
         lane.reclaimer.free(Garbage::Entry(entry));
@@ -241,16 +243,16 @@ pub(crate) fn delete(lane: &mut Lane, spot: KeyLocation<'_>) {
 }
 
 /// Removes and returns a key's entry, and updates the counters.
-pub(crate) fn take(lane: &mut Lane, spot: KeyLocation<'_>) -> Option<Entry> {
-    let slot = lane.slot_mut(spot.slot);
-    let found = slot.entries.find_bucket_index(spot.hash, |entry| entry.is(spot.db, spot.key))?;
-    let entry = slot.entries.remove(spot.hash, found)?;
-    shrink(lane, spot.slot);
-    nudge_readers(lane, spot, &entry);
-    if let Some(database) = lane.count_mut(spot.slot, spot.db) {
+pub(crate) fn take(lane: &mut Lane, location: KeyLocation<'_>) -> Option<Entry> {
+    let slot = lane.slot_mut(location.slot);
+    let found = slot.entries.find_bucket_index(location.hash, |entry| entry.is(location.db, location.key))?;
+    let entry = slot.entries.remove(location.hash, found)?;
+    shrink(lane, location.slot);
+    nudge_readers(lane, location, &entry);
+    if let Some(database) = lane.count_mut(location.slot, location.db) {
         database.keys -= 1;
     }
-    recount(lane, spot, Footprint::of(&entry), Footprint::NONE);
+    recount(lane, location, Footprint::of(&entry), Footprint::NONE);
     Some(entry)
 }
 

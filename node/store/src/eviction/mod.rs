@@ -111,7 +111,7 @@ struct Candidate {
 /// The state of a node's eviction between steps.
 #[derive(Debug)]
 pub struct Evictor {
-    dice: SplitMix64,
+    rng: SplitMix64,
     weights: Weights,
     probes: Vec<Probe>,
     /// The selected candidates. The last is evicted next.
@@ -126,8 +126,8 @@ impl Evictor {
     /// Creates an evictor whose random choices derive from the seed of `lanes`.
     #[must_use]
     pub fn new(lanes: &Lanes) -> Self {
-        let (dice, weights) = (SplitMix64(lanes.hash(b"eviction")), Weights::new(lanes.count()));
-        Self { dice, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
+        let (rng, weights) = (SplitMix64(lanes.hash(b"eviction")), Weights::new(lanes.count()));
+        Self { rng, weights, probes: Vec::new(), pool: Vec::new(), last: None, key: Vec::new() }
     }
 
     /// Evicts a few keys, unless memory is already at the target. `may_write` tells whether this node may
@@ -177,7 +177,7 @@ impl Evictor {
         self.weights.refresh(lanes, request.policy.scope)?;
         let samples = if request.policy.order == Order::Random { 1 } else { request.samples.max(1) };
         let count = (ROUND_KEYS * samples).div_ceil(KEYS_PER_PROBE).max(PROBE_BATCH);
-        self.weights.choose(count, &mut self.dice, &mut self.probes);
+        self.weights.choose(count, &mut self.rng, &mut self.probes);
         let (mut outdated, mut blocked) = (0, 0);
         for probes in self.probes.chunks(PROBE_BATCH) {
             prefetch(lanes, probes);
@@ -195,7 +195,7 @@ impl Evictor {
                     if let Some(rank) =
                         rank(entry, request, usage).filter(|_| !is_moving(&lane, entry, request))
                     {
-                        let score = rank << TIE_BITS | self.dice.below(1 << TIE_BITS);
+                        let score = rank << TIE_BITS | self.rng.below(1 << TIE_BITS);
                         self.pool.push(Candidate { score, slot: probe.slot, bucket });
                     }
                 }

@@ -186,19 +186,19 @@ struct RedisModel {
     stamps: HashMap<usize, (u64, u64)>,
     keys: Vec<usize>,
     pool: Vec<(u64, usize)>,
-    dice: SplitMix64,
+    rng: SplitMix64,
 }
 
 impl RedisModel {
     fn access(&mut self, key: usize, second: u64, capacity: usize) -> bool {
         if let Some((last, counter)) = self.stamps.get_mut(&key) {
             *last = second;
-            *counter += u64::from(self.dice.below((*counter - 5) * 10 + 1) == 0);
+            *counter += u64::from(self.rng.below((*counter - 5) * 10 + 1) == 0);
             return true;
         }
         while self.keys.len() >= capacity {
             for _ in 0..5 {
-                let sampled = self.keys[self.dice.below(self.keys.len() as u64) as usize];
+                let sampled = self.keys[self.rng.below(self.keys.len() as u64) as usize];
                 let (last, counter) = self.stamps[&sampled];
                 let score = if self.order == Order::Lfu { 255 - counter } else { second - last };
                 self.pool.insert(self.pool.partition_point(|(other, _)| *other < score), (score, sampled));
@@ -226,12 +226,12 @@ fn the_hit_rate_on_a_zipf_load_is_within_a_point_of_that_of_redis() {
         })
         .collect();
     for policy in [LRU, LFU] {
-        let (mut cache, mut dice, mut hits) = (Cache::new(64, policy), SplitMix64(1), [0u32; 2]);
+        let (mut cache, mut rng, mut hits) = (Cache::new(64, policy), SplitMix64(1), [0u32; 2]);
         let (stamps, keys, pool) = Default::default();
-        let mut redis = RedisModel { order: policy.order, stamps, keys, pool, dice: SplitMix64(2) };
+        let mut redis = RedisModel { order: policy.order, stamps, keys, pool, rng: SplitMix64(2) };
         for millis in 0..ACCESSES {
             cache.set_clock(millis);
-            let point = sum * dice.below(1 << 40) as f64 / (1u64 << 40) as f64;
+            let point = sum * rng.below(1 << 40) as f64 / (1u64 << 40) as f64;
             let key = zipf.partition_point(|sum| *sum < point);
             let name = format!("{{{}}}{key}", key % 200);
             let hit = cache.get(&name);

@@ -149,13 +149,13 @@ impl Weights {
 
     /// Chooses `count` spots to sample, by splitting the total weight into equal parts and picking a random
     /// spot in each. Chooses fewer if that already covers all tables.
-    pub(super) fn choose(&self, count: usize, dice: &mut SplitMix64, probes: &mut Vec<Probe>) {
+    pub(super) fn choose(&self, count: usize, rng: &mut SplitMix64, probes: &mut Vec<Probe>) {
         probes.clear();
         let count = self.total.min(count as u64);
         let (mut block, mut before, mut from) = (0, 0, 0);
         for part in 1..=count {
             let to = self.total * part / count;
-            let point = from + dice.below(to - from);
+            let point = from + rng.below(to - from);
             from = to;
             while point >= before + u64::from(self.sums[block]) {
                 before += u64::from(self.sums[block]);

@@ -67,20 +67,23 @@ impl Lane {
         Some((self.slot_at(position)?.0, self.deadlines.slots.get(position)?.blocks.earliest_leaf()))
     }
 
-    /// Records that the entry at `spot` expires at `deadline`, by lowering the earliest expiry time of its
-    /// block, slot and lane where necessary.
-    pub(super) fn note_deadline(&mut self, spot: KeyLocation<'_>, deadline: Deadline) {
-        let blocks = block_count(self.slot(spot.slot).table());
+    /// Records that the entry at `location` expires at `deadline`, by lowering the earliest expiry time of
+    /// its block, slot and lane where necessary.
+    pub(super) fn note_deadline(&mut self, location: KeyLocation<'_>, deadline: Deadline) {
+        let blocks = block_count(self.slot(location.slot).table());
         if blocks > 1
-            && let Some(bucket) = places::find(self, spot)
+            && let Some(bucket) = places::find(self, location)
         {
-            if self.slot_index(spot.slot).blocks.is_empty() {
-                self.replace_blocks(spot.slot, MinTree::new(std::iter::repeat_n(Deadline::NEVER, blocks)));
+            if self.slot_index(location.slot).blocks.is_empty() {
+                self.replace_blocks(
+                    location.slot,
+                    MinTree::new(std::iter::repeat_n(Deadline::NEVER, blocks)),
+                );
             }
-            self.slot_index(spot.slot).blocks.lower(bucket / BLOCK_BUCKETS, deadline);
+            self.slot_index(location.slot).blocks.lower(bucket / BLOCK_BUCKETS, deadline);
         }
-        if deadline < self.slot(spot.slot).earliest {
-            self.set_slot_bound(spot.slot, deadline);
+        if deadline < self.slot(location.slot).earliest {
+            self.set_slot_bound(location.slot, deadline);
         }
     }
 

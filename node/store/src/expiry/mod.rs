@@ -108,38 +108,42 @@ impl Lane {
         self.set_block_bound(slot, block, bound);
         let mut removed = 0;
         for (db, key) in &due {
-            let spot = KeyLocation { slot, hash: self.hasher.hash(key), db: *db, key };
-            removed += self.expire_entry(spot, now, steps.saturating_sub(removed).max(FIELD_BATCH_MIN));
+            let location = KeyLocation { slot, hash: self.hasher.hash(key), db: *db, key };
+            removed += self.expire_entry(location, now, steps.saturating_sub(removed).max(FIELD_BATCH_MIN));
         }
         removed
     }
 
     /// Removes an expired key, or up to `fields_max` expired fields of a hash. Returns how many keys and
     /// fields it has removed.
-    fn expire_entry(&mut self, spot: KeyLocation<'_>, now: UnixMs, fields_max: usize) -> usize {
-        let key = Key { bytes: spot.key, slot: spot.slot, hash: spot.hash };
-        let Some(bucket) = places::find(self, spot) else { return 0 };
-        if self.slot(spot.slot).table().get_bucket(bucket).is_some_and(|entry| Self::has_expired(entry, now))
+    fn expire_entry(&mut self, location: KeyLocation<'_>, now: UnixMs, fields_max: usize) -> usize {
+        let key = Key { bytes: location.key, slot: location.slot, hash: location.hash };
+        let Some(bucket) = places::find(self, location) else { return 0 };
+        if self
+            .slot(location.slot)
+            .table()
+            .get_bucket(bucket)
+            .is_some_and(|entry| Self::has_expired(entry, now))
         {
-            self.expire(spot.db, key);
+            self.expire(location.db, key);
             return 1;
         }
-        let removed = self.expire_fields(spot.db, key, bucket, now, fields_max);
-        if let Some(deadline) = self.find(spot.db, key).map(Deadline::of) {
-            self.note_deadline(spot, deadline);
+        let removed = self.expire_fields(location.db, key, bucket, now, fields_max);
+        if let Some(deadline) = self.find(location.db, key).map(Deadline::of) {
+            self.note_deadline(location, deadline);
         }
         removed
     }
 
     /// Updates the expiry counters, the `DeadlineIndex` and `expiry_debt` after a change to an entry that has
     /// or had an expiry time, on the key or on a field.
-    pub(crate) fn recount_deadlines(&mut self, spot: KeyLocation<'_>, old: Footprint, new: Footprint) {
+    pub(crate) fn recount_deadlines(&mut self, location: KeyLocation<'_>, old: Footprint, new: Footprint) {
         if old.expires != new.expires {
-            self.recount_expiry(spot.slot, spot.db, old.expires, new.expires);
+            self.recount_expiry(location.slot, location.db, old.expires, new.expires);
         }
         let [before, after] = [old, new].map(|share| Deadline::earlier(share.expires, share.field_deadline));
         if after < before {
-            self.note_deadline(spot, after);
+            self.note_deadline(location, after);
         }
         if after != Deadline::NEVER && !self.is_renaming {
             self.owe_deadlines(usize::from(after != before));

@@ -23,7 +23,7 @@ use super::effect::NodeWide;
 use super::fairness::WaiterCount;
 use super::hash::Hasher;
 use super::lane::{Access, DatabaseCount, Lane, LaneStats};
-use super::log::{self, Order, BatchBuffers, OpenBatch};
+use super::log::{self, BatchBuffers, OpenBatch, Order};
 use super::observe::Observers;
 use super::reclaim::Reclaimer;
 use super::usage::Usage;
@@ -84,13 +84,13 @@ struct LaneCell<const PADDING: usize> {
 type PaddedLane = LaneCell<{ (size_of::<LaneCell<0>>() + 64) % 128 }>;
 
 impl PaddedLane {
-    fn new(lane: Lane, tagging: Arc<OpenBatch>, access_table: Arc<AccessTable>) -> Self {
+    fn new(lane: Lane, open_batch: Arc<OpenBatch>, access_table: Arc<AccessTable>) -> Self {
         Self {
             stale: AtomicBool::new(false),
             access_table,
             long: AtomicBool::new(false),
             kept: AtomicBool::new(false),
-            recorded: BatchBuffers::new(lane.number(), tagging),
+            recorded: BatchBuffers::new(lane.number(), open_batch),
             cleanup: DeferredCleanup::default(),
             counters: lane.counters().clone(),
             long_queue: Mutex::default(),
@@ -194,7 +194,7 @@ pub struct Lanes {
     reclaimer: Arc<Reclaimer>,
     memory: Arc<MemorySum>,
     usage: Arc<Usage>,
-    tagging: Arc<OpenBatch>,
+    open_batch: Arc<OpenBatch>,
     /// The counter values at the last reset of the statistics.
     counted_before: Mutex<LaneStats>,
     access_table: Arc<AccessTable>,
@@ -217,7 +217,7 @@ impl Lanes {
 
     #[doc(hidden)]
     pub fn with_order(lanes: usize, databases: usize, seed: u64, order: Order) -> Self {
-        let tagging = Arc::new(OpenBatch::new(order));
+        let open_batch = Arc::new(OpenBatch::new(order));
         let lanes = lanes.clamp(1, LANES_MAX).next_power_of_two();
         let databases = databases.clamp(1, 256);
         let hasher = Hasher::seeded(seed);
@@ -229,7 +229,7 @@ impl Lanes {
             let (hasher, reclaimer, memory) = (hasher.clone(), reclaimer.clone(), memory.clone());
             let mut lane = Lane::new(number, lanes, databases, hasher, reclaimer, (memory, usage.clone()));
             lane.watchers = Watchers::new(observers.clone(), lane.hasher().clone());
-            PaddedLane::new(lane, tagging.clone(), access_table.clone())
+            PaddedLane::new(lane, open_batch.clone(), access_table.clone())
         };
         let lanes: Box<[PaddedLane]> = (0..lanes).map(padded).collect();
         let tables = lanes.iter().map(|padded| padded.lane.lock().tables_address()).collect();
@@ -242,7 +242,7 @@ impl Lanes {
             reclaimer,
             memory,
             usage,
-            tagging,
+            open_batch,
             counted_before,
             access_table,
             observers,
@@ -389,10 +389,10 @@ impl Lanes {
     }
 
     /// Locks a lane with `enter` on a worker thread, or with `lock_long` on a thread that may block, as
-    /// `patience` says.
+    /// `wait_policy` says.
     #[inline(always)]
-    pub fn claim(&self, lane: usize, patience: WaitPolicy) -> Result<LaneGuard<'_>, Busy> {
-        match patience {
+    pub fn claim(&self, lane: usize, wait_policy: WaitPolicy) -> Result<LaneGuard<'_>, Busy> {
+        match wait_policy {
             WaitPolicy::Worker => self.enter(lane),
             WaitPolicy::Blocks => Ok(self.lock_long(lane)),
         }
@@ -414,7 +414,7 @@ impl Lanes {
     /// Returns the number of the batch that is being filled, and the lanes that have effects in it.
     #[must_use]
     pub const fn open_batch(&self) -> &Arc<OpenBatch> {
-        &self.tagging
+        &self.open_batch
     }
 
     /// Applies a node-wide change, such as FLUSHALL. Locks all lanes in ascending order, so that no command
@@ -440,7 +440,7 @@ impl Lanes {
 
     fn close<'h>(&self, all: impl Iterator<Item = &'h mut Lane>, record: Option<NodeWide>) {
         let all = all.map(|lane| (self.recorded(lane.number()), &mut lane.log));
-        log::close(&self.tagging, all, record);
+        log::close(&self.open_batch, all, record);
     }
 
     /// Returns the effects of `lane` that the batcher has not collected yet, without locking the lane.

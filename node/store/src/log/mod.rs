@@ -1,13 +1,13 @@
 //! Buffers the effects of each lane until the batcher drains them into a batch.
 //!
-//! While a lane is locked, its effects collect in a private [`Gathered`]. Just before the lane is released,
-//! they get a batch number and move to the lane's [`Recorded`], which has its own small lock. The batcher
-//! therefore never waits for a lane, however long a command holds it, and all effects from one hold of the
-//! lock are in one batch.
+//! While a lane is locked, its effects collect in a private [`LockedEffects`]. Just before the lane is
+//! released, they get a batch number and move to the lane's [`BatchBuffers`], which has its own small lock.
+//! The batcher therefore never waits for a lane, however long a command holds it, and all effects from one
+//! hold of the lock are in one batch.
 //!
-//! [`Recorded`] has two buffers, selected by the parity of the open batch number, so batch n contains exactly
-//! the entries tagged n, and every batch ends a prefix of what was executed. This protocol makes the tags
-//! exact without a lock shared by all lanes:
+//! [`BatchBuffers`] has two buffers, selected by the parity of the open batch number, so batch n contains
+//! exactly the entries tagged n, and every batch ends a prefix of what was executed. This protocol makes the
+//! tags exact without a lock shared by all lanes:
 //!
 //! * A writer takes the small lock, sets the lane's dirty bit (SeqCst), and then reads the open number
 //!   *again*. If the number has changed, it retries.
@@ -19,12 +19,15 @@
 //! batch and takes a number of its own. While logging is off, recording an effect costs one comparison and
 //! stores nothing.
 
+mod lane_bits;
 pub(crate) mod together;
+
+pub use lane_bits::LaneBits;
 
 use super::codec;
 use super::effect::{Effect, NodeWide};
-use super::lanes::LANES_MAX;
 use capstan_base::level::Level;
+use lane_bits::DirtyLanes;
 use parking_lot::{Mutex, MutexGuard};
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -60,63 +63,6 @@ pub fn logged() -> u64 {
 
 fn note_logged(batch: u64) {
     LOGGED.set(LOGGED.get().max(batch));
-}
-
-/// A set of lanes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LaneBits([u64; LANES_MAX / 64]);
-
-impl Default for LaneBits {
-    fn default() -> Self {
-        Self([0; LANES_MAX / 64])
-    }
-}
-
-impl LaneBits {
-    /// Returns the lowest lane in the set.
-    #[must_use]
-    pub fn first(&self) -> Option<usize> {
-        let (at, word) = self.0.iter().enumerate().find(|(_, word)| **word != 0)?;
-        Some(at * 64 + word.trailing_zeros() as usize)
-    }
-
-    pub fn remove(&mut self, lane: usize) {
-        if let Some(word) = self.0.get_mut(lane / 64) {
-            *word &= !(1 << (lane % 64));
-        }
-    }
-}
-
-/// A set of lanes that many threads add to.
-#[derive(Debug)]
-struct DirtyLanes([AtomicU64; LANES_MAX / 64]);
-
-impl Default for DirtyLanes {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| AtomicU64::new(0)))
-    }
-}
-
-impl DirtyLanes {
-    #[inline]
-    fn add(&self, lane: usize) {
-        // Write the bit even if it is already set: the batcher may be about to read and clear it.
-        self.0[lane / 64].fetch_or(1 << (lane % 64), SeqCst);
-    }
-
-    fn any(&self) -> bool {
-        self.0.iter().any(|word| word.load(SeqCst) != 0)
-    }
-
-    fn take(&self) -> LaneBits {
-        let mut bits = LaneBits::default();
-        for (taken, word) in bits.0.iter_mut().zip(&self.0) {
-            if word.load(SeqCst) != 0 {
-                *taken = word.swap(0, SeqCst);
-            }
-        }
-        bits
-    }
 }
 
 /// Log contents that were collected while all lanes were locked, and that wait for the batcher.
@@ -429,14 +375,14 @@ type Buffers = [Buffer; 2];
 /// from the lane's, which is held only briefly.
 #[derive(Debug)]
 pub struct BatchBuffers {
-    tagging: Arc<OpenBatch>,
+    open_batch: Arc<OpenBatch>,
     lane: usize,
     buffers: Mutex<Buffers>,
 }
 
 impl BatchBuffers {
-    pub(super) fn new(lane: usize, tagging: Arc<OpenBatch>) -> Self {
-        Self { tagging, lane, buffers: Mutex::default() }
+    pub(super) fn new(lane: usize, open_batch: Arc<OpenBatch>) -> Self {
+        Self { open_batch, lane, buffers: Mutex::default() }
     }
 
     /// Assigns the effects in `gathered`, which must not be empty, to the open batch and moves them here.
@@ -444,19 +390,19 @@ impl BatchBuffers {
     /// them.
     pub(super) fn take_over(&self, gathered: &mut LockedEffects) {
         let mut buffers = self.buffers.lock();
-        let tag = self.tagging.enter(self.lane);
+        let tag = self.open_batch.enter(self.lane);
         let buffer = &mut buffers[parity(tag)];
         if buffer.pending.entries == 0 {
             buffer.tag = tag;
-            if self.tagging.newest.load(Relaxed) < tag {
-                self.tagging.newest.fetch_max(tag, Relaxed);
+            if self.open_batch.newest.load(Relaxed) < tag {
+                self.open_batch.newest.fetch_max(tag, Relaxed);
             }
         }
         buffer.pending.append(&mut gathered.pending);
         drop(buffers);
         gathered.newest = tag;
         note_logged(tag);
-        self.tagging.schedule();
+        self.open_batch.schedule();
     }
 
     /// Takes this lane's effects for the closed batch `number`, and returns their count. If their buffer is
@@ -468,8 +414,8 @@ impl BatchBuffers {
             // The batcher may have cleared their dirty bit along with those of the closed batch, so set it
             // again.
             if pending.entries > 0 {
-                self.tagging.dirty[parity(*tag)].add(self.lane);
-                self.tagging.schedule();
+                self.open_batch.dirty[parity(*tag)].add(self.lane);
+                self.open_batch.schedule();
             }
             return (0, None);
         }
@@ -497,7 +443,7 @@ impl BatchBuffers {
 /// Closes the open batch while all lanes are held, so that no more effects enter it. The node-wide `record`,
 /// if any, follows under its own batch number.
 pub(super) fn close<'a>(
-    tagging: &OpenBatch,
+    open_batch: &OpenBatch,
     lanes: impl Iterator<Item = (&'a BatchBuffers, &'a mut LockedEffects)>,
     record: Option<NodeWide>,
 ) {
@@ -508,11 +454,11 @@ pub(super) fn close<'a>(
         }
     }
     let mut buffers: Vec<_> = recorded.iter().map(|recorded| recorded.buffers.lock()).collect();
-    let number = tagging.collect(&mut buffers, record);
+    let number = open_batch.collect(&mut buffers, record);
     drop(buffers);
     if let Some(number) = number {
         gathered.iter_mut().for_each(|gathered| gathered.newest = number);
         note_logged(number);
     }
-    tagging.schedule();
+    open_batch.schedule();
 }

@@ -1,7 +1,7 @@
 //! Puts the effects of several lanes into one batch. It follows the parent module's protocol (set the dirty
 //! bit, then read the batch number again) for all of these lanes at once.
 
-use super::{LockedEffects, BatchBuffers, note_logged, parity};
+use super::{BatchBuffers, LockedEffects, note_logged, parity};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 /// Moves the effects of `lanes` into one batch. The lanes must be locked, in ascending order, and each must
@@ -9,16 +9,16 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 pub(crate) fn take_over<'a>(lanes: impl Iterator<Item = (&'a BatchBuffers, &'a mut LockedEffects)>) {
     let mut lanes: Vec<_> = lanes.map(|(lane, gathered)| (lane, lane.buffers.lock(), gathered)).collect();
     let Some(&(first, ..)) = lanes.first() else { return };
-    let tagging = &first.tagging;
-    let mut tag = tagging.open.load(SeqCst);
+    let open_batch = &first.open_batch;
+    let mut tag = open_batch.open.load(SeqCst);
     loop {
-        lanes.iter().for_each(|(lane, ..)| tagging.dirty[parity(tag)].add(lane.lane));
-        let again = tagging.open.load(SeqCst);
+        lanes.iter().for_each(|(lane, ..)| open_batch.dirty[parity(tag)].add(lane.lane));
+        let again = open_batch.open.load(SeqCst);
         if std::mem::replace(&mut tag, again) == again {
             break;
         }
     }
-    tagging.newest.fetch_max(tag, Relaxed);
+    open_batch.newest.fetch_max(tag, Relaxed);
     for (_, buffers, gathered) in &mut lanes {
         let buffer = &mut buffers[parity(tag)];
         if buffer.pending.entries == 0 {
@@ -29,5 +29,5 @@ pub(crate) fn take_over<'a>(lanes: impl Iterator<Item = (&'a BatchBuffers, &'a m
     }
     drop(lanes);
     note_logged(tag);
-    tagging.schedule();
+    open_batch.schedule();
 }

@@ -1,4 +1,4 @@
-//! Preallocation of a large value that arrives in parts: the payload of the `Room` effect.
+//! Preallocation of a large value that arrives in parts: the payload of the `Preallocation` effect.
 //!
 //! A growing string is copied and a growing table is rebuilt, both under the lane lock. If the size is known
 //! in advance, a thread that holds no lane allocates the value once, and the parts only fill it.

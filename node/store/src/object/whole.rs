@@ -156,17 +156,17 @@ mod tests {
 
     #[test]
     fn building_in_one_pass_equals_adding_elements_one_by_one() {
-        let (mut dice, hasher, mut quick) =
+        let (mut rng, hasher, mut quick) =
             (TestRng::deterministic_rng(RngAlgorithm::ChaCha), Hasher::seeded(1), [0; 4]);
         for round in 0..800 {
-            let mut among = |all: &[u64]| all[dice.random_range(0..all.len())];
+            let mut among = |all: &[u64]| all[rng.random_range(0..all.len())];
             let (count, width) =
                 (among(&[1, 2, 6, 64, 65, 128, 129, 256, 258]), among(&[1, 9, 64, 65]) as usize);
             let (names, scores) = (among(&[9, 1 << 30, 1 << 30]), among(&[1, 1, 3]));
             let (kind, mut bytes) = (Kind::ALL[1 + round % 4], Vec::new());
             for at in 0..count {
-                let score = ((at + dice.random_range(0..scores)) as f64 / 2.0).to_le_bytes();
-                let name = format!("{:width$}", dice.random_range(0..names));
+                let score = ((at + rng.random_range(0..scores)) as f64 / 2.0).to_le_bytes();
+                let name = format!("{:width$}", rng.random_range(0..names));
                 packed::push(&mut bytes, &[if kind == Kind::Zset { &score } else { &[] }, name.as_bytes()]);
             }
             let Some(whole) = EncodedCollection::new(kind, &bytes) else { continue };

@@ -279,7 +279,9 @@ impl CurrentStep {
         let (name, before) = (name(view, &turn), version(view, members, &turn));
         let incarnation = match turn {
             RestartStep::Node(node) => view.topology.nodes.get(&node).map(|row| row.incarnation),
-            RestartStep::Server(_) | RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => None,
+            RestartStep::Server(_) | RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => {
+                None
+            }
         };
         Self { turn, name, before, incarnation, began: now, requested_at: None }
     }
@@ -300,7 +302,9 @@ impl CurrentStep {
                 .nodes
                 .get(&node)
                 .is_none_or(|row| !row.dead && Some(row.incarnation) != self.incarnation),
-            RestartStep::Server(_) | RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => true,
+            RestartStep::Server(_) | RestartStep::HandOver(_) | RestartStep::Wait(_) | RestartStep::Done => {
+                true
+            }
         };
         is_back && self.turn != *next && !matches!(next, RestartStep::Wait(_))
     }

@@ -25,7 +25,11 @@ pub(super) enum RestartStep {
 
 /// Returns the next step, `elapsed` after the rolling restart began. Fails if continuing would leave a shard
 /// unserved.
-pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -> Result<RestartStep, String> {
+pub(super) fn next(
+    view: &View,
+    members: &v1::MembersReply,
+    elapsed: Duration,
+) -> Result<RestartStep, String> {
     if let Some(shard) = view.shards().into_iter().find(|shard| lacks_successor(view, shard, elapsed)) {
         return Err(format!(
             "shard {} has no replica that could take over: a restart would leave its slots unserved. Give it one first: \
@@ -40,7 +44,9 @@ pub(super) fn next(view: &View, members: &v1::MembersReply, elapsed: Duration) -
         return Ok(RestartStep::Server(server.id));
     }
     if view.leader_is_new {
-        return Ok(RestartStep::Wait("the meta leader is new, and not all nodes have found it yet".to_owned()));
+        return Ok(RestartStep::Wait(
+            "the meta leader is new, and not all nodes have found it yet".to_owned(),
+        ));
     }
     if let Some(why) = view.shards().into_iter().find_map(|shard| shard_wait_reason(view, shard)) {
         return Ok(RestartStep::Wait(why));
@@ -185,9 +191,15 @@ mod tests {
         assert!(matches!(next(&old(), &silent, ELAPSED), Ok(RestartStep::Wait(_))));
         let mut behind = meta([60_000; 3]);
         behind.members[2].lag = 1;
-        assert_eq!(next(&old(), &behind, ELAPSED), Ok(RestartStep::Wait("meta server 3 is catching up".to_owned())));
+        assert_eq!(
+            next(&old(), &behind, ELAPSED),
+            Ok(RestartStep::Wait("meta server 3 is catching up".to_owned()))
+        );
         let unheard = View { leader_is_new: true, reports: Default::default(), ..old() };
-        assert!(matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(RestartStep::Wait(_))), "nobody is done yet");
+        assert!(
+            matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(RestartStep::Wait(_))),
+            "nobody is done yet"
+        );
     }
 
     #[test]

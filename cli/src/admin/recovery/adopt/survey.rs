@@ -57,7 +57,8 @@ impl Survey {
             )));
         }
         survey.reports.retain(|node, _| nodes.contains_key(node));
-        let missed = Vec::from_iter(survey.missing_members().filter_map(|row| failed.get_key_value(&key(row))));
+        let missed =
+            Vec::from_iter(survey.missing_members().filter_map(|row| failed.get_key_value(&key(row))));
         match missed.first().filter(|_| !survey.is_restored()) {
             None => Ok(survey),
             Some((_, ended)) => {

@@ -127,10 +127,10 @@ impl<'v> Plan<'v> {
         let rows = able.filter_map(|node| view.topology.nodes.get(node));
         let Some(successor) = rows.min_by_key(|row| row.shard != Some(shard.id) || !view.is_synced(row))
         else {
-            let heirs: Vec<String> = candidates.iter().map(|node| view.address(*node)).collect();
-            let (number, heirs) = (shard.number, heirs.join(" "));
+            let successors: Vec<String> = candidates.iter().map(|node| view.address(*node)).collect();
+            let (number, successors) = (shard.number, successors.join(" "));
             return Err(format!(
-                "shard {number} has no failover candidate: {heirs} is unreachable or drained. `capstan add-node HOST:PORT \
+                "shard {number} has no failover candidate: {successors} is unreachable or drained. `capstan add-node HOST:PORT \
                  --shard {number}` gives it another replica"
             ));
         };

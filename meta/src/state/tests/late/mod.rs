@@ -5,9 +5,11 @@
 //! it names, or has no effect. Some commands name none of these, because they are an operator's requests and
 //! the last one wins. For those, only the request id distinguishes a duplicate from a new request.
 
+mod kinds;
 mod maintenance;
 mod moving;
 
+use self::kinds::{KINDS, kind};
 use super::builders::{Fixture, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{
     Body, Bug, Command, Done, Draining, Fence, JoinRole, NodeEvent, NodeUpdate, Outcome, Planted, Promote,
@@ -34,71 +36,6 @@ struct Case {
     command: fn(&mut Fixture) -> Body,
     moves_on: fn(&mut Fixture),
     then: Expected<'static>,
-}
-
-const KINDS: [&str; 27] = [
-    "Found",
-    "Register",
-    "Dead",
-    "Update",
-    "Join",
-    "AddSlots",
-    "Replicate",
-    "Promote",
-    "BeginPlanned",
-    "EndAttempt",
-    "SetSetting",
-    "Batch",
-    "BeginForced",
-    "Drain",
-    "Note",
-    "Raise",
-    "Evict",
-    "InitSetting",
-    "MoveReplica",
-    "Asked",
-    "BeginMigration",
-    "EndMigration",
-    "Layout",
-    "Restore",
-    "Access",
-    "Libraries",
-    "Users",
-];
-
-/// Returns the name of the command's kind. A new kind needs a name here and a test case below.
-fn kind(body: &Body) -> &'static str {
-    match body {
-        Body::Found { .. } => "Found",
-        Body::Register(_) => "Register",
-        Body::Dead { .. } | Body::Exited { .. } => "Dead",
-        Body::Update { .. } => "Update",
-        Body::Join { .. } => "Join",
-        Body::AddSlots { .. } => "AddSlots",
-        Body::Replicate { .. } => "Replicate",
-        Body::Promote(_) => "Promote",
-        Body::BeginPlanned { .. } => "BeginPlanned",
-        Body::EndAttempt { .. } => "EndAttempt",
-        Body::SetSetting { .. } => "SetSetting",
-        Body::Batch(_) => "Batch",
-        Body::BeginForced { .. } => "BeginForced",
-        Body::Drain { .. } => "Drain",
-        Body::Note { .. } => "Note",
-        Body::Raise { .. } => "Raise",
-        Body::Evict { .. } => "Evict",
-        Body::InitSetting { .. } => "InitSetting",
-        Body::MoveReplica(_) => "MoveReplica",
-        Body::Asked { .. } => "Asked",
-        Body::BeginMigration { .. } => "BeginMigration",
-        Body::EndMigration { .. } => "EndMigration",
-        Body::Layout(_) => "Layout",
-        Body::Restore(_) => "Restore",
-        Body::Access(_) => "Access",
-        Body::Libraries(_) => "Libraries",
-        Body::Users(_) => "Users",
-        // Another encoding of one of the other kinds.
-        Body::Message(_) => "Message",
-    }
 }
 
 fn next_incarnation(bench: &mut Fixture, n: u8) {

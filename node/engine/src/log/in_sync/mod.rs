@@ -96,9 +96,9 @@ impl Log {
 
     /// Applies the strict-mode parameters of a new cluster state. Must be called before any command runs
     /// under that state.
-    pub fn follow_in_sync(&self, orders: Option<StrictParams>) {
-        if orders.is_some() || self.in_sync.is_strict() {
-            self.update_in_sync(|tracker| tracker.follow(orders));
+    pub fn follow_in_sync(&self, params: Option<StrictParams>) {
+        if params.is_some() || self.in_sync.is_strict() {
+            self.update_in_sync(|tracker| tracker.follow(params));
         }
     }
 
@@ -112,7 +112,11 @@ impl Log {
         let cells = &self.in_sync;
         let mut tracker = cells.tracker.lock();
         first(&mut tracker);
-        tracker.review(&self.followers(), self.lanes.open_batch().newest().max(self.sent()), self.clock.boot());
+        tracker.review(
+            &self.followers(),
+            self.lanes.open_batch().newest().max(self.sent()),
+            self.clock.boot(),
+        );
         let (before, gate) = (cells.gate(), tracker.gate());
         // Lower `short_after` before advancing the gate, and raise it only afterwards. Otherwise a concurrent
         // reply could pass both checks with too few copies.

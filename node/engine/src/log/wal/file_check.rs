@@ -96,16 +96,16 @@ impl NeededFiles {
 
 /// Returns whether all files that recovery needs are intact. If not, starts the WAL over with a new
 /// checkpoint. Must not run during a checkpoint. Blocking.
-pub(crate) fn verify(journal: &Wal, dir: &WalDir) -> bool {
+pub(crate) fn verify(wal: &Wal, dir: &WalDir) -> bool {
     let (stream, needed, is_marked) = {
-        let ledger = &mut journal.state.lock().watermarks;
-        let needed = ledger.current.needed.clone();
-        ledger.current.needed.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
-        (ledger.current.stream, needed, ledger.is_marked())
+        let watermarks = &mut wal.state.lock().watermarks;
+        let needed = watermarks.current.needed.clone();
+        watermarks.current.needed.segments.iter_mut().for_each(|segment| segment.earlier = segment.newest);
+        (watermarks.current.stream, needed, watermarks.is_marked())
     };
     let Some(name) = needed.missing(dir, is_marked) else { return true };
     tracing::error!(path = %dir.path(name).display(), "removed or replaced under this node: writes wait until all data is on disk again");
-    journal.change(|state| {
+    wal.change(|state| {
         (state.watermarks.current.stream == stream)
             .then(|| state.watermarks.restart_stream(state.watermarks.current.last))
     });

@@ -398,9 +398,9 @@ impl Wal {
 
     /// Requests an fsync of `batch`, and waits until it is durable. Returns `false` if the WAL is disabled.
     pub async fn until_durable(&self, batch: u64) -> bool {
-        self.until(|journal| {
-            journal.request_fsync(batch);
-            if journal.is_on() { (journal.durable() >= Some(batch)).then_some(true) } else { Some(false) }
+        self.until(|wal| {
+            wal.request_fsync(batch);
+            if wal.is_on() { (wal.durable() >= Some(batch)).then_some(true) } else { Some(false) }
         })
         .await
     }
@@ -409,6 +409,6 @@ impl Wal {
     /// disk has failed or stalled.
     pub async fn until_passed(&self, batch: u64) {
         let is_given_up = || self.disk_failure().is_some() || !self.outrun().0.is_empty();
-        self.until(|journal| (journal.gate() >= batch || is_given_up()).then_some(())).await;
+        self.until(|wal| (wal.gate() >= batch || is_given_up()).then_some(())).await;
     }
 }

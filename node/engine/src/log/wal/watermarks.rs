@@ -147,11 +147,11 @@ impl Watermarks {
         self.restart_stream(self.current.last);
     }
 
-    /// Starts a new, empty WAL stream after position `last` in the phase `footing`. The phase `Off` disables
+    /// Starts a new, empty WAL stream after position `last` in the phase `phase`. The phase `Off` disables
     /// the WAL.
-    pub(crate) fn begin(&mut self, footing: StreamPhase, last: Position) {
+    pub(crate) fn begin(&mut self, phase: StreamPhase, last: Position) {
         self.next_stream = self.next_stream.wrapping_add(1);
-        (self.phase, self.current, self.untouched) = (footing, WalStream::new(self.next_stream, last), false);
+        (self.phase, self.current, self.untouched) = (phase, WalStream::new(self.next_stream, last), false);
     }
 
     /// Starts the WAL over after position `last`, with a new checkpoint, unless it is disabled. Called when

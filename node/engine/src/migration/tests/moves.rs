@@ -15,8 +15,8 @@ use std::time::Duration;
 struct Clients(Vec<std::thread::JoinHandle<()>>);
 
 impl Clients {
-    async fn start(shards: &Shards, dice: &mut Dice) -> Self {
-        let client = |number| shards.world.client(number, Dice::of(dice.below(u64::MAX)));
+    async fn start(shards: &Shards, rng: &mut Dice) -> Self {
+        let client = |number| shards.world.client(number, Dice::of(rng.below(u64::MAX)));
         let clients = Self((0..3).map(client).collect());
         until("there is something to move", || shards.world.written.load(Relaxed) > 3000).await;
         clients
@@ -35,11 +35,11 @@ impl Clients {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slots_move_under_writes_and_every_key_is_where_its_slot_is() {
     for replicas in [false, true] {
-        let (mut shards, mut dice) = (Shards::start(replicas).await, Dice::cast());
+        let (mut shards, mut rng) = (Shards::start(replicas).await, Dice::cast());
         shards.hold_limit = Duration::from_secs(30);
-        let clients = Clients::start(&shards, &mut dice).await;
+        let clients = Clients::start(&shards, &mut rng).await;
         let id = shards.begin().await;
-        shards.finish(id, &mut dice).await;
+        shards.finish(id, &mut rng).await;
         clients.stop(&shards).await;
         assert_eq!(shards.undone, 0);
         shards.free().await;
@@ -68,13 +68,13 @@ async fn reach(shards: &Shards, id: capstan_proto::migration::MigrationId, phase
 
 async fn a_primary_dies(shard: ShardId) {
     for phase in [Phase::Copying, Phase::SourceStopped, Phase::TargetComplete] {
-        let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
+        let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
         println!("{phase:?}");
-        let clients = Clients::start(&shards, &mut dice).await;
+        let clients = Clients::start(&shards, &mut rng).await;
         let id = shards.begin().await;
         reach(&shards, id, phase).await;
         shards.kill(shard).await;
-        shards.finish(id, &mut dice).await;
+        shards.finish(id, &mut rng).await;
         clients.stop(&shards).await;
         shards.free().await;
         shards.check().await;
@@ -95,9 +95,9 @@ async fn a_target_that_dies_in_any_phase_costs_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
     for phase in [Phase::Copying, Phase::SourceStopped, Phase::TargetComplete] {
-        let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
+        let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
         println!("{phase:?}");
-        let clients = Clients::start(&shards, &mut dice).await;
+        let clients = Clients::start(&shards, &mut rng).await;
         let id = shards.begin().await;
         reach(&shards, id, phase).await;
         let source = shards.core(1).clone();
@@ -107,7 +107,7 @@ async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
         if !matches!(phase, Phase::Copying) {
             until("the meta group is told, so that nobody waits in vain", is_told).await;
         }
-        shards.finish(id, &mut dice).await;
+        shards.finish(id, &mut rng).await;
         clients.stop(&shards).await;
         shards.free().await;
         shards.check().await;
@@ -117,7 +117,7 @@ async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_written_to() {
-    let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
+    let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
     let moving = |name: &str| {
         let named = (0..).map(|n| format!("{name}{n}"));
         let mut low = named.filter(|key| Slot::of_key(key.as_bytes()).number() < 4096);
@@ -129,7 +129,7 @@ async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_writt
         shards.world.write(table.as_bytes(), Change::Hash(change));
     }
     shards.world.write(text.as_bytes(), Change::set(&vec![1; 64 << 20], None));
-    let clients = Clients::start(&shards, &mut dice).await;
+    let clients = Clients::start(&shards, &mut rng).await;
     let id = shards.begin().await;
     let world = shards.world.clone();
     let writing = std::thread::spawn(move || {
@@ -139,7 +139,7 @@ async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_writt
             world.write(text.as_bytes(), Change::write(n * 20_000, b"another"));
         }
     });
-    shards.finish(id, &mut dice).await;
+    shards.finish(id, &mut rng).await;
     tokio::task::spawn_blocking(move || writing.join()).await.expect("no panic").expect("no panic");
     clients.stop(&shards).await;
     shards.free().await;
@@ -149,7 +149,7 @@ async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_writt
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migrating_keys_are_counted_only_by_their_owner() {
-    let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
+    let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
     for n in 0..20_000u32 {
         shards.world.write(format!("key{n}").as_bytes(), Change::set(b"v", None));
     }
@@ -173,7 +173,7 @@ async fn migrating_keys_are_counted_only_by_their_owner() {
         let lane = lanes.lock(lanes.of(slot));
         assert_eq!((lane.slot(slot).access(), lane.slot(slot).is_empty()), (Access::Staged, false));
     }
-    shards.finish(id, &mut dice).await;
+    shards.finish(id, &mut rng).await;
     shards.free().await;
     let after = counted(&shards);
     assert_eq!(after[0] + after[1], 20_000);
@@ -183,7 +183,7 @@ async fn migrating_keys_are_counted_only_by_their_owner() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_target_replica_releases_permits_and_is_reported() {
-    let (mut shards, mut dice) = (Shards::start(true).await, Dice::cast());
+    let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
     let silent = shards.nodes.get_mut(&4).and_then(|node| node.receiver.take());
     silent.expect("it follows").stop_and_join().await;
     let id = shards.begin().await;
@@ -196,7 +196,7 @@ async fn unresponsive_target_replica_releases_permits_and_is_reported() {
             && target.migrations.limits.incoming.try_acquire(1).is_some()
     );
     let again = Receiver::start(&shards.core(4).replication, TO, node(2), ShardEpoch(1));
-    shards.finish(id, &mut dice).await;
+    shards.finish(id, &mut rng).await;
     target.engine.expect_arrival_of(&migration);
     assert_eq!(target.engine.pauses.migrations(), [], "an end mark that comes late holds nobody");
     again.stop_and_join().await;

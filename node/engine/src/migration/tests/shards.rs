@@ -246,14 +246,14 @@ impl Shards {
         taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.complete_at.is_some())
     }
 
-    /// Acts as the planner until the slots have moved. `dice` picks which node sees each change first.
-    pub(super) async fn finish(&mut self, mut id: MigrationId, dice: &mut Dice) {
+    /// Acts as the planner until the slots have moved. `rng` picks which node sees each change first.
+    pub(super) async fn finish(&mut self, mut id: MigrationId, rng: &mut Dice) {
         let clock = Env::real().clock;
         let (began, mut let_go) = (clock.boot(), None);
         loop {
             assert!(clock.boot().since(began) < Duration::from_secs(90), "the migration does not end");
             if self.has_let_go(id) && self.is_import_complete(id) {
-                return self.commit(id, dice).await;
+                return self.commit(id, rng).await;
             }
             let_go = self.has_let_go(id).then(|| let_go.unwrap_or(clock.boot()));
             if let_go.is_some_and(|since| clock.boot().since(since) > self.patience()) {
@@ -272,15 +272,15 @@ impl Shards {
         self.hold_limit.saturating_mul(1 << self.undone.min(6))
     }
 
-    async fn commit(&mut self, id: MigrationId, dice: &mut Dice) {
+    async fn commit(&mut self, id: MigrationId, rng: &mut Dice) {
         let SlotRange { first, last } = range(0, MOVING);
         self.topology.set(Row::MigrationGone(id));
         self.topology.set(Row::Slots(SlotRun { first, last, owner: Some(TO) }));
         let mut all: Vec<u8> = self.nodes.keys().copied().collect();
         while !all.is_empty() {
-            let next = all.swap_remove(dice.below(all.len() as u64) as usize);
+            let next = all.swap_remove(rng.below(all.len() as u64) as usize);
             self.install_on(next).await;
-            tokio::time::sleep(Duration::from_millis(dice.below(5))).await;
+            tokio::time::sleep(Duration::from_millis(rng.below(5))).await;
         }
     }
 
@@ -288,7 +288,7 @@ impl Shards {
     pub(super) async fn kill(&mut self, shard: ShardId) {
         let world = self.world.clone();
         let old = self.primary(shard);
-        let heir = old + 2;
+        let successor = old + 2;
         let mut dead = self.nodes.remove(&old).expect("the node is running");
         let core = dead.core.clone();
         let settling = tokio::task::spawn_blocking(move || {
@@ -310,8 +310,8 @@ impl Shards {
         let gone = self.topology.nodes[&node(old)].clone();
         self.topology.set(Row::Node(NodeRow { dead: true, ..gone }));
         self.topology.set(Row::Shard(ShardRow {
-            primary: node(heir),
-            incarnation: incarnation(heir),
+            primary: node(successor),
+            incarnation: incarnation(successor),
             epoch: row.epoch.next(),
             replicas: vec![node(old)],
             ..row
@@ -396,28 +396,28 @@ impl World {
     }
 
     /// Starts a client that writes its own keys until [`Self::end`] is called.
-    pub(super) fn client(self: &Arc<Self>, number: u64, mut dice: Dice) -> std::thread::JoinHandle<()> {
+    pub(super) fn client(self: &Arc<Self>, number: u64, mut rng: Dice) -> std::thread::JoinHandle<()> {
         let world = Arc::clone(self);
         std::thread::spawn(move || {
             while !world.over.load(Relaxed) {
-                world.write_something(number, &mut dice);
-                if dice.below(20) == 0 {
+                world.write_something(number, &mut rng);
+                if rng.below(20) == 0 {
                     std::thread::park_timeout(Duration::from_micros(300));
                 }
             }
         })
     }
 
-    fn write_something(&self, number: u64, dice: &mut Dice) {
-        let tag = dice.below(150);
+    fn write_something(&self, number: u64, rng: &mut Dice) {
+        let tag = rng.below(150);
         let key = |which| format!("{{{number}.{tag}}}{which}");
-        let (name, other) = (key(dice.below(3)), key(dice.below(3)));
-        let value = vec![dice.below(256) as u8; dice.below(90) as usize];
-        let large = vec![7; if dice.below(300) == 0 { 300_000 } else { 300 }];
-        let change = match dice.below(12) {
+        let (name, other) = (key(rng.below(3)), key(rng.below(3)));
+        let value = vec![rng.below(256) as u8; rng.below(90) as usize];
+        let large = vec![7; if rng.below(300) == 0 { 300_000 } else { 300 }];
+        let change = match rng.below(12) {
             0 | 1 => Change::DELETE,
-            2 => Change::expire(Some(UnixMs(u64::MAX - dice.below(99)))),
-            3 => Change::write(dice.below(200) as u32, &value),
+            2 => Change::expire(Some(UnixMs(u64::MAX - rng.below(99)))),
+            3 => Change::write(rng.below(200) as u32, &value),
             4 => Change::Key(KeyChange::Rename { to: other.as_bytes() }),
             5 | 6 => Change::Hash(hash::Change::Set { field: &value[..value.len() / 2], value: &value }),
             7 | 8 => Change::List(list::Change::Push { end: End::Left, value: &value }),

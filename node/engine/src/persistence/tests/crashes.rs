@@ -103,14 +103,14 @@ struct NodeRun<'a> {
 
 impl NodeRun<'_> {
     fn step(&mut self) {
-        let (machine, journal) = (self.machine, self.core.engine.log.wal());
+        let (machine, wal) = (self.machine, self.core.engine.log.wal());
         match machine.below(200) {
             0..60 => apply(self.primary(), &self.effect()),
             60..80 => self.seal(),
-            80..90 => journal.flush(|| ()),
-            90..120 => self.jobs.extend(journal.state.lock().take(machine.boot())),
+            80..90 => wal.flush(|| ()),
+            90..120 => self.jobs.extend(wal.state.lock().take(machine.boot())),
             120..150 if self.jobs.is_empty() => {}
-            120..150 => journal.perform(self.jobs.remove(machine.below(self.jobs.len() as u64) as usize)),
+            120..150 => wal.perform(self.jobs.remove(machine.below(self.jobs.len() as u64) as usize)),
             150..190 => (0..machine.below(6)).for_each(|_| self.take_piece()),
             190..194 => self.let_a_second_pass(),
             194..196 => self.lead(),
@@ -256,10 +256,10 @@ impl NodeRun<'_> {
             let data = data(self.primary());
             self.witness.data.insert(last, data);
         }
-        let (journal, witness) = (core.engine.log.wal(), &mut *self.witness);
-        let passed = up_to(core, journal.gate().max(self.link.as_ref().map_or(0, Link::acknowledged)));
+        let (wal, witness) = (core.engine.log.wal(), &mut *self.witness);
+        let passed = up_to(core, wal.gate().max(self.link.as_ref().map_or(0, Link::acknowledged)));
         witness.acknowledged = witness.acknowledged.max(passed);
-        witness.safe = witness.safe.max(up_to(core, journal.durable().unwrap_or(0)));
+        witness.safe = witness.safe.max(up_to(core, wal.durable().unwrap_or(0)));
         if self.policy == "always" {
             witness.safe = witness.safe.max(passed);
         } else if passed.epoch == self.core.engine.log.primary_epoch() {

@@ -344,10 +344,10 @@ fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
 #[test]
 fn a_stop_waits_for_a_log_that_is_switched_off_and_on_again() {
     let off = |core: &Services| {
-        maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Off, last))
+        maintenance::switch(&core.disk, |watermarks, last| watermarks.begin(StreamPhase::Off, last))
     };
     let on = |core: &Services| {
-        maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Enabling, last))
+        maintenance::switch(&core.disk, |watermarks, last| watermarks.begin(StreamPhase::Enabling, last))
     };
     for has_checkpoint in [false, true] {
         assert_a_stop_keeps_everything(has_checkpoint, &[off, |_| (), on]);
@@ -359,7 +359,7 @@ fn a_checkpoint_of_a_log_that_was_switched_off_changes_nothing() {
     let machine = Machine::new(1);
     let core = machine.start(&[]).expect("started");
     machine.checkpoint(&core);
-    maintenance::switch(&core.disk, |ledger, last| ledger.begin(StreamPhase::Off, last));
+    maintenance::switch(&core.disk, |watermarks, last| watermarks.begin(StreamPhase::Off, last));
     machine.work(&core);
     let before = machine.all_files();
     machine.checkpoint(&core);

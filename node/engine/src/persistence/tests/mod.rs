@@ -33,7 +33,7 @@ impl Safeguard {
 struct Machine {
     files: MemFiles,
     now: Mutex<BootInstant>,
-    dice: Mutex<Dice>,
+    rng: Mutex<Dice>,
 }
 
 impl Clock for Machine {
@@ -80,11 +80,11 @@ impl Disk for Machine {
 
 impl Machine {
     fn new(seed: u64) -> Arc<Self> {
-        Arc::new(Self { files: MemFiles::default(), now: Mutex::default(), dice: Mutex::new(Dice::of(seed)) })
+        Arc::new(Self { files: MemFiles::default(), now: Mutex::default(), rng: Mutex::new(Dice::of(seed)) })
     }
 
     fn below(&self, end: u64) -> u64 {
-        self.dice.lock().below(end)
+        self.rng.lock().below(end)
     }
 
     fn dir(&self) -> WalDir {
@@ -102,8 +102,8 @@ impl Machine {
 
     /// Runs every disk job that is due.
     fn work(&self, core: &Services) {
-        let journal = core.engine.log.wal();
-        std::iter::from_fn(|| journal.state.lock().take(self.boot())).for_each(|job| journal.perform(job));
+        let wal = core.engine.log.wal();
+        std::iter::from_fn(|| wal.state.lock().take(self.boot())).for_each(|job| wal.perform(job));
     }
 
     fn begin_checkpoint(&self, core: &Arc<Services>) -> RunningCheckpoint {

@@ -18,11 +18,11 @@ fn load(
 ) -> tokio::task::JoinHandle<u64> {
     let (core, stop) = (core.clone(), stop.clone());
     tokio::spawn(async move {
-        let (mut dice, mut count) = (Dice::of(seed), 0);
+        let (mut rng, mut count) = (Dice::of(seed), 0);
         while !stop.load(Ordering::Relaxed) {
-            let key = format!("key{}", dice.below(keys));
-            let value = dice.below(u64::MAX).to_le_bytes();
-            match dice.below(8) {
+            let key = format!("key{}", rng.below(keys));
+            let value = rng.below(u64::MAX).to_le_bytes();
+            match rng.below(8) {
                 0 => apply(&core, key.as_bytes(), Change::DELETE),
                 1 => apply(&core, key.as_bytes(), Change::write(5, &value)),
                 _ => set(&core, &key, &value),
@@ -66,7 +66,7 @@ async fn full_sync_of_200_000_keys_under_load_matches_the_primary() {
 
 /// Runs up to `tries` full syncs under load, and returns whether any differed from the primary.
 async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
-    let mut dice = Dice::cast();
+    let mut rng = Dice::cast();
     for _ in 0..tries {
         let mut shard = Shard::start(1, BACKLOG, rules).await;
         let receiver = shard.nodes[1].receiver.take().expect("it follows");
@@ -74,7 +74,7 @@ async fn some_copy_differs(rules: Rules, tries: u32) -> bool {
         fill(shard.core(1), 3000);
         shard.core(2).engine.log.start_over(Default::default(), Vec::new());
         let stop = Arc::new(AtomicBool::new(false));
-        let writing = load(shard.core(1), &stop, 3000, dice.below(u64::MAX));
+        let writing = load(shard.core(1), &stop, 3000, rng.below(u64::MAX));
         shard.promote(1, 2).await;
         let replica = shard.core(2).clone();
         until("the copy is in force", || {
@@ -179,10 +179,10 @@ async fn a_value_larger_than_a_hold_is_copied_in_parts_while_it_changes() {
     let (core, stop) = (shard.core(1).clone(), Arc::new(AtomicBool::new(false)));
     let stopped = stop.clone();
     let writing = tokio::spawn(async move {
-        let mut dice = Dice::of(5);
+        let mut rng = Dice::of(5);
         while !stopped.load(Ordering::Relaxed) {
-            let offset = dice.below(7 << 20) as u32;
-            let bytes = dice.below(u64::MAX).to_le_bytes();
+            let offset = rng.below(7 << 20) as u32;
+            let bytes = rng.below(u64::MAX).to_le_bytes();
             apply(&core, b"large", Change::write(offset, &bytes));
             tokio::task::yield_now().await;
         }

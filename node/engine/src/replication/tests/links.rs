@@ -22,14 +22,14 @@ const BACKLOG: u64 = 64 << 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_converges_under_random_writes_and_cuts_and_its_log_is_a_prefix() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
-    let mut dice = Dice::cast();
+    let mut rng = Dice::cast();
     for _ in 0..12 {
-        let (core, rounds) = (shard.core(1).clone(), 200 + dice.below(3000));
-        let mut own = Dice::of(dice.below(u64::MAX));
+        let (core, rounds) = (shard.core(1).clone(), 200 + rng.below(3000));
+        let mut own = Dice::of(rng.below(u64::MAX));
         let writing = tokio::task::spawn_blocking(move || {
             (0..rounds).for_each(|_| change(&core, &mut own, 500));
         });
-        tokio::time::sleep(Duration::from_millis(dice.below(30))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(30))).await;
         shard.net.cut();
         writing.await.expect("no panic");
     }
@@ -52,10 +52,10 @@ async fn replica_converges_under_random_writes_and_cuts_and_its_log_is_a_prefix(
 async fn a_replica_that_applies_large_batches_with_all_its_workers_ends_up_equal() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     shard.until_synced(1, 2).await;
-    let mut dice = Dice::cast();
+    let mut rng = Dice::cast();
     let writers: Vec<_> = (0..3u8)
         .map(|writer| {
-            let (core, mut own) = (shard.core(1).clone(), Dice::of(dice.below(u64::MAX)));
+            let (core, mut own) = (shard.core(1).clone(), Dice::of(rng.below(u64::MAX)));
             tokio::task::spawn_blocking(move || {
                 for turn in 0..100u8 {
                     // This value alone is enough to split the batch. The following writes are spread over the

@@ -352,17 +352,17 @@ impl Dice {
 }
 
 /// Makes a random change to one of `keys` keys, or occasionally a node-wide change.
-pub(crate) fn change(core: &Services, dice: &mut Dice, keys: u64) {
-    let key = format!("key{}", dice.below(keys));
-    let value = vec![dice.below(256) as u8; dice.below(120) as usize];
-    match dice.below(4000) {
+pub(crate) fn change(core: &Services, rng: &mut Dice, keys: u64) {
+    let key = format!("key{}", rng.below(keys));
+    let value = vec![rng.below(256) as u8; rng.below(120) as usize];
+    match rng.below(4000) {
         0 => core.engine.lanes.apply_node_wide(NodeWide::FlushAll),
         n if n % 8 == 1 => apply(core, key.as_bytes(), Change::DELETE),
         n if n % 8 == 2 => {
-            apply(core, key.as_bytes(), Change::expire(Some(UnixMs(u64::MAX - dice.below(99)))))
+            apply(core, key.as_bytes(), Change::expire(Some(UnixMs(u64::MAX - rng.below(99)))))
         }
         n if n % 8 == 3 => {
-            let offset = dice.below(200) as u32;
+            let offset = rng.below(200) as u32;
             apply(core, key.as_bytes(), Change::write(offset, &value));
         }
         n if n % 8 == 5 => apply(
@@ -374,7 +374,7 @@ pub(crate) fn change(core: &Services, dice: &mut Dice, keys: u64) {
             apply(core, key.as_bytes(), Change::List(list::Change::Push { end: End::Left, value: &value }))
         }
         n if n % 512 == 4 => {
-            let large = vec![1; 200_000 + dice.below(400_000) as usize];
+            let large = vec![1; 200_000 + rng.below(400_000) as usize];
             apply(core, key.as_bytes(), Change::set(&large, None));
         }
         _ => apply(core, key.as_bytes(), Change::set(&value, None)),

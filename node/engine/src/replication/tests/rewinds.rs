@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Makes changes that give the right result only if each is applied exactly once, to the right value.
-fn write(core: &Services, dice: &mut Dice, count: u32) {
+fn write(core: &Services, rng: &mut Dice, count: u32) {
     for _ in 0..count {
-        let (key, value) = (format!("key{}", dice.below(300)), dice.below(u64::MAX).to_le_bytes());
-        let (id, mut buffer) = (stream::Id { ms: dice.below(50), seq: 1 }, Vec::new());
+        let (key, value) = (format!("key{}", rng.below(300)), rng.below(u64::MAX).to_le_bytes());
+        let (id, mut buffer) = (stream::Id { ms: rng.below(50), seq: 1 }, Vec::new());
         let fields = stream::Fields::pack([&value[..]; 2].into_iter(), &mut buffer).expect("a pair");
         let (group, delivery, ids) = (&b"group"[..], stream::Delivery { time: id.ms, count: 1 }, &[id.raw()]);
-        let change = match dice.below(10) {
-            2.. if key.ends_with('7') => Change::Stream(match dice.below(3) {
+        let change = match rng.below(10) {
+            2.. if key.ends_with('7') => Change::Stream(match rng.below(3) {
                 0 => stream::Change::Add { id, added: id.ms, fields },
                 1 => stream::Change::Group { group, progress: stream::Progress { last: id, read: None } },
                 _ => stream::Change::Deliver { group, owner: Some(&value), delivery, ids },
             }),
             0 => Change::DELETE,
-            1 => Change::write(dice.below(20) as u32, &value),
+            1 => Change::write(rng.below(20) as u32, &value),
             _ => Change::List(list::Change::Push { end: End::Left, value: &value }),
         };
         apply(core, key.as_bytes(), change);
@@ -35,21 +35,21 @@ fn write(core: &Services, dice: &mut Dice, count: u32) {
 /// Node 1 writes a tail. Node 2 then takes over, runs `then` and continues to write. Returns the number of
 /// full syncs that node 2 made, and the first difference in the data.
 async fn diverge_and_resync(rules: Rules, tail: fn(&Services), then: fn(&Services)) -> (u64, Option<String>) {
-    let (mut shard, mut dice) = (Shard::start(1, 64 << 20, rules).await, Dice::cast());
+    let (mut shard, mut rng) = (Shard::start(1, 64 << 20, rules).await, Dice::cast());
     shard.topology.level = Level::FIFTH;
     let (old, new) = (Arc::clone(shard.core(1)), Arc::clone(shard.core(2)));
     set(&old, "{a}", b"of both");
-    write(&old, &mut dice, 1000);
+    write(&old, &mut rng, 1000);
     shard.until_synced(1, 2).await;
     shard.decide(2, 2);
     shard.install(2, 2, 2).await;
-    write(&old, &mut dice, 200);
+    write(&old, &mut rng, 200);
     tail(&old);
     shard.install(1, 2, 2).await;
     then(&new);
     shard.follow(1, 2, 2);
     until("node 1 follows", || {
-        write(&new, &mut dice, 50);
+        write(&new, &mut rng, 50);
         old.engine.report.snapshot().synced_with.is_some()
     })
     .await;

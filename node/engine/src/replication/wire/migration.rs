@@ -137,7 +137,7 @@ impl MigrationMessage {
 
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), WireError> {
         match self {
-            Self::Request(wish) => out.extend_from_slice(&codec::encode(FORMAT, wish)?),
+            Self::Request(request) => out.extend_from_slice(&codec::encode(FORMAT, request)?),
             Self::Refused(refusal) => out.extend_from_slice(&codec::encode(FORMAT, refusal)?),
             Self::Begin { keys, bytes } => {
                 out.put_u64_le(*keys);

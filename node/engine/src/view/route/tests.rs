@@ -7,10 +7,10 @@ use capstan_proto::settings::{FULL_COVERAGE, READS_WHEN_DOWN};
 use capstan_proto::topology::{EndpointType, Topology};
 
 /// Returns the error that a client gets, or `None` if the command runs here.
-fn answer(byte: u8, topology: Topology, at: u16, intent: Intent, wish: ReadPreference) -> Option<String> {
+fn answer(byte: u8, topology: Topology, at: u16, intent: Intent, request: ReadPreference) -> Option<String> {
     let view = seen_by(byte, topology);
     let slot = slot(at);
-    let refusal = decide(&view, slot, view.access(slot), intent, wish).err()?;
+    let refusal = decide(&view, slot, view.access(slot), intent, request).err()?;
     Some(refusal.error(&view, slot, "127.0.0.1").to_string())
 }
 
@@ -67,7 +67,7 @@ fn while_the_cluster_is_down_reads_go_on_only_if_they_are_allowed() {
 
 #[test]
 fn replica_serves_readonly_connections_once_it_is_in_sync() {
-    let asks = |topology: Topology, intent, wish| answer(4, topology, 100, intent, wish);
+    let asks = |topology: Topology, intent, request| answer(4, topology, 100, intent, request);
     let moved = Some("MOVED 100 10.0.0.1:7001".to_owned());
     assert_eq!(asks(cluster(), Intent::Read, ReadPreference::ReadReplicas), None);
     assert_eq!(asks(cluster(), Intent::Read, ReadPreference::PrimariesOnly), moved);

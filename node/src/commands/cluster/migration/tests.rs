@@ -68,7 +68,7 @@ fn export_errors_match_valkey() {
 
 #[test]
 fn status_and_cancel_find_nothing_when_no_migration_exists() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for (words, told) in [
         ("migration status all", "*0"),
         ("migration status id x", "*0"),
@@ -79,6 +79,6 @@ fn status_and_cancel_find_nothing_when_no_migration_exists() {
         ("getslotmigrations", "*0"),
         ("cancelslotmigrations", "-ERR No migrations ongoing"),
     ] {
-        assert!(desk.run_line(&format!("cluster {words}")).starts_with(told), "{words}");
+        assert!(node.run_line(&format!("cluster {words}")).starts_with(told), "{words}");
     }
 }

@@ -50,9 +50,9 @@ impl LaneSet {
 pub(crate) fn claim_set<'c>(
     core: &'c NodeCore,
     set: &LaneSet,
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Busy> {
-    if patience == WaitPolicy::Blocks {
+    if wait_policy == WaitPolicy::Blocks {
         return Ok(Locked::Many(core.lanes().lock_several(|lane| set.has(lane))));
     }
     let wanted = |lane| set.has(lane).then(|| core.lanes().enter(lane)).transpose();
@@ -63,13 +63,13 @@ pub(crate) fn claim_set<'c>(
 pub(crate) fn claim_keys<'c>(
     core: &'c NodeCore,
     keys: &[KeyAt],
-    patience: WaitPolicy,
+    wait_policy: WaitPolicy,
 ) -> Result<Locked<'c>, Busy> {
     let first = core.lanes().of(keys[0].slot);
     if keys.iter().all(|key| core.lanes().of(key.slot) == first) {
-        return Ok(Locked::One(core.lanes().claim(first, patience)?));
+        return Ok(Locked::One(core.lanes().claim(first, wait_policy)?));
     }
-    claim_set(core, &LaneSet::of(core, keys), patience)
+    claim_set(core, &LaneSet::of(core, keys), wait_policy)
 }
 
 /// Checks with `may_touch` that the command may run on each of `keys`, whose lanes are locked. If a key is in
@@ -202,10 +202,10 @@ pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refu
 }
 
 /// Locks all lanes.
-pub(crate) fn claim_all(core: &NodeCore, patience: WaitPolicy) -> Result<Locked<'_>, Busy> {
+pub(crate) fn claim_all(core: &NodeCore, wait_policy: WaitPolicy) -> Result<Locked<'_>, Busy> {
     let mut set = LaneSet::NONE;
     (0..core.lanes().count()).for_each(|lane| set.add(lane));
-    claim_set(core, &set, patience)
+    claim_set(core, &set, wait_policy)
 }
 
 /// Checks that a node-wide write such as FLUSHALL may run: the lease must be valid, and no slot may be
@@ -250,10 +250,10 @@ fn check_route(
     access: Access,
 ) -> Result<(), Error> {
     let view = core.engine.view();
-    let wish = if session.readonly { ReadPreference::ReadReplicas } else { ReadPreference::PrimariesOnly };
+    let request = if session.readonly { ReadPreference::ReadReplicas } else { ReadPreference::PrimariesOnly };
     let intent = if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write };
     let own_ip = own_ip(session);
-    route::decide(view.for_redirects(), slot, access, intent, wish)
+    route::decide(view.for_redirects(), slot, access, intent, request)
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))
 }
 
@@ -275,8 +275,8 @@ impl Now {
     /// because the lease must be valid when the command starts (rule `check-under-lane-lock`). A worker
     /// thread does not wait for long commands, so its readings are still fresh.
     #[inline]
-    pub(crate) fn renew(&mut self, core: &NodeCore, patience: WaitPolicy) {
-        if patience == WaitPolicy::Blocks {
+    pub(crate) fn renew(&mut self, core: &NodeCore, wait_policy: WaitPolicy) {
+        if wait_policy == WaitPolicy::Blocks {
             *self = Self::read(core);
         }
     }

@@ -46,7 +46,7 @@ pub(crate) fn may_run<'k>(
     let brings_keys = spec.map_or_else(queued, |spec| spec.flags).contains(Flags::ASKING);
     let (slot, access) = (first.slot, lane.slot(first.slot).access());
     let (view, own_ip) = (core.engine.view(), session::own_ip(session));
-    let (gathered, patience) =
+    let (gathered, wait_policy) =
         (core.engine.pauses.gathers(slot), core.engine.pauses.action_for_slot(now.boot, Some(slot)));
     if lane.is_stale() {
         // The lane's record of this node's access is outdated: a pause may have ended since the lane was
@@ -68,7 +68,7 @@ pub(crate) fn may_run<'k>(
             .map_err(in_words);
     }
     let decided = if gathered && found.some_missing { Err(Refusal::Split) } else { decide(access, sent_on) };
-    decided.map_err(|refusal| match patience {
+    decided.map_err(|refusal| match wait_policy {
         // The slot is about to move to or from this node, so a client that is redirected now would be
         // redirected back.
         PauseAction::Wait => Refused::Wait(WaitReason::Paused),

@@ -89,12 +89,12 @@ mod tests {
     use std::collections::BTreeMap;
 
     /// Sends SYNC and returns the file.
-    async fn fetch(desk: &mut TestNode) -> Vec<u8> {
-        let head = desk.run_line("SYNC");
+    async fn fetch(node: &mut TestNode) -> Vec<u8> {
+        let head = node.run_line("SYNC");
         let mark = head.strip_prefix("$EOF:").and_then(|rest| rest.strip_suffix("\\r\\n")).expect("a mark");
-        let (mut bytes, mut next) = (Vec::new(), desk.session.rdb_transfer.take());
+        let (mut bytes, mut next) = (Vec::new(), node.session.rdb_transfer.take());
         while let Some(pouring) = next {
-            next = pouring.next(desk.core.clone()).await.map(|(mut piece, rest)| {
+            next = pouring.next(node.core.clone()).await.map(|(mut piece, rest)| {
                 bytes.append(&mut piece);
                 rest
             });
@@ -105,17 +105,17 @@ mod tests {
     #[tokio::test]
     async fn functions_filter_omits_keys_and_empty_filter_omits_libraries_too() {
         for (filter, wanted) in [("Functions", 1), ("", 0)] {
-            let mut desk = TestNode::new();
-            desk.run(&[
+            let mut node = TestNode::new();
+            node.run(&[
                 b"FUNCTION",
                 b"LOAD",
                 b"#!lua name=mine\nredis.register_function('f', function() end)",
             ]);
-            desk.run_line("SET key 1");
-            assert_eq!(desk.run(&[b"REPLCONF", b"rdb-filter-only", filter.as_bytes()]), b"+OK\r\n");
-            let refused = desk.run(&[b"REPLCONF", b"rdb-filter-only", b"functions keys"]);
+            node.run_line("SET key 1");
+            assert_eq!(node.run(&[b"REPLCONF", b"rdb-filter-only", filter.as_bytes()]), b"+OK\r\n");
+            let refused = node.run(&[b"REPLCONF", b"rdb-filter-only", b"functions keys"]);
             assert_eq!(refused, b"-ERR Unsupported rdb-filter-only option: keys\r\n");
-            let file = fetch(&mut desk).await;
+            let file = fetch(&mut node).await;
             let read = file::read(&file, &Hasher::seeded(1), |found| {
                 assert!(!matches!(found, RdbItem::Key(_)), "{found:?}");
             });
@@ -126,22 +126,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_synchronizes_gets_every_key_in_a_file() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         let long = "x".repeat(100_000);
         for i in 0..20 {
-            desk.run_line(&format!("SET key{i} {i}{}", if i % 4 == 0 { &long } else { "" }));
-            desk.run_line(&format!("HSET hash{i} field {i}"));
+            node.run_line(&format!("SET key{i} {i}{}", if i % 4 == 0 { &long } else { "" }));
+            node.run_line(&format!("HSET hash{i} field {i}"));
         }
-        desk.run_line("SELECT 3");
-        desk.run_line("SET brief x EX 100");
-        let file = &fetch(&mut desk).await[..];
+        node.run_line("SELECT 3");
+        node.run_line("SET brief x EX 100");
+        let file = &fetch(&mut node).await[..];
         let mut found = BTreeMap::new();
         let read = file::read(file, &Hasher::seeded(1), |there| {
             let RdbItem::Key(entry) = there else { panic!("{there:?}") };
             found.insert((entry.db(), entry.key().to_vec()), entry.expires());
         });
         assert_eq!(read, Ok(file.len()));
-        let wanted: BTreeMap<_, _> = desk.content().into_iter().map(|(key, value)| (key, value.1)).collect();
+        let wanted: BTreeMap<_, _> = node.content().into_iter().map(|(key, value)| (key, value.1)).collect();
         assert_eq!(found, wanted);
     }
 }

@@ -149,10 +149,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Runs a complete iteration, and returns its keys.
-    fn scan(desk: &mut TestNode, options: &str) -> BTreeSet<String> {
+    fn scan(node: &mut TestNode, options: &str) -> BTreeSet<String> {
         let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
         loop {
-            let reply = desk.run_line(&format!("CLUSTERSCAN {cursor} {options}"));
+            let reply = node.run_line(&format!("CLUSTERSCAN {cursor} {options}"));
             let mut bulks = reply.split_terminator("\\r\\n").filter(|line| !line.starts_with(['*', '$']));
             cursor = bulks.next().unwrap().to_owned();
             assert!(!cursor.starts_with('-'), "{reply}");
@@ -165,27 +165,27 @@ mod tests {
 
     #[test]
     fn an_iteration_finds_every_key_and_flushslot_removes_those_of_one_slot() {
-        let mut desk = TestNode::new();
-        (0..300).for_each(|n| _ = desk.run_line(&format!("MSET key{n} v {{b}}{n} v")));
-        assert_eq!(scan(&mut desk, "COUNT 20").len(), 600);
-        assert_eq!(scan(&mut desk, "MATCH key1? TYPE string").len(), 10);
+        let mut node = TestNode::new();
+        (0..300).for_each(|n| _ = node.run_line(&format!("MSET key{n} v {{b}}{n} v")));
+        assert_eq!(scan(&mut node, "COUNT 20").len(), 600);
+        assert_eq!(scan(&mut node, "MATCH key1? TYPE string").len(), 10);
         // The hash tag `b` maps to slot 3300.
-        assert_eq!(scan(&mut desk, "SLOT 3300").len(), 300);
-        assert_eq!(desk.run_line("CLUSTER FLUSHSLOT 3300 ASYNC"), "+OK\\r\\n");
-        assert_eq!(scan(&mut desk, "").len(), 300);
+        assert_eq!(scan(&mut node, "SLOT 3300").len(), 300);
+        assert_eq!(node.run_line("CLUSTER FLUSHSLOT 3300 ASYNC"), "+OK\\r\\n");
+        assert_eq!(scan(&mut node, "").len(), 300);
         for wrong in ["1", "x-{1}-y", "0 SLOT 16384", "0 SLOT", "x-{b}-0 SLOT 1"] {
-            assert!(desk.run_line(&format!("CLUSTERSCAN {wrong}")).starts_with("-ERR"), "{wrong}");
+            assert!(node.run_line(&format!("CLUSTERSCAN {wrong}")).starts_with("-ERR"), "{wrong}");
         }
     }
 
     #[test]
     fn cursor_from_another_process_restarts_the_slot() {
-        let mut desk = TestNode::new();
-        desk.run_line("SET b v");
+        let mut node = TestNode::new();
+        node.run_line("SET b v");
         let cursor = super::Cursor { step: 999, ..super::Cursor::default() };
         let text = format!("first-{{b}}-{}", cursor.encode());
         assert_eq!(super::parse(text.as_bytes(), "first").unwrap().1, cursor);
         assert_eq!(super::parse(text.as_bytes(), "second").unwrap().1, super::Cursor::default());
-        assert!(desk.run_line("CLUSTERSCAN other-{b}-999 SLOT 3300").ends_with("$1\\r\\nb\\r\\n"));
+        assert!(node.run_line("CLUSTERSCAN other-{b}-999 SLOT 3300").ends_with("$1\\r\\nb\\r\\n"));
     }
 }

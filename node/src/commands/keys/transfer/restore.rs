@@ -126,45 +126,45 @@ mod tests {
     use crate::rdb::crc64;
 
     /// Returns the payload that DUMP replies with, without the RESP framing.
-    fn dumped(desk: &mut TestNode, key: &[u8]) -> Vec<u8> {
-        let reply = desk.run(&[b"DUMP", key]);
+    fn dumped(node: &mut TestNode, key: &[u8]) -> Vec<u8> {
+        let reply = node.run(&[b"DUMP", key]);
         let from = reply.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
         reply[from..reply.len() - 2].to_vec()
     }
 
-    fn restored(desk: &mut TestNode, payload: &[u8], key: &str, ttl: &str, options: &str) -> String {
+    fn restored(node: &mut TestNode, payload: &[u8], key: &str, ttl: &str, options: &str) -> String {
         let mut words: Vec<&[u8]> = vec![b"RESTORE", key.as_bytes(), ttl.as_bytes(), payload];
         words.extend(options.split_whitespace().map(str::as_bytes));
-        String::from_utf8(desk.run(&words)).expect("text").trim_end().to_owned()
+        String::from_utf8(node.run(&words)).expect("text").trim_end().to_owned()
     }
 
     #[test]
     fn a_value_is_restored_under_another_key_with_another_expiry() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for line in ["SET s text EX 5", "RPUSH l a b 3", "HSET h f v", "SADD i 1 2 3", "ZADD z 1.5 a 2 b"] {
-            desk.run_line(line);
+            node.run_line(line);
             let key = line.split(' ').nth(1).expect("a key");
-            let payload = dumped(&mut desk, key.as_bytes());
-            assert_eq!(restored(&mut desk, &payload, "new", "0", "REPLACE"), "+OK");
-            assert_eq!(dumped(&mut desk, b"new"), payload, "{line}");
-            assert_eq!(desk.run_line("TTL new"), ":-1\\r\\n");
+            let payload = dumped(&mut node, key.as_bytes());
+            assert_eq!(restored(&mut node, &payload, "new", "0", "REPLACE"), "+OK");
+            assert_eq!(dumped(&mut node, b"new"), payload, "{line}");
+            assert_eq!(node.run_line("TTL new"), ":-1\\r\\n");
         }
-        let payload = dumped(&mut desk, b"l");
-        assert_eq!(restored(&mut desk, &payload, "new", "0", ""), "-BUSYKEY Target key name already exists.");
-        assert_eq!(restored(&mut desk, &payload, "new", "7000", "REPLACE IDLETIME 5"), "+OK");
-        assert_eq!(desk.run_line("TTL new"), ":7\\r\\n");
-        assert_eq!(restored(&mut desk, &payload, "new", "1800000000000", "ABSTTL REPLACE FREQ 255"), "+OK");
-        assert_eq!(desk.run_line("PEXPIRETIME new"), ":1800000000000\\r\\n");
-        assert_eq!(restored(&mut desk, &payload, "new", "1", "ABSTTL REPLACE"), "+OK", "it has expired");
-        assert_eq!(desk.run_line("EXISTS new"), ":0\\r\\n");
-        assert_eq!(desk.run_line("DUMP new"), "$-1\\r\\n");
+        let payload = dumped(&mut node, b"l");
+        assert_eq!(restored(&mut node, &payload, "new", "0", ""), "-BUSYKEY Target key name already exists.");
+        assert_eq!(restored(&mut node, &payload, "new", "7000", "REPLACE IDLETIME 5"), "+OK");
+        assert_eq!(node.run_line("TTL new"), ":7\\r\\n");
+        assert_eq!(restored(&mut node, &payload, "new", "1800000000000", "ABSTTL REPLACE FREQ 255"), "+OK");
+        assert_eq!(node.run_line("PEXPIRETIME new"), ":1800000000000\\r\\n");
+        assert_eq!(restored(&mut node, &payload, "new", "1", "ABSTTL REPLACE"), "+OK", "it has expired");
+        assert_eq!(node.run_line("EXISTS new"), ":0\\r\\n");
+        assert_eq!(node.run_line("DUMP new"), "$-1\\r\\n");
     }
 
     #[test]
     fn invalid_restore_returns_redis_errors_and_changes_nothing() {
-        let mut desk = TestNode::new();
-        desk.run_line("SET s text");
-        let payload = dumped(&mut desk, b"s");
+        let mut node = TestNode::new();
+        node.run_line("SET s text");
+        let payload = dumped(&mut node, b"s");
         let mut of_a_module = vec![7, 5, 0, 10, 0];
         of_a_module.extend_from_slice(&crc64::update(0, &of_a_module).to_le_bytes());
         for (payload, ttl, options, want) in [
@@ -178,8 +178,8 @@ mod tests {
             (b"", "0", "", "-ERR DUMP payload version or checksum are wrong"),
             (&of_a_module, "0", "", "-ERR Bad data format: the value of a module cannot be kept here"),
         ] {
-            assert_eq!(restored(&mut desk, payload, "new", ttl, options), want);
+            assert_eq!(restored(&mut node, payload, "new", ttl, options), want);
         }
-        assert_eq!(desk.run_line("EXISTS new"), ":0\\r\\n");
+        assert_eq!(node.run_line("EXISTS new"), ":0\\r\\n");
     }
 }

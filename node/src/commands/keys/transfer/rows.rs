@@ -2,7 +2,7 @@
 
 use super::{dump, migrate, restore};
 use crate::commands::framework::table::{
-    Advertised, Arg, Categories, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Advertised, Arg, Categories, Flags, Group, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 use crate::commands::framework::work;
 

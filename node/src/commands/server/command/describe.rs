@@ -5,7 +5,7 @@
 //! from both replies.
 
 use crate::commands::framework::table::{
-    Advertised, Arg, ArgKind, Categories, Flags, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Advertised, Arg, ArgKind, Categories, Flags, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 use crate::resp::Reply;
 
@@ -64,7 +64,9 @@ fn key_spec(out: &mut Reply, spec: &KeySpec) {
             let last = if last < 0 { last.into() } else { i64::from(last) - i64::from(first) };
             range(out, last, step.into());
         }
-        KeyPositions::Chosen { advertised: Advertised::At(_) | Advertised::After(..), .. } => range(out, 0, 1),
+        KeyPositions::Chosen { advertised: Advertised::At(_) | Advertised::After(..), .. } => {
+            range(out, 0, 1)
+        }
         KeyPositions::Chosen { advertised: Advertised::AllAfter(_), .. } => range(out, -1, 1),
         KeyPositions::Chosen { advertised: Advertised::FirstHalf(..), .. } => {
             kind_and_spec(out, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);

@@ -93,12 +93,12 @@ mod tests {
 
     #[test]
     fn values_have_the_digests_of_redis() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for refused in ["DIGEST-VALUE s", "HELP", "SEGFAULT"] {
-            let reply = desk.run_line(&format!("DEBUG {refused}"));
+            let reply = node.run_line(&format!("DEBUG {refused}"));
             assert!(reply.starts_with("-ERR DEBUG command not allowed"), "{refused}: {reply}");
         }
-        desk.allow_debug();
+        node.allow_debug();
         for line in [
             "SET s text",
             "RPUSH l a b 3",
@@ -108,7 +108,7 @@ mod tests {
             "ZADD z 1.5 a 2 b",
             "SET e x EX 1000",
         ] {
-            desk.run_line(line);
+            node.run_line(line);
         }
         // The replies of Redis 7.0.15 after the same commands.
         let digests = [
@@ -122,7 +122,7 @@ mod tests {
             "0000000000000000000000000000000000000000",
         ];
         let want = digests.map(|digest| format!("+{digest}\\r\\n")).concat();
-        assert_eq!(desk.run_line("DEBUG DIGEST-VALUE s l h i t z e none"), format!("*8\\r\\n{want}"));
-        assert_eq!(desk.run_line("DEBUG DIGEST-VALUE"), "*0\\r\\n");
+        assert_eq!(node.run_line("DEBUG DIGEST-VALUE s l h i t z e none"), format!("*8\\r\\n{want}"));
+        assert_eq!(node.run_line("DEBUG DIGEST-VALUE"), "*0\\r\\n");
     }
 }

@@ -11,8 +11,8 @@ fn source(library: &str, function: &str) -> Vec<u8> {
         .into_bytes()
 }
 
-fn names(desk: &TestNode) -> Vec<String> {
-    desk.core.engine.libraries.load().iter().map(|library| library.name.clone()).collect()
+fn names(node: &TestNode) -> Vec<String> {
+    node.core.engine.libraries.load().iter().map(|library| library.name.clone()).collect()
 }
 
 #[test]
@@ -23,19 +23,19 @@ fn an_empty_dump_has_the_bytes_of_redis() {
 
 #[test]
 fn a_node_without_keys_refuses_new_libraries_above_maxmemory() {
-    let (mut desk, library) = (TestNode::new(), source("b", "g"));
-    desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
-    desk.run_line("CONFIG SET maxmemory 1");
-    assert!(desk.run(&[b"FUNCTION", b"LOAD", &library]).starts_with(b"-OOM"));
-    assert!(desk.run(&[b"FUNCTION", b"RESTORE", &functions::write([&library[..]])]).starts_with(b"-OOM"));
-    assert_eq!(names(&desk), ["a"]);
-    assert_eq!(desk.run(&[b"FUNCTION", b"DELETE", b"a"]), b"+OK\r\n");
+    let (mut node, library) = (TestNode::new(), source("b", "g"));
+    node.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
+    node.run_line("CONFIG SET maxmemory 1");
+    assert!(node.run(&[b"FUNCTION", b"LOAD", &library]).starts_with(b"-OOM"));
+    assert!(node.run(&[b"FUNCTION", b"RESTORE", &functions::write([&library[..]])]).starts_with(b"-OOM"));
+    assert_eq!(names(&node), ["a"]);
+    assert_eq!(node.run(&[b"FUNCTION", b"DELETE", b"a"]), b"+OK\r\n");
 }
 
 #[test]
 fn a_restore_that_fails_changes_nothing() {
-    let (mut desk, good) = (TestNode::new(), source("b", "g"));
-    desk.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
+    let (mut node, good) = (TestNode::new(), source("b", "g"));
+    node.run(&[b"FUNCTION", b"LOAD", &source("a", "f")]);
     let sealed = |bytes: &[u8]| {
         let mut bytes = bytes.to_vec();
         payload::seal(&mut bytes);
@@ -50,20 +50,20 @@ fn a_restore_that_fails_changes_nothing() {
         (sealed(b"\x00\x01x"), "given type is not a function"),
         (b"x".to_vec(), "DUMP payload version or checksum are wrong"),
     ] {
-        let reply = desk.run(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
+        let reply = node.run(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
         assert_eq!(String::from_utf8_lossy(&reply), format!("-ERR {error}\r\n"));
-        assert_eq!(names(&desk), ["a"]);
+        assert_eq!(names(&node), ["a"]);
     }
 }
 
 #[test]
 fn import_replays_function_commands_and_names_a_broken_library() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for (library, function) in [("kept", "f"), ("gone", "g")] {
-        desk.run(&[b"FUNCTION", b"LOAD", &source(library, function)]);
+        node.run(&[b"FUNCTION", b"LOAD", &source(library, function)]);
     }
     let mut file =
-        Dump::new(desk.now).with_libraries(&desk.core.engine.libraries.load()).piece(desk.core.lanes(), &[]);
+        Dump::new(node.now).with_libraries(&node.core.engine.libraries.load()).piece(node.core.lanes(), &[]);
     let added = source("added", "g");
     for [verb, argument] in [[&b"DELETE"[..], b"gone"], [b"LOAD", &added], [b"LOAD", b"#!js name=other\n"]] {
         let head = format!("*3\r\n$8\r\nFUNCTION\r\n${}\r\n{}\r\n", verb.len(), verb.escape_ascii());

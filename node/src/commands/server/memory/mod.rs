@@ -113,10 +113,10 @@ mod tests {
 
     #[test]
     fn the_usage_of_a_key_grows_with_its_value_and_a_missing_key_has_none() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         let mut usage = |make: &str, key: &str| {
-            desk.run_line(make);
-            let reply = desk.run_line(&format!("MEMORY USAGE {key} SAMPLES 0"));
+            node.run_line(make);
+            let reply = node.run_line(&format!("MEMORY USAGE {key} SAMPLES 0"));
             reply.trim_start_matches(':').trim_end_matches("\\r\\n").parse::<usize>().unwrap_or(0)
         };
         let (short, long) = (usage("SET short v", "short"), usage(&format!("SET long {:0999}", 7), "long"));
@@ -124,16 +124,16 @@ mod tests {
         let elements = "0123456789 ".repeat(100);
         let (one, many) = (usage("RPUSH one e", "one"), usage(&format!("RPUSH many {elements}"), "many"));
         assert!(one >= short && many > one + 1000, "{one} {many}");
-        assert_eq!(desk.run_line("MEMORY USAGE nokey"), "$-1\\r\\n");
+        assert_eq!(node.run_line("MEMORY USAGE nokey"), "$-1\\r\\n");
     }
 
     #[test]
     fn usage_rejects_invalid_arguments() {
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for wrong in ["MEMORY USAGE k SAMPLES", "MEMORY USAGE k SAMPLE 5", "MEMORY USAGE k SAMPLES -1"] {
-            assert_eq!(desk.run_line(wrong), "-ERR syntax error\\r\\n", "{wrong}");
+            assert_eq!(node.run_line(wrong), "-ERR syntax error\\r\\n", "{wrong}");
         }
-        let reply = desk.run_line("MEMORY USAGE k SAMPLES many");
+        let reply = node.run_line("MEMORY USAGE k SAMPLES many");
         assert_eq!(reply, "-ERR value is not an integer or out of range\\r\\n");
     }
 

@@ -28,7 +28,7 @@ pub(crate) const INLINE_MAX: Duration = Duration::from_millis(1);
 /// The longest that a script waits for another thread to take over the tasks of its worker thread.
 const HANDOFF_MAX: Duration = Duration::from_millis(10);
 /// Maximum interval at which a long-running script repeats handing its thread's tasks to another thread (see
-/// [`leave_worker`]). Also the polling interval of this module's waits.
+/// [`hand_off_worker_thread`]). Also the polling interval of this module's waits.
 const REPEAT_MAX: Duration = Duration::from_millis(100);
 /// The grace period before a script that obstructs a replica may be killed. For a promotion, the script must
 /// have run this long. For replication, the primary's writes must have waited this long.

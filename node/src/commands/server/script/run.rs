@@ -160,8 +160,8 @@ impl<'r, 'c> Run<'r, 'c> {
             self.progress.begin_writing()?;
             // A point-in-time dump that is in progress must contain none of the script's changes, so preserve
             // the keys' old values for it first.
-            let keep = |ctx: &Ctx<'_>, patience| {
-                core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), patience)
+            let keep = |ctx: &Ctx<'_>, wait_policy| {
+                core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), wait_policy)
             };
             if keep(self.ctx, WaitPolicy::Worker).is_none() {
                 self.mark_long();

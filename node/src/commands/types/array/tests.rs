@@ -30,11 +30,11 @@ pub(in crate::commands) const EXAMPLES: &[(&str, &[&str])] = &[
 
 #[test]
 fn digest_skips_huge_gaps_and_depends_on_the_index() {
-    let mut desk = TestNode::new();
-    desk.allow_debug();
+    let mut node = TestNode::new();
+    node.allow_debug();
     let [a, b] = ["18446744073709551614", "18446744073709551613"].map(|index| {
-        desk.run_line(&format!("ARSET {index} {index} x"));
-        desk.run_line(&format!("DEBUG DIGEST-VALUE {index}"))
+        node.run_line(&format!("ARSET {index} {index} x"));
+        node.run_line(&format!("DEBUG DIGEST-VALUE {index}"))
     });
     assert_ne!(a, b);
 }

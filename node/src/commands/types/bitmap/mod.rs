@@ -48,14 +48,14 @@ mod tests {
 
     #[test]
     fn field_that_ends_past_the_maximum_value_size_is_refused() {
-        let mut desk = TestNode::new();
-        desk.run_line("CONFIG SET proto-max-bulk-len 2gb");
+        let mut node = TestNode::new();
+        node.run_line("CONFIG SET proto-max-bulk-len 2gb");
         let refused = "-ERR bit offset is not an integer or out of range\\r\\n";
         for field in ["SET i64 17179869175 1", "INCRBY u2 17179869175 1", "SET u63 #272696336 1"] {
-            assert_eq!(desk.run_line(&format!("BITFIELD k {field}")), refused, "{field}");
+            assert_eq!(node.run_line(&format!("BITFIELD k {field}")), refused, "{field}");
         }
-        assert_eq!(desk.run_line("BITFIELD k GET i64 17179869175"), "*1\\r\\n:0\\r\\n");
-        assert_eq!(desk.run_line("SETBIT k 17179869176 1"), refused);
-        assert!(desk.run_line("SETRANGE k 2147483647 x").starts_with("-ERR string exceeds"));
+        assert_eq!(node.run_line("BITFIELD k GET i64 17179869175"), "*1\\r\\n:0\\r\\n");
+        assert_eq!(node.run_line("SETBIT k 17179869176 1"), refused);
+        assert!(node.run_line("SETRANGE k 2147483647 x").starts_with("-ERR string exceeds"));
     }
 }

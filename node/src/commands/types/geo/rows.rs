@@ -4,7 +4,7 @@ use super::query::{Command, Form, Stores};
 use super::{geoadd, geodist, geohash, geopos, search};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Advertised, Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Advertised, Arg, ArgKind, Flags, Group, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 use std::ops::Range;
 

@@ -9,10 +9,10 @@ use capstan_proto::level::Level;
 /// Runs lines of the form `command => reply`, and checks each reply. Replies are written as plain words,
 /// without the lengths of strings and arrays.
 #[track_caller]
-fn check(desk: &mut TestNode, lines: &[&str]) {
+fn check(node: &mut TestNode, lines: &[&str]) {
     for line in lines {
         let (command, wanted) = line.split_once(" =>").expect("a reply");
-        let reply = desk.run_line(command).replace("$-1", "nil");
+        let reply = node.run_line(command).replace("$-1", "nil");
         let words = reply.split_terminator("\\r\\n").filter(|word| !word.starts_with(['*', '$']));
         let words: Vec<&str> = words.map(|word| word.trim_start_matches(':')).collect();
         assert_eq!(words.join(" "), wanted.trim(), "{command}");
@@ -21,13 +21,13 @@ fn check(desk: &mut TestNode, lines: &[&str]) {
 
 /// Returns a node on which field `a` of key `h`, and the only field of key `o`, have just expired.
 fn with_expired() -> TestNode {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     check(
-        &mut desk,
+        &mut node,
         &["HSET h b 2 => 1", "HSETEX h PX 5 FIELDS 1 a 1 => 1", "HSETEX o PX 5 FIELDS 1 a 1 => 1"],
     );
-    desk.now.0 += 5;
-    desk
+    node.now.0 += 5;
+    node
 }
 
 #[test]
@@ -61,11 +61,11 @@ fn deadlines_are_set_compared_kept_and_cleared() {
         "HSETEX h PXAT 1 FIELDS 1 a 1 => 1",
         "EXISTS h => 0",
     ];
-    let (mut desk, copy) = (TestNode::new(), TestNode::new());
+    let (mut node, copy) = (TestNode::new(), TestNode::new());
     for line in lines {
-        check(&mut desk, &[line]);
-        copy.replay(&desk.take_effects());
-        assert_eq!(desk.content(), copy.content(), "{line}");
+        check(&mut node, &[line]);
+        copy.replay(&node.take_effects());
+        assert_eq!(node.content(), copy.content(), "{line}");
     }
 }
 
@@ -86,10 +86,10 @@ fn wrong_arguments_get_the_errors_of_redis() {
         "HSETEX h FNX FXX FIELDS 1 a 1 => -ERR Only one of FXX or FNX arguments can be specified",
         "HPEXPIREAT h 70368744177663 FIELDS 1 a => -2",
     ];
-    let mut desk = TestNode::new();
-    check(&mut desk, &lines);
+    let mut node = TestNode::new();
+    check(&mut node, &lines);
     assert!(
-        desk.run_line("HPEXPIREAT h 70368744177664 FIELDS 1 a").starts_with("-ERR invalid expire time in")
+        node.run_line("HPEXPIREAT h 70368744177664 FIELDS 1 a").starts_with("-ERR invalid expire time in")
     );
 }
 
@@ -123,53 +123,53 @@ fn no_command_sees_an_expired_field_and_a_copy_follows_its_removal() {
         "HSETEX h FXX FIELDS 1 a 1 => 0",
     ];
     for line in READS.into_iter().chain(writes) {
-        let (mut desk, copy) = (with_expired(), TestNode::new());
-        check(&mut desk, &[line]);
-        copy.replay(&desk.take_effects());
-        assert_eq!(desk.content(), copy.content(), "{line}");
+        let (mut node, copy) = (with_expired(), TestNode::new());
+        check(&mut node, &[line]);
+        copy.replay(&node.take_effects());
+        assert_eq!(node.content(), copy.content(), "{line}");
     }
-    let mut desk = with_expired();
-    check(&mut desk, &["HLEN h => 2", "HGET h a => nil", "HLEN h => 1", "HGET o a => nil", "EXISTS o => 0"]);
-    assert_eq!(desk.core.lanes().stats().expired_fields, 2);
+    let mut node = with_expired();
+    check(&mut node, &["HLEN h => 2", "HGET h a => nil", "HLEN h => 1", "HGET o a => nil", "EXISTS o => 0"]);
+    assert_eq!(node.core.lanes().stats().expired_fields, 2);
 }
 
 #[test]
 fn random_fields_of_a_packed_hash_leave_out_the_expired_ones() {
-    let mut desk = with_expired();
-    check(&mut desk, &["HSET h c 3 => 1", "HRANDFIELD h 5 => b c"]);
-    assert!(desk.run_line("HRANDFIELD h 5").starts_with("*2"));
+    let mut node = with_expired();
+    check(&mut node, &["HSET h c 3 => 1", "HRANDFIELD h 5 => b c"]);
+    assert!(node.run_line("HRANDFIELD h 5").starts_with("*2"));
     for _ in 0..30 {
-        assert!(desk.run_line("HRANDFIELD h 1").contains(['b', 'c']));
+        assert!(node.run_line("HRANDFIELD h 1").contains(['b', 'c']));
     }
 }
 
 #[test]
 fn a_replica_and_a_paused_primary_hide_expired_fields_and_keep_them() {
     for is_paused in [false, true] {
-        let mut desk = with_expired();
-        let (before, _keep) = (desk.content(), is_paused.then(KeepExpired::begin));
+        let mut node = with_expired();
+        let (before, _keep) = (node.content(), is_paused.then(KeepExpired::begin));
         if !is_paused {
-            desk.core.lanes().set_access(|_| Access::Replica);
+            node.core.lanes().set_access(|_| Access::Replica);
         }
-        check(&mut desk, &READS);
-        assert_eq!(desk.content(), before);
+        check(&mut node, &READS);
+        assert_eq!(node.content(), before);
     }
 }
 
 #[test]
 fn a_hash_of_several_pieces_keeps_its_deadlines_through_copy_dump_and_restore() {
-    let (mut desk, copy) = (TestNode::new(), TestNode::new());
+    let (mut node, copy) = (TestNode::new(), TestNode::new());
     for i in 0..600 {
         let expiry = if i % 3 == 0 { String::new() } else { format!("EX {i}") };
-        desk.run_line(&format!("HSETEX h {expiry} FIELDS 1 f{i} {}", "v".repeat(1000)));
+        node.run_line(&format!("HSETEX h {expiry} FIELDS 1 f{i} {}", "v".repeat(1000)));
     }
-    desk.run_line("COPY h {h}copy");
-    let reply = desk.run(&[b"DUMP", b"h"]);
+    node.run_line("COPY h {h}copy");
+    let reply = node.run(&[b"DUMP", b"h"]);
     let payload = &reply[reply.iter().position(|byte| *byte == b'\n').unwrap() + 1..reply.len() - 2];
-    assert_eq!(desk.run(&[b"RESTORE", b"{h}restored", b"0", payload]), b"+OK\r\n");
-    copy.replay(&desk.take_effects());
+    assert_eq!(node.run(&[b"RESTORE", b"{h}restored", b"0", payload]), b"+OK\r\n");
+    copy.replay(&node.take_effects());
     let content = copy.content();
-    assert!(content == desk.content() && content.len() == 3);
+    assert!(content == node.content() && content.len() == 3);
     assert!(content.values().all(|it| *it == content[&(0, b"h".to_vec())]));
 
     let level = |entry: &Entry| {
@@ -178,6 +178,6 @@ fn a_hash_of_several_pieces_keeps_its_deadlines_through_copy_dump_and_restore() 
         (most, rebuild::level(entry))
     };
     let slot = capstan_proto::slot::Slot::of_key(b"h");
-    let lane = desk.core.lanes().lock(desk.core.lanes().of(slot));
+    let lane = node.core.lanes().lock(node.core.lanes().of(slot));
     assert!(lane.slot(slot).entries().all(|entry| level(entry) == (Level::SIXTH, Level::SIXTH)));
 }

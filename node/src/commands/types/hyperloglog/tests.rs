@@ -44,13 +44,13 @@ proptest! {
         damage.into_iter().for_each(|(at, byte)| bytes[at % len] = byte);
         bytes.splice(len - cut.., tail);
         let is_valid = View::new(&bytes).and_then(View::count).is_ok();
-        let mut desk = TestNode::new();
+        let mut node = TestNode::new();
         for command in ["PFADD k a b c", "PFCOUNT k k", "PFMERGE k", "PFMERGE other k", "PFDEBUG TODENSE k"] {
-            desk.run(&[b"SET", b"k", &bytes]);
-            desk.take_effects();
-            let reply = desk.run_line(command);
+            node.run(&[b"SET", b"k", &bytes]);
+            node.take_effects();
+            let reply = node.run_line(command);
             prop_assert_eq!(reply.starts_with('-'), !is_valid, "{}: {}", command, reply);
-            prop_assert!(is_valid || desk.take_effects().is_empty());
+            prop_assert!(is_valid || node.take_effects().is_empty());
         }
     }
 }
@@ -83,25 +83,25 @@ fn fuzzing_hyperloglogs_finds_no_panic() {
 
 #[test]
 fn a_dense_value_logs_a_few_bytes_for_an_element_and_none_for_a_known_one() {
-    let mut desk = TestNode::new();
-    desk.run_line("PFADD k a");
-    desk.run_line("PFDEBUG TODENSE k");
-    desk.take_effects();
-    assert_eq!(desk.run_line("PFADD k b"), ":1\\r\\n");
-    assert!((1..32).contains(&desk.take_effects().len()));
-    assert_eq!(desk.run_line("PFADD k a b"), ":0\\r\\n");
-    assert!(desk.take_effects().is_empty());
+    let mut node = TestNode::new();
+    node.run_line("PFADD k a");
+    node.run_line("PFDEBUG TODENSE k");
+    node.take_effects();
+    assert_eq!(node.run_line("PFADD k b"), ":1\\r\\n");
+    assert!((1..32).contains(&node.take_effects().len()));
+    assert_eq!(node.run_line("PFADD k a b"), ":0\\r\\n");
+    assert!(node.take_effects().is_empty());
 }
 
 #[test]
 fn the_effects_rebuild_a_value_as_it_grows_and_turns_dense() {
-    let (mut desk, copy) = (TestNode::new(), TestNode::new());
+    let (mut node, copy) = (TestNode::new(), TestNode::new());
     for round in 0..70 {
         let elements: String = (0..1 + round % 2 * 90).map(|n| format!(" {round}-{n}")).collect();
-        desk.run_line(&format!("PFADD k{elements}"));
-        desk.run_line(["PFCOUNT k", "PFMERGE all k", "PEXPIREAT k 4000000000000"][round % 3]);
-        copy.replay(&desk.take_effects());
-        assert_eq!(desk.content(), copy.content(), "round {round}");
+        node.run_line(&format!("PFADD k{elements}"));
+        node.run_line(["PFCOUNT k", "PFMERGE all k", "PEXPIREAT k 4000000000000"][round % 3]);
+        copy.replay(&node.take_effects());
+        assert_eq!(node.content(), copy.content(), "round {round}");
     }
-    assert_eq!(desk.run_line("PFDEBUG ENCODING k"), "+dense\\r\\n");
+    assert_eq!(node.run_line("PFDEBUG ENCODING k"), "+dense\\r\\n");
 }

@@ -3,7 +3,7 @@
 use super::rows::{BLOCK, COUNT, IDS, REFERENCES, STREAMS};
 use super::{BASE, claim, delete, pending, read, read_group};
 use crate::commands::framework::table::{
-    Advertised, Arg, ArgKind, Flags, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Advertised, Arg, ArgKind, Flags, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 
 const KEY: Arg = Arg::key("key");

@@ -2,7 +2,7 @@
 
 use super::{BASE, add, delete, idempotent, range, read, trim};
 use crate::commands::framework::table::{
-    Advertised, Arg, Flags, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Advertised, Arg, Flags, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 
 const STRATEGY: Arg =

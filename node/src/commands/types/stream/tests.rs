@@ -45,8 +45,8 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
 ];
 
 /// Runs a command, and returns the strings and numbers of its reply without the nesting.
-fn ask(desk: &mut TestNode, line: &str) -> String {
-    let reply = desk.run_line(line);
+fn ask(node: &mut TestNode, line: &str) -> String {
+    let reply = node.run_line(line);
     let items =
         reply.split_terminator("\\r\\n").filter(|it| !it.starts_with(['*', '$']) || it.ends_with("-1"));
     items.collect::<Vec<_>>().join(" ")
@@ -54,12 +54,12 @@ fn ask(desk: &mut TestNode, line: &str) -> String {
 
 /// Runs lines of the form `command => reply`. A line `+N` advances the clock by N milliseconds.
 #[track_caller]
-fn check(desk: &mut TestNode, script: &str) {
+fn check(node: &mut TestNode, script: &str) {
     for line in script.lines().map(str::trim) {
         match (line.strip_prefix('+'), line.split_once(" =>")) {
-            (Some(ms), _) => desk.now.0 += ms.parse::<u64>().expect("milliseconds"),
-            (None, Some((command, reply))) => assert_eq!(ask(desk, command), reply.trim(), "{command}"),
-            (None, None) => assert!(!ask(desk, line).starts_with('-'), "{line}"),
+            (Some(ms), _) => node.now.0 += ms.parse::<u64>().expect("milliseconds"),
+            (None, Some((command, reply))) => assert_eq!(ask(node, command), reply.trim(), "{command}"),
+            (None, None) => assert!(!ask(node, line).starts_with('-'), "{line}"),
         }
     }
 }
@@ -67,10 +67,10 @@ fn check(desk: &mut TestNode, script: &str) {
 /// Returns a node whose stream `s` has the entries 1-1 to 4-1. Consumer `c` of group `g` has read three of
 /// them.
 fn prepared() -> TestNode {
-    let mut desk = TestNode::new();
-    (1..=4).for_each(|n| check(&mut desk, &format!("XADD s {n}-1 a {n}")));
-    check(&mut desk, "XGROUP CREATE s g 0\nXREADGROUP GROUP g c COUNT 3 STREAMS s >");
-    desk
+    let mut node = TestNode::new();
+    (1..=4).for_each(|n| check(&mut node, &format!("XADD s {n}-1 a {n}")));
+    check(&mut node, "XGROUP CREATE s g 0\nXREADGROUP GROUP g c COUNT 3 STREAMS s >");
+    node
 }
 
 #[test]
@@ -128,9 +128,9 @@ fn deleting_stream_entries_respects_the_references_of_groups_as_asked() {
 
 #[test]
 fn a_stream_remembers_idempotent_ids_within_its_limits() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     check(
-        &mut desk,
+        &mut node,
         "XADD s IDMP p one * a 1 => 1700000000000-0
          XADD s IDMP p one MAXLEN 0 * a 2 => 1700000000000-0
          XADD s IDMP q one * a 1 => 1700000000000-1
@@ -150,8 +150,8 @@ fn a_stream_remembers_idempotent_ids_within_its_limits() {
          XADD s * a 1",
     );
     let counters = "pids-tracked :0 iids-tracked :0 iids-added :9 iids-duplicates :3";
-    assert!(ask(&mut desk, "XINFO STREAM s").contains(counters));
-    assert!(!format!("{:?}", desk.content()).contains("Token"), "expired tokens are removed");
+    assert!(ask(&mut node, "XINFO STREAM s").contains(counters));
+    assert!(!format!("{:?}", node.content()).contains("Token"), "expired tokens are removed");
 }
 
 #[test]
@@ -182,11 +182,11 @@ fn the_stream_commands_that_redis_8_logs_are_replayed() {
         XCLAIM s g c 0 2-1 TIME 1000 RETRYCOUNT 1 FORCE JUSTID LASTID 0-0;XGROUP SETID s g 2-1 ENTRIESREAD 2;\
         xnack s g fail ids 1 2-1;xadd s idmp p i 3-0 a 3;xadd s idmp p i maxlen 0 * a 3";
     let command = |line: &str| encoded(&line.split_whitespace().collect::<Vec<_>>());
-    let (bytes, mut desk) = (logged.split(';').map(command).collect::<String>(), TestNode::new());
-    import::fill(&desk.core, |hasher, show| Window::open(bytes.as_bytes(), show)?.append_only_file(hasher))
+    let (bytes, mut node) = (logged.split(';').map(command).collect::<String>(), TestNode::new());
+    import::fill(&node.core, |hasher, show| Window::open(bytes.as_bytes(), show)?.append_only_file(hasher))
         .expect("it is read");
-    check(&mut desk, "XLEN s => :3\nXPENDING s g - + 9 => 1-1 c :1699999999000 :3 2-1  :-1 :1");
-    assert!(ask(&mut desk, "XINFO STREAM s").contains("iids-added :1 iids-duplicates :1"));
+    check(&mut node, "XLEN s => :3\nXPENDING s g - + 9 => 1-1 c :1699999999000 :3 2-1  :-1 :1");
+    assert!(ask(&mut node, "XINFO STREAM s").contains("iids-added :1 iids-duplicates :1"));
 }
 
 fn encoded(words: &[&str]) -> String {
@@ -207,38 +207,38 @@ fn no_stream_is_created_below_feature_level_6() {
         value: Value::Text("127.0.0.1:1".into()),
         raised_from: None,
     }]);
-    let mut desk = TestNode {
+    let mut node = TestNode {
         core: crate::core::NodeCore::new(capstan_proto::env::Env::real(), config),
         ..TestNode::new()
     };
-    let tries = |desk: &mut TestNode| {
-        let restored = desk.run(&[b"RESTORE", b"r", b"0", payload]).escape_ascii().to_string();
-        [desk.run_line("XADD s 1-1 a b"), desk.run_line("XGROUP CREATE t g $ MKSTREAM"), restored]
+    let tries = |node: &mut TestNode| {
+        let restored = node.run(&[b"RESTORE", b"r", b"0", payload]).escape_ascii().to_string();
+        [node.run_line("XADD s 1-1 a b"), node.run_line("XGROUP CREATE t g $ MKSTREAM"), restored]
     };
-    for reply in tries(&mut desk) {
+    for reply in tries(&mut node) {
         assert!(reply.starts_with("-TRYAGAIN "), "a new cluster: {reply}");
     }
-    desk.core.lanes().open_batch().raise_level(capstan_proto::level::Level::FIFTH);
-    for reply in tries(&mut desk) {
+    node.core.lanes().open_batch().raise_level(capstan_proto::level::Level::FIFTH);
+    for reply in tries(&mut node) {
         assert!(reply.starts_with("-ERR "), "{reply}");
         assert!(reply.contains("need feature level 6, but the cluster is at level 5"), "{reply}");
     }
-    assert!(desk.content().is_empty());
-    desk.core.lanes().open_batch().raise_level(capstan_proto::level::Level::SIXTH);
-    tries(&mut desk);
-    assert_eq!(desk.content().len(), 3);
+    assert!(node.content().is_empty());
+    node.core.lanes().open_batch().raise_level(capstan_proto::level::Level::SIXTH);
+    tries(&mut node);
+    assert_eq!(node.content().len(), 3);
 }
 
 #[test]
 fn claim_keeps_its_order_behind_many_trimmed_pending_entries() {
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for ms in 1..=20 {
-        desk.run_line(&format!("XADD s {ms}-1 f v"));
+        node.run_line(&format!("XADD s {ms}-1 f v"));
     }
-    desk.run_line("XGROUP CREATE s g 0");
-    desk.run_line("XREADGROUP GROUP g c STREAMS s >");
+    node.run_line("XGROUP CREATE s g 0");
+    node.run_line("XREADGROUP GROUP g c STREAMS s >");
     check(
-        &mut desk,
+        &mut node,
         "XTRIM s MAXLEN 4 => :16
          +10
          XCLAIM s g c 0 17-1 JUSTID => 17-1

@@ -4,7 +4,7 @@ use super::compare::Comparison;
 use super::{bounded, compare, write};
 use crate::commands::Args;
 use crate::commands::framework::table::{
-    Arg, ArgKind, Flags, Group, Handler, KeySpec, KeyUse, Keys, KeyPositions, Spec,
+    Arg, ArgKind, Flags, Group, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
 use crate::commands::framework::work::{self, Value};
 

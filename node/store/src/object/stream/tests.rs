@@ -5,7 +5,7 @@ use proptest::prelude::RngExt;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use std::collections::BTreeMap;
 
-pub(crate) fn dice() -> TestRng {
+pub(crate) fn rng() -> TestRng {
     TestRng::deterministic_rng(RngAlgorithm::ChaCha)
 }
 
@@ -17,11 +17,11 @@ pub(crate) fn content(stream: &Stream) -> Vec<String> {
 
 /// Generates a random change that a command could make to the stream.
 pub(crate) fn random_change(
-    dice: &mut TestRng,
+    rng: &mut TestRng,
     Counters { last, added, .. }: Counters,
     show: impl FnOnce(Change<'_>),
 ) {
-    let mut below = |end: u64| dice.random_range(0..end);
+    let mut below = |end: u64| rng.random_range(0..end);
     let names: [&[u8]; 3] = [b"", b"a", b"12"];
     let (group, name) = (names[below(3) as usize], names[below(3) as usize]);
     let id = Id { ms: below(last.ms + 1), seq: below(2) };
@@ -56,21 +56,21 @@ pub(crate) fn random_change(
     });
 }
 
-pub(crate) fn random_stream(dice: &mut TestRng, changes: usize) -> Stream {
+pub(crate) fn random_stream(rng: &mut TestRng, changes: usize) -> Stream {
     let mut stream = Stream::default();
-    (0..changes).for_each(|_| random_change(dice, stream.counters, |change| _ = stream.apply(change)));
+    (0..changes).for_each(|_| random_change(rng, stream.counters, |change| _ = stream.apply(change)));
     stream
 }
 
 #[test]
 fn stream_entries_behave_like_a_sorted_map() {
-    let (mut dice, mut buffer) = (dice(), Vec::new());
+    let (mut rng, mut buffer) = (rng(), Vec::new());
     let (mut stream, mut model) = (Stream::default(), BTreeMap::new());
     for step in 0..3000u64 {
-        let id = Id { ms: dice.random_range(0..=step), seq: [0, u64::MAX][dice.random_range(0..2)] };
-        let texts = vec![vec![b'f'; dice.random_range(1..3)], vec![step as u8; dice.random_range(0..90)]];
+        let id = Id { ms: rng.random_range(0..=step), seq: [0, u64::MAX][rng.random_range(0..2)] };
+        let texts = vec![vec![b'f'; rng.random_range(1..3)], vec![step as u8; rng.random_range(0..90)]];
         let fields = Fields::pack(texts.iter().map(Vec::as_slice), &mut buffer).expect("a pair");
-        match dice.random_range(0..300) {
+        match rng.random_range(0..300) {
             0 => {
                 let keep = [Keep::From(id), Keep::Newest(model.len() / 2)][step as usize % 2];
                 let excess = stream.entries.excess(keep, None);
@@ -103,13 +103,13 @@ fn stream_entries_behave_like_a_sorted_map() {
 
 #[test]
 fn a_stream_that_changes_between_the_parts_of_its_copy_is_copied_exactly() {
-    let mut dice = dice();
+    let mut rng = rng();
     for round in 0..60 {
-        let (mut source, mut copy) = (random_stream(&mut dice, 600), Stream::default());
+        let (mut source, mut copy) = (random_stream(&mut rng, 600), Stream::default());
         let mut walk = Walk::default();
         while walk.part(&source, 1 + round * 20, &mut |change| _ = copy.apply(change)) {
             for _ in 0..round % 7 {
-                random_change(&mut dice, source.counters, |change| {
+                random_change(&mut rng, source.counters, |change| {
                     let mut bytes = Vec::new();
                     let op = change.encode(&mut bytes);
                     assert_eq!(Change::decode(op, &bytes), Some(change));
@@ -125,9 +125,9 @@ fn a_stream_that_changes_between_the_parts_of_its_copy_is_copied_exactly() {
 
 #[test]
 fn the_indexes_of_a_stream_group_agree_with_its_pending_entries() {
-    let mut dice = dice();
+    let mut rng = rng();
     for _ in 0..20 {
-        let mut stream = random_stream(&mut dice, 1000);
+        let mut stream = random_stream(&mut rng, 1000);
         let names: Vec<Vec<u8>> = stream.groups().map(|(name, _)| name.to_vec()).collect();
         for name in &names {
             stream.apply(Change::IndexByTime(name));

@@ -3,7 +3,7 @@
 use super::{oldest_form, read, write};
 use crate::Entry;
 use crate::hash::Hasher;
-use crate::object::stream::tests::{content, dice, random_stream};
+use crate::object::stream::tests::{content, random_stream, rng};
 use crate::object::stream::{Activity, Change, Delivery, Id, Idempotency, Progress, Stream};
 use crate::object::{Object, Value};
 use crate::rdb::decode::TargetKey;
@@ -40,17 +40,17 @@ fn check_if_accepted(form: u8, bytes: &[u8]) {
 
 #[test]
 fn stream_round_trips_and_a_damaged_one_is_rejected_or_consistent() {
-    let mut dice = dice();
+    let mut rng = rng();
     for changes in (0..60).chain([500, 3000]) {
-        let stream = ranked_from_zero(random_stream(&mut dice, changes));
+        let stream = ranked_from_zero(random_stream(&mut rng, changes));
         let (form, bytes) = written(&stream);
         let mut input = Input::new(&bytes);
         assert!(read(form, &mut input).map(|back| content(&back)) == Ok(content(&stream)), "{changes}");
         assert!(input.rest().is_empty());
         for _ in 0..if changes < 60 { 30 } else { 2 } {
-            let (mut damaged, at) = (bytes.clone(), dice.random_range(0..bytes.len()));
+            let (mut damaged, at) = (bytes.clone(), rng.random_range(0..bytes.len()));
             assert_eq!(read(form, &mut Input::new(&bytes[..at])).err(), Some(FormatError::Truncated));
-            damaged[at] = dice.random();
+            damaged[at] = rng.random();
             check_if_accepted(form, &damaged);
         }
     }
@@ -169,7 +169,7 @@ fn long_names_are_not_shared_by_many_entries() {
 
 #[test]
 fn fuzzing_stream_payloads_finds_no_panic() {
-    let sound = written(&random_stream(&mut dice(), 60));
+    let sound = written(&random_stream(&mut rng(), 60));
     bolero::check!().for_each(|bytes: &[u8]| {
         for form in [form::STREAM_1, form::STREAM_2, form::STREAM_3, form::STREAM_4, form::STREAM_5] {
             check_if_accepted(form, bytes);

@@ -117,13 +117,13 @@ impl Tracker {
 
     /// Applies the strict-mode parameters of a new cluster state; `None` means that this node is not a strict
     /// primary. Call [`Self::review`] before reading the gate or the proposal.
-    pub fn follow(&mut self, orders: Option<StrictParams>) {
+    pub fn follow(&mut self, params: Option<StrictParams>) {
         let before = self.params.take();
-        if before.as_ref().map(|it| it.epoch) != orders.as_ref().map(|it| it.epoch) {
+        if before.as_ref().map(|it| it.epoch) != params.as_ref().map(|it| it.epoch) {
             *self = Self::new(self.rules);
         }
-        let Some(orders) = orders else { return };
-        if before.is_none_or(|before| before.set.revision != orders.set.revision) {
+        let Some(params) = params else { return };
+        if before.is_none_or(|before| before.set.revision != params.set.revision) {
             // The set has a new revision, so no earlier proposal can be committed any more. Replicas that
             // were in the set or proposed have been waited for all along, so they may be proposed again
             // without catching up.
@@ -131,19 +131,19 @@ impl Tracker {
             let unbound = self.awaited.iter_mut().filter(|it| it.stage == Stage::Bound);
             unbound.for_each(|it| it.stage = Stage::Joining(0));
         }
-        for member in &orders.set.members {
+        for member in &params.set.members {
             match self.awaited.iter_mut().find(|it| it.member == *member) {
                 Some(known) => known.stage = Stage::Bound,
                 None => self.awaited.push(Awaited::new(*member, Stage::Bound, 0)),
             }
         }
-        self.params = Some(orders);
+        self.params = Some(params);
     }
 
     /// Records that a replica has acknowledged `batch` on a connection of `epoch`. Ignored unless that is the
     /// primary's own epoch (invariant I5).
     pub fn acked(&mut self, epoch: ShardEpoch, member: Member, batch: u64) {
-        if self.params.as_ref().is_some_and(|orders| orders.epoch == epoch)
+        if self.params.as_ref().is_some_and(|params| params.epoch == epoch)
             && let Some(known) = self.awaited.iter_mut().find(|it| it.member == member)
         {
             known.acked = known.acked.max(batch);
@@ -154,7 +154,7 @@ impl Tracker {
     /// depend on. The caller must read it after publishing the gate of the previous review, so that it covers
     /// every reply that did not wait for a newly added replica.
     pub fn review(&mut self, followers: &[FollowerStatus], newest: u64, now: BootInstant) {
-        let Some(orders) = self.params.take() else { return };
+        let Some(params) = self.params.take() else { return };
         let looked = std::mem::replace(&mut self.last_review, now);
         // If this process was suspended, acknowledgements may be waiting unread, so restart the timers that
         // detect stalled replicas.
@@ -162,8 +162,8 @@ impl Tracker {
         for it in &mut self.awaited {
             let owed = it.outstanding.filter(|(batch, _)| it.acked < *batch && !was_paused);
             it.outstanding = owed.or((it.acked < newest).then_some((newest, now)));
-            it.is_stalled = owed.is_some_and(|(_, since)| now.since(since) >= orders.stall_limit)
-                || !orders.is_running(it.member);
+            it.is_stalled = owed.is_some_and(|(_, since)| now.since(since) >= params.stall_limit)
+                || !params.is_running(it.member);
             if let Some((batch, _)) = owed.filter(|_| it.is_stalled) {
                 // The replica must reach this batch before it can rejoin.
                 self.near = self.near.max(batch);
@@ -173,7 +173,7 @@ impl Tracker {
             }
         }
         self.awaited.retain(|it| it.stage == Stage::Bound || !it.is_stalled);
-        let near = self.near(newest, now, (orders.stall_limit / 4).min(CATCH_UP_PERIOD_MAX));
+        let near = self.near(newest, now, (params.stall_limit / 4).min(CATCH_UP_PERIOD_MAX));
         for follower in followers {
             let member = Member { node: follower.node, incarnation: follower.incarnation };
             let is_near = follower.is_streaming && follower.acked >= near.max(1);
@@ -181,14 +181,14 @@ impl Tracker {
                 // Take over the follower's acknowledgement, which `acked` ignored if it arrived just before
                 // the replica was added to `awaited`.
                 Some(known) => known.acked = known.acked.max(follower.acked),
-                None if is_near && orders.is_running(member) => {
+                None if is_near && params.is_running(member) => {
                     self.awaited.push(Awaited::new(member, Stage::Noticed, follower.acked));
                 }
                 None => {}
             }
         }
-        self.propose(&orders);
-        self.params = Some(orders);
+        self.propose(&params);
+        self.params = Some(params);
     }
 
     /// Returns the batch that a replica must have before the primary starts to wait for it. It lags `newest`
@@ -207,10 +207,10 @@ impl Tracker {
         self.near
     }
 
-    fn propose(&mut self, orders: &StrictParams) {
+    fn propose(&mut self, params: &StrictParams) {
         for it in &mut self.awaited {
             if matches!(it.stage, Stage::Joining(batch) if it.acked >= batch)
-                && orders.replicas.contains(&(it.member, true))
+                && params.replicas.contains(&(it.member, true))
             {
                 it.stage = Stage::Bound;
             }
@@ -220,8 +220,8 @@ impl Tracker {
         members.sort_unstable();
         // If a proposed replica has stalled, its proposal could still be committed until the revision
         // changes. To be able to stop waiting for it, propose a set even if its members are unchanged.
-        let is_settled = members == orders.set.members && bound().count() == members.len();
-        self.proposal = (!is_settled).then_some(InSyncSet { revision: orders.set.revision, members });
+        let is_settled = members == params.set.members && bound().count() == members.len();
+        self.proposal = (!is_settled).then_some(InSyncSet { revision: params.set.revision, members });
     }
 
     /// Returns whether this node is the primary of a strict shard.
@@ -234,11 +234,11 @@ impl Tracker {
     /// if there is no such replica. Replies up to that batch may be sent.
     #[must_use]
     pub fn gate(&self) -> u64 {
-        let Some(orders) = self.params.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
+        let Some(params) = self.params.as_ref().filter(|_| self.rules.on(Rule::RepliesWaitForInSync)) else {
             return u64::MAX;
         };
         let counts = |it: &&Awaited| {
-            (self.rules.on(Rule::JoinerIsAwaited) || orders.set.members.contains(&it.member))
+            (self.rules.on(Rule::JoinerIsAwaited) || params.set.members.contains(&it.member))
                 && (self.rules.on(Rule::AcknowledgementsNameTheirEpoch) || it.acked > 0)
         };
         self.awaited.iter().filter(counts).map(|it| it.acked).min().unwrap_or(u64::MAX)
@@ -247,7 +247,7 @@ impl Tracker {
     /// Whether a write that passes the gate is on fewer replicas than `min-in-sync`.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.params.as_ref().is_some_and(|orders| self.awaited.len() < orders.min)
+        self.params.as_ref().is_some_and(|params| self.awaited.len() < params.min)
     }
 
     /// Returns whether new writes must be refused, because fewer than `min-in-sync` of the replicas that the
@@ -255,7 +255,7 @@ impl Tracker {
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         let healthy = self.awaited.iter().filter(|it| !it.is_stalled).count();
-        self.params.as_ref().is_some_and(|orders| healthy < orders.min)
+        self.params.as_ref().is_some_and(|params| healthy < params.min)
     }
 
     /// Returns this primary's epoch and the in-sync set that it proposes, if any. The proposal's `revision`

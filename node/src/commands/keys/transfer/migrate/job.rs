@@ -55,7 +55,7 @@ pub(super) struct MigrateJob {
     core: Arc<NodeCore>,
     order: MigrateArgs,
     db: u8,
-    way: Arc<KeyTransfer>,
+    transfer: Arc<KeyTransfer>,
     /// The keys' slots, with this node's access to each when the command started.
     slots: Vec<(Slot, Access)>,
     migrating_keys: Vec<MigratingKey>,
@@ -70,11 +70,11 @@ const WRITER_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Drop for MigrateJob {
     fn drop(&mut self) {
-        self.way.end();
+        self.transfer.end();
         let lanes = self.core.lanes();
         for MigratingKey { key, slot, watched, .. } in &mut self.migrating_keys {
             lanes.unwatch(watched);
-            let (key, what) = (std::mem::take(key), Interest::Moved(self.way.clone()));
+            let (key, what) = (std::mem::take(key), Interest::Moved(self.transfer.clone()));
             lanes.leave(lanes.of(*slot), StaleInterest { db: self.db, key, interest: what });
         }
     }
@@ -88,16 +88,16 @@ impl MigrateJob {
         data: &mut Data<'_>,
         keys: &[Key<'_>],
     ) -> Box<Self> {
-        let way = KeyTransfer::new(core.now().after(order.timeout.min(WRITER_WAIT_MAX)));
+        let transfer = KeyTransfer::new(core.now().after(order.timeout.min(WRITER_WAIT_MAX)));
         let mut slots = BTreeMap::new();
         for key in keys {
             let lane = data.lane(key.slot);
             slots.insert(key.slot, lane.slot(key.slot).access());
             if !order.copy {
-                lane.moving.add(key.hash, &way);
+                lane.moving.add(key.hash, &transfer);
             }
         }
-        let traveller = |key: &Key<'_>| MigratingKey {
+        let migrating_key = |key: &Key<'_>| MigratingKey {
             key: key.bytes.into(),
             slot: key.slot,
             hash: key.hash,
@@ -105,25 +105,26 @@ impl MigrateJob {
             watched: Watched::default(),
             arrived: false,
         };
-        let (db, migrating_keys) = (data.db(), keys.iter().map(traveller).collect());
+        let (db, migrating_keys) = (data.db(), keys.iter().map(migrating_key).collect());
         let slots = slots.into_iter().collect();
-        Box::new(Self { core, order, db, way, slots, migrating_keys, read: 0, failure: None })
+        Box::new(Self { core, order, db, transfer, slots, migrating_keys, read: 0, failure: None })
     }
 
     /// Serializes the next keys into a `Part`, to be sent in one round trip. Their lanes must be locked.
     pub(super) fn next_part(&mut self, data: &mut Data<'_>) -> Part {
         let (mut part, now) = (Part::default(), data.now());
-        while let Some(traveller) = self.migrating_keys.get_mut(self.read).filter(|_| !part.is_full()) {
+        while let Some(migrating_key) = self.migrating_keys.get_mut(self.read).filter(|_| !part.is_full()) {
             let number = self.read;
             self.read += 1;
-            let Some(entry) = data.peek(traveller.key()) else { continue };
+            let Some(entry) = data.peek(migrating_key.key()) else { continue };
             let (expires, value) = (entry.expires(), payload::write_unsealed(entry));
             let ttl = expires.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
-            part.add(number, &traveller.key, ttl, value);
-            traveller.expires = expires;
+            part.add(number, &migrating_key.key, ttl, value);
+            migrating_key.expires = expires;
             if !self.order.copy {
-                let key = Key { bytes: &traveller.key, slot: traveller.slot, hash: traveller.hash };
-                data.watch(key, &mut traveller.watched);
+                let key =
+                    Key { bytes: &migrating_key.key, slot: migrating_key.slot, hash: migrating_key.hash };
+                data.watch(key, &mut migrating_key.watched);
             }
         }
         part
@@ -133,19 +134,19 @@ impl MigrateJob {
     /// Returns `false` if an acknowledged key has changed other than by expiring. The lanes must be locked.
     fn remove(&mut self, data: &mut Data<'_>) -> bool {
         let (now, mut unchanged, mut all) = (data.now(), Vec::new(), true);
-        for traveller in self.migrating_keys.iter().filter(|traveller| traveller.arrived) {
-            let is_there = data.peek(traveller.key()).is_some();
-            if !traveller.watched.is_dirty() {
-                unchanged.push(traveller);
-            } else if is_there || traveller.expires.is_none_or(|at| at > now) {
+        for migrating_key in self.migrating_keys.iter().filter(|migrating_key| migrating_key.arrived) {
+            let is_there = data.peek(migrating_key.key()).is_some();
+            if !migrating_key.watched.is_dirty() {
+                unchanged.push(migrating_key);
+            } else if is_there || migrating_key.expires.is_none_or(|at| at > now) {
                 all = false;
             }
         }
-        for traveller in unchanged {
+        for migrating_key in unchanged {
             // The command may list a key twice.
-            if data.peek(traveller.key()).is_some() {
-                data.apply(traveller.key(), Change::DELETE);
-                data.notify(Class::GENERIC, "del", traveller.key());
+            if data.peek(migrating_key.key()).is_some() {
+                data.apply(migrating_key.key(), Change::DELETE);
+                data.notify(Class::GENERIC, "del", migrating_key.key());
             }
         }
         all
@@ -155,10 +156,10 @@ impl MigrateJob {
     /// given, and returns MIGRATE's reply.
     pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
         match self.transfer(first).await {
-            Some((mut journey, stamp)) => {
-                let reply = journey.failure.take().map_or(Ok(Some(b"+OK\r\n".to_vec())), Err);
-                if journey.migrating_keys.len() > INLINE_DROP_KEYS_MAX {
-                    tokio::task::spawn_blocking(move || drop(journey));
+            Some((mut job, stamp)) => {
+                let reply = job.failure.take().map_or(Ok(Some(b"+OK\r\n".to_vec())), Err);
+                if job.migrating_keys.len() > INLINE_DROP_KEYS_MAX {
+                    tokio::task::spawn_blocking(move || drop(job));
                 }
                 Answer { reply, stamp }
             }
@@ -182,7 +183,8 @@ impl MigrateJob {
             (self, next) = self.with_lanes(Self::next_part).await?;
             part = next.map(|(part, _)| part).unwrap_or_default();
         }
-        let mut removes = !self.order.copy && self.migrating_keys.iter().any(|traveller| traveller.arrived);
+        let mut removes =
+            !self.order.copy && self.migrating_keys.iter().any(|migrating_key| migrating_key.arrived);
         // Make the target fsync first. Otherwise the deletion could be durable here before the keys are
         // durable there.
         if removes && self.core.engine.log.wal().is_on() {
@@ -201,8 +203,8 @@ impl MigrateJob {
         if !removes && self.core.engine.log.in_sync().is_of_strict_shard() {
             // Any reply other than NOKEY reveals that a key existed. In strict mode it must therefore wait,
             // like a read, until the in-sync set has the writes that it saw (I8).
-            let (journey, looked) = self.with_lanes(|_, _| ()).await?;
-            return Some((journey, looked.map(|((), stamp)| stamp).unwrap_or_default()));
+            let (job, looked) = self.with_lanes(|_, _| ()).await?;
+            return Some((job, looked.map(|((), stamp)| stamp).unwrap_or_default()));
         }
         if !removes {
             return Some((self, Stamp::default()));
@@ -259,8 +261,8 @@ impl MigrateJob {
             let line = target.line().await?;
             if let Some(refusal) = refusal(&line) {
                 self.fail(refusal);
-            } else if let Some(traveller) = self.migrating_keys.get_mut(*number) {
-                traveller.arrived = true;
+            } else if let Some(migrating_key) = self.migrating_keys.get_mut(*number) {
+                migrating_key.arrived = true;
             }
         }
         Ok(())

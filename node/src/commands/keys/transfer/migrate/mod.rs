@@ -135,8 +135,8 @@ pub(super) fn migrate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     let core = ctx.core.me.upgrade().filter(|_| ctx.within.may_wait()).ok_or(Error::NotInMulti)?;
-    let mut journey = MigrateJob::begin(core, order, &mut ctx.data, &there);
-    let first = journey.next_part(&mut ctx.data);
-    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, journey.run(first)));
+    let mut job = MigrateJob::begin(core, order, &mut ctx.data, &there);
+    let first = job.next_part(&mut ctx.data);
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, job.run(first)));
     Ok(())
 }

@@ -95,9 +95,9 @@ async fn number(stream: &mut BufReader<TcpStream>) -> io::Result<usize> {
 }
 
 /// Runs a command and waits for its deferred reply.
-async fn answer(desk: &mut TestNode, line: &str) -> String {
-    let said = desk.run_line(line);
-    let Some(later) = desk.session.later.take() else { return said.trim_end_matches("\\r\\n").to_owned() };
+async fn answer(node: &mut TestNode, line: &str) -> String {
+    let said = node.run_line(line);
+    let Some(later) = node.session.later.take() else { return said.trim_end_matches("\\r\\n").to_owned() };
     match later.answer.await.reply {
         Ok(reply) => String::from_utf8(reply.expect("a reply")).expect("text").trim_end().to_owned(),
         Err(error) => format!("-{error}"),
@@ -122,15 +122,15 @@ fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
 #[tokio::test]
 async fn keys_are_restored_there_and_removed_here_over_one_connection() {
     let peer = Peer::start(|_| OK).await;
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     for line in ["SET a text", "SET b text EX 5", "SET c text", "SET d text"] {
-        desk.run_line(line);
+        node.run_line(line);
     }
     let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
-    assert_eq!(answer(&mut desk, &format!("{to} a 3 1000")).await, "+OK");
-    assert_eq!(answer(&mut desk, &format!("{to} '' 3 0 REPLACE KEYS none b c")).await, "+OK");
-    assert_eq!(answer(&mut desk, &format!("{to} d 3 1000 COPY")).await, "+OK");
-    assert_eq!(answer(&mut desk, &format!("{to} a 3 1000")).await, "+NOKEY");
+    assert_eq!(answer(&mut node, &format!("{to} a 3 1000")).await, "+OK");
+    assert_eq!(answer(&mut node, &format!("{to} '' 3 0 REPLACE KEYS none b c")).await, "+OK");
+    assert_eq!(answer(&mut node, &format!("{to} d 3 1000 COPY")).await, "+OK");
+    assert_eq!(answer(&mut node, &format!("{to} a 3 1000")).await, "+NOKEY");
     let heard = [
         "(new)",
         "SELECT 3",
@@ -140,10 +140,10 @@ async fn keys_are_restored_there_and_removed_here_over_one_connection() {
         "RESTORE d 0 <16>",
     ];
     assert_eq!(peer.take_received(), heard);
-    assert_eq!(desk.run_line("KEYS *"), "*1\\r\\n$1\\r\\nd\\r\\n");
+    assert_eq!(node.run_line("KEYS *"), "*1\\r\\n$1\\r\\nd\\r\\n");
     // Different credentials, or a different database, need a separate connection.
-    assert_eq!(answer(&mut desk, &format!("{to} d 3 1000 COPY AUTH x AUTH2 me secret")).await, "+OK");
-    assert_eq!(answer(&mut desk, &format!("{to} d 4 1000")).await, "+OK");
+    assert_eq!(answer(&mut node, &format!("{to} d 3 1000 COPY AUTH x AUTH2 me secret")).await, "+OK");
+    assert_eq!(answer(&mut node, &format!("{to} d 4 1000")).await, "+OK");
     let heard =
         ["(new)", "AUTH me secret", "SELECT 3", "RESTORE d 0 <16>", "(new)", "SELECT 4", "RESTORE d 0 <16>"];
     assert_eq!(peer.take_received(), heard);
@@ -158,16 +158,16 @@ async fn keys_rejected_by_the_target_stay_and_the_rest_move() {
         _ => OK,
     })
     .await;
-    let mut desk = TestNode::new();
-    desk.run_line("MSET a 1 b 2 c 3 d 4");
+    let mut node = TestNode::new();
+    node.run_line("MSET a 1 b 2 c 3 d 4");
     let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
     let busy = "-ERR Target instance replied with error: BUSYKEY Target key name already exists.";
-    assert_eq!(answer(&mut desk, &format!("{to} '' 0 1000 KEYS a b c d")).await, busy);
-    assert_eq!(desk.run_line("EXISTS a d"), ":0\\r\\n");
-    assert_eq!(desk.run_line("EXISTS b c"), ":2\\r\\n");
+    assert_eq!(answer(&mut node, &format!("{to} '' 0 1000 KEYS a b c d")).await, busy);
+    assert_eq!(node.run_line("EXISTS a d"), ":0\\r\\n");
+    assert_eq!(node.run_line("EXISTS b c"), ":2\\r\\n");
     let refused = "-ERR Target instance replied with error: ERR DB index is out of range";
-    assert_eq!(answer(&mut desk, &format!("{to} b 7 1000")).await, refused);
-    assert_eq!(desk.run_line("EXISTS b"), ":1\\r\\n");
+    assert_eq!(answer(&mut node, &format!("{to} b 7 1000")).await, refused);
+    assert_eq!(node.run_line("EXISTS b"), ":1\\r\\n");
 }
 
 #[tokio::test]
@@ -176,14 +176,14 @@ async fn acknowledged_keys_are_deleted_when_the_target_fails_midway() {
         [((|| MockResponse::Close) as fn() -> MockResponse, "closes"), (|| MockResponse::Ignore, "is silent")]
     {
         let peer = Peer::start(move |line| if line.starts_with("RESTORE b") { act() } else { OK }).await;
-        let mut desk = TestNode::new();
-        desk.run_line("MSET a 1 b 2 c 3");
+        let mut node = TestNode::new();
+        node.run_line("MSET a 1 b 2 c 3");
         let line = format!("MIGRATE 127.0.0.1 {} '' 0 2000 KEYS a b c", peer.port);
         let reading = "-IOERR error or timeout reading to target instance";
-        assert_eq!(answer(&mut desk, &line).await, reading, "{name}");
-        assert_eq!(desk.run_line("EXISTS a"), ":0\\r\\n", "{name}");
-        assert_eq!(desk.run_line("EXISTS b c"), ":2\\r\\n", "{name}");
-        assert_eq!(desk.core.targets.count(), 0, "{name}");
+        assert_eq!(answer(&mut node, &line).await, reading, "{name}");
+        assert_eq!(node.run_line("EXISTS a"), ":0\\r\\n", "{name}");
+        assert_eq!(node.run_line("EXISTS b c"), ":2\\r\\n", "{name}");
+        assert_eq!(node.core.targets.count(), 0, "{name}");
     }
 }
 
@@ -191,35 +191,35 @@ async fn acknowledged_keys_are_deleted_when_the_target_fails_midway() {
 async fn write_waits_for_a_migrating_key_and_read_does_not() {
     let peer =
         Peer::start(|line| if line.starts_with("RESTORE b") { MockResponse::Ignore } else { OK }).await;
-    let mut desk = TestNode::new();
-    desk.run_line("MSET a 1 b 2 c 3");
-    assert_eq!(desk.run_line(&format!("MIGRATE 127.0.0.1 {} a 0 60000", peer.port)), "");
-    let core = desk.core.clone();
+    let mut node = TestNode::new();
+    node.run_line("MSET a 1 b 2 c 3");
+    assert_eq!(node.run_line(&format!("MIGRATE 127.0.0.1 {} a 0 60000", peer.port)), "");
+    let core = node.core.clone();
     assert_eq!(attempt(&core, "GET a\n").ok().as_deref(), Some("$1\r\n1"));
     assert_eq!(attempt(&core, "SET c 4\n").ok().as_deref(), Some("+OK"));
-    let Err(Step::Moving(way)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
-    let later = desk.session.later.take().expect("under way");
+    let Err(Step::Moving(transfer)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
+    let later = node.session.later.take().expect("under way");
     let clock = core.engine.env.clock.clone();
-    let waiting = tokio::spawn(async move { way.wait(&*clock).await });
+    let waiting = tokio::spawn(async move { transfer.wait(&*clock).await });
     later.answer.await.reply.expect("moved");
     waiting.await.expect("told");
     assert_eq!(attempt(&core, "SET a 2 XX\n").ok().as_deref(), Some("$-1"), "it is gone, and nobody waits");
     // A write waits at most for the command's timeout. After that the key stays, whatever the target does.
-    assert_eq!(desk.run_line(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
-    if let Err(Step::Moving(way)) = attempt(&core, "SET b 3\n") {
-        way.wait(&*core.engine.env.clock).await;
+    assert_eq!(node.run_line(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
+    if let Err(Step::Moving(transfer)) = attempt(&core, "SET b 3\n") {
+        transfer.wait(&*core.engine.env.clock).await;
         while attempt(&core, "SET b 3\n").is_err() {
             tokio::task::yield_now().await;
         }
     }
-    drop(desk.session.later.take());
+    drop(node.session.later.take());
     assert_eq!(attempt(&core, "SET b 4 GET\n").ok().as_deref(), Some("$1\r\n3"));
 }
 
 #[tokio::test]
 async fn key_changed_during_migration_is_never_removed() {
-    let mut desk = TestNode::new();
-    let core = desk.core.clone();
+    let mut node = TestNode::new();
+    let core = node.core.clone();
     let changing = move |line: &str| {
         if let Some(key) = line.strip_prefix("RESTORE ").and_then(|line| line.split(' ').next()) {
             let slot = Slot::of_key(key.as_bytes());
@@ -236,13 +236,13 @@ async fn key_changed_during_migration_is_never_removed() {
         OK
     };
     let peer = Peer::start(changing).await;
-    desk.run_line("MSET changed old other old");
-    desk.run_line("SET expired old PX 1");
+    node.run_line("MSET changed old other old");
+    node.run_line("SET expired old PX 1");
     let to = format!("MIGRATE 127.0.0.1 {}", peer.port);
-    let said = answer(&mut desk, &format!("{to} '' 0 1000 KEYS changed other")).await;
+    let said = answer(&mut node, &format!("{to} '' 0 1000 KEYS changed other")).await;
     assert!(said.starts_with("-ERR a key was changed while it was sent"), "{said}");
-    assert_eq!(desk.run_line("MGET changed other"), "*2\\r\\n$3\\r\\nnew\\r\\n$-1\\r\\n");
-    assert_eq!(answer(&mut desk, &format!("{to} expired 0 1000")).await, "+OK", "it is gone anyway");
+    assert_eq!(node.run_line("MGET changed other"), "*2\\r\\n$3\\r\\nnew\\r\\n$-1\\r\\n");
+    assert_eq!(answer(&mut node, &format!("{to} expired 0 1000")).await, "+OK", "it is gone anyway");
 }
 
 #[tokio::test]
@@ -255,29 +255,29 @@ async fn closed_idle_connection_is_replaced() {
         if *restored == 2 && line.starts_with("RESTORE") { MockResponse::Close } else { OK }
     })
     .await;
-    let mut desk = TestNode::new();
-    desk.run_line("MSET a 1 b 2");
+    let mut node = TestNode::new();
+    node.run_line("MSET a 1 b 2");
     for key in ["a", "b"] {
         let line = format!("MIGRATE 127.0.0.1 {} {key} 0 1000", peer.port);
-        assert_eq!(answer(&mut desk, &line).await, "+OK");
+        assert_eq!(answer(&mut node, &line).await, "+OK");
     }
     assert_eq!(peer.take_received().iter().filter(|line| *line == "(new)").count(), 2);
-    assert_eq!(desk.run_line("DBSIZE"), ":0\\r\\n");
+    assert_eq!(node.run_line("DBSIZE"), ":0\\r\\n");
 }
 
 #[tokio::test]
 async fn many_keys_and_large_ones_go_in_parts() {
     let peer = Peer::start(|_| OK).await;
-    let mut desk = TestNode::new();
+    let mut node = TestNode::new();
     let large = vec![b'x'; 3 << 20];
-    desk.run(&[b"SET", b"large", &large]);
+    node.run(&[b"SET", b"large", &large]);
     let keys: Vec<String> = (0..2500).map(|i| format!("key{i}")).collect();
     for key in &keys {
-        desk.run_line(&format!("SET {key} v"));
+        node.run_line(&format!("SET {key} v"));
     }
     let line = format!("MIGRATE 127.0.0.1 {} '' 0 5000 KEYS large {}", peer.port, keys.join(" "));
-    assert_eq!(answer(&mut desk, &line).await, "+OK");
-    assert_eq!(desk.run_line("DBSIZE"), ":0\\r\\n");
+    assert_eq!(answer(&mut node, &line).await, "+OK");
+    assert_eq!(node.run_line("DBSIZE"), ":0\\r\\n");
     let heard = peer.take_received();
     assert_eq!(heard.len(), 2 + 1 + keys.len());
     // The payload is the uncompressed string plus its type, length, version and checksum.
@@ -286,13 +286,13 @@ async fn many_keys_and_large_ones_go_in_parts() {
 
 #[tokio::test]
 async fn migrate_fails_inside_exec_or_without_a_listener() {
-    let mut desk = TestNode::new();
-    desk.run_line("SET a 1");
+    let mut node = TestNode::new();
+    node.run_line("SET a 1");
     let writing = "-IOERR error or timeout writing to target instance";
-    assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 a 0 1000").await, writing);
-    desk.within = Within::Exec;
+    assert_eq!(answer(&mut node, "MIGRATE 127.0.0.1 1 a 0 1000").await, writing);
+    node.within = Within::Exec;
     let refused = "-ERR Command not allowed inside a transaction";
-    assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 a 0 1000").await, refused);
-    assert_eq!(answer(&mut desk, "MIGRATE 127.0.0.1 1 b 0 1000").await, "+NOKEY");
-    assert_eq!(desk.run_line("EXISTS a"), ":1\\r\\n");
+    assert_eq!(answer(&mut node, "MIGRATE 127.0.0.1 1 a 0 1000").await, refused);
+    assert_eq!(answer(&mut node, "MIGRATE 127.0.0.1 1 b 0 1000").await, "+NOKEY");
+    assert_eq!(node.run_line("EXISTS a"), ":1\\r\\n");
 }
