@@ -7,7 +7,7 @@ use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use serde::Serialize;
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct NodeEntry {
     id: String,
     address: String,
@@ -20,6 +20,9 @@ struct NodeEntry {
     whole: bool,
     /// Whether an operator has drained the node, which keeps it from being promoted.
     drained: bool,
+    /// Whether an operator has declared the node lost.
+    #[serde(skip)]
+    lost: bool,
     /// The time since its last heartbeat, or `None` if the current meta leader has received none.
     heartbeat_age_ms: Option<u64>,
     /// The time left on its lease, or 0 if it has none.
@@ -67,6 +70,7 @@ fn rows(view: &View) -> Vec<NodeEntry> {
             dead: node.dead,
             whole: view.is_synced(node),
             drained: view.topology.drained.contains(&node.id),
+            lost: view.is_lost(node),
             heartbeat_age_ms: last_report.map(|report| report.heartbeat_age_ms),
             lease_left_ms: report.lease_left_ms,
             refused_why: report.refused_why,
@@ -86,7 +90,8 @@ fn rows(view: &View) -> Vec<NodeEntry> {
 /// Returns the text of the STATE column. If several conditions apply, the most severe one is shown.
 fn state(row: &NodeEntry) -> String {
     match row {
-        NodeEntry { dead: true, drained: true, .. } => "lost".to_owned(),
+        NodeEntry { lost: true, .. } => "lost".to_owned(),
+        NodeEntry { dead: true, drained: true, .. } => "dead, drained".to_owned(),
         NodeEntry { dead: true, .. } => "dead".to_owned(),
         NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), .. } => "unreachable".to_owned(),
         NodeEntry { disk_hangs_ms: DISK_STALL_MS.., .. } => {
@@ -126,4 +131,16 @@ fn cells(row: NodeEntry) -> Vec<String> {
         row.clients.to_string(),
         state,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_stopped_for_maintenance_is_not_shown_as_lost() {
+        let stopped = NodeEntry { dead: true, drained: true, ..NodeEntry::default() };
+        assert_eq!(state(&stopped), "dead, drained");
+        assert_eq!(state(&NodeEntry { lost: true, ..stopped }), "lost");
+    }
 }

@@ -278,7 +278,8 @@ fn describe_node(view: &View, node: &NodeRow) -> (String, Vec<Decision>) {
     };
     decisions.push(Decision::Registered { node: id, incarnation });
     let marks = match (node.dead, drained) {
-        (true, true) => ", declared lost",
+        (true, true) if view.is_lost(node) => ", declared lost",
+        (true, true) => ", dead, drained",
         (true, false) => ", dead",
         (false, true) => ", drained",
         (false, false) => "",
