@@ -257,8 +257,8 @@ async fn run_incarnation(
     result
 }
 
-/// Starts the tasks that need the node's data to be loaded. `installed` and `kept` both deliver each new cluster
-/// state: the first for serving, the second for the copy on disk.
+/// Starts the tasks that need the node's data to be loaded. `installed` and `kept` both deliver each new
+/// cluster state: the first for serving, the second for the copy on disk.
 fn start_serving_tasks(
     tasks: &mut Tasks,
     context: &Arc<IncarnationContext>,

@@ -3,7 +3,7 @@
 //! The header is 40 bytes, little-endian:
 //!
 //! ```text
-//! magic 0xCA and version, u16 | flags u16: the kind | body length u32
+//! version u8 | magic 0xCA | flags u16: the kind | body length u32
 //! epoch u64
 //! number u64
 //! entries u32 | 0 u32
@@ -11,8 +11,8 @@
 //! ```
 //!
 //! The header has its own checksum, so the length is verified before it is used (I12). The body of a
-//! [`Kind::Effects`] frame is a sequence of entries (see `codec.rs`). The body of a [`Kind::NodeWide`] frame
-//! is three bytes (an op and two databases), and that of a [`Kind::EpochOpened`] frame is empty (rule
+//! [`Kind::Effects`] frame is a sequence of entries (see `codec/mod.rs`). The body of a [`Kind::NodeWide`]
+//! frame is three bytes (an op and two databases), and that of a [`Kind::EpochOpened`] frame is empty (rule
 //! `batch-opens-epoch`). This module does no I/O.
 
 use crate::codec::{self, DecodeError};
