@@ -1,4 +1,4 @@
-//! Keeps the node within `maxmemory` by deciding when keys are evicted and for how long. `engine/memory.rs`
+//! Keeps the node within `maxmemory` by deciding when keys are evicted and for how long. `engine/memory/mod.rs`
 //! defines which memory counts and how much is allowed, and the store's `eviction` module chooses the keys.
 //!
 //! A command that may need memory evicts first, before it locks its lanes. If its time runs out, the command

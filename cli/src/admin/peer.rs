@@ -103,7 +103,8 @@ pub(super) async fn primaries(ask: &AdminOptions, view: &View) -> Result<Vec<Pee
 }
 
 /// Waits until no slot is migrating or open, and every shard with slots is served by a primary that has the
-/// current cluster state. Returns that state.
+/// current cluster state. Returns that state. After the timeout, it accepts primaries with an older state,
+/// and fails if another condition is not met.
 pub(super) async fn wait_until_stable(client: &mut Client, ask: &AdminOptions) -> Result<View, Ended> {
     let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
     loop {

@@ -19,7 +19,7 @@ fn flags(except: &[&str]) -> impl Iterator<Item = &'static Row> {
     })
 }
 
-/// Adds a flag for each setting that is not in `except`.
+/// Adds a flag for each setting that is in neither `except` nor `SHARED_FLAGS`.
 pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Command {
     flags(except).fold(command, |command, row| {
         // clap needs `'static` strings.

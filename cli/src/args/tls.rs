@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// TLS flags, named like the corresponding settings of a data node.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TlsArgs {
-    /// Mutual TLS on meta and peer ports; optional also speaks plain text [default: yes, if a certificate is
+    /// Mutual TLS on meta and peer ports; optional also allows plain text [default: yes, if a certificate is
     /// given]
     #[arg(long, global = true, env = "CAPSTAN_TLS_CLUSTER", value_name = "MODE", help_heading = "TLS", value_parser = PossibleValuesParser::new(ClusterMode::WORDS.iter().copied()))]
     pub(crate) tls_cluster: Option<String>,

@@ -18,8 +18,9 @@ use std::time::Duration;
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(4);
 const LEVEL_POLL: Duration = Duration::from_millis(50);
 
-/// Returns a command for each cluster-wide setting that has never been set, and for which a node reports a
-/// non-default value in its own configuration.
+/// Returns a command for each cluster-wide setting that has no row in the cluster state, and for which a node
+/// reports a non-default value in its own configuration. The command sets that value, or keeps the default if
+/// the history shows that the setting was reset.
 pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
     let topology = state.topology();
     let mut wanted = BTreeMap::new();

@@ -181,8 +181,9 @@ impl LayoutPass<'_> {
         }
         let is_able = topology.nodes.get(&wanted.primary).is_some_and(|row| !row.is_failed())
             && !topology.drained.contains(&wanted.primary);
-        // Detects a declared primary that is still the primary of another shard that stays. Waiting for it
-        // could deadlock, because that shard may in turn be waiting for this shard's primary.
+        // The declared primary may still be the primary of another shard that the layout keeps. If this
+        // shard's primary must leave, waiting for the declared one could deadlock: the other shard may in
+        // turn be waiting for this shard's primary.
         let is_blocked =
             topology.led_by(wanted.primary).is_some_and(|other| self.staying.contains(&other.id))
                 && wanted.nodes().all(|node| node != shard.primary);

@@ -113,7 +113,7 @@ impl NodesService {
             match member.controller.try_fence(register.node, incarnation) {
                 FenceResult::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
                 FenceResult::Fenced { leader, evidence } => {
-                    register.lease_over = Some(LeaseOver { incarnation: incarnation, evidence });
+                    register.lease_over = Some(LeaseOver { incarnation, evidence });
                     waited_for = Some((incarnation, leader));
                 }
             }

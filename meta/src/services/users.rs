@@ -1,5 +1,6 @@
-//! The Admin service's steps before and after proposing a change to the ACL users: announcing it, and waiting
-//! for nodes to apply it.
+//! The Admin service's extra steps around a change to the ACL users or function libraries. Before the default
+//! user is first changed, it tells every node that ACL users are in use. After a change is committed, it
+//! waits for the nodes to apply it.
 
 use super::admin::PreparedProposal;
 use super::propose_status;

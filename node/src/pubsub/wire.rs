@@ -63,7 +63,8 @@ pub(super) enum Record<'a> {
     Hello { from: NodeId, to: NodeId, scope: Scope },
     /// A published message.
     Message { channel: &'a [u8], message: &'a [u8] },
-    /// The publishing node asks to rely on its list of the receiver's subscriptions for another `LEASE`.
+    /// Sent by the publishing node to check that its list of the receiver's subscriptions is current. After
+    /// the `Pong`, it may use that list until `LEASE` has passed since this ping.
     Ping,
     /// Answers a `Ping`, which renews the publisher's list of subscriptions. All earlier changes to the list
     /// precede it on the connection.

@@ -28,7 +28,7 @@ pub enum ListenError {
     },
     /// Every address in `bind` is marked as optional, and none of them is available.
     #[error("bind: this host has none of the addresses '{0}'")]
-    NoAddress(String),
+    Nothing(String),
     /// An error on the admin port.
     #[error(
         "the admin port cannot be opened (read --admin-port for --port, and --admin-bind for --bind): {0}"
@@ -87,7 +87,7 @@ async fn on(
         }
     }
     if listeners.is_empty() {
-        return Err(ListenError::NoAddress(config.text(Key::Bind).as_ref().clone()));
+        return Err(ListenError::Nothing(config.text(Key::Bind).as_ref().clone()));
     }
     Ok(listeners)
 }

@@ -45,7 +45,7 @@ pub enum NodeError {
     #[error(
         "the data directory {0} belongs to a node of a cluster: start it with --meta, or choose another --dir for a standalone node"
     )]
-    DirBelongsToCluster(String),
+    OfACluster(String),
     /// The control path failed.
     #[error(transparent)]
     Control(#[from] ControlError),
@@ -385,7 +385,7 @@ async fn open_standalone(env: &Env, settings: &Config) -> Result<(DataDir, NodeI
                 && crate::persistence::standalone::has_no_shard_wal(&env, std::path::Path::new(&*dir));
         match is_standalone {
             true => Ok((data_dir, identity.node)),
-            false => Err(NodeError::DirBelongsToCluster(dir.as_ref().clone())),
+            false => Err(NodeError::OfACluster(dir.as_ref().clone())),
         }
     });
     opened.await.unwrap_or_else(|error| Err(NodeError::Ended(error.to_string())))

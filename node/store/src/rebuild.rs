@@ -14,7 +14,8 @@ use super::object::{
 use super::raw::Entry;
 use capstan_base::level::Level;
 
-/// The number of bytes after which a piece of a large value ends. Only the last piece is smaller.
+/// [`piece`] splits a large collection into runs of changes of about this many bytes. It never splits a
+/// string or a stream.
 pub const PIECE_BYTES: usize = 256 * 1024;
 
 /// The point within a value at which its next piece starts: an index or a bucket. The default, 0, is the

@@ -67,7 +67,7 @@ pub enum Policy {
     Append,
     /// Those with the same name as a new library are replaced.
     Replace,
-    /// All of them are deleted.
+    /// All existing libraries are deleted.
     Flush,
 }
 

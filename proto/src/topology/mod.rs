@@ -355,7 +355,7 @@ impl Topology {
         if let Some(group) = self.group {
             rows.push(Row::Cluster { group, config_epoch: self.config_epoch });
         }
-        // Omit the row at the first level, because the first release cannot decode it.
+        // At feature level 1, omit `Row::Level`, because Capstan's first release cannot decode it.
         if self.level > Level::FIRST {
             rows.push(Row::Level(self.level));
         }

@@ -53,9 +53,10 @@ impl Evidence {
         self.matched.iter().filter(move |(db, hashes)| **db != own && hashes.contains(&hash)).map(|it| *it.0)
     }
 
-    /// Returns whether a key that matches a recorded hash is a copy of the source's. The values must be
-    /// equal. That could be chance, and is not enough, if another client writes to its database and a key in
-    /// another database has the same hash.
+    /// Returns whether `key`, a target key whose hash is in the old state directory, was copied from the
+    /// source. It must have the same value as at the source. Equal values may be a coincidence, so the result
+    /// is still false if another client writes to the key's database and a key in another database has the
+    /// same hash.
     fn is_copy(&self, key: &Key, at_source: AtSource) -> bool {
         at_source == AtSource::SameValue
             && (!self.shared.contains(&key.db) || self.rivals(key).next().is_none())

@@ -2,10 +2,12 @@
 //! promotion waits for (rule `wait-for-holders`).
 //!
 //! A promotion discards any data that other members have beyond the new primary's position. A replica that
-//! kept running and stayed connected to its primary lacks at most a short tail, and so does the last primary
-//! with an intact WAL, so either may take over. The age of any other member's copy is unknown, so every
-//! holder must report its position first, however long that takes. Only an operator can end that wait, with
-//! `capstan lost` or a forced failover.
+//! kept running and stayed connected to its primary may take over at once if it lags by at most
+//! `failover-max-loss`, and otherwise after a limited wait. The wait is also limited if the last primary is
+//! back with an intact WAL, or if the candidate is in sync and `cluster-replica-validity-factor` is 0.
+//!
+//! In other cases the age of the candidate's copy is unknown, so every holder must report its position first,
+//! however long that takes. Only an operator can end that wait, with `capstan lost` or a forced failover.
 
 use super::candidates::{self, CandidatePosition};
 use super::{LastHeartbeat, View, validity};
@@ -100,8 +102,9 @@ pub(super) fn missing<'a>(view: &View<'a>, shard: &ShardRow, best: CandidatePosi
     members(view, shard).into_iter().filter(may_have_more).collect()
 }
 
-/// Returns whether a member keeps a WAL, according to the cluster state or to the member's last heartbeat.
-/// The heartbeat matters until the fact is committed, which below feature level 6 never happens.
+/// Returns whether a member keeps a WAL, according to the cluster state or to the member's last heartbeat, or
+/// must be assumed to keep one because neither says. The heartbeat matters until the fact is committed, which
+/// below feature level 6 never happens.
 fn keeps_log(view: &View<'_>, shard: &ShardRow, row: &NodeRow) -> bool {
     let has_said =
         |other: &NodeRow| view.heartbeats.get(&other.id).is_some_and(|heartbeat| heartbeat.disk.is_some());

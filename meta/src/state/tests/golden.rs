@@ -63,7 +63,7 @@ fn commands_with_addresses_match_the_golden_files() {
     let incarnation = bench.incarnation(1);
     let new = NodeUpdate::Addresses(addresses(7100));
     let bodies = [
-        (1_u64, Body::Update { node: node(1), incarnation: incarnation, what: new }),
+        (1_u64, Body::Update { node: node(1), incarnation, what: new }),
         (2, Body::Register(register(1, 9, Some(incarnation)))),
     ];
     for (name, level) in COMMANDS {

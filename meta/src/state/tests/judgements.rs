@@ -278,7 +278,7 @@ fn every_refusal_has_a_code_of_its_own_and_says_what_to_do() {
         Rejection::BadSlots { first: 2, last: 1 },
         Rejection::NoSlots,
         Rejection::IsPrimary { node, shard },
-        Rejection::AlreadyPrimary { node, incarnation: incarnation, shard },
+        Rejection::AlreadyPrimary { node, incarnation, shard },
         Rejection::NotWhole { node, shard },
         Rejection::BelowFloor { node, shard, position: Position::default(), floor: Position::default() },
         Rejection::CopyLeft { holder: node, shard },

@@ -77,10 +77,10 @@ fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
     let mut bench = Fixture::cluster();
     bench.done(raise());
     let incarnation = bench.incarnation(1);
-    let why = bench.refused(Body::Evict { node: node(1), incarnation: incarnation, why: "silent".into() });
+    let why = bench.refused(Body::Evict { node: node(1), incarnation, why: "silent".into() });
     assert!(matches!(why, Rejection::AlreadyMember { .. }), "{why}");
     let incarnation = bench.incarnation(5);
-    bench.done(Body::Evict { node: node(5), incarnation: incarnation, why: "silent".into() });
+    bench.done(Body::Evict { node: node(5), incarnation, why: "silent".into() });
     assert!(!bench.state.topology().nodes.contains_key(&node(5)));
     bench.done(Body::Register(register(5, 50, Some(incarnation))));
     assert_eq!(bench.incarnation(5).counter, incarnation.counter + 1);

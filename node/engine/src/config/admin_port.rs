@@ -27,6 +27,12 @@ impl Config {
         Some(port) == self.tls_port() || Some(port) == self.admin_port() && !self.has_plain_port()
     }
 
+    /// The former name of [`Self::uses_tls_on`].
+    #[deprecated(since = "0.3.0", note = "renamed to `uses_tls_on`")]
+    pub fn speaks_tls_on(&self, port: u16) -> bool {
+        self.uses_tls_on(port)
+    }
+
     /// Checks that the admin port differs from the client and peer ports, because connections are
     /// distinguished by their port.
     pub(super) fn check_admin_port(&self) -> Result<(), String> {

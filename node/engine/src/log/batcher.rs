@@ -4,7 +4,7 @@
 //! There is one task per node, woken by the first lane that records an effect. It lets the ready connections
 //! run once (`yield_now`), so that one batch holds all their writes, like Redis' `beforeSleep`. A lane's
 //! recorded effects are stored outside its lock, so collecting them never waits for a long command.
-//! `store/log.rs` explains how each effect gets the number of the batch that will contain it.
+//! `node/store/src/log/mod.rs` explains how each effect gets the number of the batch that will contain it.
 
 use super::arena::Arena;
 use super::follower::{FollowerState, Pushed};

@@ -1,7 +1,7 @@
 //! The shard's replication log on this node: numbered batches in memory, produced by a primary or received by
 //! a replica.
 //!
-//! 1. Lanes record effects, each with the number of the open batch (`store/log.rs`).
+//! 1. Lanes record effects, each with the number of the open batch (`store/log/mod.rs`).
 //! 2. [`batcher`] closes the batch, collects the lanes' effects and encodes them as a [`frame`].
 //! 3. The frame goes to the [`ring`], the [`Wal`] and every [`follower`] that has caught up. Then the replies
 //!    that wait for it may be sent (`engine/release.rs`).
@@ -9,9 +9,10 @@
 //! A replica's log comes from its primary ([`Log::append_received`]). When the replica is promoted, it
 //! continues that log with a batch that opens its epoch (rule `batch-opens-epoch`).
 //!
-//! Invariant: while effects are recorded, or the node follows a primary, [`Log::last`] covers all of the
-//! node's data. A node that has served without recording marks that with a gap in its log, or by resetting
-//! its position.
+//! Invariant: while the node logs its writes or follows a primary, [`Log::last`] identifies its data, except
+//! for effects that are still to be appended. A primary whose log nobody needs does not log its writes. It
+//! then skips a batch number when it resumes logging, or resets its position when it steps down, so that the
+//! next sync is a full sync.
 
 pub(crate) mod arena;
 pub mod batcher;

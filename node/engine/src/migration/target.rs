@@ -209,7 +209,7 @@ async fn dial(
     Ok((stream, request))
 }
 
-/// The progress of an import.
+/// The progress of a slot migration on its target.
 #[derive(Debug, Default)]
 struct ReceiveProgress {
     /// Bytes of effects that were applied here.

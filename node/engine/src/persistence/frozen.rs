@@ -47,8 +47,8 @@ impl Frozen {
         self.is_wanted.store(true, SeqCst);
     }
 
-    /// Stops preserving keys. Returns `false` if the memory limit was hit, so that some keys were not
-    /// preserved.
+    /// Stops keeping the old values of changed keys for the dump, and frees them. Returns `false` if the
+    /// memory limit was hit, so that some old values were not kept.
     pub(super) fn end(&self) -> bool {
         let _freed_without_the_lock = self.kept.lock().take();
         self.is_wanted.swap(false, SeqCst)

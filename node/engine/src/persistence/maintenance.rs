@@ -273,9 +273,9 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
         }
         let (failure, fails, queued) = {
             let mut state = wal.state.lock();
-            // A worker thread stuck in a WAL write counts as a stalled batcher, which would cost the node its
-            // lease. Stop counting it once the watchdog thread has started a replacement batcher, since this
-            // task evidently still runs.
+            // While `worker_is_writing` is set, the batcher counts as stalled, which can cost the node its
+            // lease. Clear it once the watchdog thread has started a replacement batcher for this write. That
+            // this task runs shows that another worker thread is free.
             state.worker_is_writing &= state.replaced_write_since != state.writing.since;
             (
                 disk_failure(&state, limit, awake, now),

@@ -55,8 +55,8 @@ pub fn assign(core: &Engine, source: &Source) {
             .map_or(Some(ShardVersions::default()), |field| read(&field, shard(core))),
         Source::AppendOnly(_) | Source::Dump(_) => None,
     };
-    // A standalone node keeps the slot versions from a shard's dump, in case it returns to that shard. If the
-    // source has none, it leaves the slots as they are.
+    // A `SlotVersion` records when a slot left or joined a shard. A standalone node takes them from a shard's
+    // dump, in case it returns to that shard. If the loaded file has none, it changes no slot's version.
     if core.mode != Mode::Cluster && versions.is_none() {
         return;
     }

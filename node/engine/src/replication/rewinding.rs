@@ -51,8 +51,9 @@ impl Rewinding {
             for effect in effects_of(frame).ok()? {
                 let effect = effect.ok()?;
                 let other = match effect.change {
-                    // A change of a slot's version needs no repair, because the primary logs the same change
-                    // itself. If the change freed the slot's keys, that appears as `Clear` below.
+                    // A `Version` change records that a slot left or joined the shard. It needs no repair,
+                    // because the primary logs the same change itself. If it freed the slot's keys, that
+                    // appears as `Clear` below.
                     Change::Key(KeyChange::Marker { .. } | KeyChange::Version(_)) => continue,
                     Change::Key(KeyChange::Clear) => return None,
                     Change::Key(KeyChange::Rename { to }) => Some(to),

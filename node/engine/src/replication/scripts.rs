@@ -89,7 +89,8 @@ pub(crate) enum Recipient {
     Target,
 }
 
-/// Sends the script cache and then its changes to a peer, until the connection fails.
+/// Sends the script cache and then its changes to a peer, until the connection fails. A migration target gets
+/// no SCRIPT FLUSH, and no more scripts once they exceed `TARGET_BYTES_MAX` in total.
 pub(crate) async fn send<E: From<io::Error>>(
     core: &Engine,
     out: &FollowerOut,

@@ -161,7 +161,7 @@ pub(crate) static ROWS: &[Spec] = &[
         flags: Flags::WRITE,
         keys: Keys::of(&[KeySpec::at(1, KeyUse::TAKES), KeySpec::at(2, KeyUse::REPLACES)]),
         complexity: "O(n), n = elements of the value",
-        summary: "Renames a key, replacing any existing key with the new name",
+        summary: "Renames a key, overwriting any key that has the new name",
         args: &[Arg::key("key"), Arg::key("newkey")],
         work: Some(work::all),
         run: Handler::Node(rename::rename),

@@ -117,9 +117,9 @@ impl Cursor {
     /// Decodes a cursor of release 0.2.0. The scan restarts at the beginning of the cursor's hash table,
     /// because its bucket number is valid only in the process that issued it.
     ///
-    /// If the cursor has restarted before, the table is returned in one call. Release 0.2.0 reads the restart
-    /// count of a current cursor as zero, so the count would never reach its limit, and the scan of a
-    /// collection would never end for a client that alternates between an old and a new replica.
+    /// If the cursor has restarted before, its restart count is set to [`RESTARTS_MAX`], so the next call
+    /// returns the whole table. Counting up would not work: release 0.2.0 reads the count in a new-format
+    /// cursor as zero, so a client that alternates between an old and a new replica would restart forever.
     fn decode_old(number: u64) -> Self {
         let has_restarted = !(number >> OLD_RESTARTS_SHIFT).is_multiple_of(4);
         let place = (number >> OLD_PLACE_SHIFT) as u16 % SLOTS;

@@ -12,7 +12,7 @@
 //! 6. Report to the meta group.
 //!
 //! Only the committed state ends an attempt, never a timer or an error. A command that is paused for too long
-//! gets TRYAGAIN (`view/hold.rs`). Clients resume once they can be served. After a promotion, that is when
+//! gets TRYAGAIN (`view/slot_pause.rs`). Clients resume once they can be served. After a promotion, that is when
 //! the new primary has accepted this node as its replica, so that it knows its role and does not redirect
 //! clients back. Without a promotion, it is when this node has its lease again.
 

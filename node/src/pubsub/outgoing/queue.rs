@@ -104,8 +104,8 @@ pub(super) struct Queue {
     pinged: Option<BootInstant>,
     wants_lease: bool,
     unacknowledged: Option<u64>,
-    /// Messages that the node is known to subscribe to, ready to be written. They are older than all messages
-    /// in `held`.
+    /// Messages that are ready to be written, because they match a known subscription of the remote node.
+    /// They are older than all messages in `held`.
     ready: VecDeque<Message>,
     held: VecDeque<Message>,
     size: usize,

@@ -216,8 +216,8 @@ impl OpenBatch {
         Some(self.dirty[parity(number)].take())
     }
 
-    /// Takes the dirty lanes of batch `number`, which is the second half of [`Self::close`]. A test uses it
-    /// to simulate a batcher that was preempted after incrementing the batch number.
+    /// Does only the second step of [`Self::close`]: takes the set of lanes that have effects in batch
+    /// `number`. A test uses it to simulate a batcher that was preempted after incrementing the batch number.
     #[doc(hidden)]
     pub fn take_late(&self, number: u64) -> LaneBits {
         self.dirty[parity(number)].take()

@@ -194,7 +194,8 @@ impl<'a> Value<'a> {
     }
 }
 
-/// A large collection.
+/// A collection that is stored outside its entry: a large hash, list, set or sorted set, or any stream or
+/// array.
 #[derive(Debug, Clone)]
 pub enum Object {
     Hash(hash::Large),

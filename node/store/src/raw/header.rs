@@ -22,7 +22,8 @@ pub(super) struct Header {
     pub(super) kind: u8,
     pub(super) db: u8,
     pub(super) klen: u8,
-    /// The value's length, at most [`NARROW_VALUE_MAX`].
+    /// The value's length, at most [`NARROW_VALUE_MAX`]. It is 0 if the key or the value is too long for the
+    /// header (the flag `WIDE`).
     pub(super) vlen: u16,
     /// The LRU or LFU access stamp. Bits beyond [`ACCESS_BITS`] are dropped.
     pub(super) access: u32,

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub enum Lease {
     /// The lease is valid, or none is needed.
     Valid,
-    /// The lease has expired, and the node serves nothing.
+    /// The node has no valid lease, so it cannot serve as a primary. This is always the case on a replica.
     Expired,
 }
 

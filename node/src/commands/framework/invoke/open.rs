@@ -49,8 +49,8 @@ pub(crate) fn may_run<'k>(
     let (gathered, wait_policy) =
         (core.engine.pauses.gathers(slot), core.engine.pauses.action_for_slot(now.boot, Some(slot)));
     if lane.is_stale() {
-        // The lane's record of this node's access is outdated: a pause may have ended since the lane was
-        // locked, and the slot may no longer be open. Make the caller lock the lane again.
+        // This node's access to the lane's slots has changed since the lane was locked, so `access` may be
+        // outdated: the slot may no longer be open. Make the caller lock the lane again, which updates it.
         return Err(Busy { lane: lane.number() }.into());
     }
     let decide = |access, sent_on| route::decide_open(&view, slot, access, found, sent_on);

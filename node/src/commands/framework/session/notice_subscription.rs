@@ -81,7 +81,8 @@ impl NoticeSubscription {
         }
     }
 
-    /// Chooses when to notify the client from the name of its library. An empty `name` changes nothing.
+    /// Sets when this connection may be sent maintenance notifications, which depends on its client library.
+    /// `name` is that library's name; an empty one changes nothing.
     pub(crate) fn set_library(&mut self, name: &str) {
         if EXCLUDED_LIBRARIES.iter().any(|spared| name.starts_with(spared)) {
             self.when = NotifyWhen::Never;

@@ -5,8 +5,9 @@ use crate::object::stream::{Group, Id, Producers, Record, Stream};
 use crate::rdb::listpack::ListpackBuilder;
 use crate::rdb::{form, output};
 
-/// Returns the oldest RDB type byte, starting with that of Redis 7.0, that can represent `stream`. Consumers'
-/// active times do not need a newer one, because [`super::activity`] stores them separately.
+/// Returns the RDB type byte of the oldest format that can represent `stream`, but none older than Redis
+/// 7.0's. Consumers' active times do not affect the choice, because [`super::activity`] stores them
+/// separately.
 pub(in crate::rdb) fn oldest_form(stream: &Stream) -> u8 {
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
         form::STREAM_5
