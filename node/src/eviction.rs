@@ -1,5 +1,6 @@
-//! Keeps the node within `maxmemory` by deciding when keys are evicted and for how long. `engine/memory/mod.rs`
-//! defines which memory counts and how much is allowed, and the store's `eviction` module chooses the keys.
+//! Keeps the node within `maxmemory` by deciding when keys are evicted and for how long.
+//! `engine/memory/mod.rs` defines which memory counts and how much is allowed, and the store's `eviction`
+//! module chooses the keys.
 //!
 //! A command that may need memory evicts first, before it locks its lanes. If its time runs out, the command
 //! runs anyway and a background task evicts the rest. Until that task has caught up, each command evicts only

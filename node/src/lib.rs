@@ -8,7 +8,8 @@
 //! Only the items that a program needs to start a node are stable:
 //!
 //! * the [`server`] module, with the types that its functions and [`server::NodeConfig`] take;
-//! * [`config::Config`] with its methods that create it and get or set a setting, and [`config::load`], which builds one from flags and files;
+//! * [`config::Config`] with its methods that create it and get or set a setting, and [`config::load`], which
+//!   builds one from flags and files;
 //! * [`NodeCore::new`](crate::core::NodeCore::new) and [`connection::accept::clients`], for a node without
 //!   files or a meta group, as in `examples/bare.rs`;
 //! * the allocator [`store::raw::Heap`].

@@ -11,7 +11,7 @@ use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
 use capstan_node::dispatch::input::Input;
 use capstan_node::dispatch::{self, RunSummary, Scratch};
-use capstan_node::engine::outbox::Stamp;
+use capstan_node::engine::outbox::ReplyConditions;
 use capstan_node::resp::{Reply, Resp};
 use capstan_node::store::Access;
 use capstan_proto::slot::{SLOTS, Slot};
@@ -46,7 +46,7 @@ struct Command {
 
 /// A reply that has not been released yet.
 struct Waiting {
-    stamp: Stamp,
+    stamp: ReplyConditions,
     slot: Slot,
     key: String,
     about: CommandKind,

@@ -4,7 +4,7 @@ use super::finding::Finding;
 use super::in_sync;
 use super::view::{self, DISK_STALL_MS, View};
 use crate::output;
-use capstan_meta::planner::{disks, validity};
+use capstan_meta::planner::{disks, replica_validity};
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
 use capstan_proto::settings::{UNFINISHED_RESTORE, VALIDITY_FACTOR};
@@ -216,7 +216,7 @@ fn replica_finding(view: &View, row: &NodeRow) -> Option<Finding> {
         .map(|found| {
             found.advise("restore its link, or start the primary; `capstan failover SHARD --force` gives up the writes that it lacks")
         }),
-        None if row.holding.missed_writes && validity::limit(&view.topology).is_none() => found(
+        None if row.holding.missed_writes && replica_validity::limit(&view.topology).is_none() => found(
             "disconnected",
             format!(
                 "replica {replica} is disconnected from its primary: a failover now would lose the writes that it misses"
@@ -243,7 +243,7 @@ fn replica_finding(view: &View, row: &NodeRow) -> Option<Finding> {
 fn is_stale(view: &View, row: &NodeRow) -> bool {
     let shard = row.shard.and_then(|id| view.topology.shards.get(&id));
     let reports = shard.and_then(|shard| view.reports.get(&shard.primary)).zip(view.reports.get(&row.id));
-    reports.zip(validity::limit(&view.topology)).is_some_and(|((primary, replica), limit)| {
+    reports.zip(replica_validity::limit(&view.topology)).is_some_and(|((primary, replica), limit)| {
         u128::from(replica.health.link_down_ms.saturating_sub(primary.heartbeat_age_ms)) > limit.as_millis()
     })
 }

@@ -12,6 +12,7 @@ mod finding;
 mod fixtures;
 pub(crate) mod formation;
 mod health;
+pub(crate) mod history_text;
 mod in_sync;
 mod interrupt;
 mod levels;
@@ -26,7 +27,6 @@ mod prompt;
 mod recovery;
 mod resolve;
 mod scaling;
-pub(crate) mod sentences;
 mod unexplained;
 pub(crate) mod view;
 

@@ -16,7 +16,7 @@ use capstan_proto::topology::{Addresses, ShardRow};
 use std::io;
 use std::time::Duration;
 
-pub(super) use capstan_node::backup::account::AdoptionReport;
+pub(super) use capstan_node::backup::adoption_report::AdoptionReport;
 pub(super) use capstan_node::backup::stamps::{LogRecord, Stamp, each_record};
 pub(super) use capstan_node::backup::wire::{self, ExistingKeys, Reply, Request, SlotChecksum};
 pub(super) use capstan_node::config::PEER_PORT_OFFSET;

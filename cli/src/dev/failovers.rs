@@ -1,7 +1,7 @@
 //! Reports crashes and failovers of the dev cluster in its terminal, from the history of the meta group.
 
 use crate::admin::client::Client;
-use crate::admin::sentences;
+use crate::admin::history_text;
 use crate::admin::view::View;
 use crate::{output, time};
 use capstan_proto::rpc::v1;
@@ -35,8 +35,8 @@ fn is_reported(event: &v1::HistoryEvent) -> bool {
 }
 
 fn print(view: &View, event: &v1::HistoryEvent) {
-    let (when, sentence) = (time::time_of_day(event.time_ms), sentences::event(view, event));
-    let Some(loss) = sentences::loss(event) else { return output::line(format!("{when}  {sentence}")) };
+    let (when, sentence) = (time::time_of_day(event.time_ms), history_text::event(view, event));
+    let Some(loss) = history_text::loss(event) else { return output::line(format!("{when}  {sentence}")) };
     output::line(format!("{when}  failover: {sentence}"));
     output::line(format!("  {loss}"));
     if let Some(shard) = view.shards().into_iter().find(|shard| event.subject.contains(&shard.id.to_string()))

@@ -7,7 +7,7 @@
 //! operator's later changes.
 
 mod layout;
-mod own;
+mod local_address;
 
 use crate::admin::change;
 use crate::admin::client::Client;
@@ -90,7 +90,7 @@ impl Machine {
     /// Validates the arguments and settings before anything is created, and then locks the directory.
     fn prepare(args: MachineArgs, mut settings: Settings) -> Result<Self, Ended> {
         let machines = layout::sorted(&args.machines).map_err(Ended::usage)?;
-        let (own, listen) = own::wait(&machines, args.bind.as_ref())?;
+        let (own, listen) = local_address::wait(&machines, args.bind.as_ref())?;
         let layout = Layout { machines, own, port: args.port };
         let secret = secret::read(args.secret_file.as_deref())?;
         if !secret.is_set() && !listen.is_loopback() {
@@ -145,7 +145,7 @@ impl Machine {
         let is_abandoned = |before: &[u8]| {
             String::from_utf8_lossy(before).parse::<SocketAddr>().is_ok_and(|at| {
                 let listens = at.port() == port && (self.listen.is_unspecified() || self.listen == at.ip());
-                !listens && own::is_local(at.ip())
+                !listens && local_address::is_local(at.ip())
             })
         };
         let failed = |why| format!("{}: {why}", file.display());

@@ -3,17 +3,17 @@
 //! The supervisor is small and, apart from its log, single-threaded, so that it survives failures that kill
 //! the worker. It generates a token for each incarnation, starts the worker as its child, and learns of its
 //! exit from the kernel. [`deaths`] then reports the exit to the meta group, and the next worker starts.
-//! [`judge`] decides what to do after an exit.
+//! [`restart_policy`] decides what to do after an exit.
 //!
 //! SIGTERM and SIGINT are forwarded to the worker ([`signals`]). After SIGINT, a primary's exit is not
 //! reported, so that stopping a whole cluster does not cause failovers.
 
 mod deaths;
-mod judge;
+mod restart_policy;
 mod signals;
 mod worker;
 
-pub(crate) use judge::{Respawn, StopRequest};
+pub(crate) use restart_policy::{Respawn, StopRequest};
 pub(crate) use signals::Signals;
 
 use crate::notify;
@@ -25,7 +25,7 @@ use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::SpawnToken;
 use deaths::Deaths;
-use judge::{ExitKind, Next, RestartBackoff, WorkerExit, WorkerReports};
+use restart_policy::{ExitKind, Next, RestartBackoff, WorkerExit, WorkerReports};
 use rustix::process::Signal;
 use std::ffi::OsString;
 use std::io;

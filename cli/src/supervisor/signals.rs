@@ -3,7 +3,7 @@
 //! A process started with SIGHUP ignored, as by `nohup`, is meant to outlive its terminal. A handler would
 //! override that, so none is installed in that case.
 
-use super::judge::StopRequest;
+use super::restart_policy::StopRequest;
 use crate::stops;
 use rustix::process::Signal;
 use std::future::pending;

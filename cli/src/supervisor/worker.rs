@@ -3,7 +3,7 @@
 //! The worker is never looked up by PID. The kernel reports the exit of exactly this child, and does not
 //! reuse the PID until the child has been reaped.
 
-use super::judge::ExitKind;
+use super::restart_policy::ExitKind;
 use crate::notify;
 use capstan_node::control::supervised::{LINE_MAX, WorkerMessage};
 use capstan_proto::env::BootInstant;

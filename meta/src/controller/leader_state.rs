@@ -6,11 +6,11 @@
 //! granting being stopped (rule `stop-granting-first`). Its size is bounded by the number of nodes and
 //! shards.
 
+use super::backoffs::{Backoffs, Situation};
 use super::drains::Drains;
-use super::pauses::{Backoffs, Situation};
 use super::restarts::Restarts;
-use crate::lease::{Holder, LeaseTable};
-use crate::planner::reach::Detector;
+use crate::lease::{LeaseHolder, LeaseTable};
+use crate::planner::failure_detector::Detector;
 use crate::planner::{LastHeartbeat, PositionQuery, View, migrations};
 use crate::state::{Body, Command, Rejection, State};
 use capstan_proto::env::BootInstant;
@@ -33,7 +33,7 @@ const UNDONE_MAX: usize = 256;
 #[derive(Debug, Clone)]
 pub(super) struct Pending {
     pub(super) command: Command,
-    pub(super) old: Holder,
+    pub(super) old: LeaseHolder,
     /// The shard's epoch and failover status when the promotion was decided. If it is rejected, the planner
     /// backs off only while these are unchanged.
     pub(super) situation: Option<Situation>,
@@ -93,7 +93,7 @@ pub(super) struct LeaderState {
     pub(super) epoch_seen: BTreeMap<ShardId, (ShardEpoch, BootInstant)>,
     /// For each shard with a forced failover, the old primary whose lease is no longer renewed (rule
     /// `stop-granting-first`).
-    pub(super) forced: BTreeMap<ShardId, Holder>,
+    pub(super) forced: BTreeMap<ShardId, LeaseHolder>,
     pub(super) pending: BTreeMap<ShardId, Pending>,
     /// When each pending promotion was first proposed.
     pub(super) proposed: BTreeMap<ShardId, BootInstant>,
@@ -139,7 +139,7 @@ impl LeaderState {
     /// Resumes granting leases to the primary `holder`, unless a pending promotion, a query of the replicas'
     /// positions or a forced failover still needs it stopped (rule `stop-granting-first`). `after` is the
     /// oldest version that later grants may be based on.
-    pub(super) fn resume(&mut self, holder: Holder, after: Version) {
+    pub(super) fn resume(&mut self, holder: LeaseHolder, after: Version) {
         let pending = self.pending.get(&holder.shard).is_some_and(|pending| pending.old == holder);
         let asked = self.asked.get(&holder.shard).is_some_and(|asked| asked.old == holder);
         let forced = self.forced.get(&holder.shard) == Some(&holder);
@@ -248,7 +248,7 @@ impl LeaderState {
         self.drains.tidy(topology);
         self.marks.tidy(topology);
         self.ignore_stale_copy_reports(state);
-        let holds = |holder: &Holder| {
+        let holds = |holder: &LeaseHolder| {
             let shard = topology.shards.get(&holder.shard);
             shard.is_some_and(|shard| crate::planner::holder(shard) == *holder)
         };
@@ -326,7 +326,7 @@ impl LeaderState {
         topology: &Topology,
         now: BootInstant,
         version: Version,
-        holds: impl Fn(&Holder) -> bool,
+        holds: impl Fn(&LeaseHolder) -> bool,
     ) {
         self.attempts.retain(|id, (attempt, _)| {
             let planned = topology.shards.get(id).and_then(|shard| shard.phase.planned());
@@ -340,7 +340,8 @@ impl LeaderState {
         let is_forced = |id: &ShardId| {
             topology.shards.get(id).is_some_and(|shard| matches!(shard.phase, ShardPhase::Forced { .. }))
         };
-        let over: Vec<Holder> = self.forced.values().filter(|old| !is_forced(&old.shard)).copied().collect();
+        let over: Vec<LeaseHolder> =
+            self.forced.values().filter(|old| !is_forced(&old.shard)).copied().collect();
         for old in over {
             self.forced.remove(&old.shard);
             if holds(&old) {

@@ -13,11 +13,12 @@
 //! * `manual_failover`, `importing`, `leaving` and `restarts` check requests against what the nodes have
 //!   reported.
 //! * `layout` works towards a declared layout, and `orphans` finds replicas for primaries without one.
-//! * `drains` and `pauses` delay retries.
+//! * `drains` and `backoffs` delay retries.
 //! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
 //!   distributes replication offsets.
-//! * `spread` and `users` wait until a change has reached the nodes.
+//! * `propagation` and `users` wait until a change has reached the nodes.
 
+mod backoffs;
 mod drains;
 mod fencing;
 mod heartbeat;
@@ -26,15 +27,14 @@ mod layout;
 mod leader_state;
 mod leaving;
 mod loss;
-mod lowered;
+mod lowered_ttl;
 mod manual_failover;
 mod offsets;
 mod orphans;
-mod pauses;
+mod propagation;
 pub mod reconcile;
 mod restarts;
 pub mod rounds;
-mod spread;
 pub mod streams;
 mod users;
 
@@ -50,7 +50,7 @@ use capstan_proto::ids::{LeaderId, NodeId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::{redirect, v1};
 use leader_state::LeaderState;
-use lowered::Lowered;
+use lowered_ttl::Lowered;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

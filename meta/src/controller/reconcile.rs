@@ -10,9 +10,9 @@
 //! deadlines, so it acts on a proof of death within milliseconds.
 
 use super::Controller;
+use super::backoffs::Situation;
 use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
-use super::pauses::Situation;
-use crate::lease::Holder;
+use crate::lease::LeaseHolder;
 use crate::planner::{self, Decision, PositionQuery, Promotion};
 use crate::state::{Body, Command, Done, Fence, MigrationOutcome, Outcome, Promote};
 use capstan_proto::env::BootInstant;
@@ -42,18 +42,18 @@ const BATCH_COMMANDS_MAX: usize = 256;
 
 /// A command that is proposed once. If it fails, the planner decides again.
 struct Proposal {
-    about: About,
+    about: ProposalSubject,
     body: Body,
 }
 
-enum About {
+enum ProposalSubject {
     Migration(MigrationId),
     Attempt(ShardId, Option<Situation>),
     News(NodeId),
 }
 
 #[derive(Default)]
-struct Due {
+struct PassActions {
     ask: BTreeSet<NodeId>,
     promotions: Vec<(ShardId, Command)>,
     proposals: Vec<Proposal>,
@@ -99,7 +99,7 @@ impl Controller {
         }
     }
 
-    fn due(&self, mine: LeaderId, leader: &mut LeaderState, now: BootInstant) -> Due {
+    fn due(&self, mine: LeaderId, leader: &mut LeaderState, now: BootInstant) -> PassActions {
         let state = self.raft.state();
         leader.tidy(&state, now);
         let moment = leader.snapshot(&state, self.ttl_max(&state), now);
@@ -109,7 +109,10 @@ impl Controller {
         decisions.extend(detector.plan(&view));
         let deadline = planner::next_deadline(&view);
         leader.detector = detector;
-        let mut due = Due { next: [moment.next, deadline].into_iter().flatten().min(), ..Due::default() };
+        let mut due = PassActions {
+            next: [moment.next, deadline].into_iter().flatten().min(),
+            ..PassActions::default()
+        };
         for decision in decisions {
             self.handle_decision(mine, leader, &moment, decision, &mut due);
         }
@@ -123,7 +126,7 @@ impl Controller {
         leader: &mut LeaderState,
         snapshot: &PlanningSnapshot<'_>,
         decision: Decision,
-        due: &mut Due,
+        due: &mut PassActions,
     ) {
         let PlanningSnapshot { state, now, .. } = *snapshot;
         let situation = |shard| Situation::of(state.topology(), shard);
@@ -158,13 +161,13 @@ impl Controller {
                 }
             }
             Decision::Attempt { body, .. } if leader.must_delay_failover(state.topology(), &body, now) => {}
-            Decision::Attempt { shard, body } => {
-                due.proposals.push(Proposal { about: About::Attempt(shard, situation(shard)), body })
-            }
+            Decision::Attempt { shard, body } => due
+                .proposals
+                .push(Proposal { about: ProposalSubject::Attempt(shard, situation(shard)), body }),
             Decision::Migration { id, end, why } => {
                 why.into_iter().for_each(|why| leader.record_undone(id, why));
-                let body = Body::EndMigration { migration: id, end: counted(leader, id, end) };
-                due.proposals.push(Proposal { about: About::Migration(id), body });
+                let body = Body::EndMigration { migration: id, end: with_statistics(leader, id, end) };
+                due.proposals.push(Proposal { about: ProposalSubject::Migration(id), body });
             }
             Decision::Record { node, body } => {
                 let mut refused = leader.refused.get(&node).into_iter().flatten();
@@ -178,7 +181,7 @@ impl Controller {
                     return leader.refuse(node, body);
                 }
                 let body = with_failover_timeline(leader, body);
-                due.proposals.push(Proposal { about: About::News(node), body });
+                due.proposals.push(Proposal { about: ProposalSubject::News(node), body });
             }
         }
     }
@@ -258,7 +261,7 @@ impl Controller {
         self.with_leader(mine, |leader, now| {
             for (Proposal { about, body }, outcome) in proposals.iter().zip(outcomes) {
                 match (about, outcome) {
-                    (About::Attempt(shard, _), Outcome::Done { done, .. }) => {
+                    (ProposalSubject::Attempt(shard, _), Outcome::Done { done, .. }) => {
                         let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
                         tracing::info!("a planned failover of shard {} {step}", self.named(shard));
                         // Make the planner skip the shard briefly, so that its next decision sees that the
@@ -271,24 +274,24 @@ impl Controller {
                             }
                         }
                     }
-                    (About::Attempt(shard, situation), Outcome::Rejected(rejection)) => {
+                    (ProposalSubject::Attempt(shard, situation), Outcome::Rejected(rejection)) => {
                         tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a planned failover was rejected");
                         leader.pauses.begin(*shard, *situation, now.after(REJECTED_PAUSE));
                     }
-                    (About::Migration(id), Outcome::Done { .. }) => {
+                    (ProposalSubject::Migration(id), Outcome::Done { .. }) => {
                         tracing::info!("migration {} has ended", self.named(id))
                     }
-                    (About::Migration(id), Outcome::Rejected(rejection)) => {
+                    (ProposalSubject::Migration(id), Outcome::Rejected(rejection)) => {
                         tracing::warn!(migration = self.named(id), why = self.named(rejection), "the end of a migration was rejected");
                         if let Some(course) = leader.migrations.get_mut(id) {
                             course.not_before = now.after(MIGRATION_PAUSE);
                         }
                     }
-                    (About::News(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
+                    (ProposalSubject::News(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
                         leader.refuse(*node, body.clone());
                     }
-                    (About::News(_), Outcome::Done { .. }) => {}
-                    (About::News(node), Outcome::Rejected(rejection)) => {
+                    (ProposalSubject::News(_), Outcome::Done { .. }) => {}
+                    (ProposalSubject::News(node), Outcome::Rejected(rejection)) => {
                         tracing::warn!(node = %self.named(node), why = self.named(rejection), "a node's report was rejected");
                         leader.refuse(*node, body.clone());
                     }
@@ -303,7 +306,7 @@ impl Controller {
 /// Rule `stop-granting-first`: checking the lease and stopping the grants happen under the same lock.
 fn stop_granting(
     leader: &mut LeaderState,
-    old: Holder,
+    old: LeaseHolder,
     fence: Fence,
     snapshot: &PlanningSnapshot<'_>,
 ) -> bool {
@@ -327,7 +330,7 @@ fn is_same_report(known: &Body, body: &Body) -> bool {
 }
 
 /// Adds the statistics that the target has reported to the end of a migration.
-fn counted(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> MigrationOutcome {
+fn with_statistics(leader: &LeaderState, id: MigrationId, end: MigrationOutcome) -> MigrationOutcome {
     planner::migrations::with_statistics(
         end,
         id,

@@ -6,7 +6,7 @@
 //! be taken as proof that the old one has stopped serving. The old incarnation therefore gets no lease from
 //! the check until the outcome is known (rules `stop-granting-first` and `death-needs-proof`).
 
-use super::{Holder, LeaseTable};
+use super::{LeaseHolder, LeaseTable};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use std::time::Duration;
@@ -71,9 +71,9 @@ impl LeaseTable {
 
     /// Returns the leases of all incarnations of `node`. This is a range scan, because holders sort by node
     /// first.
-    pub(super) fn leases_of(&self, node: NodeId) -> impl Iterator<Item = (&Holder, &BootInstant)> {
+    pub(super) fn leases_of(&self, node: NodeId) -> impl Iterator<Item = (&LeaseHolder, &BootInstant)> {
         let incarnation = Incarnation { counter: 0, token: SpawnToken([0; 16]) };
-        let lowest = Holder { node, incarnation, shard: ShardId([0; 20]), epoch: ShardEpoch(0) };
+        let lowest = LeaseHolder { node, incarnation, shard: ShardId([0; 20]), epoch: ShardEpoch(0) };
         self.leases.range(lowest..).take_while(move |(holder, _)| holder.node == node)
     }
 }

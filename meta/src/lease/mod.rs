@@ -43,14 +43,14 @@ pub struct RoundId(u64);
 
 /// The holder of a lease: one incarnation of a node, as the primary of a shard in one epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Holder {
+pub struct LeaseHolder {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub shard: ShardId,
     pub epoch: ShardEpoch,
 }
 
-impl fmt::Display for Holder {
+impl fmt::Display for LeaseHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, incarnation, shard, epoch } = self;
         write!(f, "node {node} incarnation {} of shard {shard} epoch {epoch}", incarnation.counter)
@@ -95,7 +95,7 @@ impl NodeStatus {
 /// The right to serve, for `duration` from the instant at which the heartbeat was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Grant {
-    pub holder: Holder,
+    pub holder: LeaseHolder,
     pub duration: Duration,
     /// The version of the cluster state from which the grant was computed (rule `grant-waits-for-version`).
     pub version: Version,
@@ -198,8 +198,8 @@ pub struct LeaseTable {
     waiting: BTreeMap<(StreamId, u64), Waiting>,
     running: Option<Round>,
     rounds: u64,
-    leases: BTreeMap<Holder, BootInstant>,
-    stopped: BTreeSet<Holder>,
+    leases: BTreeMap<LeaseHolder, BootInstant>,
+    stopped: BTreeSet<LeaseHolder>,
     /// Incarnations that are about to be replaced or declared dead, each with the number of such proposals
     /// whose outcome is not yet known.
     leaving: BTreeMap<(NodeId, Incarnation), u32>,
@@ -325,7 +325,7 @@ impl LeaseTable {
         }
         self.note_confirmed(heartbeat);
         let Some((shard, epoch)) = heartbeat.claim else { return Verdict::NothingClaimed };
-        let holder = Holder { node: heartbeat.node, incarnation: heartbeat.incarnation, shard, epoch };
+        let holder = LeaseHolder { node: heartbeat.node, incarnation: heartbeat.incarnation, shard, epoch };
         if let Err(refusal) = self.entitled(holder, standing) {
             return Verdict::Refused(refusal);
         }
@@ -338,7 +338,7 @@ impl LeaseTable {
         Verdict::Granted(Grant { holder, duration: read.ttl, version: read.version })
     }
 
-    fn entitled(&self, holder: Holder, standing: NodeStatus) -> Result<(), Refusal> {
+    fn entitled(&self, holder: LeaseHolder, standing: NodeStatus) -> Result<(), Refusal> {
         if standing.dead {
             return Err(Refusal::Dead);
         }
@@ -374,8 +374,8 @@ impl LeaseTable {
     /// have since been replaced.
     fn tidy(&mut self, status_of: &impl Fn(NodeId) -> Option<NodeStatus>, now: BootInstant) {
         self.leases.retain(|_, until| *until > now);
-        let leads = |holder: &Holder| {
-            let Holder { node, incarnation, shard, epoch } = *holder;
+        let leads = |holder: &LeaseHolder| {
+            let LeaseHolder { node, incarnation, shard, epoch } = *holder;
             status_of(node)
                 .is_some_and(|s| s.incarnation == incarnation && s.leads == Some((shard, incarnation, epoch)))
         };
@@ -407,7 +407,7 @@ impl LeaseTable {
         self.left(|holder| holder.shard == shard, ttl_max, now)
     }
 
-    fn left(&self, of: impl Fn(&Holder) -> bool, ttl_max: Duration, now: BootInstant) -> Duration {
+    fn left(&self, of: impl Fn(&LeaseHolder) -> bool, ttl_max: Duration, now: BootInstant) -> Duration {
         let leases = self.leases.iter().filter(|(holder, _)| of(holder));
         let left = leases.map(|(_, until)| until.since(now)).max().unwrap_or_default();
         left.max(self.grace_left(ttl_max, now))
@@ -439,7 +439,7 @@ impl LeaseTable {
     ///
     /// After `Ok`, the caller makes its proposal, and calls [`LeaseTable::resume`] only once it knows the
     /// outcome.
-    pub fn stop(&mut self, holder: Holder, ttl_max: Duration, now: BootInstant) -> Result<(), Duration> {
+    pub fn stop(&mut self, holder: LeaseHolder, ttl_max: Duration, now: BootInstant) -> Result<(), Duration> {
         let left = self.left(|other| other.shard == holder.shard, ttl_max, now);
         if !left.is_zero() {
             return Err(left);
@@ -452,14 +452,14 @@ impl LeaseTable {
 
     /// Stops granting to `holder` immediately. Unlike `stop`, it does not require the lease to have expired:
     /// it is used, for example, when the primary's exit is proved or the primary has handed over.
-    pub fn stop_unconditionally(&mut self, holder: Holder) {
+    pub fn stop_unconditionally(&mut self, holder: LeaseHolder) {
         self.stopped.insert(holder);
     }
 
     /// Resumes granting to `holder` once the proposal for which it was stopped has been rejected, or has been
     /// committed without replacing the holder (rule `stop-granting-first`). `after` is a version that
     /// includes the outcome; no older state is used for grants from now on.
-    pub fn resume(&mut self, holder: Holder, after: Version) {
+    pub fn resume(&mut self, holder: LeaseHolder, after: Version) {
         self.stopped.remove(&holder);
         self.min_version = self.min_version.max(after);
     }
@@ -472,7 +472,7 @@ impl LeaseTable {
 
     /// Returns whether granting to `holder` is stopped.
     #[must_use]
-    pub fn is_stopped(&self, holder: &Holder) -> bool {
+    pub fn is_stopped(&self, holder: &LeaseHolder) -> bool {
         self.stopped.contains(holder)
     }
 

@@ -18,8 +18,8 @@ fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
-fn holder(counter: u64, epoch: u64) -> Holder {
-    Holder { node: NODE, incarnation: incarnation(counter), shard: SHARD, epoch: ShardEpoch(epoch) }
+fn holder(counter: u64, epoch: u64) -> LeaseHolder {
+    LeaseHolder { node: NODE, incarnation: incarnation(counter), shard: SHARD, epoch: ShardEpoch(epoch) }
 }
 
 fn version(index: u64) -> Version {

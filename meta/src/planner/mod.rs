@@ -18,20 +18,20 @@
 pub mod candidates;
 pub mod disks;
 pub mod failover;
+pub(crate) mod failure_detector;
 pub mod in_sync;
 pub(crate) mod layout;
 pub mod loss;
 pub mod migrations;
 pub(crate) mod orphans;
 pub mod planned;
-pub(crate) mod reach;
+pub mod replica_validity;
 pub mod reports;
 pub mod restart;
 #[cfg(test)]
 pub(crate) mod scene;
-pub mod validity;
 
-use crate::lease::Holder;
+use crate::lease::LeaseHolder;
 use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
@@ -107,7 +107,7 @@ impl LastHeartbeat {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PositionQuery {
     /// The primary whose lease is no longer renewed.
-    pub old: Holder,
+    pub old: LeaseHolder,
     /// When the candidates were asked.
     pub at: BootInstant,
     /// The number of the last heartbeat received before the request. Only later heartbeats count as answers.
@@ -151,8 +151,8 @@ impl View<'_> {
 /// Returns the shard's lease holder: the incarnation that `shard` records as its primary, with the current
 /// epoch.
 #[must_use]
-pub const fn holder(shard: &ShardRow) -> Holder {
-    Holder { node: shard.primary, incarnation: shard.incarnation, shard: shard.id, epoch: shard.epoch }
+pub const fn holder(shard: &ShardRow) -> LeaseHolder {
+    LeaseHolder { node: shard.primary, incarnation: shard.incarnation, shard: shard.id, epoch: shard.epoch }
 }
 
 /// A promotion to be proposed, once the meta leader has stopped renewing the lease of the old primary, `old`
@@ -160,7 +160,7 @@ pub const fn holder(shard: &ShardRow) -> Holder {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
     /// The old primary, to which `fence` refers.
-    pub old: Holder,
+    pub old: LeaseHolder,
     /// The node to promote.
     pub candidate: NodeId,
     /// The candidate's incarnation.
@@ -186,17 +186,17 @@ pub enum Decision {
     /// `stop-granting-first`).
     Ask {
         /// The primary that holds the lease.
-        old: Holder,
+        old: LeaseHolder,
         /// The known or expected proof that the primary no longer serves.
         fence: Fence,
         candidates: Vec<NodeId>,
     },
     /// Resume granting leases to the primary and abandon the failover, because no candidate reported its
     /// position or the primary is back.
-    ResumeGranting(Holder),
+    ResumeGranting(LeaseHolder),
     /// Stop granting leases to a primary that is still running, because a forced failover waits for its lease
     /// to expire.
-    StopGranting(Holder),
+    StopGranting(LeaseHolder),
     /// Propose a promotion.
     Promote(Box<Promotion>),
     /// Begin or end a planned failover.
@@ -248,7 +248,7 @@ pub fn next_deadline(view: &View<'_>) -> Option<BootInstant> {
 }
 
 /// Describes the age of the old primary's last heartbeat, for the history.
-fn last_heartbeat(view: &View<'_>, old: Holder) -> String {
+fn last_heartbeat(view: &View<'_>, old: LeaseHolder) -> String {
     match view.heartbeats.get(&old.node).filter(|heartbeat| heartbeat.incarnation == old.incarnation) {
         Some(heartbeat) => {
             format!("last heartbeat {} ms before", view.now.since(heartbeat.received).as_millis())

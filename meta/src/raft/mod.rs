@@ -13,7 +13,7 @@
 
 mod feed;
 mod journal;
-mod lead;
+mod leader_tracker;
 mod log_store;
 mod network;
 mod propose;
@@ -25,13 +25,13 @@ mod types;
 pub(crate) mod wire;
 
 pub use feed::{Change, Follow, Start};
-pub use lead::QUORUM_WINDOW;
+pub use leader_tracker::QUORUM_WINDOW;
 pub use log_store::LogStore;
 pub use propose::{PROPOSE_TIMEOUT, ProposeError, Proposed};
 pub use state_machine::{Machine, StateMachine};
 pub use types::{MetaNode, Raft, Reply, StoreToken, TypeConfig};
 
-pub(crate) use lead::LeaderTracker;
+pub(crate) use leader_tracker::LeaderTracker;
 pub(crate) use log_store::{Identity, LoadedRecords};
 pub(crate) use network::{Links, REMOVED};
 

@@ -6,7 +6,7 @@
 //! has an unknown outcome. A command with an unknown outcome may still commit, so its sender retries with the
 //! same request id.
 
-use super::lead::LeaderTracker;
+use super::leader_tracker::LeaderTracker;
 use super::types::{MetaNode, Raft, Reply, TypeConfig};
 use crate::state::{BATCH_MAX, Body, Command, Done, Outcome};
 use capstan_proto::codec;

@@ -7,13 +7,13 @@
 use super::change::{Change, EventText, check_length};
 use super::command::{Body, Command};
 use super::history::{EVIDENCE_MAX, Event, WHY_MAX, clip};
+use super::injected_bugs::{Bug, Switches};
 use super::outcome::{Applied, Done, Outcome};
-use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned,
-    replicas, restore, settings, slots, touched, users,
+    replicas, restore, settings, shard_versions, slots, users,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -164,7 +164,7 @@ impl State {
         let mut rows = Vec::with_capacity(change.rows.len());
         let mut replaced = Vec::new();
         for row in change.rows {
-            let concerned = touched::affected_shards(&self.topology, &row);
+            let concerned = shard_versions::affected_shards(&self.topology, &row);
             let old = past::replaced_by(&self.topology, &row);
             if self.topology.change(row.clone()) {
                 self.touched.note(&row, &concerned, version);

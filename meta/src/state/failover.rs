@@ -8,8 +8,8 @@
 use super::change::{Change, EventText};
 use super::command::{Consent, Fence, Promote};
 use super::history::Subject;
+use super::injected_bugs::{Bug, Switches};
 use super::outcome::Done;
-use super::planted::{Bug, Switches};
 use super::rejection::Rejection;
 use super::{State, holders, in_sync};
 use capstan_proto::holding::Holding;

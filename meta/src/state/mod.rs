@@ -20,6 +20,7 @@ mod failover;
 mod history;
 pub mod holders;
 pub mod in_sync;
+mod injected_bugs;
 pub mod invariants;
 pub(crate) mod layout;
 mod levels;
@@ -31,16 +32,15 @@ mod notes;
 mod outcome;
 mod past;
 mod planned;
-mod planted;
 mod rejection;
 pub(crate) mod replicas;
 mod requests;
 mod restore;
 mod settings;
+mod shard_versions;
 mod slots;
 mod snapshot;
 mod stored;
-mod touched;
 mod users;
 
 #[cfg(test)]
@@ -55,12 +55,12 @@ pub use command::{
     Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Promote, Register,
 };
 pub use history::{Event, History, Subject};
+pub use injected_bugs::{Bug, Planted, Switches};
 pub use layout::LayoutChange;
 pub use message::Message;
 pub use migrations::{MIGRATIONS_MAX, MigrationOutcome, MigrationRequest};
 pub use outcome::{Applied, Done, Outcome};
 pub use past::NotKept;
-pub use planted::{Bug, Planted, Switches};
 pub use rejection::Rejection;
 pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;
@@ -74,7 +74,7 @@ use capstan_proto::topology::Topology;
 use notes::Notes;
 use past::Past;
 use requests::Requests;
-use touched::GrantVersions;
+use shard_versions::GrantVersions;
 
 /// The maximum number of data nodes registered with one meta group.
 pub const NODES_MAX: usize = 2000;

@@ -5,8 +5,8 @@
 use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
+use super::injected_bugs::{Bug, Planted};
 use super::outcome::Done;
-use super::planted::{Bug, Planted};
 use super::rejection::Rejection;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};

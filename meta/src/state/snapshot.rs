@@ -7,12 +7,12 @@
 
 use super::change::LoweredTtl;
 use super::history::History;
+use super::injected_bugs::{Bug, Switches};
 use super::invariants::{self, InvariantViolation};
 use super::notes::Notes;
 use super::past::Past;
-use super::planted::{Bug, Switches};
 use super::requests::Requests;
-use super::touched::GrantVersions;
+use super::shard_versions::GrantVersions;
 use super::{Credentials, State, stored};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;

@@ -1,4 +1,5 @@
-//! ACL users: their credentials and permissions. `commands/framework/permit.rs` checks commands against them.
+//! ACL users: their credentials and permissions. `commands/framework/acl_check.rs` checks commands against
+//! them.
 //!
 //! A standalone node manages its own users. In a cluster, users come from the cluster state
 //! (`control/users.rs`), and are trusted only for a limited time after the meta leader has confirmed them

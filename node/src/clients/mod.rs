@@ -6,8 +6,8 @@
 //! of its own. One lock protects the list of records, and is taken when clients connect, disconnect or are
 //! listed.
 
-pub mod answer;
 pub mod blocking;
+pub mod deferred_reply;
 pub(crate) mod line;
 pub(crate) mod memory;
 pub mod monitors;

@@ -10,7 +10,7 @@
 pub mod accept;
 mod paused;
 
-use crate::clients::answer::{DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::{Activity, Client, ClientGuard};
 use crate::commands::framework::session::Session;
 use crate::commands::framework::session::sync::RdbTransfer;
@@ -18,7 +18,7 @@ use crate::config::{Key, Verdict};
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
 use crate::dispatch::{self, LongCall, RunSummary, Scratch, Step, prefetch};
-use crate::engine::outbox::{Outbox, OutboxError, PENDING_BYTES_MAX, Stamp};
+use crate::engine::outbox::{Outbox, OutboxError, PENDING_BYTES_MAX, ReplyConditions};
 use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
 use capstan_io::tls;
@@ -205,7 +205,7 @@ impl Connection {
         let Some(mut listening) = self.session.notices.take() else { return Ok(None) };
         let read = tokio::select! {
             biased;
-            pushes = listening.idle_pushes() => self.send(pushes, Stamp::default()).await.map(|()| None),
+            pushes = listening.idle_pushes() => self.send(pushes, ReplyConditions::default()).await.map(|()| None),
             read = self.read() => read,
         };
         self.session.notices = Some(listening);
@@ -250,7 +250,7 @@ impl Connection {
             && let Some(pushes) =
                 listening.pushes_before_replies(last_command(), matches!(step, Step::Paused))
         {
-            self.send(pushes, Stamp::default()).await?;
+            self.send(pushes, ReplyConditions::default()).await?;
         }
         self.end_turn(out, &ran).await?;
         match step {
@@ -394,7 +394,7 @@ impl Connection {
                 // reads and would not notice that, so it checks for a kill here.
                 return Err(End::Killed);
             }
-            self.send(piece, Stamp::default()).await?;
+            self.send(piece, ReplyConditions::default()).await?;
             transfer = rest;
         }
     }
@@ -414,7 +414,7 @@ impl Connection {
     }
 
     /// Sends `bytes` through the outbox, and waits if too much output is pending.
-    async fn send(&mut self, bytes: Vec<u8>, stamp: Stamp) -> Result<(), End> {
+    async fn send(&mut self, bytes: Vec<u8>, stamp: ReplyConditions) -> Result<(), End> {
         if bytes.is_empty() {
             output::give_back(bytes);
             return Ok(());

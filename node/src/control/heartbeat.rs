@@ -7,8 +7,8 @@
 
 use super::backoff::{Backoff, jittered};
 use super::incarnation::IncarnationContext;
-use super::lag::Lag;
 use super::on_disk;
+use super::watch_lag::Lag;
 use crate::engine::addresses;
 use crate::view::lease::{Grant, GrantOutcome, Lead, StreamNumber};
 use crate::view::report::ImportProgress;

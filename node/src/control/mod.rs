@@ -9,7 +9,7 @@
 //!    order of steps for a role change, and `handover/mod.rs` hands the shard over in a planned failover
 //!    (rule `commit-ends-attempt`).
 //! 4. `heartbeat.rs` requests the lease, and `view/lease/mod.rs` decides whether a grant is valid (rules
-//!    `leader-counts-longer` and `grant-waits-for-version`). `silence.rs` triggers extra heartbeats while
+//!    `leader-counts-longer` and `grant-waits-for-version`). `isolation.rs` triggers extra heartbeats while
 //!    replicas are unreachable.
 //!
 //! This module also decides which errors stop the node: an unusable data directory or meta group, or a newer
@@ -27,7 +27,7 @@ pub(crate) mod heartbeat;
 mod in_sync;
 pub(crate) mod incarnation;
 pub(crate) mod install;
-pub(crate) mod lag;
+pub(crate) mod isolation;
 mod libraries;
 mod locating;
 mod meeting;
@@ -36,13 +36,13 @@ mod outage;
 pub(crate) mod propose;
 pub(crate) mod register;
 mod settings;
-pub(crate) mod silence;
 pub(crate) mod stall;
 pub mod supervised;
 pub(crate) mod topology_cache;
 pub(crate) mod unexplained;
 mod users;
 pub mod watch;
+pub(crate) mod watch_lag;
 
 use super::view::{View, ViewSource};
 use crate::clients::Clients;
@@ -283,7 +283,7 @@ fn start_serving_tasks(
         crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
     tasks.start("kept log", retention);
     tasks.start("in-sync set", in_sync::run(Arc::clone(context)));
-    tasks.start("silence", silence::run(Arc::clone(context)));
+    tasks.start("silence", isolation::run(Arc::clone(context)));
 }
 
 /// Opens the data directory. Returns it with the node's identity, the cached cluster state and the process's

@@ -10,7 +10,7 @@ use crate::clients::blocking;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Call, Within};
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
-use crate::commands::framework::invoke::open;
+use crate::commands::framework::invoke::open_slot;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::{ReplyMode, Session};
 use crate::commands::framework::work;
@@ -75,7 +75,7 @@ impl LongCall {
         let touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
         let account = Account::of_each(core, now.boot);
         let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account };
-        ran.under_lease = match one(core, session, out, &call, &mut runner) {
+        ran.under_lease = match run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
             Err(WaitReason::Moving(way)) => return Err(Some(way)),
             // `Busy` and `Long` do not occur on a thread that may block.
@@ -109,7 +109,7 @@ pub(super) struct Runner<'c> {
 /// Runs, queues or refuses one command, and writes its reply. Handles CLIENT REPLY SKIP and ASKING, which
 /// apply to one command. Returns whether the command accessed data under the lease.
 #[inline]
-pub(super) fn one(
+pub(super) fn run_command(
     core: &NodeCore,
     session: &mut Session,
     out: &mut Reply,
@@ -215,7 +215,7 @@ fn attempt(
         locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
     }
     if access.is_open() {
-        open::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
+        open_slot::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
     }
     let mut under_lease = depends_on_lease(core, (spec, call), &locked, (*now, leased))?;
     match wait_policy {

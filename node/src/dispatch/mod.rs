@@ -6,7 +6,7 @@
 //! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run on a
 //! blocking thread), it returns a [`Step`] to the connection.
 
-mod batch;
+mod chunk;
 mod execute;
 pub mod input;
 pub(crate) mod prefetch;
@@ -19,7 +19,7 @@ use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{Now, WaitReason};
 use crate::commands::framework::session::Session;
 use crate::core::NodeCore;
-use crate::engine::outbox::Stamp;
+use crate::engine::outbox::ReplyConditions;
 use crate::engine::output::FLUSH_BYTES;
 use crate::metrics::trace::TracedChunk;
 use crate::resp::parse::{Limits, ProtocolError};
@@ -28,12 +28,12 @@ use crate::store::log::take_logged;
 use crate::store::moving::KeyTransfer;
 use crate::store::{Busy, WaitPolicy};
 use crate::view::serving::Tenure;
-pub use batch::Scratch;
+pub use chunk::Scratch;
 pub use execute::LongCall;
 pub use script::turn;
 
-use batch::{Batch, End};
 use capstan_proto::env::BootInstant;
+use chunk::{Chunk, End};
 use execute::Runner;
 use input::Input;
 use std::sync::Arc;
@@ -106,8 +106,8 @@ pub struct RunSummary {
 impl RunSummary {
     /// Returns the conditions that must be checked before the replies are sent.
     #[must_use]
-    pub const fn stamp(&self) -> Stamp {
-        Stamp { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
+    pub const fn stamp(&self) -> ReplyConditions {
+        ReplyConditions { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
     }
 
     /// Makes the replies wait for the newest batch to which this thread has added an effect since the last
@@ -221,7 +221,7 @@ fn run_chunk(
     core: &NodeCore,
     session: &mut Session,
     out: &mut Reply,
-    batch: Batch<'_>,
+    batch: Chunk<'_>,
     ran: &mut RunSummary,
 ) -> (usize, Option<Step>) {
     if batch.len() == 0 {
@@ -240,7 +240,7 @@ fn run_chunk(
     let (mut done, mut step) = (0, None);
     for call in batch.calls() {
         ran.last_command = call.command.map(|command| command.id).or(ran.last_command);
-        match execute::one(core, session, out, &call, &mut runner) {
+        match execute::run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => {
                 ran.under_lease |= under_lease;
                 if let Some(touched) = touched.as_mut().filter(|_| under_lease) {

@@ -6,7 +6,7 @@
 use crate::commands::Flags;
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
-use crate::commands::framework::invoke::open;
+use crate::commands::framework::invoke::open_slot;
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
@@ -32,7 +32,7 @@ pub(super) fn push(
         if locks::may_touch(core, session, command.spec, &held, key, now)?.is_open() {
             // `may_run` has checked all keys of the command, which are in this one slot.
             let (spec, held) = (Some(command.spec), Locked::One(held));
-            open::may_run(core, session, spec, &held, call.args.keys(), now)?;
+            open_slot::may_run(core, session, spec, &held, call.args.keys(), now)?;
             break;
         }
     }
@@ -119,7 +119,7 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
     }
     if is_open {
         let keys = multi.queue.iter().flat_map(|(_, args)| args.args().keys());
-        open::may_run(core, session, None, locked, keys, now)?;
+        open_slot::may_run(core, session, None, locked, keys, now)?;
     }
     Ok(())
 }

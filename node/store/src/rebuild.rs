@@ -9,7 +9,7 @@
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
 use super::object::{
-    EncodedCollection, End, Kind, Places, Preallocation, Value, array, hash, list, set, whole, zset,
+    EncodedCollection, End, Kind, Places, Preallocation, Value, array, encoded, hash, list, set, zset,
 };
 use super::raw::Entry;
 use capstan_base::level::Level;
@@ -123,7 +123,7 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     }
     let mut bytes = Vec::with_capacity(entry.allocated().min(PIECE_BYTES));
     let mut next = piece(entry, EntryCursor::default(), |change| {
-        whole::add(&mut bytes, change);
+        encoded::add(&mut bytes, change);
     });
     if let Some(value) = EncodedCollection::new(entry.kind(), &bytes) {
         each(Change::Key(KeyChange::Put { value, expires: entry.expires() }));

@@ -58,7 +58,7 @@ impl MonitoredCluster {
 }
 
 #[test]
-fn cluster_exports_the_documented_metrics_and_explains_unreadiness() {
+fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let cluster = MonitoredCluster::start();
     cluster.set(0);
     assert!(NODES.iter().all(|node| ask(cluster.port(*node), "GET").starts_with("-ERR")));

@@ -3,7 +3,7 @@
 use super::committed::{Committed, nth_incarnation, registration};
 use super::step::{Failover, Step};
 use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Scenario, TTL, World};
-use capstan_meta::lease::{Heartbeat, Holder, NodeStatus, Read, StreamId, Verdict};
+use capstan_meta::lease::{Heartbeat, LeaseHolder, NodeStatus, Read, StreamId, Verdict};
 use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, Promotion, View};
 use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
 use capstan_node::control::handover::outcome::{self, AttemptOutcome};
@@ -207,7 +207,7 @@ impl Failover {
                 process.lease.answered(stream, answer.sequence, None, now);
                 continue;
             };
-            let Holder { node, incarnation, shard, epoch } = grant.holder;
+            let LeaseHolder { node, incarnation, shard, epoch } = grant.holder;
             let lead = Lead { shard, epoch };
             let grant = Grant { node, incarnation, lead, duration: grant.duration, version: grant.version };
             process.lease.answered(stream, answer.sequence, Some(grant), now);

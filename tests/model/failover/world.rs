@@ -4,7 +4,7 @@
 //! are in `step.rs` and `transitions.rs`.
 
 use super::committed::{Committed, Id, nth_incarnation};
-use capstan_meta::lease::{Holder, LeaseTable};
+use capstan_meta::lease::{LeaseHolder, LeaseTable};
 use capstan_meta::planner::{LastHeartbeat, PositionQuery};
 use capstan_meta::state::Fence;
 use capstan_node::view::lease::{Lead, NodeLease};
@@ -56,7 +56,7 @@ pub(super) struct Bounds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Proposed {
     pub(super) by: LeaderId,
-    pub(super) old: Holder,
+    pub(super) old: LeaseHolder,
     pub(super) candidate: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) fence: Proof,

@@ -2,7 +2,7 @@
 //!
 //! It defines which processes *could* execute a command right now. State changes are in `step.rs`.
 
-use capstan_meta::lease::{Holder, LeaseTable, NodeStatus, RoundId, StreamId};
+use capstan_meta::lease::{LeaseHolder, LeaseTable, NodeStatus, RoundId, StreamId};
 use capstan_node::view::lease::{Grant, Lead, NodeLease, StreamNumber};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
@@ -90,8 +90,8 @@ impl Rows {
         incarnation(if node == A { self.incarnation_of_a } else { 1 })
     }
 
-    pub(super) fn holder(&self) -> Holder {
-        Holder { node: self.primary, incarnation: self.promoted, shard: SHARD, epoch: self.epoch }
+    pub(super) fn holder(&self) -> LeaseHolder {
+        LeaseHolder { node: self.primary, incarnation: self.promoted, shard: SHARD, epoch: self.epoch }
     }
 
     pub(super) fn standing(&self, story: Scenario, node: NodeId) -> NodeStatus {

@@ -14,7 +14,7 @@ use crate::ledger::ProcessId;
 use crate::stage::Outcome;
 use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
-use capstan_node::engine::outbox::Stamp;
+use capstan_node::engine::outbox::ReplyConditions;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch, Version};
 use capstan_proto::rules::Rules;
 use capstan_proto::slot::Slot;
@@ -48,7 +48,7 @@ struct Node {
     /// The log position and cluster state version at which the node's keys were last read.
     seen: Option<(Position, Version)>,
     /// Writes whose replies have not been released yet.
-    waiting: Vec<(Serial, Stamp)>,
+    waiting: Vec<(Serial, ReplyConditions)>,
 }
 
 struct Run {

@@ -9,7 +9,7 @@ use crate::clients::{bytes, execute, is_able};
 use crate::stage::Stage;
 use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
-use capstan_node::engine::outbox::Stamp;
+use capstan_node::engine::outbox::ReplyConditions;
 use capstan_proto::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Users {
         stage: &Stage,
         name: &str,
         core: &NodeCore,
-        waiting: &mut Vec<(u64, Stamp)>,
+        waiting: &mut Vec<(u64, ReplyConditions)>,
     ) -> Result<(), String> {
         let chance = core.engine.env.random.u64();
         let tag = &self.tags[chance as usize % self.tags.len()];
@@ -125,7 +125,7 @@ impl Users {
         core: &NodeCore,
         key: &str,
         deed: ListOp,
-    ) -> Result<(u64, Stamp), String> {
+    ) -> Result<(u64, ReplyConditions), String> {
         let mut book = self.book.lock();
         if book.server != name {
             stage.event(&format!("{name} serves the slots"));
@@ -147,7 +147,7 @@ impl Users {
 }
 
 /// A command of a client that has said READONLY, and its reply: none if it is held.
-fn say(core: &NodeCore, command: &str) -> (Stamp, String) {
+fn say(core: &NodeCore, command: &str) -> (ReplyConditions, String) {
     let mut session = Session { authenticated: true, readonly: true, ..Session::default() };
     let words: Vec<String> = command.split(' ').map(str::to_owned).collect();
     let (ran, reply) = execute(core, &mut session, &bytes(&words));

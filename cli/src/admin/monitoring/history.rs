@@ -6,7 +6,7 @@
 use super::loss::LossEntry;
 use crate::admin::client::{AskError, Client, connect};
 use crate::admin::view::View;
-use crate::admin::{names, sentences};
+use crate::admin::{history_text, names};
 use crate::args::monitoring::HistoryArgs;
 use crate::output::{self, Ended};
 use capstan_proto::access::Kind;
@@ -147,9 +147,9 @@ fn author(who: &str) -> (&'static str, &str) {
 }
 
 fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
-    let mut what = sentences::event(view, event);
+    let mut what = history_text::event(view, event);
     if evidence {
-        for fact in sentences::loss(event).into_iter().chain(sentences::evidence(view, event)) {
+        for fact in history_text::loss(event).into_iter().chain(history_text::evidence(view, event)) {
             what.push_str(&format!("\n- {fact}"));
         }
     }

@@ -8,7 +8,7 @@ use super::history::{short_author, who_in_text};
 use super::loss::LossEntry;
 use crate::admin::client::connect;
 use crate::admin::view::{self, Role, View};
-use crate::admin::{health, in_sync, names, sentences};
+use crate::admin::{health, history_text, in_sync, names};
 use crate::args::monitoring::WhyArgs;
 use crate::output::{self, Ended};
 use crate::time;
@@ -320,13 +320,13 @@ fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
     output::line(&answer.now);
     for Cause { event, .. } in &answer.because {
         let age = output::duration(RealClock.wall().0.saturating_sub(event.time_ms));
-        let evidence = if args.evidence { sentences::evidence(view, event) } else { Vec::new() };
+        let evidence = if args.evidence { history_text::evidence(view, event) } else { Vec::new() };
         let rows = [
             ("since", format!("{} ({age} ago)", time::date_and_time(event.time_ms))),
-            ("what", sentences::readable(view, &event.what)),
+            ("what", history_text::readable(view, &event.what)),
             ("who", output::printable(&who_in_text(view, event))),
-            ("why", sentences::readable(view, &event.why)),
-            ("writes", sentences::loss(event).unwrap_or_default()),
+            ("why", history_text::readable(view, &event.why)),
+            ("writes", history_text::loss(event).unwrap_or_default()),
             ("evidence", evidence.join("\n")),
         ];
         output::line("");

@@ -10,7 +10,7 @@
 //! however long that takes. Only an operator can end that wait, with `capstan lost` or a forced failover.
 
 use super::candidates::{self, CandidatePosition};
-use super::{LastHeartbeat, View, validity};
+use super::{LastHeartbeat, View, replica_validity};
 pub use crate::state::holders::{has_no_copy, holders, is_declared_lost, may_hold_copy};
 use crate::state::{Consent, EPOCH_JUMP, Fence};
 use capstan_proto::holding::DiskLog;
@@ -162,7 +162,9 @@ pub(super) fn wait<'a>(
     members.retain(|member| !row.whole || keeps_log(view, shard, member));
     let is_timed = was_connected
         || was_connected_before_adoption(view, shard, row)
-        || validity::limit(view.topology).is_none() && row.whole && candidates::follows(view, shard, row.id)
+        || replica_validity::limit(view.topology).is_none()
+            && row.whole
+            && candidates::follows(view, shard, row.id)
         || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
     let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
         // The primary's WAL is intact, so no other disk has more acknowledged writes. Wait only for replicas

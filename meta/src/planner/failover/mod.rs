@@ -16,8 +16,10 @@
 //! mode.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Decision, PositionQuery, Promotion, View, disks, holder, in_sync, last_heartbeat, validity};
-use crate::lease::Holder;
+use super::{
+    Decision, PositionQuery, Promotion, View, disks, holder, in_sync, last_heartbeat, replica_validity,
+};
+use crate::lease::LeaseHolder;
 use crate::state::{Consent, Fence};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
@@ -69,13 +71,13 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         let wait = disks::wait(view, shard, fence, best);
         if waited < answer_timeout(view, (fence, stake), all_answered)
             || wait.as_ref().is_some_and(|wait| waited < wait.limit)
-            || validity::is_too_stale(view, shard, best)
+            || replica_validity::is_too_stale(view, shard, best)
             || in_sync::must_wait(view, shard, best)
         {
             return None;
         }
-        let loss =
-            disks::loss(view, shard, best, wait.as_ref()).or_else(|| validity::loss(view, shard, best));
+        let loss = disks::loss(view, shard, best, wait.as_ref())
+            .or_else(|| replica_validity::loss(view, shard, best));
         loss.unwrap_or_else(|| stake.history_suffix().to_owned())
     };
     let reached = disks::primary_progress(view, shard)
@@ -225,7 +227,7 @@ const fn why(fence: Fence) -> &'static str {
 /// knows that it has stopped serving, and the candidates' positions.
 fn evidence(
     view: &View<'_>,
-    old: Holder,
+    old: LeaseHolder,
     (fence, candidates): (Fence, &[&NodeRow]),
     (answers, waited): (&[CandidatePosition], Duration),
 ) -> String {

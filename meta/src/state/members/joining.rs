@@ -6,8 +6,8 @@
 use super::super::change::{Change, EventText};
 use super::super::command::JoinRole;
 use super::super::history::Subject;
+use super::super::injected_bugs::Planted;
 use super::super::outcome::Done;
-use super::super::planted::Planted;
 use super::super::rejection::Rejection;
 use super::super::{REPLICAS_MAX, SHARDS_MAX, State, slots};
 use super::leaving;

@@ -105,7 +105,7 @@ fn a_change_advances_the_grant_version_of_affected_shards_only() {
     // Moving slots affects both the source and the target shard, whichever command moves them.
     let slot = |n| Slot::new(n).expect("a slot");
     let run = |owner: Option<ShardId>| Row::Slots(SlotRun { first: slot(8000), last: slot(9000), owner });
-    let concerned = |row: &Row| crate::state::touched::affected_shards(bench.state.topology(), row);
+    let concerned = |row: &Row| crate::state::shard_versions::affected_shards(bench.state.topology(), row);
     assert_eq!(concerned(&run(Some(shard(2)))), [shard(1), shard(2)]);
     assert_eq!(concerned(&run(None)), [shard(1)]);
     assert_eq!(concerned(&Row::NodeGone(NodeId([9; 20]))), []);

@@ -9,9 +9,9 @@
 //! * `stamps.rs`: timestamps in the log, for a point-in-time restore. `persistence/retention.rs` retains that
 //!   log.
 //! * `sums.rs`: checksums of slots, which a replica computes at the same log position as its primary.
-//! * `account.rs`: the node's report for `capstan adopt`.
+//! * `adoption_report.rs`: the node's report for `capstan adopt`.
 
-pub mod account;
+pub mod adoption_report;
 mod export;
 mod restoring;
 pub(crate) mod session;

@@ -5,7 +5,7 @@ use super::export::Export;
 use super::restoring::Restoring;
 use super::sums::{self, Cursor, PAUSE_MAX, Pause};
 use super::wire::{Greeting, Link, Reply, Request};
-use super::{Refusal, account, run_blocking};
+use super::{Refusal, adoption_report, run_blocking};
 use crate::backup::Backups;
 use crate::engine::group_binding;
 use crate::persistence::retention;
@@ -147,7 +147,7 @@ impl Session<'_> {
             }
             Request::SumAt(position, slots) => reply = sums::at(core, pause, position, slots).await?,
             Request::Account(known) => {
-                reply = run_blocking(core, move |core| account::report(core, known)).await?
+                reply = run_blocking(core, move |core| adoption_report::report(core, known)).await?
             }
             Request::Obey(group, servers) => {
                 group_binding::switch_group(&core.engine, group, servers).await?

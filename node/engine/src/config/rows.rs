@@ -160,7 +160,7 @@ rows! {
         User "user": Kind::Secret, "", Node, Start, "Name and rules of an ACL user, one entry per user. A cluster applies these entries only if it has never had users";
         AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Default channel permissions of an ACL user or selector created through this node";
         AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Maximum number of entries in ACL LOG";
-        AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time that a client has to authenticate, if required, before it is disconnected; 0 disables it";
+        AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time limit for a client to authenticate, if a password is required; 0 disables it";
         Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
         ClusterEnabled "cluster-enabled": Kind::YesNo, "yes", Node, Start, "Whether the node answers CLUSTER commands; with no, a standalone node presents itself as a plain Redis. With a redis.conf or Ferrite's TOML and no meta group the default is no";
         ClusterMode "cluster-mode": one_of(&["auto", "emulated", "yes"]), "auto", Node, Start, "Dragonfly's flag: emulated is a standalone node that answers CLUSTER commands, yes expects a meta group, and auto follows meta";

@@ -5,7 +5,7 @@
 //! sent), usually the batcher, dequeues the outboxes whose batch has passed and writes to their sockets. That
 //! is cheaper than waking the connections.
 //!
-//! The gate is closed while the primary is isolated (`log/contact.rs`, rule `isolation-withholds-replies`).
+//! The gate is closed while the primary is isolated (`log/isolation.rs`, rule `isolation-withholds-replies`).
 //! In strict mode it also waits for the in-sync set (`log/in_sync/mod.rs`), and replicas' acknowledgements
 //! advance it.
 

@@ -16,16 +16,16 @@
 
 pub(crate) mod arena;
 pub mod batcher;
-pub mod contact;
 pub(crate) mod follower;
 pub mod in_sync;
+pub mod isolation;
 mod required;
 pub mod ring;
 pub mod wal;
 
 pub use crate::store::frame::{self, Frame, FrameError, Kind};
-pub use contact::Successors;
 pub use follower::{Follower, FollowerOut, FollowerStatus};
+pub use isolation::Successors;
 pub use required::MinReplicas;
 pub use ring::{BacklogError, EpochStart, OutOfSequence};
 
@@ -36,8 +36,8 @@ pub use batcher::Drained;
 use capstan_proto::env::Clock;
 use capstan_proto::ids::{BatchNumber, Incarnation, NodeId, Position, ShardEpoch};
 use capstan_proto::rules::Rules;
-use contact::Contact;
 use follower::FollowerState;
+use isolation::Contact;
 use parking_lot::Mutex;
 use ring::Ring;
 use std::sync::Arc;

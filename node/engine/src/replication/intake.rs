@@ -1,13 +1,13 @@
 //! Processes what a replica receives from its primary: logs it, applies it, and computes the acknowledgement.
 //!
 //! A frame is appended to this node's log, which requires the next batch number and no older epoch (I6), and
-//! is then applied. During a full sync it goes to the shadow instead (`copying.rs`). A frame from a newer
-//! epoch than the link's is refused (I5). If an entry cannot be applied, the data no longer matches any log
-//! position, and the next link asks for a full sync.
+//! is then applied. During a full sync it goes to the shadow instead (`full_sync_replica.rs`). A frame from a
+//! newer epoch than the link's is refused (I5). If an entry cannot be applied, the data no longer matches any
+//! log position, and the next link asks for a full sync.
 
-use super::copying::IncomingFullSync;
+use super::full_sync_replica::IncomingFullSync;
 use super::receiver::{LinkError, Target};
-use super::rewinding::Rewinding;
+use super::rewind_replica::Rewinding;
 use super::wire::{Ack, Answer, Fork, Message, Received};
 use super::{apply, replaced};
 use crate::engine::offload::Offload;

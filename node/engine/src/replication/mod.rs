@@ -3,10 +3,11 @@
 //! 1. The replica connects to the primary of the newest epoch that it knows (`receiver.rs`, I5) and sends its
 //!    log position.
 //! 2. The primary checks the replica (`admission.rs`), and then continues from that position or runs a full
-//!    sync (`session.rs`, `source.rs`, rule `marker-begins-copy`). If the logs have diverged, it sends the
-//!    keys that the replica's tail has touched (`fork.rs`, `rewinding.rs`, rule `rewind-diverged-log`).
+//!    sync (`session.rs`, `full_sync_primary.rs`, rule `marker-begins-copy`). If the logs have diverged, it
+//!    sends the keys that the replica's tail has touched (`rewind_primary.rs`, `rewind_replica.rs`, rule
+//!    `rewind-diverged-log`).
 //! 3. The replica logs and applies what it receives (`intake.rs`, `apply/`). A full sync goes into a shadow
-//!    (`copying.rs`). Old data that the primary may lack is set aside first (`replaced.rs`, rule
+//!    (`full_sync_replica.rs`). Old data that the primary may lack is set aside first (`replaced.rs`, rule
 //!    `set-aside-only-copy`).
 //! 4. The replica acknowledges at most once a millisecond, or immediately on request. The primary's log
 //!    tracks the acknowledgements (`log/follower/`).
@@ -16,19 +17,19 @@
 
 pub(crate) mod admission;
 pub(crate) mod apply;
-mod copying;
 pub mod facts;
-mod fork;
+mod full_sync_primary;
+mod full_sync_replica;
 mod intake;
 mod lag;
-mod moderation;
+mod read_coalescing;
 pub(crate) mod receiver;
 pub mod replaced;
-mod rewinding;
+mod rewind_primary;
+mod rewind_replica;
 pub(crate) mod scripts;
 pub(crate) mod session;
 pub mod snapshot;
-mod source;
 pub mod status;
 pub(crate) mod wire;
 

@@ -9,7 +9,7 @@
 
 use super::apply::ApplyError;
 use super::intake::Intake;
-use super::moderation::{self, Moderation};
+use super::read_coalescing::{self, Moderation};
 use super::status::{clock_ms, log_link_error};
 use super::wire::{Hello, Inbox, Message, Refusal, Side, Start, WireError};
 use super::{LINK_TIMEOUT, status};
@@ -319,7 +319,7 @@ impl<'a> Link<'a> {
                         self.acknowledge().await?;
                     }
                     if pauses {
-                        let _ = tokio::time::timeout(moderation::READ_DELAY, stop_requested(stop)).await;
+                        let _ = tokio::time::timeout(read_coalescing::READ_DELAY, stop_requested(stop)).await;
                     }
                     continue;
                 }

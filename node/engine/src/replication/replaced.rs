@@ -7,7 +7,7 @@
 
 use super::receiver::{self, LinkError};
 use super::wire::{Answer, Hello, Inbox, Message, Received, Refusal, Side, Start};
-use super::{LINK_TIMEOUT, fork};
+use super::{LINK_TIMEOUT, rewind_primary};
 use crate::log::EpochStart;
 use crate::log::ring::Ring;
 use crate::persistence::aside::entries::Reason;
@@ -41,7 +41,7 @@ fn lacked(ours: History<'_>, (starts, last): History<'_>) -> Option<Loss> {
     let start = |&(epoch, first): &Start| EpochStart { epoch: ShardEpoch(epoch), first: BatchNumber(first) };
     let mut theirs = Ring::new(0);
     theirs.start_over(last, starts.iter().map(start).collect());
-    let fork = fork::common_position((starts, last.batch.0), (ours.0, ours.1.batch.0))
+    let fork = rewind_primary::common_position((starts, last.batch.0), (ours.0, ours.1.batch.0))
         .filter(|at| theirs.has_prefix(*at));
     (!theirs.has_prefix(ours.1)).then(|| fork.map_or(Loss::All(Reason::Replaced), Loss::After))
 }

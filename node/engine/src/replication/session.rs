@@ -5,8 +5,8 @@
 //! does. A replica costs at most the memory of its socket's queue (`QUEUE_BYTES_MAX`). A replica that cannot
 //! keep up is served from the backlog, and one that falls out of the backlog needs a full sync.
 
-use super::fork::{self, Rewind};
 use super::lag::{EchoTimer, Echoes};
+use super::rewind_primary::{self, Rewind};
 use super::scripts::{self, Recipient};
 use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
@@ -77,7 +77,7 @@ pub(crate) async fn serve(
         (Err(refusal), _) | (Ok(_), Err(refusal)) => return refuse(&out, refusal).await,
     };
     let follower = core.engine.log.follow(hello.node, hello.incarnation, out.clone());
-    let rewind = match fork::offer(core, &hello, &out, (&mut read, &mut inbox)).await {
+    let rewind = match rewind_primary::offer(core, &hello, &out, (&mut read, &mut inbox)).await {
         Ok(rewind) => rewind,
         Err(error) => return error,
     };

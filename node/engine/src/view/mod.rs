@@ -6,6 +6,7 @@
 //! a new one with `Engine::install`. A view knows nothing of the lease, which is checked when a command runs
 //! (rule `check-under-lane-lock`).
 
+mod client_endpoint;
 mod coverage;
 mod guide;
 pub mod lease;
@@ -13,7 +14,6 @@ pub mod local_view;
 pub mod moves;
 pub mod notices;
 mod offsets;
-mod reached;
 pub mod render;
 pub mod report;
 pub mod role;
@@ -24,8 +24,8 @@ pub mod saved;
 pub mod serving;
 pub mod slot_pause;
 
+pub use client_endpoint::LocalEndpoint;
 pub use coverage::Coverage;
-pub use reached::LocalEndpoint;
 
 use crate::resp::{Reply, Resp};
 use crate::store::Access;

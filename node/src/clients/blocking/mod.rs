@@ -15,9 +15,9 @@ pub mod counts;
 pub mod readers;
 
 use self::counts::EndConditions;
-use super::answer::{Answer, DeferredReply, OnDisconnect};
+use super::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
-use crate::engine::outbox::Stamp;
+use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::deferred_cleanup::{Interest, StaleInterest};
@@ -348,7 +348,7 @@ pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
     let now = data.now();
     drop(data);
     // The batch that records the pops is known only after the lanes are released.
-    let stamp = Stamp { batch: logged(), under_lease: true, tenure };
+    let stamp = ReplyConditions { batch: logged(), under_lease: true, tenure };
     for (sender, reply) in served {
         // If the client has just disconnected, the element is lost, as in Redis.
         let _ = sender.send(Answer { reply: reply.map(Some), stamp });

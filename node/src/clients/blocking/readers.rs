@@ -6,9 +6,9 @@
 //! reader is then nudged, and checks its keys itself.
 
 use super::{Blocking, PendingAnswer, Waiter, Wanted, enqueue, until_served};
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
-use crate::engine::outbox::Stamp;
+use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::keep_expired::KeepExpired;
@@ -155,7 +155,7 @@ impl KeyPoller {
             offer(&mut data, &self.waiter, key)
         };
         drop(data);
-        let stamp = Stamp { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
+        let stamp = ReplyConditions { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
         if let Some((sender, reply)) = due {
             // Sending fails only if the client has disconnected.
             let _ = sender.send(Answer { reply: reply.map(Some), stamp });

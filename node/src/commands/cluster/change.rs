@@ -10,7 +10,7 @@
 
 use super::super::{Args, Ctx, Outcome};
 use super::{epochs, members, slots};
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::lookup::Command;
 use crate::config::Mode;
 use crate::control::admin::{Done, MetaRequest};

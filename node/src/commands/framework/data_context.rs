@@ -6,7 +6,7 @@
 use super::invoke::call::Within;
 use super::lookup::CommandTable;
 use super::session::{Session, own_ip};
-use super::{Args, permit};
+use super::{Args, acl_check};
 use crate::clients::blocking::readers::{self, Reader};
 use crate::clients::blocking::{self, ServeFn, Wanted};
 use crate::config::Key as Setting;
@@ -82,7 +82,7 @@ impl<'a> DataCtx<'_, 'a> {
         wanted: Wanted,
         timeout: Option<Duration>,
     ) {
-        let mut attempt = permit::guarded(self, args, wanted.attempt);
+        let mut attempt = acl_check::guarded(self, args, wanted.attempt);
         if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
             attempt = client.reply_before_pushes(&self.core.engine, attempt);
         }
@@ -96,7 +96,7 @@ impl<'a> DataCtx<'_, 'a> {
     /// Blocks the client until one of the command's streams can serve it. The caller must have checked that
     /// the command may block, which it may not inside a transaction.
     pub(crate) fn block_on_streams(&mut self, args: Args<'_>, wait: StreamWait) {
-        let attempt = permit::guarded(self, args, wait.attempt);
+        let attempt = acl_check::guarded(self, args, wait.attempt);
         let core = self.core.me.clone();
         let reader = Reader {
             wanted: Wanted { kind: Kind::Stream, target: None, attempt },

@@ -4,12 +4,12 @@
 //! login is checked again after the confirmation.
 
 use super::session::Session;
-use super::{Args, Ctx, permit};
+use super::{Args, Ctx, acl_check};
 use crate::acl::Trust;
 use crate::acl::log::{Reason, Refusal};
 use crate::acl::table::Table;
 use crate::acl::user::{PasswordHash, User};
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::Error;
@@ -124,7 +124,7 @@ pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls:
         switch_user(core, session, user, (trust, Credential::Certificate), now);
     } else {
         let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", name.as_bytes());
-        permit::record(core, client.as_deref(), None, refusal);
+        acl_check::record(core, client.as_deref(), None, refusal);
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &
     }
     let error = match trust {
         // The password may be correct, but too new for this node's copy of the ACL users.
-        Trust::Lapsed | Trust::Unknown => permit::untrusted(trust),
+        Trust::Lapsed | Trust::Unknown => acl_check::untrusted(trust),
         Trust::Confirmed | Trust::Assumed | Trust::CutOff => Error::WrongPass,
     };
     fail(ctx, args, (&table, name), error)
@@ -189,8 +189,8 @@ fn fail(
 ) -> Result<bool, Error> {
     let (core, now) = (ctx.core, ctx.core.now());
     let command = ctx.table.command(args.at(0));
-    let refusal = Refusal::new(Reason::Auth, permit::context(ctx.session, ctx.within), args.at(0), name);
-    permit::record(core, ctx.session.client.as_deref(), command, refusal);
+    let refusal = Refusal::new(Reason::Auth, acl_check::context(ctx.session, ctx.within), args.at(0), name);
+    acl_check::record(core, ctx.session.client.as_deref(), command, refusal);
     let Some(from) = ctx.session.client.as_ref().map(|client| client.from) else { return Err(error) };
     let (delay, unlogged) = {
         let mut throttle = core.acl.throttle.lock();

@@ -3,6 +3,7 @@
 //!
 //! Nothing here imports a family of commands. `tests/tidy/commands.rs` checks that.
 
+pub(crate) mod acl_check;
 pub(crate) mod categories;
 mod context;
 pub(crate) mod data_context;
@@ -13,7 +14,6 @@ pub(crate) mod level;
 pub(crate) mod login;
 pub(crate) mod lookup;
 pub(crate) mod missing;
-pub(crate) mod permit;
 pub(crate) mod secrets;
 pub mod session;
 pub(crate) mod table;

@@ -4,8 +4,8 @@
 //! reply is deferred, so they hold no lane meanwhile. Inside a transaction, where no command may wait, they
 //! report the current counts.
 
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
 use crate::clients::blocking::role_changed;
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Key;

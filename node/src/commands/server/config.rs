@@ -4,7 +4,7 @@
 //! and no lane is locked in the meantime. On a standalone node such settings are local. REWRITE may block on
 //! disk I/O, so it runs outside the worker threads.
 
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::{Change, Key, Mode, Scope, Value};

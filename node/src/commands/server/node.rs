@@ -3,7 +3,7 @@
 use super::info::facts::Facts;
 use super::info::{self, text};
 use super::script::long;
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::engine::stopping::ShutdownMode;

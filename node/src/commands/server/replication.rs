@@ -37,7 +37,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "failover",
         arity: -1,
         since: "6.2.0",
-        summary: "Fails: use CLUSTER FAILOVER to promote a replica",
+        summary: "Not supported: use CLUSTER FAILOVER to promote a replica",
         args: &[
             Arg::block(
                 "target",

@@ -1,6 +1,6 @@
 //! Commands for RDB dumps: SAVE, BGSAVE, LASTSAVE, and the dump that SHUTDOWN writes.
 
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::config::Mode;

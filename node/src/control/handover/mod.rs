@@ -12,9 +12,9 @@
 //! 6. Report to the meta group.
 //!
 //! Only the committed state ends an attempt, never a timer or an error. A command that is paused for too long
-//! gets TRYAGAIN (`view/slot_pause.rs`). Clients resume once they can be served. After a promotion, that is when
-//! the new primary has accepted this node as its replica, so that it knows its role and does not redirect
-//! clients back. Without a promotion, it is when this node has its lease again.
+//! gets TRYAGAIN (`view/slot_pause.rs`). Clients resume once they can be served. After a promotion, that is
+//! when the new primary has accepted this node as its replica, so that it knows its role and does not
+//! redirect clients back. Without a promotion, it is when this node has its lease again.
 
 pub mod outcome;
 

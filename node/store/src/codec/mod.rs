@@ -21,7 +21,7 @@
 //! | --- | --- | --- |
 //! | HashSet | the field followed by its value | |
 //! | ListRemove | indices of four bytes each | |
-//! | Put | see `object/whole.rs` | 2 |
+//! | Put | see `object/encoded.rs` | 2 |
 //! | Rename | the new key | 2 |
 //! | Clear | none, and no key | 3 |
 //! | Room | the size to preallocate, in four bytes | 4 |

@@ -9,6 +9,7 @@
 //! are plain data structures; `store::effect` and `store::edit` change them under the lane lock.
 
 pub mod array;
+pub(crate) mod encoded;
 pub mod hash;
 pub mod list;
 pub(crate) mod packed;
@@ -18,17 +19,16 @@ pub(crate) mod score;
 pub mod set;
 pub mod stream;
 pub(crate) mod table;
-pub(crate) mod whole;
 pub mod zset;
 
 pub use array::Array;
+pub use encoded::EncodedCollection;
 pub use hash::Hash;
 pub use list::{End, List};
 pub use reserve::Preallocation;
 pub use score::Score;
 pub use set::{Member, Set};
 pub use stream::Stream;
-pub use whole::EncodedCollection;
 pub use zset::Zset;
 
 use super::effect::Change;

@@ -1,10 +1,9 @@
 //! The outbox: the only writer to a client's socket.
 //!
 //! Any thread may put complete replies into a client's [`Outbox`]. They are written in order, and a partly
-//! written reply is finished first, so nothing can be interleaved with it. Depending on its [`Stamp`], a
-//! reply is sent immediately, when the worker thread parks (`flush.rs`), or when its batch has been sent to
-//! the
-//! replicas (`release.rs`).
+//! written reply is finished first, so nothing can be interleaved with it. Depending on its
+//! [`ReplyConditions`], a reply is sent immediately, when the worker thread parks (`flush.rs`), or when its
+//! batch has been sent to the replicas (`release.rs`).
 //!
 //! The lease is checked again before each reply is sent (rule `reply-under-lease`). If the lease under which
 //! a command ran has ended, its reply is never sent, even if the node holds a newer lease. The connection is
@@ -37,7 +36,7 @@ pub const PENDING_BYTES_MAX: usize = 2 * FLUSH_BYTES;
 
 /// The conditions under which replies may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Stamp {
+pub struct ReplyConditions {
     /// The batch that must pass the log's gate before the replies are sent, or 0 if there is none.
     pub batch: u64,
     /// Whether any of the commands accessed data as the primary. If so, the replies may be sent only while
@@ -47,7 +46,7 @@ pub struct Stamp {
     pub tenure: Tenure,
 }
 
-impl Stamp {
+impl ReplyConditions {
     /// In strict mode, makes the replies also wait for the newest batch, because their commands may have read
     /// its writes. A client must not see a write that the in-sync set lacks (I8, rule
     /// `primary-expires-keys`).
@@ -88,7 +87,7 @@ pub enum OutboxError {
 }
 
 struct PendingReplies {
-    stamp: Stamp,
+    stamp: ReplyConditions,
     /// The newest batch that contains a write by these commands. `stamp.batch` can be newer, because it also
     /// covers writes that they may have read.
     wrote: u64,
@@ -187,7 +186,7 @@ impl Outbox {
 
     /// Queues complete replies. Returns `false` if the connection must handle an [`OutboxError`] before it
     /// continues.
-    pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
+    pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: ReplyConditions) -> bool {
         self.put_locked(self.inner.lock(), core, bytes, stamp)
     }
 
@@ -197,7 +196,7 @@ impl Outbox {
         mut inner: MutexGuard<'_, Inner>,
         core: &Arc<Engine>,
         bytes: Vec<u8>,
-        stamp: Stamp,
+        stamp: ReplyConditions,
     ) -> bool {
         let (is_first, len) = (inner.buffer.is_empty(), bytes.len());
         let wrote = stamp.batch;
@@ -281,7 +280,7 @@ impl Outbox {
 impl Inner {
     /// Appends replies. Returns `true` if they wait for a newer batch than `queued_for`, so that the outbox
     /// needs a new entry in the `ReleaseQueue`.
-    fn add(&mut self, bytes: Vec<u8>, stamp: Stamp, wrote: u64) -> bool {
+    fn add(&mut self, bytes: Vec<u8>, stamp: ReplyConditions, wrote: u64) -> bool {
         if self.buffer.is_empty() {
             output::give_back(std::mem::replace(&mut self.buffer, bytes));
         } else {

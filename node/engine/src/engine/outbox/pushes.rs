@@ -5,7 +5,7 @@
 //! receiver: a client that exceeds the `pubsub` class of `client-output-buffer-limit` is disconnected. Like a
 //! read, a push does not wait for the log.
 
-use super::{Inner, Outbox, OutboxError, Stamp};
+use super::{Inner, Outbox, OutboxError, ReplyConditions};
 use crate::engine::{Engine, flush, output};
 use crate::resp::{Reply, Resp};
 use parking_lot::Mutex;
@@ -197,7 +197,7 @@ impl Outbox {
 
     /// Like [`Self::put`], for the reply to a command whose result came from [`Self::poll_answer`]. Push
     /// messages that were held back follow the reply.
-    pub fn answered(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: Stamp) -> bool {
+    pub fn answered(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: ReplyConditions) -> bool {
         let has_room = if bytes.is_empty() {
             output::give_back(bytes);
             true
@@ -224,12 +224,17 @@ impl Outbox {
         }
         let pushes = self.take(&mut inner);
         inner.pushes.unsent += pushes.len();
-        self.put_locked(inner, core, pushes, Stamp::default())
+        self.put_locked(inner, core, pushes, ReplyConditions::default())
     }
 
     /// Like [`Self::put`], for the replies of the commands that ran since [`Self::begin_turn`]. Push messages
     /// that were held back meanwhile follow them.
-    pub fn end_turn(self: &Arc<Self>, core: &Arc<Engine>, mut bytes: Vec<u8>, stamp: Stamp) -> bool {
+    pub fn end_turn(
+        self: &Arc<Self>,
+        core: &Arc<Engine>,
+        mut bytes: Vec<u8>,
+        stamp: ReplyConditions,
+    ) -> bool {
         let mut inner = self.inner.lock();
         self.is_in_turn.store(false, Relaxed);
         if !inner.pushes.set_aside.is_empty() {

@@ -65,10 +65,10 @@ impl Fixture {
         let lane = self.core.lanes.of(slot);
         self.core.lanes.lock(lane).apply(&Effect { slot, db: 0, key, change: Change::DELETE });
         let batch = take_logged();
-        self.answer(reply, Stamp { batch, under_lease: true, tenure: FIRST });
+        self.answer(reply, ReplyConditions { batch, under_lease: true, tenure: FIRST });
     }
 
-    fn answer(&self, reply: &[u8], stamp: Stamp) {
+    fn answer(&self, reply: &[u8], stamp: ReplyConditions) {
         self.outbox.put(&self.core, reply.to_vec(), stamp);
     }
 
@@ -99,7 +99,7 @@ impl Fixture {
 async fn replies_wait_for_their_batch_and_keep_their_order() {
     let mut scene = Fixture::new(Rules::ALL).await;
     scene.write(b"a", b"1");
-    scene.answer(b"2", Stamp::default());
+    scene.answer(b"2", ReplyConditions::default());
     scene.write(b"b", b"3");
     scene.reads_nothing();
     assert_eq!(scene.outbox.waiting(), 3);
@@ -107,7 +107,7 @@ async fn replies_wait_for_their_batch_and_keep_their_order() {
     scene.reads(b"123").await;
     assert!(scene.outbox.waiting() == 0 && scene.core.releases.is_empty());
     // A reply whose batch was already sent does not wait.
-    scene.answer(b"4", Stamp { batch: 1, ..Stamp::default() });
+    scene.answer(b"4", ReplyConditions { batch: 1, ..ReplyConditions::default() });
     scene.reads(b"4").await;
 }
 
@@ -191,7 +191,7 @@ async fn write_replies_wait_while_the_primary_is_isolated() {
         // paused meanwhile.
         scene.clock.0.store(300 * MS, Relaxed);
         scene.write(b"b", b"2");
-        scene.answer(b"3", Stamp::default());
+        scene.answer(b"3", ReplyConditions::default());
         scene.drain();
         if !waits {
             scene.reads(b"23").await;
@@ -264,11 +264,14 @@ async fn a_client_that_has_left_is_noticed_when_its_reply_leaves() {
 async fn other_threads_cannot_interleave_with_a_partly_written_reply() {
     let scene = Fixture::new(Rules::ALL).await;
     let big = vec![b'x'; 20 << 20];
-    assert!(!scene.outbox.put(&scene.core, big.clone(), Stamp::default()), "the socket does not take it all");
+    assert!(
+        !scene.outbox.put(&scene.core, big.clone(), ReplyConditions::default()),
+        "the socket does not take it all"
+    );
     let Fixture { core, outbox, mut client, .. } = scene;
     std::thread::scope(|threads| {
         // Send both while the rest of the reply is blocked and while it is being written.
-        threads.spawn(|| outbox.put(&core, b"+message\r\n".to_vec(), Stamp::default()));
+        threads.spawn(|| outbox.put(&core, b"+message\r\n".to_vec(), ReplyConditions::default()));
     });
     let reader = tokio::spawn(async move {
         let mut got = vec![0; big.len() + 10];
@@ -286,7 +289,7 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
     let mut scene = Fixture::new(Rules::ALL).await;
     flush::gather_on_this_thread();
     assert!(flush::gathers(10) && !flush::gathers(100_000));
-    let stamp = Stamp { batch: 0, under_lease: true, tenure: FIRST };
+    let stamp = ReplyConditions { batch: 0, under_lease: true, tenure: FIRST };
     let outboxes: Vec<_> = (0..34).map(|_| Arc::new(Outbox::new(scene.outbox.stream.clone()))).collect();
     let waiting = || outboxes.iter().map(|outbox| outbox.waiting()).sum::<usize>();
     for outbox in &outboxes[..2] {
@@ -306,7 +309,7 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
 async fn gathered_replies_do_not_leave_after_the_lease() {
     let scene = Fixture::new(Rules::ALL).await;
     flush::gather_on_this_thread();
-    scene.answer(b"+1\r\n", Stamp { batch: 0, under_lease: true, tenure: FIRST });
+    scene.answer(b"+1\r\n", ReplyConditions { batch: 0, under_lease: true, tenure: FIRST });
     scene.clock.0.store(1000, Relaxed);
     flush::flush_gathered();
     assert_eq!((scene.trouble(), scene.outbox.waiting()), (Some(OutboxError::LeaseLost), 0));
@@ -315,7 +318,11 @@ async fn gathered_replies_do_not_leave_after_the_lease() {
 #[tokio::test]
 async fn replies_are_sent_when_batch_numbers_restart_lower_after_failover() {
     let mut scene = Fixture::new(Rules::ALL).await;
-    let is_new = scene.outbox.inner.lock().add(b"1".to_vec(), Stamp { batch: 100, ..Stamp::default() }, 100);
+    let is_new = scene.outbox.inner.lock().add(
+        b"1".to_vec(),
+        ReplyConditions { batch: 100, ..ReplyConditions::default() },
+        100,
+    );
     assert!(is_new, "it waits");
     scene.outbox.release(&scene.core, 100);
     scene.reads(b"1").await;
@@ -338,7 +345,7 @@ async fn late_reply_of_a_sent_batch_is_released_when_isolation_ends() {
     scene.clock.0.store(300 * MS, Relaxed);
     scene.write(b"b", b"2");
     scene.drain();
-    scene.answer(b"3", Stamp { batch: 1, under_lease: true, tenure: FIRST });
+    scene.answer(b"3", ReplyConditions { batch: 1, under_lease: true, tenure: FIRST });
     scene.reads_nothing();
     scene.core.log.record_grant(BootInstant(200 * MS));
     scene.drain();

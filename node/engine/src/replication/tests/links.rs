@@ -5,7 +5,7 @@ use super::super::receiver::{Link, LinkError, Target};
 use super::super::wire::{Answer, Hello, Message, Refusal};
 use super::pair::*;
 use crate::engine::flush;
-use crate::engine::outbox::{Outbox, Stamp};
+use crate::engine::outbox::{Outbox, ReplyConditions};
 use crate::view::{View, ViewSource};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{GroupId, Position, ShardEpoch, ShardId};
@@ -192,7 +192,7 @@ async fn replica_answers_clients_while_it_catches_up() {
     let (core, answered) = (replica.clone(), outbox.clone());
     let client = tokio::spawn(async move {
         flush::gather_on_this_thread();
-        answered.put(&core.engine, b"+PONG\r\n".to_vec(), Stamp::default());
+        answered.put(&core.engine, b"+PONG\r\n".to_vec(), ReplyConditions::default());
     });
     let stream = Box::new(tokio::io::join(std::io::Cursor::new(come), tokio::io::sink()));
     let target = Target { shard: SHARD, primary: node(1), epoch: ShardEpoch(1) };

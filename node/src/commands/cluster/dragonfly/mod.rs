@@ -7,7 +7,7 @@
 pub(crate) mod replicaof;
 mod slots;
 
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::help;
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};

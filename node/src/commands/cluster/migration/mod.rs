@@ -9,7 +9,7 @@ pub(super) mod valkey;
 
 use super::super::{Ctx, Outcome};
 use super::change::meta_proposer;
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::control::admin::{AdminError, Done, MetaRequest};
 use crate::control::propose::Proposer;
 use crate::engine::Engine;

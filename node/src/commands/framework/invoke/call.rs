@@ -8,13 +8,13 @@
 //!    calls, failures and durations are counted there.
 //!
 //! EXEC takes the first two steps once for the whole transaction. A script's commands are checked by the
-//! `admit` in `script/run.rs` instead of [`admit`]. Both check the user's permissions with `permit.rs`.
+//! `admit` in `script/run.rs` instead of [`admit`]. Both check the user's permissions with `acl_check.rs`.
 
 use super::account::Account;
 use super::{hotkeys, monitor, pubsub, stopwatch, tracking};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
-use crate::commands::framework::{Ctx, Flags, Group, Spec, missing, permit};
+use crate::commands::framework::{Ctx, Flags, Group, Spec, acl_check, missing};
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::expiry;
@@ -78,7 +78,7 @@ fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
         return Err(arity_error(spec, call));
     }
     if !session.authenticated | session.login.is_checked {
-        permit::admit(core, session, command, call.args)?;
+        acl_check::admit(core, session, command, call.args)?;
     }
     if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);

@@ -96,7 +96,7 @@ pub(crate) fn may_touch_all(
 /// Returns this node's `Access` to the slot, or the reason for the refusal.
 ///
 /// The lane is locked, so the result stays valid while the command runs (rule `check-under-lane-lock`). In an
-/// open slot the decision also depends on which keys exist: see `open.rs`.
+/// open slot the decision also depends on which keys exist: see `open_slot.rs`.
 #[inline(always)]
 pub(crate) fn may_touch(
     core: &NodeCore,

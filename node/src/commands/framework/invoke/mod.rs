@@ -6,7 +6,7 @@ pub(crate) mod call;
 pub(crate) mod hotkeys;
 pub(crate) mod locks;
 mod monitor;
-pub(crate) mod open;
+pub(crate) mod open_slot;
 pub(crate) mod pubsub;
 pub(crate) mod relock;
 pub(crate) mod stopwatch;

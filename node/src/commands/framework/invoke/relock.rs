@@ -6,7 +6,7 @@
 
 use super::locks::{self, LaneSet, Now, Refused};
 use crate::core::NodeCore;
-use crate::engine::outbox::Stamp;
+use crate::engine::outbox::ReplyConditions;
 use crate::store::log::take_logged;
 use crate::store::{Access, Data, WaitPolicy};
 use capstan_proto::slot::Slot;
@@ -21,14 +21,14 @@ pub(crate) enum ResumeError {
 }
 
 /// Locks the lanes of `slots` again for a command that has waited, and runs `act` on them. Each slot is
-/// paired with this node's access to it when the command started. Returns the result of `act`, and a `Stamp`
-/// with the conditions under which the reply may be sent.
+/// paired with this node's access to it when the command started. Returns the result of `act`, and a
+/// `ReplyConditions` with the conditions under which the reply may be sent.
 pub(crate) fn resume<T>(
     core: &NodeCore,
     db: u8,
     slots: &[(Slot, Access)],
     act: impl FnOnce(&mut Data<'_>) -> T,
-) -> Result<(T, Stamp), ResumeError> {
+) -> Result<(T, ReplyConditions), ResumeError> {
     take_logged();
     let mut set = LaneSet::NONE;
     slots.iter().for_each(|(slot, _)| set.add(core.lanes().of(*slot)));
@@ -47,5 +47,5 @@ pub(crate) fn resume<T>(
     let done = act(&mut data);
     // The effects get their batch number only when the lanes are released.
     drop(data);
-    Ok((done, Stamp { batch: take_logged(), under_lease: true, tenure }))
+    Ok((done, ReplyConditions { batch: take_logged(), under_lease: true, tenure }))
 }

@@ -6,7 +6,7 @@ pub(crate) mod sync;
 use super::Flags;
 use super::lookup::Command;
 use crate::clients::Client;
-use crate::clients::answer::DeferredReply;
+use crate::clients::deferred_reply::DeferredReply;
 use crate::engine::gathering::Gathering;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Reply, Resp};

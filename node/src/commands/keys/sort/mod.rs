@@ -6,9 +6,9 @@
 
 mod pattern;
 
+use crate::commands::framework::acl_check;
 use crate::commands::framework::data_context::value_bytes_max;
 use crate::commands::framework::invoke::call::Within;
-use crate::commands::framework::permit;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
@@ -149,7 +149,7 @@ fn permitted_pattern<'a>(
     let Some(pattern) = Pattern::parse(text) else { return Ok(None) };
     let reason = if ctx.core.engine.mode == Mode::Cluster && pattern.slot() != Some(args.key(0).slot) {
         "in Cluster mode when keys formed by the pattern may be in different slots"
-    } else if !permit::may_read_any_key(ctx, args) {
+    } else if !acl_check::may_read_any_key(ctx, args) {
         "due to insufficient ACL permissions"
     } else {
         return Ok(Some(pattern));

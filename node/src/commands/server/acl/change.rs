@@ -6,7 +6,7 @@
 use crate::acl::table::{Table, UserMap};
 use crate::acl::user::{User, check_name};
 use crate::acl::{Acl, file};
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::login::refresh;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::config::{Change, Key, Mode, Value};

@@ -1,8 +1,8 @@
 //! The ACL subcommands that change no user.
 
 use crate::acl::selector::{RuleFormat, Selector};
+use crate::commands::framework::acl_check::check;
 use crate::commands::framework::categories::Categories;
-use crate::commands::framework::permit::check;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::{Error, Reply};
 

@@ -1,6 +1,6 @@
 //! CLIENT PAUSE and CLIENT UNPAUSE, and the check of which commands CLIENT PAUSE stops.
 
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::clients::pause::Mode;
 use crate::commands::framework::invoke::locks::WaitReason;
 use crate::commands::framework::session::Session;

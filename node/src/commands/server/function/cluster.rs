@@ -5,7 +5,7 @@
 //! cluster. It does accept libraries that the cluster already has, because `redis-cli --cluster add-node`
 //! restores them before the node joins.
 
-use crate::clients::answer::{Answer, DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::{Ctx, Outcome};
 use crate::control::admin::MetaRequest;
 use crate::core::NodeCore;

@@ -47,7 +47,7 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
             confirm(ctx, &client, kind.subscribed(), Some(name), count);
         });
     }
-    crate::commands::framework::permit::after_subscribing(ctx, &client);
+    crate::commands::framework::acl_check::after_subscribing(ctx, &client);
     ctx.session.has_subscribed = core.engine.mode == Mode::Cluster;
     if kind == Kind::Shard
         && crate::commands::framework::invoke::pubsub::check(core, ctx.session, args.from(1)).is_err()

@@ -9,7 +9,7 @@ use super::long;
 use super::run::Run;
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::framework::invoke::locks::{self, Now, Refused, WaitReason};
-use crate::commands::framework::invoke::open;
+use crate::commands::framework::invoke::open_slot;
 use crate::commands::framework::invoke::pubsub;
 use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::{Args, Ctx, Flags, Spec};
@@ -220,7 +220,7 @@ impl<'c> Run<'_, 'c> {
             return Ok(());
         }
         let now = Now { wall: ctx.now, boot: ctx.core.now() };
-        open::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
+        open_slot::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
             .map_err(script_error)
     }
 

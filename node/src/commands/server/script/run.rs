@@ -10,7 +10,7 @@ use crate::clients::scripts::Kind;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Within};
 use crate::commands::framework::lookup::{Command, CommandTable};
-use crate::commands::framework::{permit, work};
+use crate::commands::framework::{acl_check, work};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Mode;
 use crate::key::KeyAt;
@@ -187,7 +187,7 @@ impl<'r, 'c> Run<'r, 'c> {
         if flags.contains(Flags::NOSCRIPT) {
             return Err(Error::err("This Redis command is not allowed from script"));
         }
-        permit::permit_scripted(self.ctx, command, args)?;
+        acl_check::permit_scripted(self.ctx, command, args)?;
         if self.is_read_only && (flags.contains(Flags::WRITE) || REPLICATED.contains(&spec.name)) {
             return Err(Error::err("Write commands are not allowed from read-only scripts."));
         }
@@ -237,7 +237,7 @@ impl Host for Run<'_, '_> {
 
     fn acl_check(&mut self, command: &lua::Command) -> Option<bool> {
         row_of(self.ctx.table, command.args())
-            .map(|row| permit::may_run(self.ctx.session, row, command.args()))
+            .map(|row| acl_check::may_run(self.ctx.session, row, command.args()))
     }
 }
 

@@ -8,9 +8,9 @@ mod rows;
 
 pub(crate) use rows::ROWS;
 
+use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{Within, call};
-use crate::commands::framework::permit;
 use crate::commands::{Args, Ctx, Outcome, cluster};
 use crate::config::Key as Setting;
 use crate::resp::Error;
@@ -51,7 +51,8 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         ctx.out.null_array();
         return Ok(());
     }
-    let is_permitted = |(command, args): &(_, OwnedArgs)| permit::may_run(ctx.session, *command, args.args());
+    let is_permitted =
+        |(command, args): &(_, OwnedArgs)| acl_check::may_run(ctx.session, *command, args.args());
     if multi.queue.iter().all(is_permitted)
         && let Some(later) = cluster::exec_cluster_changes(ctx.core, ctx.session.resp, &multi.queue)
     {
@@ -66,7 +67,7 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     ctx.within = Within::Exec;
     let mut account = Account::of_each(ctx.core, ctx.core.now());
     for (command, args) in &multi.queue {
-        if let Err(error) = permit::permit_queued(ctx, *command, args.args()) {
+        if let Err(error) = acl_check::permit_queued(ctx, *command, args.args()) {
             ctx.core.note_error(&error);
             ctx.out.error(&error);
             continue;

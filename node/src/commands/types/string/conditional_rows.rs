@@ -1,7 +1,7 @@
 //! Command table rows for the conditional string commands of Redis 8 and Valkey 9.
 
 use super::compare::Comparison;
-use super::{bounded, compare, write};
+use super::{compare, increx, write};
 use crate::commands::Args;
 use crate::commands::framework::table::{
     Arg, ArgKind, Flags, Group, Handler, KeyPositions, KeySpec, KeyUse, Keys, Spec,
@@ -83,7 +83,7 @@ pub(crate) static ROWS: &[Spec] = &[
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
             Arg::word("enx", "ENX").optional(),
         ],
-        run: Handler::Data(bounded::increx),
+        run: Handler::Data(increx::increx),
         ..Spec::DEFAULT
     },
     Spec {

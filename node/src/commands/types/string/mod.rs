@@ -1,10 +1,10 @@
 //! String commands. Each reads through [`crate::store::Data`], and changes data only through effects that
 //! contain the result: INCR logs the new value, not the increment.
 
-mod bounded;
 mod compare;
 mod conditional_rows;
 mod counter;
+mod increx;
 pub(crate) mod lcs;
 mod longest;
 mod options;

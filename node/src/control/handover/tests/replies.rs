@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::engine::flush;
-use crate::engine::outbox::Stamp;
+use crate::engine::outbox::ReplyConditions;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use tokio::io::AsyncReadExt;
@@ -34,7 +34,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     } else {
         outbox.begin_turn();
     }
-    let stamp = Stamp { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
+    let stamp = ReplyConditions { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
     let reply = run_command(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
     if stall == Stall::BeforeItParks {
         // This test's runtime never makes the thread flush its buffered replies.

@@ -3,12 +3,12 @@
 
 use super::MigrateArgs;
 use super::part::{Packed, Part};
-use crate::clients::answer::Answer;
+use crate::clients::deferred_reply::Answer;
 use crate::clients::outgoing::{Target, TargetIoError, refusal};
 use crate::commands::framework::invoke::relock::{self, ResumeError};
 use crate::config::Mode;
 use crate::core::NodeCore;
-use crate::engine::outbox::Stamp;
+use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
 use crate::rdb::payload;
 use crate::resp::Error;
@@ -169,7 +169,7 @@ impl MigrateJob {
 
     /// Sends the keys to the target, and deletes them here unless COPY was given. Returns `None` if a thread
     /// panicked, in which case the keys may remain.
-    async fn transfer(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, Stamp)> {
+    async fn transfer(mut self: Box<Self>, mut part: Part) -> Option<(Box<Self>, ReplyConditions)> {
         let mut target = None;
         while !part.is_empty() {
             if let Err(error) = self.send(&mut target, part).await {
@@ -207,11 +207,11 @@ impl MigrateJob {
             return Some((job, looked.map(|((), stamp)| stamp).unwrap_or_default()));
         }
         if !removes {
-            return Some((self, Stamp::default()));
+            return Some((self, ReplyConditions::default()));
         }
         let removed;
         (self, removed) = self.with_lanes(Self::remove).await?;
-        let (all, stamp) = removed.unwrap_or((true, Stamp::default()));
+        let (all, stamp) = removed.unwrap_or((true, ReplyConditions::default()));
         if !all {
             self.fail(Error::err(CHANGED));
         }
@@ -274,7 +274,7 @@ impl MigrateJob {
     async fn with_lanes<T: Send + 'static>(
         mut self: Box<Self>,
         act: fn(&mut Self, &mut Data<'_>) -> T,
-    ) -> Option<(Box<Self>, Option<(T, Stamp)>)> {
+    ) -> Option<(Box<Self>, Option<(T, ReplyConditions)>)> {
         loop {
             let under_lanes = move || {
                 let (core, slots) = (self.core.clone(), std::mem::take(&mut self.slots));

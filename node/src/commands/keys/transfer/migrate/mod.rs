@@ -25,7 +25,7 @@ mod part;
 #[cfg(test)]
 mod tests;
 
-use crate::clients::answer::{DeferredReply, OnDisconnect};
+use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::outgoing::Address;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;

@@ -149,8 +149,8 @@ impl Scratch {
 
     /// Returns the commands that `read` has parsed. `bytes` must be the input's pending bytes.
     #[must_use]
-    pub fn batch<'a>(&'a self, bytes: &'a [u8]) -> Batch<'a> {
-        Batch { scratch: self, bytes }
+    pub fn batch<'a>(&'a self, bytes: &'a [u8]) -> Chunk<'a> {
+        Chunk { scratch: self, bytes }
     }
 }
 
@@ -183,12 +183,12 @@ fn add_key(lanes: &Lanes, keys: &mut Vec<KeyAt>, args: Args<'_>, arg: u32) {
 /// A chunk of parsed client commands that are ready to be executed. It is unrelated to the batches of the
 /// log.
 #[derive(Debug, Clone, Copy)]
-pub struct Batch<'a> {
+pub struct Chunk<'a> {
     scratch: &'a Scratch,
     bytes: &'a [u8],
 }
 
-impl<'a> Batch<'a> {
+impl<'a> Chunk<'a> {
     /// Returns the number of commands.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -2,13 +2,13 @@
 //! whether it is isolated (rule `isolation-withholds-replies`). Once its lease has expired, closes the
 //! connections whose replies were being withheld (rule `reply-under-lease`).
 //!
-//! `log/contact.rs` defines isolation and decides which replies wait. The same timer also logs outages and
+//! `log/isolation.rs` defines isolation and decides which replies wait. The same timer also logs outages and
 //! unused settings.
 
 use super::incarnation::IncarnationContext;
 use super::outage::Outages;
 use super::settings::Conflicts;
-use crate::log::contact::ISOLATION_TIMEOUT;
+use crate::log::isolation::ISOLATION_TIMEOUT;
 use capstan_proto::env::BootInstant;
 use std::sync::Arc;
 use std::time::Duration;
