@@ -90,7 +90,7 @@ mod tests {
     use crate::shadow::Shadow;
     use crate::{Change, Effect, Lanes, NodeWide};
 
-    const VALUE: [u8; 50_000] = [7; 50_000];
+    static VALUE: [u8; 50_000] = [7; 50_000];
 
     fn set(db: u8, key: &[u8]) -> Effect<'_> {
         Effect { slot: Slot::of_key(key), db, key, change: Change::set(&VALUE, None) }
