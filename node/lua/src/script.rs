@@ -170,7 +170,7 @@ fn shebang_flags(line: &[u8]) -> Result<Flags, Error> {
         for name in names.split(',').filter(|_| !names.is_empty()) {
             let flag = Flags::named(name.as_bytes())
                 .ok_or_else(|| Error::err(format!("Unexpected flag in script shebang: {name}")))?;
-            flags = flags | flag;
+            flags |= flag;
         }
     }
     Ok(flags)

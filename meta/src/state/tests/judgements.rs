@@ -268,7 +268,7 @@ fn every_refusal_has_a_code_of_its_own_and_says_what_to_do() {
         Rejection::StaleIncarnation { node, given: text.clone(), current: incarnation },
         Rejection::MustWait { node, current: incarnation },
         Rejection::NeverRegistered { node, given: incarnation },
-        Rejection::NodeDead { node, incarnation: incarnation },
+        Rejection::NodeDead { node, incarnation },
         Rejection::AlreadyMember { node, shard },
         Rejection::NotMember { node, shard },
         Rejection::ShardExists { shard },
