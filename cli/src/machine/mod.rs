@@ -2,8 +2,8 @@
 //! three machines gives a cluster that survives the loss of any one
 //! (`docs/internals/decisions/0020-one-command-a-machine.md`).
 //!
-//! [`own`] finds this machine in the list, [`layout`] decides what runs where and the next step, and
-//! [`crate::keeper`] runs the processes. The cluster is formed only once, so a restart never undoes an
+//! [`local_address`] finds this machine in the list, [`layout`] decides what runs where and the next step,
+//! and [`crate::keeper`] runs the processes. The cluster is formed only once, so a restart never undoes an
 //! operator's later changes.
 
 mod layout;

@@ -6,7 +6,7 @@
 //!
 //! The cluster state only records that an incarnation once had a complete copy. That flag stays set while the
 //! node is partitioned, falls behind or repeats a full sync. So an orderly promotion also requires that the
-//! candidate [follows](follows) the current primary according to its last heartbeat, and an outdated copy is
+//! candidate [follows] the current primary according to its last heartbeat, and an outdated copy is
 //! a last resort. A drained node is chosen only if no other available node has as much data, because losing
 //! data is worse than ignoring the drain for a while.
 

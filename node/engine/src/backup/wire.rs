@@ -58,8 +58,8 @@ pub enum Request {
     Sum,
     /// Lets a replica advance to this position, and asks for its checksums of these slots.
     SumAt(Position, Vec<Slot>),
-    /// Asks for the node's [report for adoption](super::account::AdoptionReport), with its cluster state if
-    /// that is newer than this version.
+    /// Asks for the node's [report for adoption](super::adoption_report::AdoptionReport), with its cluster
+    /// state if that is newer than this version.
     Account(Version),
     /// Binds the node to this meta group, whose servers are given as `HOST:PORT,...` (rule `one-meta-group`).
     Obey(GroupId, String),

@@ -241,8 +241,8 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
     }
 }
 
-/// Applies and logs a [`KeyChange::Room`] effect whose `entry` was allocated beforehand, outside the lane
-/// lock.
+/// Applies and logs a [`KeyChange::Preallocate`] effect whose `entry` was allocated beforehand, outside the
+/// lane lock.
 pub fn apply_preallocated(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
     let hash = lane.hasher.hash(effect.key);
     places::put(lane, KeyLocation { slot: effect.slot, hash, db: effect.db, key: effect.key }, entry);
