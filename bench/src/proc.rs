@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_child_counts_with_what_it_holds_alone() {
         let me = std::process::id();
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
         assert!(children(me).unwrap().contains(&child.id()));
         assert!(capstan_tests::process::wait_until(std::time::Duration::from_secs(10), || {
             family_bytes(me).unwrap() > resident_bytes(me).unwrap()
