@@ -45,8 +45,8 @@ fn half_moved(slot: u16, from: SocketAddr, to: SocketAddr, keys: usize) {
     }
 }
 
-/// Has a node import a slot, and writes so many keys there that the owner knows nothing of. Each holds its
-/// own name.
+/// Makes the node `at` import `slot`, and writes `count` keys there without the involvement of `owner`.
+/// The value of each key is its name.
 fn strays(at: SocketAddr, slot: u16, owner: SocketAddr, count: usize) -> Vec<String> {
     importing(at, slot, owner);
     let mut wire = Wire::connect(at).expect("it listens");

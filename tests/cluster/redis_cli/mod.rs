@@ -29,8 +29,8 @@ struct Cluster {
     fleet: Fleet,
 }
 
-/// Runs a test on a cluster of so many nodes. Afterwards it is well, and the checker has noticed only what
-/// the test excused.
+/// Runs `test` on a cluster of `nodes` nodes. Afterwards the cluster must be healthy, and the checker must
+/// have found only the anomalies that the test allowed.
 fn on(nodes: usize, test: impl FnOnce(&mut Cluster)) {
     if let Some(cli) = RedisCli::found() {
         with(cli, nodes, test);

@@ -100,8 +100,8 @@ impl Metas {
         })
     }
 
-    /// As so many supervisors do: each tells every server at once, on connections of its own. Waits for none
-    /// of them.
+    /// Reports each exit to every meta server at once, on separate connections, as the supervisors would.
+    /// Does not wait for the replies.
     pub(super) fn tell_deaths(&self, incarnations: &[(NodeId, SpawnToken)]) -> io::Result<()> {
         let _within = self.runtime.enter();
         for (node, token) in incarnations {
