@@ -21,6 +21,7 @@ pub mod rpc;
 pub mod settings;
 pub mod topology;
 pub mod users;
+pub mod witness;
 
 pub use capstan_base::{ids, level, rules, slot, timing};
 pub use capstan_io::{auth, env};

@@ -50,6 +50,7 @@ pub(super) fn well() -> View {
         last_attempt: AttemptId(0),
         floor: None,
         safety: Default::default(),
+        witness_set: Default::default(),
     }));
     let at = |slot| Slot::new(slot).expect("a slot");
     view.topology.set(Row::Slots(SlotRun { first: at(0), last: at(SLOTS - 1), owner: Some(SHARD) }));

@@ -212,6 +212,7 @@ mod tests {
                 last_attempt: Default::default(),
                 floor: None,
                 safety: Default::default(),
+                witness_set: Default::default(),
             }));
         }
         view

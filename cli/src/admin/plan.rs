@@ -299,6 +299,7 @@ pub(super) mod tests {
                     last_attempt: AttemptId(0),
                     floor: None,
                     safety: Default::default(),
+                    witness_set: Default::default(),
                 };
                 let mut shard = view.topology.shards.get(&id).cloned().unwrap_or(founded);
                 shard.replicas.extend((shard.primary != node).then_some(node));

@@ -184,6 +184,7 @@ mod tests {
                     last_attempt: Default::default(),
                     floor: None,
                     safety: Default::default(),
+                    witness_set: Default::default(),
                 }));
             }
             Verb::AddSlots(add) => {

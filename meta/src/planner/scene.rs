@@ -71,6 +71,7 @@ impl Scene {
             last_attempt: AttemptId(7),
             floor: None,
             safety: Default::default(),
+            witness_set: Default::default(),
         }));
         Self {
             topology,

@@ -207,6 +207,7 @@ mod tests {
             last_attempt: AttemptId(0),
             floor: None,
             safety: Default::default(),
+            witness_set: Default::default(),
         }));
         topology
     }

@@ -39,8 +39,10 @@ impl Level {
     /// Adds to the cluster state which members have a copy on disk, which slots a shard has released,
     /// function libraries and ACL users. Also adds the script cache on the peer port.
     pub const SIXTH: Self = Self(6);
+    /// Adds witnesses, leases shorter than 3 s, and one history event for a run of slot moves.
+    pub const SEVENTH: Self = Self(7);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::SIXTH;
+    pub const NEWEST: Self = Self::SEVENTH;
 
     /// Converts the level field of a message. The first release does not set the field, so 0 means the first
     /// level.

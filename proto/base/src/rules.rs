@@ -87,6 +87,21 @@ pub enum Rule {
     /// Rule `promote-in-sync-only`: in strict mode, only a member of the in-sync set is promoted without an
     /// operator's consent.
     OnlyMembersArePromoted = 28,
+    /// Rule `promises-from-all`: without a grant, a primary serves only while it has a promise from every one
+    /// of its witnesses.
+    PromisesFromAll = 29,
+    /// Rule `ask-before-proposing`: a primary needs a node's promises from before it proposes the node as a
+    /// witness, and for as long as that proposal can still be committed.
+    AskBeforeProposing = 30,
+    /// Rule `report-after-promise`: a witness counts as stopped only once its last promise has expired,
+    /// whether it reports that itself or has exited.
+    ReportAfterPromise = 31,
+    /// Rule `evidence-from-witness`: a fence is confirmed only by a listed incarnation of a witness, for the
+    /// current revision of the set. A witness that is merely silent or replaced confirms nothing.
+    EvidenceFromWitness = 32,
+    /// Rule `fence-ends-promises`: the expiry of a grant lets a primary with witnesses be replaced only while
+    /// its shard's fence is confirmed.
+    FenceEndsPromises = 33,
 }
 
 impl Rule {
@@ -120,6 +135,11 @@ impl Rule {
             Self::OnlyCopyIsSetAside => "set-aside-only-copy",
             Self::RepliesWaitForInSync => "reply-waits-for-in-sync",
             Self::OnlyMembersArePromoted => "promote-in-sync-only",
+            Self::PromisesFromAll => "promises-from-all",
+            Self::AskBeforeProposing => "ask-before-proposing",
+            Self::ReportAfterPromise => "report-after-promise",
+            Self::EvidenceFromWitness => "evidence-from-witness",
+            Self::FenceEndsPromises => "fence-ends-promises",
         }
     }
 }
@@ -140,25 +160,28 @@ pub enum Break {
     MigrationCommittedEarly,
     /// In strict mode, acknowledgements from an earlier epoch count.
     OldEpochAcknowledgement,
+    /// A primary serves on the promise of any one witness.
+    OnePromise,
 }
 
 /// Each injectable defect, with its name and the rules that it switches off. A defect that needs more than a
 /// disabled rule is injected by code that checks [`Rules::is_broken`].
 #[cfg(debug_assertions)]
-const BREAKS: [(&str, Break, &[Rule]); 6] = [
+const BREAKS: [(&str, Break, &[Rule]); 7] = [
     ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),
     ("no-grace-period", Break::NoGracePeriod, &[Rule::NewLeaderWaits]),
     ("reply-before-in-sync", Break::ReplyBeforeInSync, &[Rule::RepliesWaitForInSync]),
     ("stale-replica-promoted", Break::StaleReplicaPromoted, &[Rule::OnlyMembersArePromoted]),
     ("migration-committed-early", Break::MigrationCommittedEarly, &[]),
     ("old-epoch-acknowledgement", Break::OldEpochAcknowledgement, &[Rule::AcknowledgementsNameTheirEpoch]),
+    ("one-promise", Break::OnePromise, &[Rule::PromisesFromAll]),
 ];
 
 /// The set of rules in force. In a release build, [`Rules::ALL`] is the only possible value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Rules {
     #[cfg(debug_assertions)]
-    off: u32,
+    off: u64,
     #[cfg(debug_assertions)]
     broken: Option<Break>,
 }

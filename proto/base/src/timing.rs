@@ -4,6 +4,7 @@
 //! Values are in milliseconds unless the name says otherwise. docs/internals/leases.md explains why each
 //! relation must hold.
 
+use crate::level::Level;
 use std::time::Duration;
 
 /// The interval between the Raft leader's heartbeats.
@@ -18,7 +19,7 @@ pub const ELECTION_STEP_MS: u64 = 60;
 pub const ELECTION_WIDTH_MS: u64 = 50;
 /// The number of disjoint ranges (windows) from which meta servers draw their Raft election timeouts. A
 /// server uses window `id % ELECTION_WINDOWS`. More windows would push the longest meta failover past half of
-/// [`LEASE_TTL_FLOOR_MS`].
+/// [`FAILURE_TIMEOUT_FLOOR_MS`].
 pub const ELECTION_WINDOWS: u64 = 3;
 /// The longest Raft election timeout that any meta server can draw.
 pub const ELECTION_MAX_MS: u64 =
@@ -27,15 +28,27 @@ pub const ELECTION_MAX_MS: u64 =
 pub const META_FAILOVER_MAX_MS: u64 = 2 * ELECTION_MAX_MS;
 
 /// The shortest lease that an operator can set as `cluster-node-timeout`.
-pub const LEASE_TTL_FLOOR_MS: u64 = 3000;
-/// The default lease duration.
-pub const LEASE_TTL_DEFAULT_MS: u64 = 5000;
+pub const LEASE_TTL_FLOOR_MS: u64 = 1000;
+/// The default duration of a grant.
+pub const LEASE_TTL_DEFAULT_MS: u64 = 1000;
 /// The longest lease, one hour. With a longer one, an unreachable primary could not be replaced in a useful
 /// time.
 pub const LEASE_TTL_CEILING_MS: u64 = 3_600_000;
+/// The shortest failure timeout. Below feature level 7, it is also the shortest lease.
+pub const FAILURE_TIMEOUT_FLOOR_MS: u64 = 3000;
+/// The failure timeout while `cluster-node-timeout` is below [`FAILURE_TIMEOUT_FLOOR_MS`]. Below feature
+/// level 7, it is also the default lease.
+pub const FAILURE_TIMEOUT_DEFAULT_MS: u64 = 5000;
+/// The duration of a witness's promise. It is a constant, so that a new meta leader or a restarted witness
+/// need not know what was promised.
+pub const PROMISE_MS: u64 = 1000;
+/// The interval at which a primary asks each of its witnesses for a promise.
+pub const PROMISE_INTERVAL_MS: u64 = 200;
+/// The shortest interval between a node's periodic heartbeats.
+pub const HEARTBEAT_MIN_MS: u64 = 200;
 /// The longest interval between a node's heartbeats.
 pub const HEARTBEAT_MAX_MS: u64 = 500;
-/// The minimum number of heartbeats that a node sends per lease duration.
+/// The number of heartbeats that a node sends per lease duration, within those two limits.
 pub const HEARTBEATS_PER_TTL: u64 = 10;
 /// The minimum interval between two rounds, in each of which the meta leader has a quorum confirm its
 /// leadership and then answers all waiting heartbeats.
@@ -55,7 +68,24 @@ pub const fn election_window_ms(meta_id: u64) -> (u64, u64) {
 #[must_use]
 pub const fn heartbeat_every_ms(ttl_ms: u64) -> u64 {
     let tenth = ttl_ms / HEARTBEATS_PER_TTL;
-    if tenth < HEARTBEAT_MAX_MS { tenth } else { HEARTBEAT_MAX_MS }
+    match tenth {
+        ..HEARTBEAT_MIN_MS => HEARTBEAT_MIN_MS,
+        HEARTBEAT_MIN_MS..HEARTBEAT_MAX_MS => tenth,
+        HEARTBEAT_MAX_MS.. => HEARTBEAT_MAX_MS,
+    }
+}
+
+/// Returns the duration of a grant at feature level `level` while `cluster-node-timeout` is not set.
+#[must_use]
+pub const fn default_lease_ttl_ms(level: Level) -> u64 {
+    if level.0 < Level::SEVENTH.0 { FAILURE_TIMEOUT_DEFAULT_MS } else { LEASE_TTL_DEFAULT_MS }
+}
+
+/// Returns the failure timeout for a `cluster-node-timeout` of `ttl_ms`. It is the time after which a silent
+/// node, link or disk counts as failed. Only fences use the lease itself, which may be much shorter.
+#[must_use]
+pub const fn failure_timeout_ms(ttl_ms: u64) -> u64 {
+    if ttl_ms < FAILURE_TIMEOUT_FLOOR_MS { FAILURE_TIMEOUT_DEFAULT_MS } else { ttl_ms }
 }
 
 /// Returns how long the meta leader counts a lease of `ttl`. The result is rounded up, so it is never shorter
@@ -74,9 +104,11 @@ pub const fn busy_max(hold_limit: Duration) -> Duration {
     Duration::from_nanos(hold_limit.as_nanos() as u64 / 4)
 }
 
-// A primary's lease must survive one failed meta election and two lost heartbeats.
-const _: () =
-    assert!(LEASE_TTL_FLOOR_MS >= 2 * META_FAILOVER_MAX_MS + 2 * heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
+// Clients wait for a lease for the failure timeout, which must outlast one failed meta election and two lost
+// heartbeats.
+const _: () = assert!(
+    FAILURE_TIMEOUT_FLOOR_MS >= 2 * META_FAILOVER_MAX_MS + 2 * heartbeat_every_ms(FAILURE_TIMEOUT_FLOOR_MS)
+);
 const _: () =
     assert!(LEASE_TTL_FLOOR_MS <= LEASE_TTL_DEFAULT_MS && LEASE_TTL_DEFAULT_MS <= LEASE_TTL_CEILING_MS);
 // The election timeout must span several Raft heartbeats, or one late heartbeat would cause an election.
@@ -95,8 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_interval_is_a_tenth_of_the_ttl_up_to_500_ms() {
+    fn heartbeat_interval_is_a_tenth_of_the_ttl_from_200_to_500_ms() {
+        assert_eq!(heartbeat_every_ms(1000), 200);
         assert_eq!(heartbeat_every_ms(3000), 300);
         assert_eq!(heartbeat_every_ms(60_000), 500);
+    }
+
+    #[test]
+    fn a_node_timeout_from_3000_ms_is_also_the_failure_timeout() {
+        assert_eq!([1000, 2999, 3000, 15_000].map(failure_timeout_ms), [5000, 5000, 3000, 15_000]);
     }
 }

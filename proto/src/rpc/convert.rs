@@ -173,6 +173,7 @@ both_ways!(
             floor: d.floor.as_ref().map(Into::into),
             forced_by,
             safety: d.safety.to_wire(),
+            witness_set: d.witness_set.to_wire(),
         }
     },
     |w| Ok(Self {
@@ -196,6 +197,7 @@ both_ways!(
         last_attempt: AttemptId(w.last_attempt),
         floor: w.floor.map(TryInto::try_into).transpose()?,
         safety: crate::in_sync::Safety::from_wire(w.safety)?,
+        witness_set: crate::witness::WitnessSet::from_wire(w.witness_set)?,
     })
 );
 both_ways!(
@@ -414,6 +416,7 @@ mod tests {
             phase: ShardPhase::Planned { attempt: AttemptId(2), candidate: NodeId([3; 20]) },
             last_attempt: AttemptId(2),
             floor: Some(Position { epoch: ShardEpoch(8), batch: BatchNumber(100) }),
+            witness_set: crate::witness::WitnessSet { revision: 2, ..Default::default() },
             safety: crate::in_sync::Safety {
                 own: Some(crate::in_sync::WriteSafety::Strict),
                 in_sync: crate::in_sync::InSyncSet::default()

@@ -33,6 +33,7 @@ use crate::migration::{Mark, Migration, MigrationId, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use crate::users::{UserRow, Users};
+use crate::witness::WitnessSet;
 use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -164,6 +165,9 @@ pub struct ShardRow {
     /// The shard's `write-safety` and in-sync set.
     #[serde(skip)]
     pub safety: Safety,
+    /// The nodes whose promises let the primary serve without a grant.
+    #[serde(skip)]
+    pub witness_set: WitnessSet,
 }
 
 /// One changed row.
@@ -418,11 +422,17 @@ impl Topology {
         (shard.primary == node).then_some(shard)
     }
 
-    /// Returns the lease TTL in force, in milliseconds.
+    /// Returns the duration of a grant, in milliseconds.
     #[must_use]
     pub fn lease_ttl_ms(&self) -> u64 {
         let set = self.settings.get("cluster-node-timeout").and_then(|text| text.parse().ok());
-        set.unwrap_or(crate::timing::LEASE_TTL_DEFAULT_MS)
+        set.unwrap_or(crate::timing::default_lease_ttl_ms(self.level))
+    }
+
+    /// Returns the failure timeout, in milliseconds. See [`crate::timing::failure_timeout_ms`].
+    #[must_use]
+    pub fn failure_timeout_ms(&self) -> u64 {
+        crate::timing::failure_timeout_ms(self.lease_ttl_ms())
     }
 }
 

@@ -149,7 +149,9 @@ impl Operator {
 
     async fn lost(&self, node: NodeId) {
         for _ in 0..LOST_TRIES {
-            let reply = self.give_up(node, "lost", Verb::Lost(v1::LostVerb { node: wire(node.0) })).await;
+            let reply = self
+                .give_up(node, "lost", Verb::Lost(v1::LostVerb { node: wire(node.0), powered_off: false }))
+                .await;
             if reply.done {
                 return;
             }

@@ -250,6 +250,7 @@ mod tests {
             last_attempt: AttemptId(2),
             floor: None,
             safety: Default::default(),
+            witness_set: Default::default(),
         };
         let mut view = View::default();
         assert_eq!(attempt_state(&view, wanted), AttemptState::Ended);

@@ -44,7 +44,7 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let until = clock.boot().after(wait_at_most(view.topology.lease_ttl_ms()));
     let mut is_wait_reported = false;
     loop {
-        let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into() });
+        let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: false });
         let reply = client.propose(request, &author(), verb).await?;
         let reply = with_readable_names(&mut client, reply).await;
         if reply.done || reply.rejected_code != MUST_WAIT {

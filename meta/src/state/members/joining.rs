@@ -64,6 +64,7 @@ pub(in crate::state) fn create_shard(
         last_attempt: AttemptId(0),
         floor: None,
         safety: Default::default(),
+        witness_set: Default::default(),
     };
     let mut told = format!("node {} founded shard {number} ({id})", node.id);
     let subject = Subject::shard(id, &[node.id]);

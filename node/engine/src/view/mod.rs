@@ -140,6 +140,7 @@ impl View {
             last_attempt: capstan_proto::ids::AttemptId(0),
             floor: None,
             safety: Default::default(),
+            witness_set: Default::default(),
         }));
         if let (Some(first), Some(last)) = (Slot::new(0), Slot::new(SLOTS - 1)) {
             topology.set(Row::Slots(SlotRun { first, last, owner: Some(shard) }));

@@ -63,6 +63,7 @@ pub fn shard_row(byte: u8, primary: u8, replicas: &[u8]) -> ShardRow {
         last_attempt: AttemptId(0),
         floor: None,
         safety: Default::default(),
+        witness_set: Default::default(),
     }
 }
 

@@ -114,6 +114,7 @@ impl Shards {
                 last_attempt: AttemptId(0),
                 floor: None,
                 safety: Default::default(),
+                witness_set: Default::default(),
             }));
         }
         shards.install_on_all().await;

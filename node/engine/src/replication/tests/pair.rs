@@ -129,6 +129,7 @@ pub(super) fn led_by(byte: u8, epoch: u64, all: u8) -> Row {
         last_attempt: AttemptId(0),
         floor: None,
         safety: Default::default(),
+        witness_set: Default::default(),
     })
 }
 

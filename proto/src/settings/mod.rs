@@ -5,7 +5,10 @@
 //! configuration can undo it.
 
 use crate::level::Level;
-use crate::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS, LEASE_TTL_FLOOR_MS};
+use crate::timing::{
+    FAILURE_TIMEOUT_DEFAULT_MS, FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS,
+    LEASE_TTL_FLOOR_MS,
+};
 use crate::topology::Topology;
 
 /// The maximum length of a setting's value.
@@ -51,6 +54,8 @@ pub struct Accepted {
 
 /// The duration of a primary's lease, under the name that Redis uses for its node timeout.
 pub const NODE_TIMEOUT: &str = "cluster-node-timeout";
+/// Whether primaries keep serving on the promises of their witnesses while they get no grant.
+pub const SERVE_WITHOUT_META: &str = "cluster-serve-without-meta";
 /// Whether one slot without an owner stops the whole cluster.
 pub const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 /// Whether reads are served while the cluster is down.
@@ -59,7 +64,7 @@ pub const READS_WHEN_DOWN: &str = "cluster-allow-reads-when-down";
 pub const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
 /// How many replicas a shard must keep when one of them is moved to a shard that has none.
 pub const MIGRATION_BARRIER: &str = "cluster-migration-barrier";
-/// For how many node timeouts a replica may have been disconnected and still be promoted automatically.
+/// For how many failure timeouts a replica may have been disconnected and still be promoted automatically.
 pub const VALIDITY_FACTOR: &str = "cluster-replica-validity-factor";
 /// How many replicas a primary must have to accept writes.
 pub const MIN_REPLICAS_TO_WRITE: &str = "min-replicas-to-write";
@@ -124,17 +129,17 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
     },
     ClusterSetting {
         name: NODE_TIMEOUT,
-        default: "5000",
+        default: "1000",
         form: Form::Clamped { floor: LEASE_TTL_FLOOR_MS, max: LEASE_TTL_CEILING_MS },
         unit: "ms",
-        about: "Length of a primary's lease: how long it serves without an answer from the meta group",
+        about: "Length of a primary's lease: how long a silent primary is waited for before a failover",
     },
     ClusterSetting {
         name: VALIDITY_FACTOR,
         default: "10",
         form: Form::Number { min: 0, max: i32::MAX as u64 },
         unit: "",
-        about: "A replica that was disconnected for longer than this many node timeouts plus 10 s is not promoted automatically; with 0 any replica is",
+        about: "A replica that was disconnected for longer than this many failure timeouts plus 10 s is not promoted automatically; with 0 any replica is",
     },
     ClusterSetting {
         name: FULL_COVERAGE,
@@ -142,6 +147,13 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         form: Form::YesNo,
         unit: "",
         about: "Refuse all keys while any slot is not served",
+    },
+    ClusterSetting {
+        name: SERVE_WITHOUT_META,
+        default: "yes",
+        form: Form::YesNo,
+        unit: "",
+        about: "Primaries keep serving while the meta group is unreachable, as long as all their witnesses answer",
     },
     ClusterSetting {
         name: "databases",
@@ -276,8 +288,10 @@ pub fn is_mark(name: &str) -> bool {
     PROGRESS_MARKERS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
 }
 
-const _: () =
-    assert!(LEASE_TTL_DEFAULT_MS == 5000, "the default of cluster-node-timeout stands in its row as text");
+const _: () = assert!(
+    LEASE_TTL_DEFAULT_MS == 1000 && FAILURE_TIMEOUT_DEFAULT_MS == 5000,
+    "the defaults of cluster-node-timeout are also written as text in this file"
+);
 
 impl ClusterSetting {
     /// Looks up a setting by case-insensitive name, including the internal ones in `PROGRESS_MARKERS`.
@@ -290,11 +304,23 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
+            SERVE_WITHOUT_META => Level::SEVENTH,
             UNFINISHED_CREATE | UNFINISHED_RESTORE | VALIDITY_FACTOR => Level::SIXTH,
             LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,
             MIGRATION_RATE | MIGRATIONS_PER_NODE => Level::FOURTH,
             _ => Level::FIRST,
         }
+    }
+
+    /// Returns the setting as it is defined in a cluster at feature level `level`. Below level 7,
+    /// `cluster-node-timeout` has the default and the floor of the older releases.
+    #[must_use]
+    pub fn at_level(&self, level: Level) -> Self {
+        if self.name != NODE_TIMEOUT || level >= Level::SEVENTH {
+            return *self;
+        }
+        let form = Form::Clamped { floor: FAILURE_TIMEOUT_FLOOR_MS, max: LEASE_TTL_CEILING_MS };
+        Self { default: "5000", form, ..*self }
     }
 
     /// Returns whether this version stores the setting but does not act on it.
@@ -395,14 +421,16 @@ impl Topology {
     /// unknown name.
     #[must_use]
     pub fn setting(&self, name: &str) -> Option<&str> {
-        let row = ClusterSetting::find(name)?;
+        let row = ClusterSetting::find(name)?.at_level(self.level);
         Some(self.settings.get(row.name).map_or(row.default, String::as_str))
     }
 
     /// Returns the names and values of the settings that differ from their defaults.
     pub fn changed_settings(&self) -> impl Iterator<Item = (&String, &String)> {
         self.settings.iter().filter(|(name, value)| {
-            !is_mark(name) && ClusterSetting::find(name).is_none_or(|row| row.default != value.as_str())
+            !is_mark(name)
+                && ClusterSetting::find(name)
+                    .is_none_or(|row| row.at_level(self.level).default != value.as_str())
         })
     }
 
@@ -420,58 +448,4 @@ impl Topology {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_row_is_in_order_and_its_default_is_a_value_in_canonical_form() {
-        for pair in CLUSTER_SETTINGS.windows(2) {
-            assert!(pair[0].name < pair[1].name, "{} stands before {}", pair[0].name, pair[1].name);
-        }
-        assert!(
-            PROGRESS_MARKERS.iter().all(|row| row.since() >= Level::SIXTH),
-            "earlier releases refuse them"
-        );
-        for row in CLUSTER_SETTINGS.iter().chain(PROGRESS_MARKERS) {
-            let same = Accepted { value: row.default.to_owned(), clamped: false };
-            assert_eq!(row.check(row.default), Ok(same.clone()), "{}", row.name);
-            assert_eq!(row.check(""), Ok(same), "{}", row.name);
-            assert!(row.default.len() <= VALUE_MAX && !row.about.is_empty());
-        }
-    }
-
-    #[test]
-    fn a_mistyped_name_gets_the_closest_one_and_a_foreign_name_gets_none() {
-        for typed in ["cluster-node-timout", "CLUSTER_NODE_TIMEOUT", "node-timeout"] {
-            assert_eq!(suggestion(typed), " (did you mean 'cluster-node-timeout'?)", "{typed}");
-        }
-        assert_eq!(["maxmemory", "", "x", MIGRATION_RATE].map(suggestion), [""; 4]);
-    }
-
-    #[test]
-    fn node_timeout_below_the_floor_is_reported_as_clamped() {
-        let row = ClusterSetting::find("CLUSTER-NODE-TIMEOUT").expect("a setting");
-        assert_eq!(row.check("100"), Ok(Accepted { value: "3000".into(), clamped: true }));
-        assert_eq!(row.check("3000"), Ok(Accepted { value: "3000".into(), clamped: false }));
-        assert!(row.check("3600001").is_err() && row.check("-1").is_err() && row.check("5s").is_err());
-    }
-
-    #[test]
-    fn sizes_are_read_as_in_redis() {
-        let row = ClusterSetting::find("failover-max-loss").expect("a setting");
-        for (text, bytes) in [("1k", "1000"), ("1KB", "1024"), ("16mb", "16777216"), ("7", "7")] {
-            assert_eq!(row.check(text).map(|ok| ok.value), Ok(bytes.to_owned()), "{text}");
-        }
-        for text in ["mb", "1tb", "1 kb", "-1", "99999999999999999999gb"] {
-            assert!(row.check(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_topology_without_a_row_answers_the_default() {
-        let topology = Topology::default();
-        assert!(topology.setting_on(FULL_COVERAGE) && !topology.setting_on(READS_WHEN_DOWN));
-        assert_eq!(topology.setting_number(NODE_TIMEOUT), topology.lease_ttl_ms());
-        assert_eq!(topology.setting("maxmemory"), None);
-    }
-}
+mod tests;
