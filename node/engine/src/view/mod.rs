@@ -23,6 +23,7 @@ pub mod samples;
 pub mod saved;
 pub mod serving;
 pub mod slot_pause;
+pub mod witness;
 
 pub use client_endpoint::LocalEndpoint;
 pub use coverage::Coverage;

@@ -10,20 +10,30 @@
 //! when every lane has been locked once since, so that no command admitted earlier is still running (rule
 //! `check-under-lane-lock`). A lease does not wait for that.
 //!
-//! This module reads no clock, sends nothing and touches no lane. `control/mod.rs` and `control/heartbeat.rs`
-//! do that.
+//! The lease ends at the later of the grant and the promises of the witnesses (`promises.rs`).
+//!
+//! This module reads no clock, sends nothing and touches no lane. `control/heartbeat.rs` and
+//! `control/witness/` do that.
+
+mod promises;
+
+pub use promises::{Ask, PROMISE, Promises, UsersStamp};
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId, Version};
+use capstan_proto::in_sync::Member;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::Topology;
+use capstan_proto::witness::{WitnessProposal, WitnessSet};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 #[cfg(test)]
+mod promise_tests;
+#[cfg(test)]
 mod tests;
 
-/// Maximum number of unanswered heartbeats to remember. A lease lasts ten heartbeat intervals, so the grant
+/// Maximum number of unanswered heartbeats to remember. A lease lasts few heartbeat intervals, so the grant
 /// for a heartbeat that has been forgotten would have expired anyway.
 pub const PENDING_MAX: usize = 32;
 /// Maximum number of grants that are kept until this node has applied the version of the cluster state that
@@ -86,6 +96,15 @@ pub enum GrantOutcome {
     GivenUp,
 }
 
+/// What lets a primary serve at some instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseSource {
+    /// A grant of the meta leader, with or without promises.
+    Grant,
+    /// Only the promises of its witnesses.
+    Promises,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Pending {
     stream: StreamNumber,
@@ -109,8 +128,8 @@ struct Early {
 ///   no older command is running. `lead` and `attempt` reflect the cluster state at `reached`.
 /// * While `handed_over` is set, it equals `attempt`, and `until` is `None`. Only the committed end of that
 ///   planned failover allows a new lease (rule `commit-ends-attempt`).
-/// * When `lead` changes, `until` and the grants in `early` are discarded, so a new epoch begins with a fresh
-///   lease.
+/// * When `lead` changes, `until`, the grants in `early` and all of `promises` are discarded, so a new epoch
+///   begins with a fresh grant.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeLease {
     node: NodeId,
@@ -124,6 +143,7 @@ pub struct NodeLease {
     settled: Version,
     early: Vec<Early>,
     until: Option<BootInstant>,
+    promises: Promises,
     last_contact: Option<BootInstant>,
     given_up: bool,
     attempt: Option<AttemptId>,
@@ -146,6 +166,7 @@ impl NodeLease {
             settled: Version { generation: 0, index: 0 },
             early: Vec::new(),
             until: None,
+            promises: Promises::new(rules),
             last_contact: None,
             given_up: false,
             attempt: None,
@@ -258,8 +279,10 @@ impl NodeLease {
             return false;
         }
         self.lead = lead;
+        let had_lease = self.until().is_some();
+        (self.until, self.promises) = (None, Promises::new(self.rules));
         self.early.clear();
-        self.until.take().is_some()
+        had_lease
     }
 
     /// Records that any command that locks a lane from now on sees `version`, and applies the grants that
@@ -267,6 +290,7 @@ impl NodeLease {
     pub fn in_force(&mut self, version: Version) {
         self.in_force = self.in_force.max(version.min(self.reached));
         let in_force = self.in_force;
+        self.promises.in_force(in_force);
         let ripe = self.early.iter().filter(|e| e.version <= in_force).map(|e| e.until).max();
         self.early.retain(|e| e.version > in_force);
         if let Some(until) = ripe {
@@ -280,24 +304,84 @@ impl NodeLease {
         self.settled = self.settled.max(version.min(self.in_force));
     }
 
-    /// Gives up the lease if the node has been stalled for half of `ttl`, and refuses grants until it
-    /// recovers. Returns whether the node is fit to serve.
+    /// Gives up the lease if the node has been stalled for half of `timeout`, the failure timeout, and
+    /// refuses grants and promises until it recovers. Returns whether the node is fit to serve.
     ///
     /// `stuck_since` is the earliest time at which a component with pending work (log writer, batcher, watch)
     /// stopped making progress.
-    pub fn note_health(&mut self, stuck_since: Option<BootInstant>, ttl: Duration, now: BootInstant) -> bool {
-        self.given_up = stuck_since.is_some_and(|since| now.since(since) >= ttl / 2);
+    pub fn note_health(
+        &mut self,
+        stuck_since: Option<BootInstant>,
+        timeout: Duration,
+        now: BootInstant,
+    ) -> bool {
+        self.given_up = stuck_since.is_some_and(|since| now.since(since) >= timeout / 2);
         if self.given_up {
             self.give_up();
         }
         !self.given_up
     }
 
-    /// Ends the lease immediately, for example at shutdown. Replies to heartbeats in flight will be ignored.
+    /// Ends the lease immediately, for example at shutdown. Grants and promises in flight will be ignored.
     pub fn give_up(&mut self) {
         self.until = None;
         self.early.clear();
         self.pending.clear();
+        self.promises.void();
+    }
+
+    /// Ends the lease and forgets the witness set, because another meta group has adopted this node.
+    pub fn leave_group(&mut self) {
+        self.give_up();
+        self.promises = Promises::new(self.rules);
+    }
+
+    /// Records the witness set that the newest cluster state shows for `lead`. Has no effect unless this
+    /// node has reached a version in which it is that primary.
+    pub fn follow_witnesses(&mut self, lead: Lead, set: &WitnessSet) {
+        if self.lead == Some(lead) {
+            self.promises.follow(set);
+        }
+    }
+
+    /// Records that requests for promises are about to be sent. Must be called *before* sending them (rule
+    /// `leader-counts-longer`), and at the same interval by a primary with an empty witness list. Returns
+    /// `None` if this node must not ask, because it is not a primary or has given up its lease.
+    pub fn ask(&mut self, now: BootInstant) -> Option<Ask> {
+        let lead = self.claim().filter(|_| self.handed_over.is_none())?;
+        let is_early = self.reached > self.in_force && self.rules.on(Rule::GrantWaitsForVersion);
+        self.promises.ask(is_early.then_some(self.reached), now);
+        Some(Ask { lead, sent: now })
+    }
+
+    /// Records that `from` has answered `ask` with a promise, and had the ACL users `users`.
+    pub fn promised(&mut self, from: Member, ask: Ask, users: UsersStamp) {
+        if self.lead == Some(ask.lead) {
+            self.promises.record(from, ask.sent, users);
+        }
+    }
+
+    /// Proposes `witnesses` as the new list, where `None` is the absent list. The primary needs their
+    /// promises from now on (rule `ask-before-proposing`). Returns whether [`Self::proposal`] has changed.
+    ///
+    /// Nothing is proposed without a grant, while the shard is fenced, or if a node to be added has no valid
+    /// promise.
+    pub fn propose(&mut self, witnesses: Option<Vec<Member>>, now: BootInstant) -> bool {
+        self.source(now) == Some(LeaseSource::Grant) && self.promises.propose(witnesses, now)
+    }
+
+    /// Returns the proposal that heartbeats repeat until this node sees a later revision.
+    #[must_use]
+    pub fn proposal(&self) -> Option<WitnessProposal> {
+        let witnesses = self.promises.proposal()?.map(<[Member]>::to_vec);
+        let revision = self.promises.committed().revision;
+        Some(WitnessProposal { epoch: self.lead?.epoch, revision, witnesses })
+    }
+
+    /// Returns the witness set and the promises.
+    #[must_use]
+    pub const fn promises(&self) -> &Promises {
+        &self.promises
     }
 
     /// Gives up the lease for the planned failover `attempt`. The node accepts no grant until the cluster
@@ -333,13 +417,34 @@ impl NodeLease {
     /// no lease.
     #[must_use]
     pub fn until(&self) -> Option<BootInstant> {
+        self.until.max(self.promises.until())
+    }
+
+    /// Returns the end of the newest grant, which may have passed.
+    #[must_use]
+    pub const fn granted_until(&self) -> Option<BootInstant> {
         self.until
+    }
+
+    /// Returns what lets this node serve at `now`, or `None` if it has no valid lease.
+    #[must_use]
+    pub fn source(&self, now: BootInstant) -> Option<LeaseSource> {
+        match self.until.is_some_and(|until| now < until) {
+            true => Some(LeaseSource::Grant),
+            false => self.holds(now).then_some(LeaseSource::Promises),
+        }
+    }
+
+    /// Returns whether the newest version that this node has reached is in force.
+    #[must_use]
+    pub fn is_up_to_date(&self) -> bool {
+        self.in_force >= self.reached
     }
 
     /// Returns whether the lease allows executing a command at `now`.
     #[must_use]
     pub fn holds(&self, now: BootInstant) -> bool {
-        self.until.is_some_and(|until| now < until)
+        self.until().is_some_and(|until| now < until)
     }
 
     /// Returns the shard and epoch in which this node is the primary according to its newest cluster state,
