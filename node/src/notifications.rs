@@ -77,13 +77,14 @@ pub(crate) async fn run(core: Arc<NodeCore>) {
     tokio::join!(follow_lease(&core), tidy(&core), held::run(&core.engine, &core.held_events, publish));
 }
 
-/// Invalidates all client-side caches when the lease ends. Another node may then take over without this node
-/// ever learning of it.
+/// Invalidates all client-side caches when a gap in the lease begins. Another node may then take over
+/// without this node ever learning of it.
 async fn follow_lease(core: &NodeCore) {
     let mut held: Option<Tenure> = None;
     loop {
         let now = core.now();
         if held.take_if(|tenure| !core.engine.serving.still_covers(*tenure, now)).is_some() {
+            core.trackers.invalidate_ahead_of_replies(&core.engine);
             core.invalidate_all(Audience::Everybody);
         }
         if held.is_none() && core.engine.serving.covers(now) {

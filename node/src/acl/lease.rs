@@ -1,8 +1,9 @@
 //! Tracks how long this node may trust its copy of the cluster's users.
 //!
 //! Each heartbeat response names a version of the cluster state. Once the users of that version are in force
-//! on this node, they are trusted until one lease duration after the heartbeat was sent. The meta leader
-//! waits that long for a node that misses a change.
+//! on this node, they are trusted until one failure timeout after the heartbeat was sent. The meta leader
+//! waits that long for a node that misses a change. On a primary, the promises of its witnesses extend the
+//! trust (`view/lease/promises.rs`).
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
@@ -19,6 +20,8 @@ pub(super) struct Lease {
     pub(super) in_force: Version,
     /// The ACL users are trusted before this instant.
     pub(super) until: BootInstant,
+    /// They are also trusted before this instant, because of promises. Unlike `until`, it can move back.
+    pub(super) promised_until: BootInstant,
     pending: VecDeque<(Version, BootInstant)>,
 }
 

@@ -69,8 +69,8 @@ pub struct Acl {
     /// The instant from which commands are refused unless the meta leader confirms the ACL users again, or
     /// [`u64::MAX`] for never.
     fence: AtomicU64,
-    /// The instant until which the meta leader has confirmed the ACL users. Unlike `fence`, it is maintained
-    /// even while the cluster has no users.
+    /// The instant until which the meta leader or the witnesses have confirmed the ACL users. Unlike `fence`,
+    /// it is maintained even while the cluster has no users.
     confirmed_until: AtomicU64,
     unconfirmed_ticks: AtomicU32,
     table: ArcSwap<Table>,
@@ -250,6 +250,11 @@ impl Acl {
         self.with_lease(|lease| lease.confirm(version, until));
     }
 
+    /// Records until when the promises of this primary's witnesses confirm the ACL users in force.
+    pub(crate) fn confirm_by_promises(&self, until: Option<BootInstant>) {
+        self.with_lease(|lease| lease.promised_until = until.unwrap_or_default());
+    }
+
     /// Records whether the cluster has ACL users that this node must wait for. Has no effect once the node
     /// has received them.
     pub(crate) fn expect_users(&self, has_users: bool) {
@@ -262,11 +267,12 @@ impl Acl {
     fn with_lease(&self, change: impl FnOnce(&mut Lease)) {
         let mut lease = self.lease.lock();
         change(&mut lease);
-        if self.confirmed_until.swap(lease.until.0, Release) < lease.until.0 {
+        let until = lease.until.max(lease.promised_until).0;
+        if self.confirmed_until.swap(until, Release) < until {
             self.unconfirmed_ticks.store(0, Relaxed);
         }
         let is_fenced = self.table.load().cluster.stage() != Stage::Unused;
-        self.fence.store(if is_fenced { lease.until.0 } else { u64::MAX }, Release);
+        self.fence.store(if is_fenced { until } else { u64::MAX }, Release);
     }
 
     /// Counts the time since the meta leader last confirmed the ACL users, and disconnects subscribers and

@@ -249,6 +249,21 @@ impl Trackers {
             }
         }
     }
+
+    /// Invalidates the whole cache of each client whose replies wait, ahead of those replies. A later
+    /// [`Self::invalidate_all`] covers what the client caches from them.
+    pub fn invalidate_ahead_of_replies(&self, engine: &Engine) {
+        let (registry, message) = (self.registry.read(), Message::new(None));
+        for tracker in registry.all.values() {
+            let target = match &tracker.options.redirect {
+                Some((_, target)) => target.upgrade(),
+                None => Some(Arc::clone(&tracker.client)),
+            };
+            if let Some(outbox) = target.as_ref().and_then(|client| client.outbox()) {
+                outbox.push_ahead(engine, message.encoded(Resp::Three));
+            }
+        }
+    }
 }
 
 impl Tracker {

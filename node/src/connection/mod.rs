@@ -222,6 +222,10 @@ impl Connection {
                 Some(OutboxError::LeaseLost) => return Err(End::LeaseLost),
                 Some(OutboxError::Overflow) => return Err(End::Killed),
                 Some(OutboxError::Failed(kind)) => return Err(End::Failed(kind.into())),
+                Some(OutboxError::AwaitsLease) => {
+                    Box::pin(core.engine.serving.until_gap_ends(&*core.engine.env.clock)).await;
+                    outbox.write(&core.engine);
+                }
                 Some(OutboxError::Blocked) => {
                     while !outbox.write(&core.engine) {
                         wait_for_socket(core, stream, place.client(), outbox).await?;

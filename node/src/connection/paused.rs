@@ -1,9 +1,11 @@
-//! Waiting while a connection is paused, either by a failover or migration of its next command's slot, or by
-//! CLIENT PAUSE.
+//! Waiting while a connection is paused, by a failover or migration of its next command's slot, by a gap in
+//! the lease, or by CLIENT PAUSE.
 
 use super::{Connection, End, Read};
 use crate::config::Key;
+use crate::engine::Engine;
 use crate::engine::outbox::PENDING_BYTES_MAX;
+use crate::view::slot_pause::PauseAction;
 use std::sync::atomic::Ordering;
 
 impl Connection {
@@ -13,7 +15,7 @@ impl Connection {
             // Boxed, so that this rarely needed future does not enlarge the task of every connection.
             return Box::pin(self.wait_for_client_unpause()).await;
         }
-        self.core.engine.pauses.changed(&*self.core.engine.env.clock).await;
+        Box::pin(wait_for_slot(&self.core.engine)).await;
         Ok(())
     }
 
@@ -40,5 +42,18 @@ impl Connection {
         }
         self.place.client().note_blocked(false);
         Ok(())
+    }
+}
+
+/// Waits until a gap in the lease ends, or a pause of slots changes.
+async fn wait_for_slot(engine: &Engine) {
+    let now = engine.now();
+    let is_in_gap = engine.serving.remaining_wait(now).is_some();
+    let is_paused = engine.pauses.action_for_slot(now, None) == PauseAction::Wait;
+    tokio::select! {
+        biased;
+        () = engine.serving.until_gap_ends(&*engine.env.clock), if is_in_gap => {}
+        () = engine.pauses.changed(&*engine.env.clock), if is_paused => {}
+        else => {}
     }
 }

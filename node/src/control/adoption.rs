@@ -99,7 +99,8 @@ pub(super) async fn run_watch_and_heartbeats(
         if !adopter.has_changed().unwrap_or_default() {
             return;
         }
-        incarnation.with_lease(|lease, _| lease.give_up());
+        incarnation.with_lease(|lease, _| lease.leave_group());
+        incarnation.discard_waiting_replies();
         known = Topology::clone(&states.borrow());
     }
 }

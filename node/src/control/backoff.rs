@@ -4,15 +4,15 @@
 //! electing a leader. So the delays double, with random jitter. But long delays would let leases expire, so
 //! they grow only as far as the number of nodes requires.
 
-use capstan_proto::timing::{LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
+use capstan_proto::timing::{FAILURE_TIMEOUT_FLOOR_MS, heartbeat_every_ms};
 use std::time::Duration;
 
 /// Each node in the cluster adds this much to the maximum retry delay, which limits all nodes together to
 /// about 4,000 retries per second.
 const DELAY_PER_NODE: Duration = Duration::from_micros(300);
-/// The maximum retry delay: the heartbeat interval of the shortest allowed lease, so that a delay costs at
-/// most one heartbeat, which any lease survives.
-const DELAY_MAX: Duration = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
+/// The maximum retry delay: a tenth of the shortest failure timeout, so that every node reaches a new leader
+/// long before it counts as failed.
+const DELAY_MAX: Duration = Duration::from_millis(heartbeat_every_ms(FAILURE_TIMEOUT_FLOOR_MS));
 
 /// Returns a duration between half of `pause` and `pause`, chosen by `random`.
 pub(crate) fn jittered(pause: Duration, random: u64) -> Duration {

@@ -120,7 +120,7 @@ impl MetaGroup {
     pub fn randomize(&self) -> bool {
         let mut choice = self.choice.lock();
         if !choice.is_random {
-            choice.next = self.below(choice.known.len());
+            (choice.next, choice.leader) = (self.below(choice.known.len()), None);
         }
         !std::mem::replace(&mut choice.is_random, true)
     }
@@ -153,12 +153,18 @@ impl MetaGroup {
         self.choice.lock().channels.retain(|other, _| other == address);
     }
 
-    /// Returns whether the next server to contact is believed to be the leader.
-    pub fn knows_leader(&self) -> bool {
-        self.choice.lock().leader.is_some()
+    /// Returns the address of the presumed leader.
+    pub(super) fn leader(&self) -> Option<String> {
+        self.choice.lock().leader.clone()
     }
 
-    fn channel(&self, address: &str) -> Result<Channel, BadAddress> {
+    /// Returns the configured addresses.
+    pub(super) fn servers(&self) -> Vec<String> {
+        self.choice.lock().known.clone()
+    }
+
+    /// Returns the channel to `address`, which connects on first use.
+    pub(super) fn channel(&self, address: &str) -> Result<Channel, BadAddress> {
         let mut choice = self.choice.lock();
         if let Some(channel) = choice.channels.get(address) {
             return Ok(channel.clone());

@@ -1,41 +1,38 @@
 //! The heartbeat stream to the meta leader, and the handling of its responses, which renew the lease.
 //!
-//! This module decides when to send (every tenth of the lease duration, and immediately after a change), and
-//! when to switch from an unresponsive server to another. `view/lease/mod.rs` decides whether a grant is
-//! valid. The stream runs on the control path's own thread and waits only for the network, so no lane, script
-//! or disk can delay it.
+//! This module decides when to send (periodically, and immediately after a change), and when to switch from
+//! an unresponsive server to another, which `leader_search.rs` finds. `view/lease/mod.rs` decides whether a
+//! grant is valid. The stream runs on the control path's own thread and waits only for the network, so no
+//! lane, script or disk can delay it.
 
-use super::backoff::{Backoff, jittered};
+use super::backoff::Backoff;
 use super::incarnation::IncarnationContext;
+use super::leader_search::{self, Opened, RETRY_DELAY};
 use super::on_disk;
 use super::watch_lag::Lag;
 use crate::engine::addresses;
-use crate::view::lease::{Grant, GrantOutcome, Lead, StreamNumber};
+use crate::view::lease::{Grant, GrantOutcome, Lead, LeaseSource, StreamNumber};
 use crate::view::report::ImportProgress;
 use bytes::Bytes;
+use capstan_proto::env::BoxFuture;
 use capstan_proto::ids::{GroupId, NodeId, Position, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::convert::BadMessage;
-use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::timing::{LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
+use capstan_proto::timing::{ELECTION_BASE_MS, LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
-/// Maximum heartbeats queued for the connection. If the queue is full, either the connection is stuck, or a
-/// later heartbeat will carry the update.
-const QUEUE_LEN_MAX: usize = 16;
-/// The timeout for opening a stream, after which another server is tried.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The initial delay before a reconnection.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The node switches to another server after this many consecutive unanswered heartbeats.
+/// Once heartbeats have been unanswered for this long, the node looks for a new leader among the other
+/// servers, and keeps its stream meanwhile. No election ends sooner after a leader's loss.
+const SEARCH_AFTER: Duration = Duration::from_millis(ELECTION_BASE_MS);
+/// The node closes a stream whose heartbeats have been unanswered for this many tenths of the failure timeout,
+/// or this many of the longest heartbeat intervals if that is shorter.
 const UNANSWERED_MAX: u32 = 3;
 
 /// Sends heartbeats until the incarnation ends. `seen` gives the newest cluster state that this node has
@@ -45,13 +42,22 @@ pub(crate) async fn run(
     group: GroupId,
     seen: watch::Receiver<Arc<Topology>>,
 ) {
-    let mut number = 0;
+    let (mut number, mut leader, mut found) = (0, None, None);
     let mut backoff = Backoff::starting_at(RETRY_DELAY);
     loop {
         number += 1;
+        let nodes = seen.borrow().nodes.len();
+        let opened = match found.take() {
+            Some(opened) => opened,
+            None => leader_search::find(&incarnation, nodes, None).await,
+        };
         let heard = incarnation.last_leader_reply();
-        let why = match open(&incarnation).await {
-            Ok(opened) => Stream::new((&incarnation, &seen), group, StreamNumber(number), opened).run().await,
+        let stream = Stream::new((&incarnation, &seen), group, StreamNumber(number), opened);
+        let why = match stream.run(&mut leader).await {
+            Ok(opened) => {
+                found = Some(opened);
+                continue;
+            }
             Err(why) => why,
         };
         tracing::debug!(why, "the heartbeat stream has ended: reconnecting");
@@ -59,48 +65,21 @@ pub(crate) async fn run(
         if incarnation.last_leader_reply() != heard {
             backoff.reset();
         }
-        let (nodes, chance) = (seen.borrow().nodes.len(), incarnation.core.engine.env.random.u64());
-        let pause = match incarnation.group.knows_leader() {
-            true => jittered(RETRY_DELAY, chance),
-            false => backoff.pause(nodes, chance),
-        };
-        tokio::time::sleep(pause).await;
-    }
-}
-
-struct Opened {
-    address: String,
-    up: mpsc::Sender<v1::HeartbeatRequest>,
-    down: Streaming<v1::HeartbeatReply>,
-}
-
-async fn open(incarnation: &IncarnationContext) -> Result<Opened, String> {
-    let (address, channel) = incarnation.group.pick().map_err(|error| error.to_string())?;
-    let (up, requests) = mpsc::channel(QUEUE_LEN_MAX);
-    let mut client = NodesClient::new(channel);
-    match tokio::time::timeout(OPEN_TIMEOUT, client.heartbeat(ReceiverStream::new(requests))).await {
-        Ok(Ok(down)) => Ok(Opened { address, up, down: down.into_inner() }),
-        Ok(Err(status)) => {
-            incarnation.group.failed(&address, &status);
-            Err(format!("{address}: {}", redirect::reason(&status)))
-        }
-        Err(_) => {
-            incarnation.group.mark_unreachable(&address);
-            Err(format!("{address} does not answer"))
-        }
+        tokio::time::sleep(backoff.pause(nodes, incarnation.core.engine.env.random.u64())).await;
     }
 }
 
 /// A heartbeat stream to one meta server.
 struct Stream<'a> {
-    incarnation: &'a IncarnationContext,
+    incarnation: &'a Arc<IncarnationContext>,
     seen: &'a watch::Receiver<Arc<Topology>>,
     group: GroupId,
     number: StreamNumber,
     address: String,
     up: mpsc::Sender<v1::HeartbeatRequest>,
     down: Streaming<v1::HeartbeatReply>,
-    unanswered: u32,
+    /// The sum of the intervals after the periodic heartbeats that were sent since the last reply.
+    unanswered: Duration,
     lag: Lag,
     /// The number of completed full syncs, and the sequence number of the first heartbeat after the latest
     /// one.
@@ -110,7 +89,7 @@ struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     fn new(
-        (incarnation, seen): (&'a IncarnationContext, &'a watch::Receiver<Arc<Topology>>),
+        (incarnation, seen): (&'a Arc<IncarnationContext>, &'a watch::Receiver<Arc<Topology>>),
         group: GroupId,
         number: StreamNumber,
         opened: Opened,
@@ -125,16 +104,18 @@ impl<'a> Stream<'a> {
             address,
             up,
             down,
-            unanswered: 0,
+            unanswered: Duration::ZERO,
             lag,
             full_syncs: (0, 0),
             sent: Default::default(),
         }
     }
 
-    /// Sends heartbeats and handles responses until the stream fails. Returns the reason.
-    async fn run(mut self) -> String {
+    /// Sends heartbeats and handles responses until another server accepts a stream, which is returned, or
+    /// until this stream fails. `leader` is the address of the last server that has answered a heartbeat.
+    async fn run(mut self, leader: &mut Option<String>) -> Result<Opened, String> {
         let mut next = Box::pin(tokio::time::sleep(Duration::ZERO));
+        let (mut search, mut has_answered) = (None::<BoxFuture<'a, Opened>>, false);
         loop {
             let mut due = false;
             tokio::select! {
@@ -143,43 +124,59 @@ impl<'a> Stream<'a> {
                 () = self.incarnation.heartbeat_now.notified() => {}
                 () = self.incarnation.report.until_urgent() => {}
                 reply = self.down.message() => {
-                    match reply {
-                        // The leader requests this node's status, so send a heartbeat immediately.
-                        Ok(Some(reply)) if reply.ask => {
-                            if reply.renew[..] == self.incarnation.id.token.0 {
-                                tracing::info!("restarting for a rolling restart");
-                                self.incarnation.core.engine.stopping.request_restart();
-                            }
+                    let reply = self.check_open(reply)?;
+                    if !reply.ask {
+                        self.handle_reply(reply);
+                        search = None;
+                        if !std::mem::replace(&mut has_answered, true) {
+                            self.incarnation.heartbeat_moved.send_replace(leader.replace(self.address.clone()));
                         }
-                        Ok(Some(reply)) => {
-                            self.handle_reply(reply);
-                            continue;
-                        }
-                        Ok(None) => {
-                            self.incarnation.group.mark_unreachable(&self.address);
-                            return format!("{} ended the stream", self.address);
-                        }
-                        Err(status) => {
-                            self.incarnation.group.failed(&self.address, &status);
-                            return format!("{}: {}", self.address, redirect::reason(&status));
-                        }
+                        continue;
+                    }
+                    // The leader requests this node's status, so send a heartbeat immediately.
+                    if reply.renew[..] == self.incarnation.id.token.0 {
+                        tracing::info!("restarting for a rolling restart");
+                        self.incarnation.core.engine.stopping.request_restart();
                     }
                 }
+                Some(opened) = async { Some(search.as_mut()?.await) } => return Ok(opened),
             }
             let sent = self.send();
-            if due && (self.unanswered >= UNANSWERED_MAX || !sent) {
-                self.incarnation.group.mark_unreachable(&self.address);
-                return format!("{} does not answer heartbeats", self.address);
-            }
             if !due {
                 continue;
             }
-            // Only periodic heartbeats count as unanswered, because each has had a full interval for its
-            // response. Heartbeats that changes trigger can follow each other much faster.
-            self.unanswered += 1;
-            let ttl_ms = u64::try_from(self.incarnation.ttl().as_millis()).unwrap_or(u64::MAX);
-            let pause = Duration::from_millis(heartbeat_every_ms(ttl_ms));
+            if self.unanswered >= UNANSWERED_MAX * interval(self.incarnation.failure_timeout()) || !sent {
+                self.incarnation.group.mark_unreachable(&self.address);
+                return Err(format!("{} does not answer heartbeats", self.address));
+            }
+            if self.unanswered >= SEARCH_AFTER && search.is_none() {
+                let nodes = self.seen.borrow().nodes.len();
+                search =
+                    Some(Box::pin(leader_search::find(self.incarnation, nodes, Some(self.address.clone()))));
+            }
+            // Add up the intervals instead of reading the clock, so that a suspension of this process does
+            // not count against the server.
+            let pause = interval(self.incarnation.ttl());
+            self.unanswered += pause;
             next = Box::pin(tokio::time::sleep(pause));
+        }
+    }
+
+    /// Returns the reply that was read from the stream, or why the stream has ended.
+    fn check_open(
+        &self,
+        read: Result<Option<v1::HeartbeatReply>, Status>,
+    ) -> Result<v1::HeartbeatReply, String> {
+        match read {
+            Ok(Some(reply)) => Ok(reply),
+            Ok(None) => {
+                self.incarnation.group.mark_unreachable(&self.address);
+                Err(format!("{} ended the stream", self.address))
+            }
+            Err(status) => {
+                self.incarnation.group.failed(&self.address, &status);
+                Err(format!("{}: {}", self.address, redirect::reason(&status)))
+            }
         }
     }
 
@@ -194,9 +191,9 @@ impl<'a> Stream<'a> {
         incarnation.check_batcher_health();
         // Record the send time before sending: the lease is counted from that time, so it ends here before it
         // ends on the meta leader (rule `leader-counts-longer`).
-        let (sequence, reached, confirmed, claim) = incarnation.with_lease(|lease, now| {
+        let (sequence, reached, confirmed, claim, proposal) = incarnation.with_lease(|lease, now| {
             let sequence = lease.send(self.number, now);
-            (sequence, lease.reached(), lease.confirmed(), lease.claim())
+            (sequence, lease.reached(), lease.confirmed(), lease.claim(), lease.proposal())
         });
         self.sent.record(sequence, incarnation.core.engine.now());
         let copies = incarnation.report.full_syncs();
@@ -218,6 +215,7 @@ impl<'a> Stream<'a> {
             link_down_ms: link_down(incarnation, claim).as_millis() as u64,
             disk_ms: incarnation.cache_write.elapsed(&*core.engine.env.clock).as_millis() as u64,
             settings: super::settings::differing(&core.engine.config, &self.seen.borrow()),
+            on_promises_ms: core.engine.serving.on_promises_for(core.engine.now()).as_millis() as u64,
             wall_ms: core.engine.wall_time().0,
             lag_ms: core.services.replication.log_lag_ms(core.engine.now()),
             password_tag: Some(password_tag(incarnation)),
@@ -243,13 +241,15 @@ impl<'a> Stream<'a> {
             addresses: Some((&**incarnation.addresses.load()).into()),
             level: Level::NEWEST.0,
             obeys: Some(core.engine.group_binding.expected_group(self.group)),
+            witnesses: proposal.as_ref().map(Into::into),
+            witnessed: super::witness::reports(incarnation, self.seen).iter().map(Into::into).collect(),
             ..status_fields(incarnation, claim)
         });
         true
     }
 
     fn handle_reply(&mut self, reply: v1::HeartbeatReply) {
-        self.unanswered = 0;
+        self.unanswered = Duration::ZERO;
         self.incarnation.record_leader_reply();
         self.incarnation.core.engine.view().note_offsets(&reply.offsets);
         self.incarnation.group.set_leader(&self.address);
@@ -269,6 +269,10 @@ impl<'a> Stream<'a> {
         };
         let number = self.number;
         let (worth, heard, now) = self.incarnation.with_lease(|lease, now| {
+            if grant.is_some() && lease.source(now) != Some(LeaseSource::Grant) {
+                // Only a primary with a grant may propose witnesses.
+                self.incarnation.review_witnesses.notify_one();
+            }
             (lease.answered(number, reply.sequence, grant, now), lease.last_contact(), now)
         });
         heard.into_iter().for_each(|sent| self.incarnation.core.engine.log.record_grant(sent));
@@ -297,6 +301,11 @@ impl<'a> Stream<'a> {
             self.incarnation.watch_lagging.send_replace(());
         }
     }
+}
+
+/// Returns the heartbeat interval for a lease of `ttl`.
+fn interval(ttl: Duration) -> Duration {
+    Duration::from_millis(heartbeat_every_ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
 }
 
 /// Returns a digest of `requirepass`, keyed by the cluster secret, or 0 if none is set. It lets

@@ -10,23 +10,26 @@ use super::disconnected::Disconnected;
 use super::on_disk::LogGrowth;
 use super::stall::StallDetector;
 use super::topology_cache::WriteTimer;
+use super::users::Stamps;
+use super::witness::Witnessing;
 use crate::control::Control;
 use crate::engine::addresses;
 use crate::engine::offload::Offload;
 use crate::migration::release::Unrecorded;
 use crate::persistence::identity::DataDir;
-use crate::view::lease::NodeLease;
+use crate::view::lease::{NodeLease, UsersStamp};
 use crate::view::report::Report;
 use crate::view::role::ShardRole;
 use crate::view::slot_pause::PauseUntil;
 use arc_swap::ArcSwap;
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{Incarnation, NodeId, Version};
-use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
-use capstan_proto::topology::Addresses;
+use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, Version};
+use capstan_proto::in_sync::Member;
+use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, failure_timeout_ms};
+use capstan_proto::topology::{Addresses, Topology};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -51,6 +54,15 @@ pub struct IncarnationContext {
     /// Signalled when the stream of cluster state changes lags behind the meta leader and should switch to
     /// another meta server. Affects only the stream that is open at the time.
     pub watch_lagging: watch::Sender<()>,
+    /// The address of the meta leader that answered the previous heartbeat stream, if any. It is sent when a
+    /// new stream gets its first reply.
+    pub(super) heartbeat_moved: watch::Sender<Option<String>>,
+    /// Signalled to make this primary ask each of its witnesses for a promise.
+    pub(super) ask_witnesses: watch::Sender<()>,
+    /// Notified to make this primary review its choice of witnesses at once.
+    pub(super) review_witnesses: Notify,
+    /// This node's state as a witness of other primaries.
+    pub(super) witnessing: Mutex<Witnessing>,
     /// The newest version of the cluster state that has taken effect: any command that locks a lane from now
     /// on sees it.
     pub in_force: watch::Sender<Version>,
@@ -85,6 +97,11 @@ pub struct IncarnationContext {
     pub(super) secret: capstan_proto::auth::Secret,
     lease: Mutex<NodeLease>,
     stall: Mutex<StallDetector>,
+    stamps: Mutex<Stamps>,
+    /// The ACL users in force, or `None` while newer ones that this node has received are not in force yet.
+    users_in_force: Mutex<Option<UsersStamp>>,
+    /// Whether the control tasks have stopped, so that the lease cannot be renewed.
+    has_stopped: AtomicBool,
     last_reply_at: AtomicU64,
     ttl_ms: AtomicU64,
 }
@@ -115,6 +132,10 @@ impl IncarnationContext {
             offload: Offload::of(&core.engine.env),
             heartbeat_now: Notify::new(),
             watch_lagging: watch::Sender::new(()),
+            heartbeat_moved: watch::Sender::new(None),
+            ask_witnesses: watch::Sender::new(()),
+            review_witnesses: Notify::new(),
+            witnessing: Mutex::new(Witnessing::new(Member { node, incarnation }, core.engine.env.rules)),
             in_force: watch::Sender::new(Version::default()),
             last_view_change: Mutex::default(),
             duty: watch::Sender::new(ShardRole::Nothing),
@@ -130,6 +151,9 @@ impl IncarnationContext {
             users_persisted: Mutex::default(),
             secret: Default::default(),
             stall: Mutex::default(),
+            stamps: Mutex::default(),
+            users_in_force: Mutex::default(),
+            has_stopped: AtomicBool::new(false),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.engine.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),
             last_reply_at: AtomicU64::new(0),
@@ -143,13 +167,68 @@ impl IncarnationContext {
     pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, BootInstant) -> T) -> T {
         let mut lease = self.lease.lock();
         let now = self.core.engine.now();
+        let before = lease.lead();
         let done = change(&mut lease, now);
-        let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
-        self.core.engine.serving.set_lease(epoch, lease.until().unwrap_or_default(), now);
-        if lease.until().is_some() {
-            self.core.engine.pauses.end(PauseUntil::FirstLease);
+        if lease.lead() != before {
+            // The previous role may have had the same epoch number in another shard.
+            self.core.engine.serving.set_lease(ShardEpoch::default(), BootInstant::default(), now);
         }
+        self.publish(&lease, now);
         done
+    }
+
+    fn publish(&self, lease: &NodeLease, now: BootInstant) {
+        let (engine, timeout) = (&self.core.engine, self.failure_timeout());
+        // The ACL users come first, so that a command that has waited for the lease finds them confirmed.
+        if let Some(users) = *self.users_in_force.lock() {
+            self.core.acl.confirm_by_promises(lease.promises().users_trusted_until(users));
+        }
+        // The clients of a replaced primary wait until its lanes redirect them.
+        let may_wait = lease.lead().is_some() || !lease.is_up_to_date();
+        let waits = may_wait && !self.has_stopped.load(Ordering::Relaxed);
+        engine.serving.set_wait_max(if waits { timeout } else { Duration::ZERO });
+        engine.serving.set_grant(lease.granted_until(), now);
+        let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
+        engine.serving.set_lease(epoch, lease.until().unwrap_or_default(), now);
+        let lately = lease.granted_until().map(|until| until.after(timeout.saturating_sub(self.ttl())));
+        engine.group_binding.set_granted_lately_until(lately.unwrap_or_default());
+        if lease.until().is_some() {
+            engine.pauses.end(PauseUntil::FirstLease);
+        }
+    }
+
+    /// Makes sure that no reply to an earlier command is sent, even if the lease returns in the same epoch.
+    pub(super) fn discard_waiting_replies(&self) {
+        self.with_lease(|_, now| {
+            self.core.engine.serving.set_lease(ShardEpoch::default(), BootInstant::default(), now);
+        });
+    }
+
+    /// Records that the control tasks have stopped. Clients no longer wait for a lease that has ended.
+    pub(super) fn stop(&self) {
+        self.has_stopped.store(true, Ordering::Relaxed);
+        self.with_lease(|_, _| ());
+    }
+
+    /// Returns the stamp of the ACL users in `state`.
+    pub(super) fn users_stamp(&self, state: &Topology) -> UsersStamp {
+        self.stamps.lock().of(state)
+    }
+
+    /// Records which ACL users are in force. While `users` is `None`, promises do not extend the trust.
+    pub(super) fn set_users_in_force(&self, users: Option<UsersStamp>) {
+        self.with_lease(|_, _| *self.users_in_force.lock() = users);
+    }
+
+    /// Returns this node's id and incarnation.
+    pub(super) const fn member(&self) -> Member {
+        Member { node: self.node, incarnation: self.id }
+    }
+
+    /// Returns whether `state` comes from this node's meta group, and not from one that it had before an
+    /// adoption.
+    pub(super) fn obeys(&self, state: &Topology) -> bool {
+        self.core.engine.group_binding.adopter().is_none_or(|adopter| state.group == Some(adopter))
     }
 
     pub(super) fn read_lease<T>(&self, read: impl FnOnce(&NodeLease) -> T) -> T {
@@ -167,12 +246,12 @@ impl IncarnationContext {
         BootInstant(self.last_reply_at.load(Ordering::Relaxed))
     }
 
-    /// Releases the lease if the batcher has had work but made no progress for half the lease duration.
+    /// Releases the lease if the batcher has had work but made no progress for half the failure timeout.
     pub fn check_batcher_health(&self) {
-        let ttl = self.ttl();
+        let timeout = self.failure_timeout();
         self.with_lease(|lease, now| {
             let stuck_since = self.stall.lock().observe(self.core.engine.log.pending_work(), now);
-            lease.note_health(stuck_since, ttl, now)
+            lease.note_health(stuck_since, timeout, now)
         });
     }
 
@@ -182,11 +261,18 @@ impl IncarnationContext {
         Duration::from_millis(self.ttl_ms.load(Ordering::Relaxed))
     }
 
+    /// Returns the failure timeout that goes with [`Self::ttl`].
+    #[must_use]
+    pub fn failure_timeout(&self) -> Duration {
+        Duration::from_millis(failure_timeout_ms(self.ttl_ms.load(Ordering::Relaxed)))
+    }
+
     /// Sets the lease TTL.
     pub fn set_ttl(&self, ttl_ms: u64) {
         // Record until when any node's lease may last. The longer TTL counts, because other nodes may just
         // have been granted leases with the previous one.
-        let longest = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed).max(ttl_ms);
+        let before = self.ttl_ms.swap(ttl_ms, Ordering::Relaxed);
+        let longest = failure_timeout_ms(before).max(failure_timeout_ms(ttl_ms));
         self.core
             .engine
             .group_binding

@@ -41,7 +41,7 @@ pub(crate) fn publish_view(core: &Control, view: View) {
 }
 
 fn follow_settings(core: &Control, topology: &Topology) {
-    core.engine.config.follow_cluster(&topology.settings);
+    core.engine.config.follow_cluster(&topology.settings, topology.level);
     core.engine.log.set_required(MinReplicas {
         replicas: topology.setting_number(MIN_REPLICAS_TO_WRITE),
         lag_max: Duration::from_secs(topology.setting_number(MIN_REPLICAS_MAX_LAG)),

@@ -1,6 +1,6 @@
-//! Sends heartbeats more often while a primary's replicas do not respond, so that the primary soon learns
-//! whether it is isolated (rule `isolation-withholds-replies`). Once its lease has expired, closes the
-//! connections whose replies were being withheld (rule `reply-under-lease`).
+//! Sends heartbeats and asks for promises more often while a primary's replicas do not respond, so that the
+//! primary soon learns whether it is isolated (rule `isolation-withholds-replies`). Once its lease is lost,
+//! closes the connections whose replies were being withheld (rule `reply-under-lease`).
 //!
 //! `log/isolation.rs` defines isolation and decides which replies wait. The same timer also logs outages and
 //! unused settings.
@@ -40,6 +40,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
         {
             last_heartbeat = now;
             incarnation.heartbeat_now.notify_one();
+            incarnation.ask_witnesses.send_replace(());
         }
         if (contact.is_lost() || core.engine.log.in_sync().is_strict()) && !core.engine.serving.covers(now) {
             core.engine.releases.sweep(&core.engine);

@@ -10,11 +10,12 @@
 //!    (rule `commit-ends-attempt`).
 //! 4. `heartbeat.rs` requests the lease, and `view/lease/mod.rs` decides whether a grant is valid (rules
 //!    `leader-counts-longer` and `grant-waits-for-version`). `isolation.rs` triggers extra heartbeats while
-//!    replicas are unreachable.
+//!    replicas are unreachable. `witness/` asks for promises, which extend the lease, and gives them to other
+//!    primaries.
 //!
 //! This module also decides which errors stop the node: an unusable data directory or meta group, or a newer
-//! incarnation that has replaced this one. Losing contact with the meta group does not stop it. The lease
-//! expires, and is granted again when the group returns or another group adopts the node (`adoption.rs`).
+//! incarnation that has replaced this one. Losing contact with the meta group does not stop it. A primary
+//! serves on promises until the group returns or another group adopts the node (`adoption.rs`).
 
 pub mod admin;
 pub mod adoption;
@@ -28,6 +29,7 @@ mod in_sync;
 pub(crate) mod incarnation;
 pub(crate) mod install;
 pub(crate) mod isolation;
+mod leader_search;
 mod libraries;
 mod locating;
 mod meeting;
@@ -43,6 +45,7 @@ pub(crate) mod unexplained;
 mod users;
 pub mod watch;
 pub(crate) mod watch_lag;
+mod witness;
 
 use super::view::{View, ViewSource};
 use crate::clients::Clients;
@@ -132,6 +135,8 @@ pub enum ControlError {
 pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Result<(), ControlError> {
     let (ended, end) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name("capstan-control".to_owned()).spawn(move || {
+        // Witness links are accepted by the worker threads, but must not depend on them afterwards.
+        capstan_proto::env::take_over_sockets();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = match runtime {
             Ok(runtime) => {
@@ -229,6 +234,8 @@ async fn run_incarnation(
     let (seen, kept) = (states.subscribe(), states.subscribe());
     let mut tasks = Tasks::default();
     tasks.start("users", users::run(Arc::clone(&context), states.subscribe()));
+    tasks.start("witness", witness::answer(Arc::clone(&context), states.subscribe()));
+    tasks.start("promises", witness::ask(Arc::clone(&context), states.subscribe()));
     tasks.start(
         "watch or heartbeats",
         adoption::run_watch_and_heartbeats(Arc::clone(&context), obeyed, known, states),
@@ -249,6 +256,7 @@ async fn run_incarnation(
         lost = tasks.first_end() => Err(ControlError::TaskStopped(lost)),
     };
     tasks.stop();
+    context.stop();
     if result.is_err() || core.engine.stopping.is_orphaned() {
         // After an error or the supervisor's exit, stop serving at once. In an orderly shutdown, the node
         // keeps its lease until it exits.

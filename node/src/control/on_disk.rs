@@ -16,10 +16,10 @@ const ERROR_TEXT_BYTES_MAX: usize = 512;
 /// How long heartbeats report this node's disk as slow after it last stalled while a replica's disk was ahead
 /// of it. This keeps two nodes that stall in turn from passing their shard back and forth.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
-/// A replica's heartbeat sets `astray` once its link to the primary has been down for this many lease TTLs. A
-/// failover cannot explain so long a gap, even with the primary's lease, a meta election and the new leader's
-/// grace period.
-const ASTRAY_AFTER_LEASES: u32 = 3;
+/// A replica's heartbeat sets `astray` once its link to the primary has been down for this many failure
+/// timeouts. A failover cannot explain so long a gap, even with the primary's lease, a meta election and the
+/// new leader's grace period.
+const ASTRAY_AFTER_TIMEOUTS: u32 = 3;
 /// The approximate number of samples that cover the last `failover-max-loss` bytes of the log.
 const GROWTH_SAMPLES: u64 = 64;
 
@@ -78,7 +78,7 @@ pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::Di
     Some(v1::DiskLog {
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
         basing: journal.gate() == 0,
-        astray: down.is_some_and(|down| down > ASTRAY_AFTER_LEASES * incarnation.ttl()),
+        astray: down.is_some_and(|down| down > ASTRAY_AFTER_TIMEOUTS * incarnation.failure_timeout()),
         loading: false,
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
@@ -104,7 +104,7 @@ fn disconnected(incarnation: &IncarnationContext, last: Position) -> Vec<Bytes> 
     let found = incarnation.disconnected.lock().update(
         replicas,
         last,
-        (incarnation.core.engine.now(), incarnation.ttl()),
+        (incarnation.core.engine.now(), incarnation.failure_timeout()),
     );
     found.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect()
 }

@@ -1,8 +1,10 @@
 //! Logs outages: one warning with the cause when a primary stops serving, and one line when it serves again.
 //!
-//! A node that is not a primary logs the loss of the meta group in the same way. This module only logs.
+//! A node that is not a primary logs the loss of the meta group in the same way. A primary also logs when
+//! it begins and ends serving on promises. This module only logs.
 
 use super::incarnation::IncarnationContext;
+use crate::view::lease::LeaseSource;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use std::time::Duration;
@@ -15,6 +17,8 @@ const NEW_ROLE_GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     NoLease,
+    /// The primary serves on promises, which its clients do not notice.
+    NoGrant,
     ClusterDown,
     TooFewReplicas,
     /// Only on a node that is not a primary.
@@ -37,13 +41,15 @@ pub(super) struct Outages {
     /// that role.
     settling: Option<BootInstant>,
     open: Option<(Cause, BootInstant)>,
+    /// When the primary began to serve on promises. Only a grant or a change of role ends that.
+    on_promises: Option<BootInstant>,
 }
 
 impl Outages {
     fn next(&mut self, role: Option<ShardEpoch>, cause: Option<Cause>, now: BootInstant) -> Option<Event> {
         if role != self.role {
             // A role change is logged elsewhere, and ends any open outage.
-            *self = Self { role, settling: Some(now), open: None };
+            *self = Self { role, settling: Some(now), open: None, on_promises: self.on_promises };
         }
         let Some(cause) = cause else {
             self.settling = None;
@@ -57,32 +63,45 @@ impl Outages {
         Some(Event::Began(cause))
     }
 
+    /// Tracks whether the primary relies on promises. A gap in them is an outage of its own.
+    fn next_source(&mut self, source: Option<LeaseSource>, now: BootInstant) -> Option<Event> {
+        if source == Some(LeaseSource::Grant) || self.role.is_none() {
+            return self.on_promises.take().map(|since| Event::Ended(Cause::NoGrant, now.since(since)));
+        }
+        let begins = source.is_some() && self.on_promises.is_none();
+        self.on_promises = self.on_promises.or(begins.then_some(now));
+        begins.then_some(Event::Began(Cause::NoGrant))
+    }
+
     /// Checks the node's state, and logs the start or end of an outage.
     pub(super) fn check(&mut self, incarnation: &IncarnationContext, now: BootInstant) {
-        let (lead, holds, is_stalled) = incarnation.read_lease(|lease| {
+        let (lead, source, is_stalled) = incarnation.read_lease(|lease| {
             (
                 lease.lead().filter(|_| lease.handed_over().is_none()),
-                lease.holds(now),
+                lease.source(now),
                 lease.claim().is_none(),
             )
         });
         let (core, view) = (&incarnation.core, incarnation.core.engine.view());
         let cause = match lead {
             None => (now.since(incarnation.last_leader_reply().max(incarnation.registered))
-                > incarnation.ttl())
+                > incarnation.failure_timeout())
             .then_some(Cause::NoMetaGroup),
-            Some(_) if !holds => Some(Cause::NoLease),
+            Some(_) if source.is_none() => Some(Cause::NoLease),
             Some(_) if !view.is_up() && view.coverage().assigned > 0 => Some(Cause::ClusterDown),
             Some(_) => core.engine.log.lacks_replicas().then_some(Cause::TooFewReplicas),
         };
-        let Some(event) = self.next(lead.map(|lead| lead.epoch), cause, now) else { return };
-        let shard = lead.map(|lead| view.topology().shard_name(lead.shard)).unwrap_or_default();
+        let events = [self.next(lead.map(|lead| lead.epoch), cause, now), self.next_source(source, now)];
+        if events == [None; 2] {
+            return;
+        }
+        let shard = view.shard().map(|shard| view.topology().shard_name(shard.id)).unwrap_or_default();
         let why = match incarnation.heartbeat_error.lock().as_str() {
             _ if lead.is_some() && is_stalled => "the replication log has stalled".to_owned(),
             "" => "no heartbeat was answered in time".to_owned(),
             why => why.to_owned(),
         };
-        log(event, &shard, &why);
+        events.into_iter().flatten().for_each(|event| log(event, &shard, &why));
     }
 }
 
@@ -91,9 +110,16 @@ fn log(event: Event, shard: &str, why: &str) {
         Event::Began(Cause::NoLease) => {
             tracing::warn!(
                 why,
-                "primary of shard {shard} stopped serving: its lease has expired, clients get CLUSTERDOWN"
+                "primary of shard {shard} stopped serving: its lease has expired, clients wait for the \
+                 failure timeout and then get CLUSTERDOWN"
             );
         }
+        Event::Began(Cause::NoGrant) => tracing::warn!(
+            why,
+            "primary of shard {shard} has no grant and serves on the promises of its witnesses: until it \
+             reaches the meta group, there is no failover, migration or change of settings, ACL users or \
+             witnesses, and it stops if a witness fails"
+        ),
         Event::Began(Cause::ClusterDown) => tracing::warn!(
             "primary of shard {shard} stopped serving: other slots are not served and cluster-require-full-coverage is yes, \
              clients get CLUSTERDOWN"
@@ -107,6 +133,9 @@ fn log(event: Event, shard: &str, why: &str) {
             match cause {
                 Cause::NoLease | Cause::ClusterDown => {
                     tracing::info!(outage_ms, "primary of shard {shard} is serving again")
+                }
+                Cause::NoGrant => {
+                    tracing::info!(outage_ms, "primary of shard {shard} no longer serves on promises")
                 }
                 Cause::TooFewReplicas => {
                     tracing::info!(outage_ms, "primary of shard {shard} accepts writes again")
@@ -138,6 +167,19 @@ mod tests {
         assert_eq!(
             events(&[None, down, down, down, None, None]),
             [Event::Began(Cause::NoLease), Event::Ended(Cause::NoLease, seconds)]
+        );
+    }
+
+    #[test]
+    fn serving_on_promises_is_logged_once_even_if_they_have_a_gap() {
+        let mut outages = Outages { role: Some(ShardEpoch(1)), ..Outages::default() };
+        let (grant, promises) = (Some(LeaseSource::Grant), Some(LeaseSource::Promises));
+        let sources = (0..).zip([None, grant, promises, None, promises, grant, grant]);
+        let events: Vec<_> =
+            sources.filter_map(|(at, source)| outages.next_source(source, BootInstant(at))).collect();
+        assert_eq!(
+            events,
+            [Event::Began(Cause::NoGrant), Event::Ended(Cause::NoGrant, Duration::from_nanos(3))]
         );
     }
 

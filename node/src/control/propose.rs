@@ -77,10 +77,10 @@ impl Proposer {
                 }
             }
         };
-        // A change to the ACL users gets more time, because the meta leader waits one lease TTL for any node
-        // that has not confirmed it.
+        // A change to the ACL users gets more time, because the meta leader waits one failure timeout for any
+        // node that has not confirmed it.
         let limit = if matches!(verb, MetaRequest::Users(_)) {
-            CHANGE_TIMEOUT + 2 * incarnation.ttl()
+            CHANGE_TIMEOUT + 2 * incarnation.failure_timeout()
         } else {
             CHANGE_TIMEOUT
         };

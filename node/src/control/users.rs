@@ -7,11 +7,13 @@
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;
 use crate::acl::user::User;
+use crate::view::lease::UsersStamp;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use capstan_proto::level::Level;
 use capstan_proto::topology::Topology;
 use capstan_proto::users::{Stage, Users};
+use sha2::{Digest, Sha256};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,33 @@ use tokio::sync::watch;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many unanswered heartbeats are remembered.
 const SENT_MAX: usize = 32;
+
+/// Computes the stamps of ACL users, and hashes the users only when they have changed.
+#[derive(Debug, Default)]
+pub(super) struct Stamps(Option<(Users, [u8; 32])>);
+
+impl Stamps {
+    pub(super) fn of(&mut self, state: &Topology) -> UsersStamp {
+        let known = self.0.take().filter(|(users, _)| *users == state.users);
+        let digest = known.map_or_else(|| digest(&state.users), |(_, digest)| digest);
+        // Keep the newest clone, with which later states compare by pointer.
+        self.0 = Some((state.users.clone(), digest));
+        UsersStamp { version: state.version, digest }
+    }
+}
+
+/// Returns the SHA-256 of `users`. Its input is part of the peer protocol.
+fn digest(users: &Users) -> [u8; 32] {
+    let mut hash = Sha256::new_with_prefix([users.stage() as u8]);
+    for (name, user) in users.iter() {
+        hash.update(user.serial.to_le_bytes());
+        for field in [name.as_bytes(), &user.rules.0] {
+            hash.update((field.len() as u64).to_le_bytes());
+            hash.update(field);
+        }
+    }
+    hash.finalize().into()
+}
 
 /// The sequence numbers and send times of the most recent heartbeats on one stream.
 #[derive(Debug, Default)]
@@ -37,11 +66,11 @@ impl SentHeartbeats {
     }
 
     /// Handles the reply to heartbeat `sequence`. The reply confirms that the ACL users of `version` are
-    /// current, for one lease TTL from the time that the heartbeat was sent.
+    /// current, for one failure timeout from the time that the heartbeat was sent.
     pub(super) fn on_reply(&self, incarnation: &IncarnationContext, sequence: u64, version: Option<Version>) {
         if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
         {
-            incarnation.core.acl.confirm(version, sent.after(incarnation.ttl()));
+            incarnation.core.acl.confirm(version, sent.after(incarnation.failure_timeout()));
         }
     }
 }
@@ -67,6 +96,7 @@ async fn follow(
         let state = Arc::clone(&states.borrow_and_update());
         let (acl, next) = (Arc::clone(&incarnation.core.acl), Arc::clone(&state));
         if acl.differs_from(&state.users) {
+            incarnation.set_users_in_force(None);
             incarnation.offload.run(move || acl.follow(&next.users, next.version)).await;
         } else {
             acl.follow(&state.users, state.version);
@@ -74,6 +104,7 @@ async fn follow(
         // Pass the state on only if its ACL users were applied. The cluster state cached on disk may be older
         // than the ACL users that were loaded from disk.
         if !incarnation.core.acl.differs_from(&state.users) {
+            incarnation.set_users_in_force(Some(incarnation.users_stamp(&state)));
             in_force.send_replace(state);
         }
     }
@@ -145,4 +176,28 @@ async fn offer(incarnation: &IncarnationContext, mut followed: watch::Receiver<A
         tokio::time::sleep(RETRY_DELAY).await;
     }
     std::future::pending().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use capstan_proto::users::{RuleText, StoredUser, UserRow};
+
+    #[test]
+    fn the_digest_changes_with_the_stage_and_with_each_name_rule_and_serial() {
+        let user = |name: &str, rules: &str, serial| {
+            let rules = RuleText(rules.as_bytes().into());
+            UserRow::User(name.to_owned(), Some(StoredUser { rules, serial }))
+        };
+        let mut stamps = Stamps::default();
+        let mut digest = |row| {
+            let mut state = Topology::default();
+            state.users.change(row);
+            stamps.of(&state).digest
+        };
+        let stages = [Stage::Unused, Stage::Announced].map(UserRow::Stage);
+        let users = [user("a", "on", 1), user("a", "on", 2), user("a", "off", 1), user("ao", "n", 1)];
+        let all: std::collections::BTreeSet<_> = stages.into_iter().chain(users).map(&mut digest).collect();
+        assert!(all.len() == 6 && all.contains(&digest(user("a", "on", 1))));
+    }
 }

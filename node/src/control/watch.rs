@@ -19,13 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Streaming;
+use tonic::transport::Channel;
 
 /// How long to wait for a meta server to open the stream before trying another.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay of the retry backoff.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// In a cluster of up to this many nodes, each node fetches the cluster state from the meta servers in the
-/// order of `--meta`. In a larger one, it picks a server at random, to spread the load.
+/// In a cluster of up to this many nodes, each node fetches the cluster state from the meta leader, whose loss
+/// its heartbeats reveal at once. In a larger one, it picks a server at random, to spread the load.
 const SMALL_CLUSTER_NODES: usize = 32;
 
 /// The reason that an update of the cluster state from a meta server could not be applied.
@@ -91,27 +92,63 @@ pub async fn run(
         states.send_replace(Arc::new(copy.clone()));
     }
     let mut backoff = Backoff::starting_at(RETRY_DELAY);
+    let (mut moved, mut may_use_leader) = (incarnation.heartbeat_moved.subscribe(), true);
     loop {
         scatter_if_large(&incarnation, &copy);
         let before = copy.version;
+        let is_small = states.borrow().nodes.len() <= SMALL_CLUSTER_NODES;
+        if let Some(leader) = incarnation.group.leader().filter(|_| is_small && may_use_leader) {
+            incarnation.watch_group.set_leader(&leader);
+        }
         // One group's changes cannot be applied to another group's state.
         let from = (resume && copy.group == Some(group)).then_some(copy.version);
-        match open(&incarnation, group, from).await {
-            Ok((address, events)) => {
-                incarnation.watch_group.keep_only(&address);
-                match follow_stream(&incarnation, &address, events, group, &mut copy, &states).await {
-                    Next::Resume => resume = true,
-                    Next::Reload => resume = false,
-                    // Returning stops the node, which also ends its lease.
-                    Next::Stop => return,
-                }
+        // The configured addresses were validated at the start.
+        let Ok((address, channel)) = incarnation.watch_group.pick() else { return };
+        let watching = async {
+            let events = open(&incarnation, (&address, channel), group, from).await?;
+            incarnation.watch_group.keep_only(&address);
+            Ok::<_, String>(follow_stream(&incarnation, &address, events, group, &mut copy, &states).await)
+        };
+        let next = tokio::select! {
+            biased;
+            () = until_left_behind(&incarnation, &mut moved, &address, &states) => {
+                incarnation.watch_group.mark_unreachable(&address);
+                // A stream that was to fetch the whole state may not have delivered it yet.
+                (resume, may_use_leader) = (from.is_some() || states.borrow().version > before, true);
+                continue;
             }
+            next = watching => next,
+        };
+        may_use_leader = matches!(next, Ok(Next::Resume));
+        match next {
+            Ok(Next::Resume | Next::Avoid) => resume = true,
+            Ok(Next::Reload) => resume = false,
+            // Returning stops the node, which also ends its lease.
+            Ok(Next::Stop) => return,
             Err(why) => tracing::debug!(why, "cannot watch the cluster state yet"),
         }
         if copy.version > before {
             backoff.reset();
         }
         tokio::time::sleep(backoff.pause(copy.nodes.len(), incarnation.core.engine.env.random.u64())).await;
+    }
+}
+
+/// Waits until the heartbeats have found a leader, and the watch at `address` should move as well. In a small
+/// cluster it follows them. In a large one it only leaves a former leader, whose host may be lost.
+async fn until_left_behind(
+    incarnation: &IncarnationContext,
+    moved: &mut watch::Receiver<Option<String>>,
+    address: &str,
+    states: &watch::Sender<Arc<Topology>>,
+) {
+    // This cannot fail: `incarnation` owns the sender.
+    while moved.changed().await.is_ok() {
+        let is_small = states.borrow().nodes.len() <= SMALL_CLUSTER_NODES;
+        let was_leader = moved.borrow_and_update().as_deref() == Some(address);
+        if (is_small || was_leader) && incarnation.group.leader().is_some_and(|leader| leader != address) {
+            return;
+        }
     }
 }
 
@@ -122,10 +159,10 @@ fn scatter_if_large(incarnation: &IncarnationContext, copy: &Topology) -> bool {
 
 async fn open(
     incarnation: &IncarnationContext,
+    (address, channel): (&str, Channel),
     group: GroupId,
     from: Option<Version>,
-) -> Result<(String, Streaming<v1::WatchEvent>), String> {
-    let (address, channel) = incarnation.watch_group.pick().map_err(|error| error.to_string())?;
+) -> Result<Streaming<v1::WatchEvent>, String> {
     let mut client =
         WatchClient::new(channel).max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX);
     let node = Bytes::copy_from_slice(&incarnation.node.0);
@@ -133,13 +170,13 @@ async fn open(
     let request =
         v1::WatchRequest { from: from.as_ref().map(Into::into), node, level: Level::NEWEST.0, obeys };
     match tokio::time::timeout(OPEN_TIMEOUT, client.watch(request)).await {
-        Ok(Ok(events)) => Ok((address, events.into_inner())),
+        Ok(Ok(events)) => Ok(events.into_inner()),
         Ok(Err(status)) => {
-            incarnation.watch_group.failed(&address, &status);
+            incarnation.watch_group.failed(address, &status);
             Err(format!("{address}: {}", redirect::reason(&status)))
         }
         Err(_) => {
-            incarnation.watch_group.mark_unreachable(&address);
+            incarnation.watch_group.mark_unreachable(address);
             Err(format!("{address} does not answer"))
         }
     }
@@ -149,6 +186,8 @@ async fn open(
 enum Next {
     /// Resume from the version of the local copy.
     Resume,
+    /// Resume, at another server than this one.
+    Avoid,
     /// Fetch the whole state again.
     Reload,
     /// Stop: this binary cannot read the state.
@@ -171,7 +210,7 @@ async fn follow_stream(
             _ = rewatch.changed() => {
                 tracing::warn!(address, version = %copy.version, "this meta server's cluster state lags behind: switching to another");
                 incarnation.watch_group.mark_unreachable(address);
-                return Next::Resume;
+                return Next::Avoid;
             }
             event = events.message() => event,
         };

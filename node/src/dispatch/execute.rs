@@ -7,6 +7,7 @@
 
 use super::{RunSummary, script};
 use crate::clients::blocking;
+use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Call, Within};
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
@@ -59,7 +60,8 @@ impl LongCall {
     /// Runs the command on a thread that may block.
     ///
     /// An error means that the command did not run and must be retried: `Err(Some(_))` has the MIGRATE
-    /// transfer that is moving one of its keys, and `Err(None)` means that it is paused.
+    /// transfer that is moving one of its keys, and `Err(None)` means that it is paused or waits for the
+    /// lease.
     pub fn run(
         &self,
         core: &NodeCore,
@@ -79,7 +81,9 @@ impl LongCall {
             Ok(under_lease) => under_lease,
             Err(WaitReason::Moving(way)) => return Err(Some(way)),
             // `Busy` and `Long` do not occur on a thread that may block.
-            Err(WaitReason::Paused | WaitReason::Busy(_) | WaitReason::Long) => return Err(None),
+            Err(WaitReason::Paused | WaitReason::Lease | WaitReason::Busy(_) | WaitReason::Long) => {
+                return Err(None);
+            }
         };
         runner.account.close();
         if let Some(mut touched) = touched.filter(|_| ran.under_lease) {
@@ -175,7 +179,7 @@ fn depends_on_lease(
     let tells = holds_lanes
         || flags.intersects(Flags::WHOLE_NODE.union(Flags::READONLY)) && !flags.contains(Flags::LOADING);
     match tells && is_covered() {
-        false if tells && call.keys.is_empty() => Err(locks::unavailable(core, now, None)),
+        false if tells && call.keys.is_empty() => Err(locks::without_lease(core, now, None)),
         under_lease => Ok(under_lease),
     }
 }
@@ -188,7 +192,8 @@ fn attempt(
     call: &Call<'_>,
     runner: &mut Runner<'_>,
 ) -> Result<bool, Refused> {
-    let command = call::admit(core, session, call)?;
+    let command = call::admit(core, session, call)
+        .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))?;
     let spec = command.spec;
     let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {

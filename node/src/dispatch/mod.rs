@@ -253,7 +253,7 @@ fn run_chunk(
                         Some(long(&call))
                     }
                     WaitReason::Busy(busy) => Some(Step::Busy(busy)),
-                    WaitReason::Paused => Some(Step::Paused),
+                    WaitReason::Paused | WaitReason::Lease => Some(Step::Paused),
                     WaitReason::Moving(transfer) => Some(Step::Moving(transfer)),
                     // Send the replies of the earlier commands before the long one runs.
                     WaitReason::Long if done > 0 => None,

@@ -118,7 +118,7 @@ pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: WaitReason)
     let error = match &stop {
         WaitReason::Busy(busy) => long::overdue_holder(core, |lane| lane == busy.lane),
         WaitReason::Long if needs_all() => long::overdue_holder(core, |lane| lane != GATE),
-        WaitReason::Long | WaitReason::Paused | WaitReason::Moving(_) => None,
+        WaitReason::Long | WaitReason::Paused | WaitReason::Lease | WaitReason::Moving(_) => None,
     };
     error.map_or(Refused::Wait(stop), Refused::Error)
 }

@@ -2,13 +2,13 @@
 //! change (I8).
 //!
 //! An event is raised under its lane's lock, before its batch has a number. So a task takes the queued
-//! events, locks each of their lanes once, and then waits for the newest batch. Events raised under a lease
-//! that has since ended are dropped.
+//! events, locks each of their lanes once, and then waits for the newest batch. Like replies, events wait
+//! through a short gap in the lease, and are dropped after a long one or a change of epoch.
 
 use crate::engine::{Engine, flush};
 use crate::replication::snapshot::with_lane;
 use crate::store::events::Class;
-use crate::view::serving::Tenure;
+use crate::view::serving::{ReplyAction, Tenure};
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -110,15 +110,15 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Even
     }
 }
 
-/// Waits until the in-sync set has acknowledged `batch`. Returns `false` if the lease ends first.
+/// Waits until the in-sync set has acknowledged `batch`. Returns `false` if the lease is lost first.
 async fn wait_for_ack(core: &Engine, batch: u64, tenure: Tenure) -> bool {
     loop {
         let has_passed = core.log.reply_gate() >= batch;
-        if !core.serving.still_covers(tenure, core.env.clock.boot()) {
-            return false;
-        }
-        if has_passed {
-            return true;
+        match core.serving.reply_action(tenure, core.env.clock.boot()) {
+            ReplyAction::Discard => return false,
+            ReplyAction::Wait => core.serving.until_gap_ends(&*core.env.clock).await,
+            ReplyAction::Send if has_passed => return true,
+            ReplyAction::Send => {}
         }
         let passing = core.log.until(|log| (log.reply_gate() >= batch).then_some(()));
         let _ = tokio::time::timeout(POLL_INTERVAL, passing).await;

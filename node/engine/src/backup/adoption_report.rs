@@ -32,7 +32,7 @@ pub struct AdoptionReport {
     /// loaded from disk may be older than what the previous incarnation acted on.
     #[serde(rename = "has_lived_on")]
     pub is_state_current: bool,
-    /// Whether the node holds a lease.
+    /// Whether the node has had a grant within the failure timeout. Promises do not count.
     pub has_lease: bool,
     /// How much longer a lease of any node may last, in milliseconds.
     pub leases_ms: u64,
@@ -83,7 +83,7 @@ pub(super) fn report(core: &Backups, known: Version) -> Result<Reply, Refusal> {
             .nodes
             .get(&view.me())
             .is_some_and(|row| Some(row.incarnation) == view.incarnation()),
-        has_lease: super::has_lease(core),
+        has_lease: binding.was_granted_lately(core.engine.now()),
         leases_ms: binding.leases_end().since(core.engine.now()).as_millis() as u64,
         shard: core.engine.log_shard(),
         position: core.engine.log.last(),

@@ -35,6 +35,8 @@ pub use mode::{Mode, PEER_PORT_OFFSET};
 
 use crate::resp::glob::{self, Case};
 use arc_swap::ArcSwap;
+use capstan_proto::level::Level;
+use capstan_proto::settings::ClusterSetting;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -335,14 +337,16 @@ impl Config {
     }
 
     /// Applies the cluster-wide settings from the meta group. A setting that is missing from `settings`
-    /// returns to its default. If this version cannot parse a value, the setting keeps its current value.
-    pub fn follow_cluster(&self, settings: &BTreeMap<String, String>) {
+    /// returns to its default at feature level `level`. If this version cannot parse a value, the setting
+    /// keeps its current value.
+    pub fn follow_cluster(&self, settings: &BTreeMap<String, String>, level: Level) {
         // The first call, at startup, replaces the configured values with those of the cached cluster state
         // (or the defaults). Do not log those as changes.
         let is_logged = std::mem::replace(&mut self.book.lock().follows_cluster, true);
         let mut changed = false;
         for row in ROWS.iter().filter(|row| row.scope == Scope::Cluster && row.when == Mutability::Running) {
-            let text = settings.get(row.name).map_or(row.default, String::as_str);
+            let default = ClusterSetting::find(row.name).map_or(row.default, |it| it.at_level(level).default);
+            let text = settings.get(row.name).map_or(default, String::as_str);
             match row.kind.read(text) {
                 Ok(value) if row.kind.show(&value) != self.shown(row.key) => {
                     self.store(row.key, value);

@@ -243,6 +243,7 @@ rows! {
     of the cluster {
         ClusterNodeTimeout "cluster-node-timeout";
         ClusterRequireFullCoverage "cluster-require-full-coverage";
+        ClusterServeWithoutMeta "cluster-serve-without-meta";
         ClusterAllowReadsWhenDown "cluster-allow-reads-when-down";
         ClusterAllowReplicaMigration "cluster-allow-replica-migration";
         ClusterMigrationBarrier "cluster-migration-barrier";

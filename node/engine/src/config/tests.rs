@@ -70,13 +70,15 @@ fn password_cannot_be_cleared_on_an_exposed_node() {
 fn the_clusters_settings_are_followed_and_fall_back_to_their_defaults() {
     let config = Config::default();
     let mut settings = BTreeMap::from([("cluster-node-timeout".into(), "9000".into())]);
-    config.follow_cluster(&settings);
+    config.follow_cluster(&settings, Level::NEWEST);
     assert_eq!(config.number(Key::ClusterNodeTimeout), 9000);
     settings.insert("cluster-node-timeout".into(), "strange".into());
-    config.follow_cluster(&settings);
+    config.follow_cluster(&settings, Level::NEWEST);
     assert_eq!(config.number(Key::ClusterNodeTimeout), 9000);
-    config.follow_cluster(&BTreeMap::new());
+    config.follow_cluster(&BTreeMap::new(), Level::SIXTH);
     assert_eq!(config.number(Key::ClusterNodeTimeout), 5000);
+    config.follow_cluster(&BTreeMap::new(), Level::SEVENTH);
+    assert_eq!(config.size(Key::ClusterNodeTimeout), capstan_proto::timing::LEASE_TTL_DEFAULT_MS);
 }
 
 #[test]
@@ -111,10 +113,10 @@ fn settings_without_effect_are_reported() {
 #[test]
 fn a_rewrite_brings_the_files_cluster_wide_settings_up_to_date() {
     let config = loaded("meta = 'a:1'\nhold-limit = 5");
-    config.follow_cluster(&BTreeMap::from([
-        ("hold-limit".into(), "7".into()),
-        ("restart-wait".into(), "1".into()),
-    ]));
+    config.follow_cluster(
+        &BTreeMap::from([("hold-limit".into(), "7".into()), ("restart-wait".into(), "1".into())]),
+        Level::NEWEST,
+    );
     let unsaved = config.unsaved();
     assert_eq!(
         Vec::from_iter(unsaved.iter().map(|(row, value)| (row.name, &**value))),

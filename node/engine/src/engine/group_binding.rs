@@ -53,6 +53,7 @@ pub struct GroupBinding {
     /// The newest cluster state received from the meta group. Unset until this incarnation has registered.
     pub seen: OnceLock<watch::Receiver<Arc<Topology>>>,
     leases_end: AtomicU64,
+    granted_lately_until: AtomicU64,
 }
 
 impl GroupBinding {
@@ -61,7 +62,7 @@ impl GroupBinding {
         *self.adopter.borrow()
     }
 
-    /// Returns the time until which a lease of any node may last, judged by the lease durations that this
+    /// Returns the time until which a lease of any node may last, judged by the failure timeouts that this
     /// incarnation has seen. After the duration is lowered, leases of the old length may still be running
     /// (rule `delay-shorter-lease`).
     pub(crate) fn leases_end(&self) -> BootInstant {
@@ -71,6 +72,17 @@ impl GroupBinding {
     /// Records that a lease granted to some node may last until `until`.
     pub fn extend_leases_end(&self, until: BootInstant) {
         self.leases_end.fetch_max(until.0, Relaxed);
+    }
+
+    /// Returns whether this node has had a grant within the failure timeout, which shows that its meta group
+    /// is working. A primary that serves on promises has not.
+    pub(crate) fn was_granted_lately(&self, now: BootInstant) -> bool {
+        now.0 < self.granted_lately_until.load(Relaxed)
+    }
+
+    /// Records the instant at which the node's newest grant becomes one failure timeout old.
+    pub fn set_granted_lately_until(&self, until: BootInstant) {
+        self.granted_lately_until.store(until.0, Relaxed);
     }
 
     /// Builds the gRPC field by which a request demands to be answered only by the meta group `group`.

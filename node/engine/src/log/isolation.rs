@@ -2,12 +2,13 @@
 //!
 //! Writes that a primary acknowledges while cut off from both its replicas and the meta group are lost when
 //! its lease expires. So replies to writes are withheld when neither has responded for [`ISOLATION_TIMEOUT`],
-//! until one of them responds or the lease expires.
+//! until one of them responds or the lease is lost.
 //!
 //! Replicas count as unresponsive only while a batch is unacknowledged, so an idle primary is never isolated.
 //! That includes a batch for which no replica is connected, unless all replicas are recorded as stopped: then
 //! none can take over, and nothing is lost. The meta group responds by granting the lease, and a grant is
-//! dated to when its heartbeat was sent.
+//! dated to when its heartbeat was sent. Promises count as a grant if no witness is a replica, because a
+//! replica that was dropped as a witness would otherwise block writes for a whole outage of the meta group.
 //!
 //! Isolation is evaluated for each batch before its replies can be sent, so a process that was suspended
 //! checks before it replies.
@@ -129,7 +130,7 @@ impl Log {
         self.update_contact(now, |talk| talk.on_ack(batch, now));
     }
 
-    /// Records a lease grant in response to the heartbeat that was sent at `sent`.
+    /// Records a grant, or promises that count as one, in response to requests that were sent at `sent`.
     pub fn record_grant(&self, sent: BootInstant) {
         self.update_contact(self.clock.boot(), |talk| talk.granted = talk.granted.max(sent));
     }

@@ -192,7 +192,7 @@ pub(crate) fn address(core: &Replication, primary: NodeId) -> Option<String> {
     address_in(&core.engine.topology(), primary)
 }
 
-pub(super) fn address_in(topology: &Topology, primary: NodeId) -> Option<String> {
+pub(crate) fn address_in(topology: &Topology, primary: NodeId) -> Option<String> {
     let at = &topology.nodes.get(&primary)?.addresses;
     let ip = if at.ip.is_empty() { "127.0.0.1" } else { &at.ip };
     Some(if ip.contains(':') { format!("[{ip}]:{}", at.peer_port) } else { format!("{ip}:{}", at.peer_port) })

@@ -3,6 +3,7 @@
 
 pub mod peer_port;
 pub mod pubsub_link;
+pub mod witness_link;
 
 use crate::backup::Backups;
 use crate::engine::Engine;
@@ -26,6 +27,8 @@ pub struct Services {
     pub(crate) backups: Arc<Backups>,
     /// The handler for messages that other nodes publish.
     pub subscribers: std::sync::OnceLock<Weak<dyn pubsub_link::Subscribers>>,
+    /// The connections on which primaries ask this node for promises.
+    pub witness_links: witness_link::WitnessLinks,
 }
 
 impl Services {
@@ -45,6 +48,7 @@ impl Services {
             migrations: migrations.into(),
             backups: backups.into(),
             subscribers: Default::default(),
+            witness_links: Default::default(),
         })
     }
 

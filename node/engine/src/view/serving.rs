@@ -2,19 +2,56 @@
 //!
 //! This module makes no decisions. The control path stores the end of the lease that `view/lease/` computes,
 //! and connections check it. A standalone node has a lease that never ends.
+//!
+//! A *gap* is a time without a lease. Commands and finished replies wait through a gap that is shorter than
+//! the failure timeout. If the lease returns in the same epoch, no other node has served the shard meanwhile,
+//! so the replies are still true (docs/internals/witnesses.md).
 
+use super::lease::LeaseSource;
 use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::ShardEpoch;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
 
-/// One uninterrupted period in which this node holds a lease. If the lease expires and is granted again, a
-/// new tenure begins, even in the same epoch, because the meta group may have decided anything in between.
+/// One uninterrupted period in which this node holds a lease. If the lease expires and returns, a new tenure
+/// begins, even in the same epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tenure {
     /// The shard epoch that is served under this lease.
     pub epoch: ShardEpoch,
     /// The sequence number of this lease within the process.
     pub number: u64,
+}
+
+/// What to do with a reply whose command ran under the lease (rule `reply-under-lease`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyAction {
+    Send,
+    /// The node has no lease, but it may return in time.
+    Wait,
+    /// The epoch has ended, or a gap has lasted too long. The outcome must remain unknown to the client.
+    Discard,
+}
+
+/// The part of [`Serving`] that is read only when a lease check has failed, and for monitoring.
+#[derive(Debug, Default)]
+struct Gaps {
+    /// How long clients wait through a gap.
+    wait_max: Duration,
+    /// When the current gap began, or the next one will unless the lease is renewed.
+    begins: BootInstant,
+    /// The number of the oldest tenure whose replies may still be sent.
+    oldest_tenure: u64,
+    /// When the newest grant ended or will end.
+    grant_ends: BootInstant,
+}
+
+impl Gaps {
+    fn wait_ends(&self) -> BootInstant {
+        self.begins.after(self.wait_max)
+    }
 }
 
 /// The node's lease as atomics, so that every command can check it without a lock.
@@ -26,19 +63,24 @@ pub struct Serving {
     epoch: AtomicU64,
     /// The number of uninterrupted leases (`Tenure`s) so far, including the current one.
     number: AtomicU64,
+    /// Locked while the lease is set.
+    gaps: Mutex<Gaps>,
+    /// Notified when a tenure begins, and when `Gaps::wait_max` changes.
+    gap_changed: Notify,
 }
 
 impl Serving {
     /// Creates a lease that never ends, for a standalone node.
     #[must_use]
-    pub const fn forever() -> Self {
-        Self { lease_until: AtomicU64::new(u64::MAX), epoch: AtomicU64::new(0), number: AtomicU64::new(0) }
+    pub fn forever() -> Self {
+        Self { lease_until: AtomicU64::new(u64::MAX), ..Self::without_lease() }
     }
 
     /// Creates the state of a node that has no lease yet.
     #[must_use]
-    pub const fn without_lease() -> Self {
-        Self { lease_until: AtomicU64::new(0), epoch: AtomicU64::new(0), number: AtomicU64::new(0) }
+    pub fn without_lease() -> Self {
+        let (lease_until, epoch, number, gaps, gap_changed) = Default::default();
+        Self { lease_until, epoch, number, gaps, gap_changed }
     }
 
     /// Sets the end of the lease.
@@ -54,15 +96,31 @@ impl Serving {
     /// Sets the lease. A new [`Tenure`] begins if the epoch has changed, or if an expired lease becomes valid
     /// again. Calls must not be concurrent.
     pub fn set_lease(&self, epoch: ShardEpoch, until: BootInstant, now: BootInstant) {
-        let same = self.newest().epoch == epoch;
-        if !same || (until > now && !self.covers(now)) {
+        let mut gaps = self.gaps.lock();
+        let (is_new_epoch, was_valid) = (self.newest().epoch != epoch, self.covers(now));
+        if is_new_epoch || (until > now && !was_valid) {
             // End the old lease first, so that no reader sees a valid lease together with a mix of the old
             // and the new epoch and number.
             self.set_until(BootInstant(0));
             self.set_epoch(epoch);
-            self.number.fetch_add(1, Ordering::AcqRel);
+            let number = self.number.fetch_add(1, Ordering::AcqRel) + 1;
+            if is_new_epoch || now >= gaps.wait_ends() {
+                gaps.oldest_tenure = number;
+            }
+            // The woken tasks need `gaps`, so they see the new lease.
+            self.gap_changed.notify_waiters();
+        }
+        if until > now || was_valid || is_new_epoch {
+            gaps.begins = until.max(now);
         }
         self.set_until(until);
+    }
+
+    /// Sets how long commands and replies wait through a gap. It is zero at first.
+    pub fn set_wait_max(&self, wait_max: Duration) {
+        if std::mem::replace(&mut self.gaps.lock().wait_max, wait_max) != wait_max {
+            self.gap_changed.notify_waiters();
+        }
     }
 
     /// Returns the newest `Tenure`, expired or not. The fields are read in the reverse order of their writes,
@@ -74,8 +132,7 @@ impl Serving {
     }
 
     /// Returns the `Tenure` (uninterrupted lease) for a command that starts at `now`: the current one, or the
-    /// next one if there is no valid lease. Replies produced under an earlier one are never sent (rule
-    /// `reply-under-lease`).
+    /// next one if there is no valid lease. [`Self::reply_action`] decides about its reply.
     #[inline]
     #[must_use]
     pub fn tenure(&self, now: BootInstant) -> Tenure {
@@ -97,6 +154,72 @@ impl Serving {
         // Check the expiry first. If it already belongs to a newer lease, that lease's number is visible too,
         // and the comparison fails.
         self.covers(now) && self.newest() == tenure
+    }
+
+    /// Decides about a reply whose command ran in `tenure`. [`Self::still_covers`] is a faster test for the
+    /// common case of [`ReplyAction::Send`].
+    #[cold]
+    #[must_use]
+    pub fn reply_action(&self, tenure: Tenure, now: BootInstant) -> ReplyAction {
+        let gaps = self.gaps.lock();
+        if tenure.epoch != self.newest().epoch || tenure.number < gaps.oldest_tenure {
+            ReplyAction::Discard
+        } else if self.covers(now) {
+            ReplyAction::Send
+        } else if now < gaps.wait_ends() {
+            ReplyAction::Wait
+        } else {
+            ReplyAction::Discard
+        }
+    }
+
+    /// Returns whether a command that has found no lease at `now` should be retried after
+    /// [`Self::until_gap_ends`]. That includes the case that the lease has returned meanwhile.
+    #[must_use]
+    pub fn is_worth_waiting(&self, now: BootInstant) -> bool {
+        now < self.gaps.lock().wait_ends()
+    }
+
+    /// Returns how much longer clients wait for the lease. `None` if the lease is valid, or they do not wait.
+    #[must_use]
+    pub fn remaining_wait(&self, now: BootInstant) -> Option<Duration> {
+        let gaps = self.gaps.lock();
+        (!self.covers(now) && now < gaps.wait_ends()).then(|| gaps.wait_ends().since(now))
+    }
+
+    /// Waits until the lease is valid, or clients no longer wait for it.
+    pub async fn until_gap_ends(&self, clock: &dyn Clock) {
+        loop {
+            let changed = self.gap_changed.notified();
+            let Some(remaining) = self.remaining_wait(clock.boot()) else { return };
+            // After a timeout the loop checks the time again.
+            let _ = tokio::time::timeout(remaining, changed).await;
+        }
+    }
+
+    /// Records the end of the newest grant, or `None` if the node has no grant or has given it up.
+    pub fn set_grant(&self, until: Option<BootInstant>, now: BootInstant) {
+        let mut gaps = self.gaps.lock();
+        gaps.grant_ends = until.unwrap_or(gaps.grant_ends.min(now));
+    }
+
+    /// Returns what lets this node serve at `now`, or `None` if it has no valid lease.
+    #[must_use]
+    pub fn source(&self, now: BootInstant) -> Option<LeaseSource> {
+        let is_granted = now < self.gaps.lock().grant_ends;
+        self.covers(now).then_some(if is_granted { LeaseSource::Grant } else { LeaseSource::Promises })
+    }
+
+    /// Returns the time since the last grant ended, at least 1 ms, if this node serves on promises.
+    /// Otherwise returns zero.
+    #[must_use]
+    pub fn on_promises_for(&self, now: BootInstant) -> Duration {
+        match self.source(now) {
+            Some(LeaseSource::Promises) => {
+                now.since(self.gaps.lock().grant_ends).max(Duration::from_millis(1))
+            }
+            Some(LeaseSource::Grant) | None => Duration::ZERO,
+        }
     }
 
     /// Returns when the lease ends. [`u64::MAX`] means never.
@@ -155,6 +278,54 @@ mod tests {
         serving.set_lease(ShardEpoch(6), BootInstant(60), BootInstant(33));
         assert!(!serving.still_covers(third, BootInstant(34)));
         assert!(serving.still_covers(serving.tenure(BootInstant(34)), BootInstant(34)));
+    }
+
+    /// Returns a lease of epoch 1 until time 10, whose clients wait through a gap of less than 50.
+    fn patient() -> (Serving, Tenure) {
+        let serving = Serving::without_lease();
+        serving.set_wait_max(Duration::from_nanos(50));
+        serving.set_lease(ShardEpoch(1), BootInstant(10), BootInstant(0));
+        let tenure = serving.tenure(BootInstant(0));
+        (serving, tenure)
+    }
+
+    #[test]
+    fn replies_wait_through_a_short_gap_and_are_discarded_after_a_long_one() {
+        let (serving, tenure) = patient();
+        let action = |at| serving.reply_action(tenure, BootInstant(at));
+        assert_eq!(
+            [9, 10, 59, 60].map(action),
+            [ReplyAction::Send, ReplyAction::Wait, ReplyAction::Wait, ReplyAction::Discard]
+        );
+        serving.set_lease(ShardEpoch(1), BootInstant(10), BootInstant(40));
+        assert_eq!(serving.remaining_wait(BootInstant(40)), Some(Duration::from_nanos(20)));
+        serving.set_lease(ShardEpoch(1), BootInstant(100), BootInstant(59));
+        assert!(action(59) == ReplyAction::Send && !serving.still_covers(tenure, BootInstant(59)));
+        // The lease is given up at 70, so the wait ends at 120.
+        serving.set_lease(ShardEpoch(1), BootInstant(0), BootInstant(70));
+        assert!(serving.is_worth_waiting(BootInstant(119)) && !serving.is_worth_waiting(BootInstant(120)));
+        serving.set_lease(ShardEpoch(1), BootInstant(200), BootInstant(120));
+        assert_eq!(action(121), ReplyAction::Discard);
+    }
+
+    #[test]
+    fn a_new_epoch_discards_replies_and_commands_wait_for_its_first_lease() {
+        let (serving, tenure) = patient();
+        serving.set_lease(ShardEpoch(2), BootInstant(0), BootInstant(20));
+        assert_eq!(serving.reply_action(tenure, BootInstant(20)), ReplyAction::Discard);
+        assert_eq!(serving.remaining_wait(BootInstant(20)), Some(Duration::from_nanos(50)));
+        // Another shard's epoch may have the same number.
+        serving.set_lease(ShardEpoch(1), BootInstant(90), BootInstant(21));
+        assert_eq!(serving.reply_action(tenure, BootInstant(21)), ReplyAction::Discard);
+    }
+
+    #[test]
+    fn the_time_on_promises_counts_from_the_end_of_the_grant() {
+        let (serving, ms) = (Serving::without_lease(), |ms: u64| BootInstant(ms * 1_000_000));
+        serving.set_grant(Some(ms(100)), ms(0));
+        serving.set_lease(ShardEpoch(1), ms(900), ms(0));
+        assert_eq!([99, 100, 600, 900].map(|at| serving.on_promises_for(ms(at)).as_millis()), [0, 1, 500, 0]);
+        assert_eq!([99, 900].map(|at| serving.source(ms(at))), [Some(LeaseSource::Grant), None]);
     }
 
     #[test]

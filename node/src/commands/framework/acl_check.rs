@@ -4,6 +4,7 @@
 //! A command's row describes its keys and how it accesses them, so a new command needs no code here.
 
 use super::invoke::call::Within;
+use super::invoke::locks::{Refused, WaitReason};
 use super::login::needs_login;
 use super::lookup::Command;
 use super::session::Session;
@@ -17,6 +18,7 @@ use crate::clients::{Client, line};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::Error;
+use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Why a command is refused. For a key or a channel, `at` is the index of the argument.
@@ -167,6 +169,24 @@ pub(crate) fn untrusted(trust: Trust) -> Error {
             "CLUSTERDOWN The meta group has not confirmed this node's ACL users lately".into()
         }
     })
+}
+
+/// Returns the refusal for a command that was not admitted, with `error`. The promises that confirm a
+/// primary's ACL users lapse together with its lease, so the command waits through that gap like any other.
+#[cold]
+pub(crate) fn wait_or_refuse(
+    core: &NodeCore,
+    session: &Session,
+    command: Option<Command>,
+    now: BootInstant,
+    error: Error,
+) -> Refused {
+    let serving = &core.engine.serving;
+    let waits = matches!(session.login.trust, Trust::Lapsed | Trust::CutOff)
+        && command.is_some_and(|it| !it.spec.flags.contains(Flags::NO_AUTH) && !is_diagnostic(it.spec))
+        && serving.is_worth_waiting(now)
+        && (!serving.covers(now) || core.acl.trust(now) == Trust::Confirmed);
+    if waits { WaitReason::Lease.into() } else { error.into() }
 }
 
 fn noperm(text: &str) -> Error {

@@ -5,6 +5,7 @@ use crate::core::NodeCore;
 use crate::replication::facts::{FollowerFacts, ReplicationFacts};
 use crate::view::moves::{MoveState, Side};
 use crate::view::render::info::{self, Lease};
+use crate::view::render::lease::LeaseFacts;
 use crate::view::role::Role;
 use capstan_io::metrics::Page;
 use std::time::Duration;
@@ -63,6 +64,11 @@ pub(super) fn shard(page: &mut Page, core: &NodeCore) {
     if is_primary {
         let left = core.engine.serving.until().since(core.now());
         page.gauge("capstan_lease_remaining_seconds", "Time until this primary's lease expires", left);
+        let lease = LeaseFacts::collect(&core.engine.serving, &view, core.now());
+        let help = "How long this primary has been serving without a grant; 0 if it is not";
+        page.gauge("capstan_serving_on_promises_seconds", help, lease.on_promises);
+        let help = "Witnesses of this primary; -1 if it serves only under grants";
+        page.gauge("capstan_witnesses", help, f64::from(lease.witness_count()));
     }
     let ttl = Duration::from_millis(view.topology().lease_ttl_ms());
     page.gauge("capstan_lease_ttl_seconds", "The length of a new lease", ttl);

@@ -9,6 +9,7 @@
 //! `select!` is such a source unless it is `biased`, so every `select!` on the control path is `biased`
 //! (`tests/sim` checks this).
 
+mod accepted;
 mod clock;
 mod disk;
 mod faulty_disk;
@@ -23,6 +24,7 @@ mod sled_store;
 #[cfg(test)]
 mod sled_store_tests;
 
+pub use accepted::take_over_sockets;
 pub use capstan_base::time::{BootInstant, Clock, UnixMs};
 pub use clock::RealClock;
 pub use disk::{DirLock, Disk, Op, Pace, Pair, RealDisk, Store};

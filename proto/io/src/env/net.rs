@@ -2,6 +2,7 @@
 //! path and bypass it.
 
 use super::BoxFuture;
+use super::accepted::Accepted;
 use crate::auth::Secret;
 use crate::tls::Tls;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -132,7 +133,7 @@ impl Listener for tokio::net::TcpListener {
         Box::pin(async move {
             let (stream, from) = tokio::net::TcpListener::accept(self).await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(stream) as Stream, from))
+            Ok((Box::new(Accepted::new(stream)) as Stream, from))
         })
     }
 

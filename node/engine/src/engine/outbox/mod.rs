@@ -5,9 +5,9 @@
 //! [`ReplyConditions`], a reply is sent immediately, when the worker thread parks (`flush.rs`), or when its
 //! batch has been sent to the replicas (`release.rs`).
 //!
-//! The lease is checked again before each reply is sent (rule `reply-under-lease`). If the lease under which
-//! a command ran has ended, its reply is never sent, even if the node holds a newer lease. The connection is
-//! closed instead, because the outcome must remain unknown.
+//! The lease is checked again before each reply is sent (rule `reply-under-lease`). Without a lease, the reply
+//! waits for a limited time. If the lease does not return in time and in the same epoch, the reply is never
+//! sent. The connection is closed instead, because the outcome must remain unknown.
 //!
 //! When the socket is full, the connection's task takes over writing, and reads nothing meanwhile (I12). An
 //! empty outbox takes over a reply's buffer without copying, so the common case costs one uncontended lock.
@@ -19,7 +19,7 @@ pub use pushes::FanOut;
 use super::output::FLUSH_BYTES;
 use super::{flush, output};
 use crate::engine::Engine;
-use crate::view::serving::Tenure;
+use crate::view::serving::{ReplyAction, Tenure};
 use capstan_io::tls::Session;
 use capstan_proto::rules::Rule;
 use parking_lot::{Mutex, MutexGuard};
@@ -39,8 +39,8 @@ pub const PENDING_BYTES_MAX: usize = 2 * FLUSH_BYTES;
 pub struct ReplyConditions {
     /// The batch that must pass the log's gate before the replies are sent, or 0 if there is none.
     pub batch: u64,
-    /// Whether any of the commands accessed data as the primary. If so, the replies may be sent only while
-    /// that lease lasts (rule `reply-under-lease`).
+    /// Whether any of the commands accessed data as the primary. If so, the replies may be sent only under
+    /// a lease of the same epoch (rule `reply-under-lease`).
     pub under_lease: bool,
     /// The uninterrupted lease period in which the commands ran.
     pub tenure: Tenure,
@@ -62,14 +62,15 @@ impl ReplyConditions {
         if seen > core.log.reply_gate() { Self { batch: self.batch.max(seen), ..self } } else { self }
     }
 
-    /// Returns whether these replies need no lease, or the lease under which their commands ran is still
-    /// valid (rule `reply-under-lease`).
-    #[must_use]
-    pub fn may_send(&self, core: &Engine) -> bool {
-        let serving = &core.serving;
-        !self.under_lease
+    /// Decides whether these replies may be sent now, as far as the lease is concerned (rule
+    /// `reply-under-lease`).
+    #[inline]
+    fn action(&self, core: &Engine) -> ReplyAction {
+        let (serving, clock) = (&core.serving, &*core.env.clock);
+        let may_send = !self.under_lease
             || !core.env.rules.on(Rule::CheckBeforeReply)
-            || serving.still_covers(self.tenure, serving.now(&*core.env.clock))
+            || serving.still_covers(self.tenure, serving.now(clock));
+        if may_send { ReplyAction::Send } else { serving.reply_action(self.tenure, clock.boot()) }
     }
 }
 
@@ -78,6 +79,8 @@ impl ReplyConditions {
 pub enum OutboxError {
     /// The socket is full. Wait until it is writable, then call [`Outbox::write`].
     Blocked,
+    /// Replies wait for the lease to return. Wait until the gap ends, then call [`Outbox::write`].
+    AwaitsLease,
     /// The lease of pending replies has ended (rule `reply-under-lease`). Close the connection.
     LeaseLost,
     /// The client has too many unread pushes. Close the connection.
@@ -221,11 +224,10 @@ impl Outbox {
         self.inner.lock().release(core, self, batch);
     }
 
-    /// Closes the connection if any pending reply belongs to a lease or epoch that has ended. Returns whether
-    /// it did.
+    /// Closes the connection if any pending reply can no longer be sent. Returns whether it did.
     pub(super) fn close_if_lease_lost(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
-        let swept = inner.marks.iter().any(|mark| !mark.stamp.may_send(core));
+        let swept = inner.marks.iter().any(|mark| mark.stamp.action(core) == ReplyAction::Discard);
         if swept {
             inner.end(OutboxError::LeaseLost);
         }
@@ -241,14 +243,15 @@ impl Outbox {
         }
     }
 
-    /// Resumes writing after [`OutboxError::Blocked`]. Returns `false` if the socket is full again.
+    /// Resumes writing after [`OutboxError::Blocked`] or [`OutboxError::AwaitsLease`]. Returns `false` if the
+    /// socket is full.
     pub fn write(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
-        if inner.trouble == Some(OutboxError::Blocked) {
+        if matches!(inner.trouble, Some(OutboxError::Blocked | OutboxError::AwaitsLease)) {
             inner.trouble = None;
         }
         if inner.trouble.is_none() {
-            inner.write(core, self);
+            inner.release(core, self, core.log.reply_gate());
         }
         inner.trouble != Some(OutboxError::Blocked)
     }
@@ -295,8 +298,10 @@ impl Inner {
 
     fn release(&mut self, core: &Engine, outbox: &Outbox, batch: u64) {
         while let Some(mark) = self.marks.front().filter(|mark| mark.stamp.batch <= batch) {
-            if !mark.stamp.may_send(core) {
-                return self.end(OutboxError::LeaseLost);
+            match mark.stamp.action(core) {
+                ReplyAction::Send => {}
+                ReplyAction::Wait => return self.await_lease(core, outbox),
+                ReplyAction::Discard => return self.end(OutboxError::LeaseLost),
             }
             if !core.log.in_sync().has_enough_copies(mark.wrote) {
                 // The write has run, but is on fewer than `min-in-sync` replicas. Neither success nor failure
@@ -314,6 +319,17 @@ impl Inner {
         if self.trouble.is_none() {
             self.write(core, outbox);
         }
+    }
+
+    /// Sends what is cleared for sending, and leaves the rest to the connection's task. If the socket is full,
+    /// that task tries the rest again once it is writable.
+    #[cold]
+    fn await_lease(&mut self, core: &Engine, outbox: &Outbox) {
+        if self.trouble.is_none() {
+            self.write(core, outbox);
+        }
+        self.trouble.get_or_insert(OutboxError::AwaitsLease);
+        self.wake();
     }
 
     fn register_waker(&mut self, context: &Context<'_>) {

@@ -143,6 +143,22 @@ impl Outbox {
         true
     }
 
+    /// Sends a push message to a RESP3 client ahead of its replies that wait, if there are any. They may wait
+    /// for the lease, for longer than the client may keep its cache.
+    pub fn push_ahead(&self, core: &Engine, bytes: &[u8]) {
+        let mut inner = self.inner.lock();
+        if inner.marks.is_empty() || inner.pushes.is_closed || inner.pushes.resp != Resp::Three {
+            return;
+        }
+        let at = inner.ready;
+        inner.buffer.splice(at..at, bytes.iter().copied());
+        inner.marks.iter_mut().for_each(|mark| mark.end += bytes.len());
+        inner.ready += bytes.len();
+        if matches!(inner.trouble, None | Some(OutboxError::AwaitsLease)) {
+            inner.write(core, self);
+        }
+    }
+
     /// Writes a long push message to the socket without copying it, and returns how many bytes the socket
     /// accepted. The caller holds the outbox's lock, and the outbox is empty. Errors are ignored here because
     /// they recur when the rest is written.

@@ -156,8 +156,29 @@ async fn replies_of_an_old_epoch_are_not_sent_under_a_new_lease() {
 }
 
 #[tokio::test]
-async fn replies_of_an_expired_lease_are_not_sent_even_in_the_same_epoch() {
+async fn replies_wait_through_a_short_gap_and_only_an_invalidation_passes_them() {
     let mut scene = Fixture::new(Rules::ALL).await;
+    scene.core.serving.set_wait_max(std::time::Duration::from_nanos(1001));
+    scene.outbox.set_resp(crate::resp::Resp::Three);
+    scene.write(b"a", b"1");
+    scene.clock.0.store(2000, Relaxed);
+    scene.drain();
+    scene.answer(b"2", ReplyConditions::default());
+    scene.outbox.write(&scene.core);
+    assert_eq!(scene.trouble(), Some(OutboxError::AwaitsLease));
+    scene.reads_nothing();
+    scene.outbox.push_ahead(&scene.core, b">");
+    scene.reads(b">").await;
+    scene.core.serving.set_lease(ShardEpoch(1), BootInstant(3000), BootInstant(2000));
+    scene.outbox.write(&scene.core);
+    scene.reads(b"12").await;
+    assert_eq!(scene.trouble(), None);
+}
+
+#[tokio::test]
+async fn replies_are_not_sent_after_a_long_gap_even_in_the_same_epoch() {
+    let mut scene = Fixture::new(Rules::ALL).await;
+    scene.core.serving.set_wait_max(std::time::Duration::from_nanos(1000));
     scene.write(b"a", b"1");
     scene.clock.0.store(2000, Relaxed);
     scene.core.serving.set_lease(ShardEpoch(1), BootInstant(3000), BootInstant(2000));

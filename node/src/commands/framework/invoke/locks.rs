@@ -123,7 +123,8 @@ pub(crate) fn may_touch(
             Ok(access)
         }
         Access::Mine if !core.engine.env.rules.on(Rule::CheckUnderLaneLock) => Ok(Access::Mine),
-        Access::Mine | Access::Migrating | Access::Paused => Err(unavailable(core, now, Some(key.slot))),
+        Access::Mine | Access::Migrating => Err(without_lease(core, now, Some(key.slot))),
+        Access::Paused => Err(unavailable(core, now, Some(key.slot))),
         // This node does not serve the slot, but the slot is paused: it was handed over and its new owner is
         // not ready for clients yet, or it is migrating to this node.
         Access::Replica | Access::Elsewhere | Access::Staged | Access::Importing
@@ -201,6 +202,17 @@ pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refu
     }
 }
 
+/// Like [`unavailable`], for a command that lacks only the lease. It waits through a short gap.
+#[cold]
+pub(crate) fn without_lease(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refused {
+    match unavailable(core, now, slot) {
+        Refused::Error(Error::ClusterDown) if core.engine.serving.is_worth_waiting(now.boot) => {
+            WaitReason::Lease.into()
+        }
+        refused @ (Refused::Error(_) | Refused::Wait(_)) => refused,
+    }
+}
+
 /// Locks all lanes.
 pub(crate) fn claim_all(core: &NodeCore, wait_policy: WaitPolicy) -> Result<Locked<'_>, Busy> {
     let mut set = LaneSet::NONE;
@@ -222,7 +234,8 @@ pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now
         core.engine.pauses.action_for_slot(now.boot, None) != slot_pause::PauseAction::NotPaused
             && has(Access::Staged)
     };
-    if !has(Access::Paused) && !arrives() && core.engine.serving.covers(now.boot) {
+    let is_paused = has(Access::Paused) || arrives();
+    if !is_paused && core.engine.serving.covers(now.boot) {
         let Locked::Many(lanes) = locked else { return Ok(()) };
         let stale = lanes.iter().flatten().find(|lane| lane.is_stale());
         return stale.map_or(Ok(()), |lane| Err(Busy { lane: lane.number() }.into()));
@@ -231,7 +244,7 @@ pub(crate) fn may_write_node_wide(core: &NodeCore, locked: &Locked<'_>, now: Now
         // A node that is in no shard serves no clients, and no other node shares its leftover keys.
         return Ok(());
     }
-    let refused = unavailable(core, now, None);
+    let refused = if is_paused { unavailable(core, now, None) } else { without_lease(core, now, None) };
     if matches!(refused, Refused::Error(Error::ClusterDown)) && has(Access::Replica) {
         // A replica never gets a lease, so READONLY is the accurate error.
         return Err(Error::ReadOnly.into());
@@ -289,6 +302,8 @@ pub(crate) enum WaitReason {
     Busy(Busy),
     /// The end of the pause on the command's slot.
     Paused,
+    /// The end of a gap in the lease.
+    Lease,
     /// The end of the MIGRATE that is transferring one of the command's keys.
     Moving(Arc<KeyTransfer>),
     /// A thread for long commands, because the command is too slow for a worker thread.

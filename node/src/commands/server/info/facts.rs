@@ -7,6 +7,7 @@ use crate::metrics::gauges::Rates;
 use crate::metrics::process::Process;
 use crate::replication::facts::ReplicationFacts;
 use crate::store::lane::{DatabaseCount, LaneStats};
+use crate::view::render::lease::LeaseFacts;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -109,6 +110,8 @@ pub(crate) struct Facts {
     pub config_file: String,
     pub clustered: bool,
     pub is_plain: bool,
+    /// `None` on a standalone node.
+    pub lease: Option<LeaseFacts>,
     pub feature_level: u32,
     pub worker_threads: u64,
     pub process: Process,
@@ -158,6 +161,8 @@ impl Facts {
             config_file: core.config().file().map(|path| path.display().to_string()).unwrap_or_default(),
             clustered: core.engine.mode == Mode::Cluster,
             is_plain: core.config().is_plain(),
+            lease: (core.engine.mode == Mode::Cluster)
+                .then(|| LeaseFacts::collect(&core.engine.serving, &core.engine.view(), core.now())),
             feature_level: core.lanes().open_batch().level().0,
             worker_threads: crate::persistence::watchdog::workers() as u64,
             process: Process::now(),

@@ -31,7 +31,11 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
             Section::Latencystats => facts.latencies.iter().for_each(|(name, value)| text.field(name, value)),
             Section::Commandstats => commandstats(&mut text, facts),
             Section::Errorstats => errorstats(&mut text, facts),
-            Section::Cluster => text.field("cluster_enabled", u8::from(!facts.is_plain)),
+            Section::Cluster => {
+                text.field("cluster_enabled", u8::from(!facts.is_plain));
+                let lease = facts.lease.iter().flat_map(|lease| lease.info_fields());
+                lease.for_each(|(name, value)| text.field(name, value));
+            }
             Section::Keyspace => keyspace(&mut text, facts),
         }
     }

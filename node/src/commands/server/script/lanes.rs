@@ -260,6 +260,8 @@ impl<'c> Run<'_, 'c> {
             self.prepare_wait()?;
             let has_waited = match &stop {
                 WaitReason::Paused => long::block_on(core.engine.pauses.changed(&*core.engine.env.clock)),
+                // The script holds lanes, so it would delay the role change that may end the gap.
+                WaitReason::Lease => false,
                 WaitReason::Moving(way) => long::block_on(way.wait(&*core.engine.env.clock)),
                 // The lane had not yet applied a change of this node's access. Locking it again applies the
                 // change, so there is nothing to wait for.
@@ -373,7 +375,8 @@ fn not_local() -> Error {
 fn script_error(refused: Refused) -> Error {
     match refused {
         Refused::Error(Error::Moved { .. } | Error::Ask { .. }) => not_local(),
-        Refused::Error(Error::ClusterDown | Error::ClusterDownReadsOnly) => {
+        Refused::Error(Error::ClusterDown | Error::ClusterDownReadsOnly)
+        | Refused::Wait(WaitReason::Lease) => {
             Error::err("Script attempted to execute a command while the cluster is down")
         }
         Refused::Error(Error::SlotNotServed) => Error::err("Script attempted to access a slot not served"),

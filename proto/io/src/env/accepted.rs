@@ -1,0 +1,101 @@
+//! An accepted TCP connection that can move to the runtime of a dedicated thread.
+//!
+//! A tokio socket gets its readiness events from the runtime that accepted it. A thread that must not depend
+//! on how busy that runtime is calls [`take_over_sockets`]. Each accepted connection that the thread reads is
+//! then registered with its own runtime, even if it is wrapped in TLS.
+
+use std::cell::Cell;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+thread_local! {
+    static TAKES_OVER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes each accepted connection move to the calling thread's runtime when this thread first reads from it.
+pub fn take_over_sockets() {
+    TAKES_OVER.set(true);
+}
+
+/// A connection that a listener of the real network has accepted.
+pub(super) struct Accepted {
+    /// `None` if moving the socket has failed, which closes it.
+    stream: Option<TcpStream>,
+    has_moved: bool,
+}
+
+impl Accepted {
+    pub(super) const fn new(stream: TcpStream) -> Self {
+        Self { stream: Some(stream), has_moved: false }
+    }
+
+    fn socket(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+}
+
+impl AsyncRead for Accepted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if TAKES_OVER.get() && !std::mem::replace(&mut self.has_moved, true) {
+            self.stream = self.stream.take().map(|it| TcpStream::from_std(it.into_std()?)).transpose()?;
+        }
+        self.socket()?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Accepted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.socket()?.poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.socket()?.poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket()?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket()?.poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::{Net, RealNet};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn a_connection_that_was_taken_over_no_longer_needs_the_runtime_that_accepted_it() {
+        let runtime =
+            || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let first = runtime();
+        let mut accepted = first.block_on(async {
+            let mut listener = RealNet.listen("127.0.0.1:0").await.expect("a free port");
+            let address = listener.local_addr().expect("bound").to_string();
+            let mut client = RealNet.connect(&address).await.expect("it listens");
+            client.write_u8(7).await.expect("it is open");
+            listener.accept().await.expect("a connection").0
+        });
+        drop(first);
+        take_over_sockets();
+        assert_eq!(runtime().block_on(accepted.read_u8()).ok(), Some(7));
+    }
+}
