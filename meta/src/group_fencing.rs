@@ -41,8 +41,8 @@ pub(crate) fn check_group(
 pub(crate) struct RestoreWait(Option<((Option<GroupId>, Version), BootInstant)>);
 
 impl RestoreWait {
-    /// Returns how long a lease granted by the lost meta group may still last. The lease duration is the one
-    /// in `last`, that group's last state, or `leases_ms` if nodes know of a longer one (rule
+    /// Returns how long a lease granted by the lost meta group may still last. The wait is the failure
+    /// timeout in `last`, that group's last state, or `leases_ms` if nodes know of a longer lease (rule
     /// `delay-shorter-lease`).
     pub(crate) fn remaining(
         &mut self,
@@ -57,7 +57,8 @@ impl RestoreWait {
         let which = (last.group, last.version);
         self.0.take_if(|(asked, _)| *asked != which);
         let (_, since) = *self.0.get_or_insert((which, now));
-        let ttl_max = Duration::from_millis(last.lease_ttl_ms().max(leases_ms).min(LEASE_TTL_CEILING_MS));
+        let ttl_max =
+            Duration::from_millis(last.failure_timeout_ms().max(leases_ms).min(LEASE_TTL_CEILING_MS));
         since.after(counted_by_leader(ttl_max)).since(now)
     }
 }

@@ -5,13 +5,20 @@
 //! relies on this is settled (rule `stop-granting-first`). The requester may have disconnected by then. A
 //! proposal with an unknown outcome is repeated until the outcome is known, or until a new leader id makes it
 //! void (rule `decision-names-leader`).
+//!
+//! A primary with witnesses must also have lost its promises (rule `fence-ends-promises`). Each request tells
+//! `planner::witnesses` that something waits for that.
 
 use super::Controller;
 use super::leader_state::LeaderState;
+use crate::planner::witnesses::{FenceReason, describe_unconfirmed};
 use crate::raft::ProposeError;
-use crate::state::{Body, Command, Outcome, Promote};
+use crate::state::witnesses::served_by;
+use crate::state::{Body, Command, Outcome, Promote, WitnessChange, WitnessStep};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId};
+use capstan_proto::rules::Rule;
+use capstan_proto::topology::Topology;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -40,6 +47,12 @@ pub(crate) enum FenceResult {
         /// The reason, for the caller.
         why: String,
     },
+    /// The incarnation is a primary that may be serving on promises, and none of its witnesses is expected to
+    /// confirm the fence.
+    NoWitness {
+        /// The reason, and what an operator can do.
+        why: String,
+    },
 }
 
 fn wait(left: Duration, why: String) -> FenceResult {
@@ -49,8 +62,14 @@ fn wait(left: Duration, why: String) -> FenceResult {
 impl Controller {
     /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
     /// [`Controller::propose_fenced`].
-    pub(crate) fn try_fence(&self, node: NodeId, incarnation: Incarnation) -> FenceResult {
-        let judged = self.raft.leads().and_then(|mine| self.try_fence_under(mine, (node, incarnation)));
+    pub(crate) fn try_fence(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        reason: FenceReason,
+    ) -> FenceResult {
+        let judged =
+            self.raft.leads().and_then(|mine| self.try_fence_under(mine, (node, incarnation), reason));
         judged.unwrap_or_else(|| wait(RETRY_DELAY, "the meta group has no leader".to_owned()))
     }
 
@@ -63,6 +82,7 @@ impl Controller {
         &self,
         mine: LeaderId,
         (node, incarnation): (NodeId, Incarnation),
+        reason: FenceReason,
     ) -> Option<FenceResult> {
         self.with_leader(mine, |leader_state, now| {
             if !leader_state.ready {
@@ -71,7 +91,12 @@ impl Controller {
             if is_being_promoted(leader_state, node, incarnation) {
                 return wait(RETRY_DELAY, format!("incarnation {incarnation} is being promoted"));
             }
-            let ttl_max = self.ttl_max(&self.raft.state());
+            let state = self.raft.state();
+            leader_state.fences.request(node, incarnation, reason, now);
+            if let Some(result) = wait_for_witnesses(leader_state, state.topology(), node, now) {
+                return result;
+            }
+            let ttl_max = self.ttl_max(&state);
             if let Err(left) = leader_state.table.stop_incarnation(node, incarnation, ttl_max, now) {
                 return wait(
                     left,
@@ -89,6 +114,18 @@ impl Controller {
             };
             FenceResult::Fenced { leader: mine, evidence }
         })
+    }
+
+    /// Logs the committed command `body` if it is a step of a fence.
+    pub(super) fn log_fence(&self, body: &Body) {
+        let Body::Witnesses(WitnessChange { shard, step, why, .. }) = body else { return };
+        let done = match step {
+            WitnessStep::Replace(_) => return,
+            WitnessStep::Fence => "fenced",
+            WitnessStep::Confirm => "confirmed the fence of",
+            WitnessStep::Lift => "lifted the fence of",
+        };
+        tracing::info!(why = self.named(why), "{done} shard {}", self.named(shard));
     }
 
     /// Proposes a command that replaces an incarnation or declares it dead, after [`FenceResult::Fenced`]
@@ -129,6 +166,27 @@ impl Controller {
         });
         told.await.unwrap_or(Err(ProposeError::Stopping))
     }
+}
+
+/// Returns the answer to a request for `node`, if that is a primary which may be serving on promises.
+fn wait_for_witnesses(
+    leader: &LeaderState,
+    topology: &Topology,
+    node: NodeId,
+    now: BootInstant,
+) -> Option<FenceResult> {
+    let shard = served_by(topology, topology.nodes.get(&node)?)?;
+    if !shard.witness_set.may_serve() || !leader.table.rules.on(Rule::FenceEndsPromises) {
+        return None;
+    }
+    if leader.fences.is_overdue(topology, shard, now) {
+        return Some(FenceResult::NoWitness { why: describe_unconfirmed(topology, shard) });
+    }
+    let why = format!(
+        "incarnation {} may hold a lease until a witness of shard {} confirms that it has stopped",
+        shard.incarnation, shard.number
+    );
+    Some(wait(RETRY_DELAY, why))
 }
 
 fn heartbeat_age(

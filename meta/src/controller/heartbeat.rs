@@ -4,7 +4,7 @@ use crate::lease::{Heartbeat, StreamId};
 use crate::planner::LastHeartbeat;
 use crate::planner::disks::{Disk, PrimaryProgress};
 use crate::planner::migrations::ImportReport;
-use crate::state::MIGRATIONS_MAX;
+use crate::state::{MIGRATIONS_MAX, SHARDS_MAX};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
@@ -53,6 +53,9 @@ pub(super) fn parse_heartbeat(
             field: "migrations",
             why: "they are too many or too long".to_owned(),
         });
+    }
+    if last.witnessed.len() > SHARDS_MAX {
+        return Err(BadMessage::Field { field: "witness reports", why: "they are too many".to_owned() });
     }
     let addresses: Addresses = last.addresses.clone().unwrap_or_default().try_into()?;
     if addresses.ip.len() > TEXT_MAX || addresses.hostname.len() > TEXT_MAX {
@@ -119,6 +122,8 @@ fn planner_input(
         outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
         disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
         in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
+        witness_proposal: last.witnesses.clone().map(TryInto::try_into).transpose()?,
+        witnessed: last.witnessed.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         reached: led.map(|(last, disk)| PrimaryProgress {
             last,
             near: Position { batch: BatchNumber(disk.near), ..last },

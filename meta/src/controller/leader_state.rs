@@ -11,6 +11,7 @@ use super::drains::Drains;
 use super::restarts::Restarts;
 use crate::lease::{LeaseHolder, LeaseTable};
 use crate::planner::failure_detector::Detector;
+use crate::planner::witnesses::Fences;
 use crate::planner::{LastHeartbeat, PositionQuery, View, migrations};
 use crate::state::{Body, Command, Rejection, State};
 use capstan_proto::env::BootInstant;
@@ -68,7 +69,7 @@ pub(super) struct PlanningSnapshot<'a> {
     busy: BTreeSet<ShardId>,
     /// Shards whose primary's lease has expired.
     expired: BTreeSet<ShardId>,
-    /// Shards whose epoch began less than one lease ago.
+    /// Shards whose epoch began less than the failure timeout ago.
     young: BTreeSet<ShardId>,
 }
 
@@ -99,6 +100,7 @@ pub(super) struct LeaderState {
     pub(super) proposed: BTreeMap<ShardId, BootInstant>,
     pub(super) promotion_times: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
+    pub(super) fences: Fences,
     pub(super) drains: Drains,
     pub(super) marks: super::loss::PositionHistory,
     pub(super) restarts: Restarts,
@@ -127,6 +129,7 @@ impl LeaderState {
             proposed: BTreeMap::new(),
             promotion_times: BTreeMap::new(),
             detector: Detector::default(),
+            fences: Fences::default(),
             drains: Drains::default(),
             marks: Default::default(),
             restarts: Restarts::default(),
@@ -200,15 +203,15 @@ impl LeaderState {
         (over, held.values().filter(|until| **until > now).min().copied())
     }
 
-    /// Returns the shards whose epoch began less than one lease ago, and the next instant at which one of
-    /// them leaves that set.
+    /// Returns the shards whose epoch began less than the failure timeout ago, and the next instant at which
+    /// one of them leaves that set.
     fn young_shards(
         &self,
         topology: &Topology,
         now: BootInstant,
     ) -> (BTreeSet<ShardId>, Option<BootInstant>) {
-        let ttl = Duration::from_millis(topology.lease_ttl_ms());
-        let young = self.epoch_seen.iter().map(|(shard, (_, since))| (*shard, since.after(ttl)));
+        let timeout = Duration::from_millis(topology.failure_timeout_ms());
+        let young = self.epoch_seen.iter().map(|(shard, (_, since))| (*shard, since.after(timeout)));
         let young: Vec<(ShardId, BootInstant)> = young.filter(|(_, until)| *until > now).collect();
         (young.iter().map(|(shard, _)| *shard).collect(), young.iter().map(|(_, until)| *until).min())
     }

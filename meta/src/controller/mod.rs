@@ -49,6 +49,7 @@ use capstan_proto::env::{BootInstant, Env, UnixMs};
 use capstan_proto::ids::{LeaderId, NodeId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::{redirect, v1};
+use capstan_proto::timing::failure_timeout_ms;
 use leader_state::LeaderState;
 use lowered_ttl::Lowered;
 use parking_lot::Mutex;
@@ -157,6 +158,13 @@ impl Controller {
         }
         let wall = UnixMs(self.env.clock.wall().0.saturating_sub(WALL_CLOCK_ERROR_MS));
         Duration::from_millis(state.lease_ttl_max_ms(wall))
+    }
+
+    /// Returns the longest time for which a node may trust its ACL users after a heartbeat: the longest
+    /// failure timeout that may still apply.
+    fn users_ttl_max(&self, state: &State) -> Duration {
+        let longest_ms = u64::try_from(self.ttl_max(state).as_millis()).unwrap_or(u64::MAX);
+        Duration::from_millis(failure_timeout_ms(longest_ms).max(state.topology().failure_timeout_ms()))
     }
 
     /// Records when this server first sees that the lease TTL was lowered, to time the expiry of the longer

@@ -104,11 +104,13 @@ impl Controller {
         leader.tidy(&state, now);
         let moment = leader.snapshot(&state, self.ttl_max(&state), now);
         let mut detector = std::mem::take(&mut leader.detector);
+        let mut fences = std::mem::take(&mut leader.fences);
         let view = leader.view(&moment);
         let mut decisions = planner::plan(&view);
         decisions.extend(detector.plan(&view));
+        decisions.extend(fences.plan(&view));
         let deadline = planner::next_deadline(&view);
-        leader.detector = detector;
+        (leader.detector, leader.fences) = (detector, fences);
         let mut due = PassActions {
             next: [moment.next, deadline].into_iter().flatten().min(),
             ..PassActions::default()
@@ -290,7 +292,7 @@ impl Controller {
                     (ProposalSubject::News(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
                         leader.refuse(*node, body.clone());
                     }
-                    (ProposalSubject::News(_), Outcome::Done { .. }) => {}
+                    (ProposalSubject::News(_), Outcome::Done { .. }) => self.log_fence(body),
                     (ProposalSubject::News(node), Outcome::Rejected(rejection)) => {
                         tracing::warn!(node = %self.named(node), why = self.named(rejection), "a node's report was rejected");
                         leader.refuse(*node, body.clone());

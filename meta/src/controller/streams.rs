@@ -209,7 +209,7 @@ impl Controller {
         }
         let taken = self.with_leader(mine, |leader, now| {
             let users = beat.last.users.and_then(|version| version.try_into().ok()).unwrap_or_default();
-            leader.users.record(sender, users, self.ttl_max(&self.raft.state()), now);
+            leader.users.record(sender, users, self.users_ttl_max(&self.raft.state()), now);
             let known = self.raft.state().topology().nodes.get(&sender.0).map(|row| (row.shard, row.reach));
             let mut wakes_planner = false;
             if let Some((shard, reach)) = known {
@@ -284,6 +284,8 @@ fn differs(old: &LastHeartbeat, new: &LastHeartbeat) -> bool {
         || old.outrun_by != new.outrun_by
         || old.disconnected != new.disconnected
         || old.in_sync != new.in_sync
+        || old.witness_proposal != new.witness_proposal
+        || old.witnessed != new.witnessed
         || old.client_pause != new.client_pause
         || old.stopped_serving != new.stopped_serving
         || old.broken_links != new.broken_links

@@ -2,19 +2,24 @@
 //! (docs/internals/decisions/0053-users-are-leased.md).
 //!
 //! The reply to a heartbeat carries the version of the cluster state that the leader read after the heartbeat
-//! arrived. A node
-//! trusts the ACL users of that version for one lease TTL from when it sent the heartbeat. A node that does
-//! not confirm
-//! a change has therefore stopped trusting the older users one TTL after its last heartbeat before the
-//! change.
+//! arrived. A node trusts the ACL users of that version for the failure timeout, from when it sent the
+//! heartbeat. A node that does not confirm a change has therefore stopped trusting the older users one failure
+//! timeout after its last heartbeat before the change.
+//!
+//! On a primary, promises extend that trust until one of its witnesses has newer users. So a silent primary is
+//! also waited for until the last promise that such a witness gave before the change has expired.
 
 use super::Controller;
 use super::leader_state::LeaderState;
+use crate::planner::witnesses::PROMISE;
 use crate::state::Rejection;
+use crate::state::witnesses::served_by;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
+use capstan_proto::in_sync::Member;
 use capstan_proto::timing::counted_by_leader;
 use capstan_proto::topology::Topology;
+use capstan_proto::witness::WitnessStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Status;
@@ -35,7 +40,7 @@ pub(super) struct UserLeases {
 }
 
 impl UserLeases {
-    /// Records a heartbeat. `ttl_max` is the longest TTL of any lease that may still be running.
+    /// Records a heartbeat. `ttl_max` is the longest time for which any node may trust its users.
     pub(super) fn record(
         &mut self,
         sender: (NodeId, Incarnation),
@@ -51,12 +56,15 @@ impl UserLeases {
         }
     }
 
+    /// Returns whether this incarnation has reported having the ACL users of `version` or a later one.
+    fn has(&self, sender: (NodeId, Incarnation), version: Version) -> bool {
+        self.last_heartbeat.get(&sender).is_some_and(|(_, reported)| *reported >= version)
+    }
+
     /// Returns the registered nodes that have not reported having the ACL users of `version` or a later one.
     fn behind(&self, topology: &Topology, version: Version) -> BTreeSet<NodeId> {
-        let has = |incarnation| {
-            self.last_heartbeat.get(&incarnation).is_some_and(|(_, reported)| *reported >= version)
-        };
-        topology.nodes.values().filter(|node| !has((node.id, node.incarnation))).map(|node| node.id).collect()
+        let behind = topology.nodes.values().filter(|node| !self.has((node.id, node.incarnation), version));
+        behind.map(|node| node.id).collect()
     }
 
     /// Returns the nodes that may still apply ACL users older than `version`. `applied` is the time at which
@@ -80,29 +88,87 @@ impl UserLeases {
     }
 }
 
+/// Tracks, during the wait for one change of users, which primaries promises may keep on the older users.
+#[derive(Debug, Default)]
+struct PromisedUsers {
+    /// The primaries that have the change, or can no longer trust older users on promises.
+    settled: BTreeSet<(NodeId, Incarnation)>,
+    /// For each primary, the witnesses that have the change or have exited, and when that was first seen.
+    informed: BTreeMap<(NodeId, Member), BootInstant>,
+}
+
+impl PromisedUsers {
+    /// Returns the primaries that may still apply ACL users older than `version` because of promises.
+    fn trusting(
+        &mut self,
+        leases: &UserLeases,
+        topology: &Topology,
+        version: Version,
+        now: BootInstant,
+    ) -> Vec<NodeId> {
+        let mut trusting = Vec::new();
+        for shard in topology.nodes.values().filter_map(|node| served_by(topology, node)) {
+            let primary = (shard.primary, shard.incarnation);
+            if !shard.witness_set.may_serve() || self.settled.contains(&primary) {
+                continue;
+            }
+            let mut informed = shard.witness_set.listed().iter().filter(|witness| {
+                witness.status == WitnessStatus::Exited
+                    || leases.has((witness.node, witness.incarnation), version)
+            });
+            let is_settled = leases.has(primary, version)
+                || informed.any(|witness| {
+                    now.since(*self.informed.entry((shard.primary, witness.member())).or_insert(now))
+                        >= PROMISE
+                });
+            if is_settled {
+                self.settled.insert(primary);
+            } else {
+                trusting.push(shard.primary);
+            }
+        }
+        trusting
+    }
+}
+
 impl Controller {
     /// Waits until every node either has the ACL users of `version`, or refuses commands because its older
-    /// ones have expired. Fails if this server loses leadership; the client then retries with the next
-    /// leader, under the same request id.
-    pub(crate) async fn until_users_apply(&self, version: Version) -> Result<(), Status> {
-        let mut applied = None;
+    /// ones have expired. Returns a rejection if a primary and all its witnesses stay silent, because that
+    /// primary may serve on with the older users. Fails if this server loses leadership; the client then
+    /// retries with the next leader, under the same request id.
+    pub(crate) async fn until_users_apply(&self, version: Version) -> Result<Result<(), Rejection>, Status> {
+        let (mut applied, mut promised) = (None, PromisedUsers::default());
         let awaited = |leader: &LeaderState, now: BootInstant| {
             let state = self.raft.state();
             if state.version() < version {
                 return state.topology().nodes.values().map(|node| node.id).collect();
             }
-            let (topology, ttl_max) = (state.topology(), self.ttl_max(&state));
+            let (topology, ttl_max) = (state.topology(), self.users_ttl_max(&state));
             let change = (version, *applied.get_or_insert(now));
             let mut nodes = leader.users.trusting(topology, change, ttl_max, now);
+            nodes.extend(promised.trusting(&leader.users, topology, version, now));
             if !leader.table.grace_left(ttl_max, now).is_zero() {
-                // For one lease duration after an election, any node may still use old ACL users that an
+                // For the failure timeout after an election, any node may still use old ACL users that an
                 // earlier leader confirmed. Wait for all nodes that have not reported the new ones.
                 let behind = leader.users.behind(topology, version).into_iter();
                 nodes.extend(behind.filter(|node| topology.nodes.get(node).is_some_and(|row| !row.dead)));
             }
             nodes
         };
-        self.until_none(Duration::MAX, awaited).await.map(drop)
+        // Only promises can keep a node on older users for longer than this.
+        let limit = counted_by_leader(self.users_ttl_max(&self.raft.state())) + PROMISE;
+        let Some(node) = self.until_none(limit, awaited).await? else { return Ok(Ok(())) };
+        let state = self.raft.state();
+        let name = state.topology().node_name(node);
+        let place = state
+            .topology()
+            .led_by(node)
+            .map_or_else(|| format!("node {name}"), |it| format!("shard {}", it.number));
+        let text = format!(
+            "the change is committed, but not yet in force on {place}: {name} and its witnesses are unreachable, and it \
+             may be serving with the old users. It applies the change when it reaches the meta group"
+        );
+        Ok(Err(Rejection::InWords { code: "NOTINFORCE".to_owned(), redis: Some(text.clone()), text }))
     }
 
     /// Waits until every registered node has stored the ACL users of `version`, and rejects the change after
@@ -160,5 +226,25 @@ mod tests {
         leases.record(incarnation(3), version(2), ttl, at(11));
         let awaited = |now| leases.trusting(&Topology::default(), (version(2), at(10)), ttl, at(now)).len();
         assert_eq!([13, 14, 15, 16].map(awaited), [2, 1, 1, 0]);
+    }
+
+    #[test]
+    fn a_silent_primary_is_awaited_until_one_promise_after_a_witness_has_the_change() {
+        use crate::planner::scene::{PRIMARY, REPLICA, Scene, nth_incarnation};
+        let (mut scene, incarnation) = (Scene::new(&[REPLICA]), nth_incarnation(1));
+        let witness =
+            capstan_proto::witness::Witness { node: REPLICA, incarnation, status: WitnessStatus::Running };
+        scene.shard().witness_set.witnesses = Some(vec![witness]);
+        let (at, version) = (|ms: u64| BootInstant(ms * 1_000_000), |index| Version { generation: 0, index });
+        let (mut leases, mut promised) = (UserLeases::default(), PromisedUsers::default());
+        let mut awaited = |reported, now| {
+            leases.record((REPLICA, incarnation), version(reported), Duration::from_secs(5), at(now));
+            promised.trusting(&leases, &scene.topology, version(2), at(now))
+        };
+        assert_eq!(
+            [awaited(1, 0), awaited(1, 60_000), awaited(2, 61_000), awaited(2, 62_000)],
+            [[PRIMARY]; 4]
+        );
+        assert_eq!(awaited(2, 62_010), []);
     }
 }

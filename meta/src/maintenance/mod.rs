@@ -23,7 +23,7 @@ pub(crate) use settings::{await_level, await_level_of};
 use crate::controller::Controller;
 use crate::members;
 use crate::raft::MetaRaft;
-use crate::state::{Body, Command, NODES_MAX, Outcome};
+use crate::state::{Body, Command, NODES_MAX, Outcome, witnesses};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, RequestId};
 use capstan_proto::level::Level;
@@ -122,7 +122,9 @@ impl Census<'_> {
         let heard = self.last_heartbeats();
         let silent = |row: &&NodeRow| heard.get(&row.id).map_or(self.listening, |(.., ago)| *ago);
         let idle = self.topology.nodes.values().filter(|row| row.shard.is_none());
-        let mut gone: Vec<&NodeRow> = idle.filter(|row| row.dead || silent(row) >= ABANDONED_AFTER).collect();
+        let gone = idle.filter(|row| over > 0 && (row.dead || silent(row) >= ABANDONED_AFTER));
+        let mut gone: Vec<&NodeRow> =
+            gone.filter(|row| !witnesses::is_needed(self.topology, row.id)).collect();
         gone.sort_by_key(|row| (!row.dead, std::cmp::Reverse(silent(row))));
         let why = |row: &NodeRow| match row.dead {
             true => "its process has exited".to_owned(),

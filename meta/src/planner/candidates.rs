@@ -140,7 +140,7 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
     best.or(most).map(|candidate| candidate.node)
 }
 
-fn is_unreachable(view: &View<'_>, node: NodeId) -> bool {
+pub(super) fn is_unreachable(view: &View<'_>, node: NodeId) -> bool {
     view.current_heartbeat(node)
         .is_none_or(|heartbeat| view.now.since(heartbeat.received) > HEARTBEAT_AGE_MAX)
 }

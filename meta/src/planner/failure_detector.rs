@@ -1,17 +1,18 @@
 //! The failure detector: decides which members to mark as unreachable, and which marks to clear.
 //!
 //! Missing heartbeats count only while this leader was able to receive them. A new leader, or one that was
-//! stalled, gives every node a full node timeout, and keeps existing marks until those nodes send a
-//! heartbeat.
+//! stalled, gives every node the full failure timeout, and keeps existing marks until those nodes send a
+//! heartbeat. A primary that serves on promises is not unreachable for its clients, so it gets no mark.
 
-use super::{Decision, View};
+use super::{Decision, View, witnesses};
+use crate::state::witnesses::served_by;
 use crate::state::{Body, NodeUpdate};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId};
 use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
+use capstan_proto::witness::FenceStage;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// Tracks since when this leader has been listening for each node's heartbeats.
 #[derive(Debug, Default)]
@@ -22,10 +23,10 @@ pub(crate) struct Detector {
 
 impl Detector {
     /// Returns the decisions that mark nodes as unreachable or as reachable again. Call this several times
-    /// per half node timeout, because a longer gap between calls counts as a stall of the leader.
+    /// per half failure timeout, because a longer gap between calls counts as a stall of the leader.
     pub(crate) fn plan(&mut self, view: &View<'_>) -> Vec<Decision> {
         let (topology, now) = (view.topology, view.now);
-        let timeout = Duration::from_millis(topology.lease_ttl_ms());
+        let timeout = view.failure_timeout();
         let was_stalled = now.since(std::mem::replace(&mut self.last_poll, now)) > timeout / 2;
         if was_stalled || topology.level < Level::SIXTH {
             self.since.clear();
@@ -38,7 +39,11 @@ impl Detector {
             let (_, listening) = *self.since.entry(row.id).or_insert((row.incarnation, now));
             let is_heard = view
                 .current_heartbeat(row.id)
-                .is_some_and(|heartbeat| now.since(heartbeat.received) < timeout);
+                .is_some_and(|heartbeat| now.since(heartbeat.received) < timeout)
+                || served_by(topology, row).is_some_and(|shard| {
+                    shard.witness_set.stage == FenceStage::Open
+                        && witnesses::witnesses_hear_primary(view, shard)
+                });
             let is_due = match row.reach.unreachable {
                 true => is_heard,
                 false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,
@@ -55,7 +60,7 @@ impl Detector {
 mod tests {
     use super::super::scene::{PRIMARY, REPLICA, Scene, nth_incarnation};
     use super::*;
-    use capstan_proto::timing::LEASE_TTL_DEFAULT_MS as TIMEOUT;
+    use capstan_proto::timing::FAILURE_TIMEOUT_DEFAULT_MS as TIMEOUT;
 
     fn scene() -> (Scene, Detector) {
         let mut scene = Scene::new(&[REPLICA]);

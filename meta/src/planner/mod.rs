@@ -7,6 +7,7 @@
 //! `busy`, so that no decision is made twice.
 //!
 //! * [`failover`] promotes a replica when the primary has failed.
+//! * [`witnesses`] first stops a primary that may be serving on promises.
 //! * [`restart`] promotes a restarted primary when no complete copy is left.
 //! * [`planned`] begins and ends planned failovers.
 //! * [`migrations`] ends migrations.
@@ -30,6 +31,7 @@ pub mod reports;
 pub mod restart;
 #[cfg(test)]
 pub(crate) mod scene;
+pub mod witnesses;
 
 use crate::lease::LeaseHolder;
 use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection};
@@ -38,6 +40,7 @@ use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, S
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rules::Rules;
 use capstan_proto::topology::{Addresses, ShardRow, Topology};
+use capstan_proto::witness::{WitnessProposal, WitnessReport};
 use migrations::ImportReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,6 +93,10 @@ pub struct LastHeartbeat {
     pub disconnected: Vec<NodeId>,
     /// The in-sync set that the node proposes as the primary of this epoch (rule `wait-before-proposing`).
     pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
+    /// The witnesses that the node proposes as a primary (rule `ask-before-proposing`).
+    pub witness_proposal: Option<WitnessProposal>,
+    /// The node's reports about the shards of which it is a witness.
+    pub witnessed: Vec<WitnessReport>,
     /// The log progress that the node last reported as a primary. It is the only field that is kept when a
     /// later heartbeat, even from another incarnation, replaces this one.
     pub reached: Option<disks::PrimaryProgress>,
@@ -123,7 +130,8 @@ pub struct View<'a> {
     pub heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
     /// Shards to skip, because the outcome of a proposal is not yet known or because they are backing off.
     pub busy: &'a BTreeSet<ShardId>,
-    /// Shards whose primary's lease has expired, by this leader's count.
+    /// Shards whose primary's grant has expired, by this leader's count. The primary may still be serving on
+    /// promises.
     pub lease_expired: &'a BTreeSet<ShardId>,
     /// Shards whose primary was promoted so recently that it may not have requested its first lease yet.
     pub newly_promoted: &'a BTreeSet<ShardId>,
@@ -145,6 +153,12 @@ impl View<'_> {
     pub fn current_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         let row = self.topology.nodes.get(&node)?;
         self.heartbeats.get(&node).filter(|heartbeat| heartbeat.incarnation == row.incarnation)
+    }
+
+    /// Returns the time after which a silent node counts as failed.
+    #[must_use]
+    pub fn failure_timeout(&self) -> Duration {
+        Duration::from_millis(self.topology.failure_timeout_ms())
     }
 }
 
@@ -205,10 +219,10 @@ pub enum Decision {
         /// `BeginPlanned` or `EndAttempt`.
         body: Body,
     },
-    /// Record a change in a node's status.
+    /// Record a change in a node's status, or in the witnesses of its shard.
     Record {
         node: NodeId,
-        /// `Update` or `Note`.
+        /// `Update`, `Note` or `Witnesses`.
         body: Body,
     },
     /// End a migration.

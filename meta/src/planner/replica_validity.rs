@@ -20,7 +20,7 @@ const PING_PERIOD: Duration = Duration::from_secs(10);
 #[must_use]
 pub fn limit(topology: &Topology) -> Option<Duration> {
     let factor = Some(topology.setting_number(VALIDITY_FACTOR)).filter(|factor| *factor != 0)?;
-    Some(Duration::from_millis(topology.lease_ttl_ms().saturating_mul(factor)) + PING_PERIOD)
+    Some(Duration::from_millis(topology.failure_timeout_ms().saturating_mul(factor)) + PING_PERIOD)
 }
 
 /// Returns whether `best` was disconnected for too long to be promoted automatically, so that the failover
@@ -32,10 +32,10 @@ pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePos
         && primary.is_some_and(|row| !disks::is_declared_lost(view.topology, row))
 }
 
-/// Describes for the history what may be lost, if `best` was disconnected for longer than a lease duration.
+/// Describes for the history what may be lost, if `best` was disconnected for longer than the failure timeout.
 pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<String> {
     let missed = missed_writes_for(view, shard, best);
-    (missed > Duration::from_millis(view.topology.lease_ttl_ms())).then(|| {
+    (missed > view.failure_timeout()).then(|| {
         format!(
             "; possible loss of writes after {}: the replica had been disconnected for {} ms",
             best.position,

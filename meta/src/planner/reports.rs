@@ -24,6 +24,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
             wal_update(view, row, heartbeat),
             sync_update(view, row, heartbeat),
             super::in_sync::proposal(view, row, heartbeat),
+            super::witnesses::proposal(view, row, heartbeat),
             first_served_note(view, row, heartbeat),
             pause_note(view, *node, heartbeat),
         ];

@@ -125,6 +125,8 @@ impl Scene {
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
             in_sync: None,
+            witness_proposal: None,
+            witnessed: Vec::new(),
             reached: self.heartbeats.get(&id).and_then(|heartbeat| heartbeat.reached),
         };
         self.heartbeats.insert(id, heartbeat);

@@ -3,13 +3,14 @@
 //! It decides whether a registration must wait (rule `death-needs-proof`). A registration goes straight to
 //! the state machine, which validates it again, if it is the node's first, if the predecessor is known to be
 //! dead, or if it holds the lock on the predecessor's data directory. Any other registration waits until the
-//! lease table shows that the old incarnation's lease has expired.
+//! lease table shows that the old incarnation's lease has expired, and any witnesses have confirmed that.
 
 use super::{propose_status, read_status};
 use crate::controller::FenceResult;
 use crate::controller::streams::HeartbeatReplies;
 use crate::group_fencing;
 use crate::host::{GroupMember, Host};
+use crate::planner::witnesses::FenceReason;
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
@@ -110,7 +111,10 @@ impl NodesService {
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
         if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
             let incarnation = present.incarnation;
-            match member.controller.try_fence(register.node, incarnation) {
+            let is_reboot = register.place.has_same_dir(&present.place);
+            let reason = if is_reboot { FenceReason::Reboot } else { FenceReason::Replacement };
+            match member.controller.try_fence(register.node, incarnation, reason) {
+                FenceResult::NoWitness { why } => return Ok(wait(raft, RETRY_DELAY, why)),
                 FenceResult::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
                 FenceResult::Fenced { leader, evidence } => {
                     register.lease_over = Some(LeaseOver { incarnation, evidence });

@@ -53,12 +53,15 @@ impl Propagation {
         }
     }
 
-    pub(super) async fn wait(self, member: &GroupMember, outcome: &Outcome) -> Result<(), Status> {
-        let Outcome::Done { version, .. } = outcome else { return Ok(()) };
-        match self {
+    /// Waits for the nodes, and returns the outcome to reply with: `outcome`, or an error if a change of users
+    /// may not be in force everywhere.
+    pub(super) async fn wait(self, member: &GroupMember, outcome: Outcome) -> Result<Outcome, Status> {
+        let Outcome::Done { version, .. } = outcome else { return Ok(outcome) };
+        let applied = match self {
             Self::NoNodes => Ok(()),
-            Self::LiveMembers => member.controller.until_spread(*version).await,
-            Self::AllNodes => member.controller.until_users_apply(*version).await,
-        }
+            Self::LiveMembers => Ok(member.controller.until_spread(version).await?),
+            Self::AllNodes => member.controller.until_users_apply(version).await?,
+        };
+        Ok(applied.map_or_else(Outcome::Rejected, |()| outcome))
     }
 }

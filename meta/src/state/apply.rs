@@ -13,7 +13,7 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned,
-    replicas, restore, settings, shard_versions, slots, users,
+    replicas, restore, settings, shard_versions, slots, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -135,7 +135,7 @@ impl State {
             Body::InitSetting { node, name, value } => {
                 settings::init_setting(self, *node, (name, value), now, rules)
             }
-            Body::Raise { level, evidence } => levels::raise(self, *level, evidence),
+            Body::Raise { level, evidence } => levels::raise(self, *level, evidence, now),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
             Body::MoveReplica(what) => replicas::judge(self, what, command.leader),
             Body::Asked { node, ask } => asked::judge(self, *node, ask, entry.switches.planted)
@@ -151,6 +151,8 @@ impl State {
             Body::Access(change) => access::judge(self, change, command),
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),
+            Body::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
+            Body::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
             // `body` is a command inside a `Body::Batch` or a decoded `Body::Message`, and neither may be
             // nested further.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),

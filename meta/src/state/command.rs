@@ -219,6 +219,16 @@ pub enum Body {
     /// Sets or deletes ACL users.
     #[serde(skip)]
     Users(capstan_proto::users::UserChange),
+    /// Replaces a shard's witnesses, or takes one step of its fence.
+    #[serde(skip)]
+    Witnesses(super::WitnessChange),
+    /// Records an operator's statement that the host of a node is powered off.
+    #[serde(skip)]
+    PoweredOff {
+        node: NodeId,
+        /// The node's current incarnation. The command is rejected if the node has restarted since.
+        incarnation: Incarnation,
+    },
 }
 
 /// Whether a drain begins or ends.
@@ -355,7 +365,8 @@ pub enum Fence {
     /// `death-needs-proof`). `apply` verifies this.
     ProvenDead,
     /// The old primary's lease has expired on the meta leader's clock, and the leader no longer renews it
-    /// (rule `stop-granting-first`).
+    /// (rule `stop-granting-first`). `apply` verifies that it cannot be serving on promises either (rule
+    /// `fence-ends-promises`).
     LeaseOver,
     /// The primary has confirmed that it paused its clients for the attempt that the command names (rule
     /// `commit-ends-attempt`). `apply` verifies that the attempt is in progress.

@@ -11,13 +11,14 @@ use super::history::Subject;
 use super::injected_bugs::{Bug, Switches};
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{State, holders, in_sync};
+use super::{State, holders, in_sync, witnesses};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{LeaderId, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
 use capstan_proto::reach::Reach;
-use capstan_proto::rules::Rule;
+use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
+use capstan_proto::witness::WitnessSet;
 
 /// Validates a promotion and returns its change. These checks run when the command is applied, so they hold
 /// whatever the meta leader decided (rule `validate-promotion`).
@@ -40,7 +41,7 @@ pub(super) fn promote(
     if switches.rules.on(Rule::AttemptEndsByCommit) {
         validate_attempt(shard, promote)?;
     }
-    validate_fence(state, shard, promote)?;
+    validate_fence(state, shard, promote, switches.rules)?;
     if judged {
         validate_copy(state, shard, candidate, promote)?;
     }
@@ -65,6 +66,7 @@ pub(super) fn promote(
         // `commit-ends-attempt`).
         phase: ShardPhase::Steady,
         safety: in_sync::after_promotion(&state.topology, shard, promote, switches.rules),
+        witness_set: WitnessSet::default(),
         ..shard.clone()
     };
     let mut rows = vec![
@@ -132,11 +134,11 @@ fn validate_attempt(shard: &ShardRow, promote: &Promote) -> Result<(), Rejection
 }
 
 /// Checks that the current primary has stopped (I4), as far as the cluster state can verify that.
-fn validate_fence(state: &State, shard: &ShardRow, promote: &Promote) -> Result<(), Rejection> {
+fn validate_fence(state: &State, shard: &ShardRow, promote: &Promote, rules: Rules) -> Result<(), Rejection> {
     let primary = state.node(shard.primary)?;
     let holds = match promote.fence {
         Fence::ProvenDead => primary.dead || primary.incarnation != shard.incarnation,
-        Fence::LeaseOver => true,
+        Fence::LeaseOver => return witnesses::check_promises_ended(shard, rules),
         Fence::HandedOver => promote.attempt.is_some(),
     };
     match holds {

@@ -10,6 +10,7 @@ use capstan_proto::migration::Mark;
 use capstan_proto::settings::{ClusterSetting, HISTORY_LENGTH};
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardRow, Topology};
+use capstan_proto::witness::FenceStage;
 use std::collections::BTreeSet;
 
 /// A violated invariant.
@@ -33,6 +34,9 @@ pub enum InvariantViolation {
     /// A member of an in-sync set is not a replica of the shard (I7).
     #[error("the in-sync set of shard {0} names a node that is not its replica")]
     InvalidInSyncSet(ShardId),
+    /// A shard is fenced without having witnesses, or its primary is among them.
+    #[error("the witnesses of shard {0} do not fit it")]
+    InvalidWitnessSet(ShardId),
     /// A shard's planned failover has an attempt number that was never allocated, or a candidate that is not
     /// a replica (rule `commit-ends-attempt`).
     #[error("shard {0} is in an attempt that does not fit it")]
@@ -233,6 +237,12 @@ fn check_members(topology: &Topology) -> Result<(), InvariantViolation> {
         }
         if shard.safety.in_sync.members.iter().any(|member| !shard.replicas.contains(&member.node)) {
             return Err(InvariantViolation::InvalidInSyncSet(*id));
+        }
+        let set = &shard.witness_set;
+        if set.witnesses.is_none() && set.stage != FenceStage::Open
+            || set.listed().iter().any(|witness| witness.node == shard.primary)
+        {
+            return Err(InvariantViolation::InvalidWitnessSet(*id));
         }
         if let Some((attempt, candidate)) = shard.phase.planned()
             && (attempt > shard.last_attempt || !shard.replicas.contains(&candidate))

@@ -12,14 +12,16 @@ use super::history::{BYTES_MAX, Subject};
 use super::message::Message;
 use super::outcome::{Done, Outcome};
 use super::rejection::Rejection;
+use capstan_proto::env::UnixMs;
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
-use capstan_proto::settings::WRITE_SAFETY;
+use capstan_proto::settings::{NODE_TIMEOUT, WRITE_SAFETY};
+use capstan_proto::timing::default_lease_ttl_ms;
 use capstan_proto::topology::Row;
 
 /// Raises the feature level. The leader has already confirmed that every process supports `level`.
-pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Change, Rejection> {
+pub(super) fn raise(state: &State, level: Level, evidence: &str, now: UnixMs) -> Result<Change, Rejection> {
     let before = state.topology.level;
     if level <= before {
         return Ok(Change::nothing(Done::Updated));
@@ -30,7 +32,13 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str) -> Result<Chang
         evidence: evidence.to_owned(),
         subject: Subject::default(),
     };
-    Ok(Change::with_event(Done::Updated, vec![Row::Level(level)], told))
+    // A new level can lower the default lease, while grants of the old length are still running (rule
+    // `delay-shorter-lease`).
+    let uses_default =
+        !state.topology.settings.contains_key(NODE_TIMEOUT) && !state.topology.shards.is_empty();
+    let lowered =
+        super::settings::lowered_ttl(state, default_lease_ttl_ms(level), now).filter(|_| uses_default);
+    Ok(Change { lowered, ..Change::with_event(Done::Updated, vec![Row::Level(level)], told) })
 }
 
 /// Returns the form in which `outcome` is stored for retries of its request, or `None` if it is not stored.

@@ -61,26 +61,19 @@ impl Message {
                 incarnation: read_incarnation(new.incarnation)?,
                 what: NodeUpdate::Addresses(new.addresses.unwrap_or_default().try_into()?),
             },
-            Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept }) => Body::Update {
-                node: NodeId::from_slice(&node)?,
-                incarnation: read_incarnation(incarnation)?,
-                what: NodeUpdate::KeptLog { shard: ShardId::from_slice(&shard)?, kept },
-            },
+            Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept }) => read_update(
+                &node,
+                incarnation,
+                NodeUpdate::KeptLog { shard: ShardId::from_slice(&shard)?, kept },
+            )?,
             Deed::MissedWrites(v1::MissedWrites { node, incarnation, shard, epoch, missed }) => {
                 let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
-                let what = NodeUpdate::MissedWrites { shard, epoch, missed };
-                Body::Update {
-                    node: NodeId::from_slice(&node)?,
-                    incarnation: read_incarnation(incarnation)?,
-                    what,
-                }
+                read_update(&node, incarnation, NodeUpdate::MissedWrites { shard, epoch, missed })?
             }
             Deed::InSync(change) => in_sync(change)?,
-            Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => Body::Update {
-                node: NodeId::from_slice(&node)?,
-                incarnation: read_incarnation(incarnation)?,
-                what: NodeUpdate::Reachable(reachable),
-            },
+            Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => {
+                read_update(&node, incarnation, NodeUpdate::Reachable(reachable))?
+            }
             Deed::Raise(raise) => {
                 Body::Raise { level: Level::announced(raise.level), evidence: raise.evidence }
             }
@@ -103,6 +96,11 @@ impl Message {
             Deed::Access(change) => Body::Access(change.try_into()?),
             Deed::Libraries(change) => Body::Libraries(change.try_into()?),
             Deed::Users(change) => Body::Users(change.try_into()?),
+            Deed::Witnesses(change) => Body::Witnesses(change.try_into()?),
+            Deed::PoweredOff(v1::PoweredOff { node, incarnation }) => Body::PoweredOff {
+                node: NodeId::from_slice(&node)?,
+                incarnation: read_incarnation(incarnation)?,
+            },
             Deed::Asked(asked) => {
                 let (node, ask) = asked::read(asked)?;
                 Body::Asked { node, ask }
@@ -122,11 +120,15 @@ impl Message {
 fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
     let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
-    Ok(Body::Update {
-        node: NodeId::from_slice(&change.node)?,
-        incarnation: read_incarnation(change.incarnation)?,
-        what,
-    })
+    read_update(&change.node, change.incarnation, what)
+}
+
+fn read_update(
+    node: &[u8],
+    incarnation: Option<v1::Incarnation>,
+    what: NodeUpdate,
+) -> Result<Body, BadMessage> {
+    Ok(Body::Update { node: NodeId::from_slice(node)?, incarnation: read_incarnation(incarnation)?, what })
 }
 
 fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
@@ -161,6 +163,11 @@ fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
         Body::Access(change) => (Level::SIXTH, Deed::Access(change.into())),
         Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
         Body::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
+        Body::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
+        Body::PoweredOff { node, incarnation } => {
+            let (node, incarnation) = (id(node), Some(incarnation.into()));
+            (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))
+        }
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());

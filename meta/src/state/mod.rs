@@ -5,10 +5,10 @@
 //! so a rejection changes only the table of finished requests.
 //!
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
-//! [`in_sync`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`], [`settings`],
-//! [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`] orders the steps, and
-//! [`invariants`] states what must hold after each command. [`levels`] also defines what two releases that
-//! read the same log must agree on.
+//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`],
+//! [`settings`], [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`] orders the
+//! steps, and [`invariants`] states what must hold after each command. [`levels`] also defines what two
+//! releases that read the same log must agree on.
 
 mod access;
 mod apply;
@@ -42,6 +42,7 @@ mod slots;
 mod snapshot;
 mod stored;
 mod users;
+pub mod witnesses;
 
 #[cfg(test)]
 mod tests;
@@ -67,6 +68,7 @@ pub use requests::REQUESTS_KEPT;
 pub(crate) use restore::EPOCH_JUMP;
 pub use restore::Restore;
 pub use snapshot::{BadSnapshot, SNAPSHOT_FORMAT};
+pub use witnesses::{WitnessChange, WitnessStep};
 
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{GroupId, LeaderId, NodeId, RequestId, ShardId, Version};

@@ -17,6 +17,7 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Row, ShardPhase, ShardRow, Topology};
+use capstan_proto::witness::WitnessSet;
 
 /// How far epochs and attempt ids jump when the state of a lost meta group is restored. It exceeds any
 /// plausible number of promotions that the lost group made after that state (one a second for eleven days),
@@ -83,6 +84,7 @@ fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
             // Empty the in-sync set, because the lost group may have removed a member after this state. The
             // primary proposes the members again.
             safety: Safety { in_sync: InSyncSet::default(), ..shard.safety },
+            witness_set: WitnessSet::default(),
             ..shard.clone()
         }));
     }

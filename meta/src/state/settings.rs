@@ -12,7 +12,7 @@ use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rules;
 use capstan_proto::settings::{ClusterSetting, Form, NODE_TIMEOUT, VALUE_MAX, WRITE_SAFETY, is_mark};
-use capstan_proto::timing::counted_by_leader;
+use capstan_proto::timing::{counted_by_leader, failure_timeout_ms};
 use capstan_proto::topology::Row;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(super) fn set_setting(
         .ok_or_else(|| Rejection::UnknownSetting { name: name.escape_debug().to_string() })?;
     let setting = match setting.name {
         WRITE_SAFETY if !has_strict_mode => &ClusterSetting { form: Form::Word(&["async"]), ..*setting },
-        _ => setting,
+        _ => &setting.at_level(state.topology.level),
     };
     let accepted = setting.check(value).map_err(|want| Rejection::BadSetting {
         name: setting.name.to_owned(),
@@ -68,7 +68,9 @@ pub(super) fn set_setting(
         rows.extend(in_sync::follow_cluster(&state.topology, &accepted.value, rules));
     }
     let lowered = match setting.name {
-        NODE_TIMEOUT => lowered_ttl(state, &accepted.value, now),
+        NODE_TIMEOUT => {
+            accepted.value.parse().ok().and_then(|new_ttl_ms| lowered_ttl(state, new_ttl_ms, now))
+        }
         _ => None,
     };
     let done = Done::SettingStored { value: accepted.value, clamped_from };
@@ -98,16 +100,21 @@ pub(super) fn init_setting(
     Ok(change)
 }
 
-/// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl` is not lower (rule
-/// `delay-shorter-lease`).
+/// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl_ms` is not lower (rule
+/// `delay-shorter-lease`). Nodes trust their ACL users for the failure timeout, which can fall when the lease
+/// duration rises. The old failure timeout then takes the place of the old duration.
 ///
 /// If the duration was lowered before and that older duration is still in force, the result has the longer
 /// duration and the later end of the two.
-fn lowered_ttl(state: &State, new_ttl: &str, now: UnixMs) -> Option<LoweredTtl> {
-    let ttl_ms = state.topology.lease_ttl_ms();
-    if new_ttl.parse::<u64>().is_ok_and(|fresh| fresh >= ttl_ms) {
+pub(super) fn lowered_ttl(state: &State, new_ttl_ms: u64, now: UnixMs) -> Option<LoweredTtl> {
+    let (old_ttl_ms, old_timeout_ms) = (state.topology.lease_ttl_ms(), state.topology.failure_timeout_ms());
+    let ttl_ms = if failure_timeout_ms(new_ttl_ms) < old_timeout_ms {
+        old_timeout_ms
+    } else if new_ttl_ms < old_ttl_ms {
+        old_ttl_ms
+    } else {
         return None;
-    }
+    };
     let counted = counted_by_leader(Duration::from_millis(ttl_ms)).as_millis();
     let until = UnixMs(now.0.saturating_add(u64::try_from(counted).unwrap_or(u64::MAX)));
     Some(match state.lowered {

@@ -12,8 +12,8 @@
 //! No other change delays a grant. The lease duration is part of the grant, other settings apply whenever the
 //! node receives them, and the rows of replicas and other shards do not affect what this primary may execute.
 //!
-//! The module also tracks the version at which the lease duration was last set, to distinguish two changes to
-//! the same value (rule `delay-shorter-lease`).
+//! The module also tracks the version at which the lease duration was last set or the feature level raised,
+//! to distinguish two changes to the same value (rule `delay-shorter-lease`).
 //!
 //! This data is derived and never stored. After a start from a snapshot, every shard gets the snapshot's
 //! version, which is merely stricter than necessary.
@@ -55,7 +55,7 @@ impl GrantVersions {
     /// Records that `row`, which affects `shards`, was applied at `version`.
     pub(super) fn note(&mut self, row: &Row, shards: &[ShardId], version: Version) {
         self.shards.extend(shards.iter().map(|shard| (*shard, version)));
-        if matches!(row, Row::Setting { name, .. } if name == NODE_TIMEOUT) {
+        if matches!(row, Row::Setting { name, .. } if name == NODE_TIMEOUT) || matches!(row, Row::Level(_)) {
             self.ttl = version;
         }
     }

@@ -62,6 +62,14 @@ impl ProcessPlace {
     pub fn proves_end_of(&self, earlier: &Self) -> bool {
         !self.machine.is_empty() && !self.boot.is_empty() && self == earlier
     }
+
+    /// Returns whether both processes seem to have run in the same data directory, and not in a copy of it. A
+    /// directory is identified by the inode of its lock file. The device is ignored, because a reboot can
+    /// renumber devices.
+    #[must_use]
+    pub const fn has_same_dir(&self, earlier: &Self) -> bool {
+        self.folder.1 == earlier.folder.1
+    }
 }
 
 /// A data node.

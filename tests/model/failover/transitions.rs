@@ -384,6 +384,8 @@ pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> La
         outrun_by: Vec::new(),
         disconnected: Vec::new(),
         in_sync: None,
+        witness_proposal: None,
+        witnessed: Vec::new(),
         reached: None,
     }
 }

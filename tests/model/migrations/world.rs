@@ -105,6 +105,8 @@ impl Process {
             outrun_by: Vec::new(),
             disconnected: Vec::new(),
             in_sync: None,
+            witness_proposal: None,
+            witnessed: Vec::new(),
             reached: None,
             incarnation: incarnation(self.node),
             received: BootInstant(0),

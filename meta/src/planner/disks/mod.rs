@@ -168,9 +168,9 @@ pub(super) fn wait<'a>(
         || !view.rules.on(Rule::HoldersAreAwaited) && fence == Fence::ProvenDead && is_near;
     let limit = if of_primary(view, shard, best).is_some_and(|disk| disk.intact) {
         // The primary's WAL is intact, so no other disk has more acknowledged writes. Wait only for replicas
-        // that kept running, and give them at most one lease duration to find this leader.
+        // that kept running, and give them at most the failure timeout to find this leader.
         members.retain(|member| member.whole && !member.dead);
-        restart_wait(view).min(Duration::from_millis(view.topology.lease_ttl_ms()))
+        restart_wait(view).min(view.failure_timeout())
     } else if is_timed && !members.iter().any(|member| is_loading(view, shard, member)) {
         restart_wait(view)
     } else {

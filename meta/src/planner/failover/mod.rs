@@ -1,14 +1,15 @@
 //! Automatic failover: replaces a failed primary with the running in-sync replica that has the highest
 //! position.
 //!
-//! An expired lease or a proof of death shows that the primary no longer serves. The leader then stops
-//! granting leases, and only positions reported *after* that count (rule `stop-granting-first`). Otherwise a
-//! candidate could be chosen by a position from before the old primary's last batches arrived.
+//! A proof of death shows that the primary no longer serves. So does an expired grant, once
+//! [`super::witnesses`] has ended its promises. The leader then stops granting leases, and only positions
+//! reported *after* that count (rule `stop-granting-first`). Otherwise a candidate could be chosen by a
+//! position from before the old primary's last batches arrived.
 //!
 //! The wait for answers is bounded. Once a candidate that followed the primary has answered, the others get
 //! only a short time. If no such candidate has answered, or an unreachable one last reported a higher
 //! position, acknowledged writes are at risk. The unreachable candidate, or a primary that is only
-//! partitioned, then gets one more lease duration to return. After that the best remaining candidate is
+//! partitioned, then gets the failure timeout to return. After that the best remaining candidate is
 //! promoted, and the history records the possible loss.
 //!
 //! No failover starts while the primary's heartbeats still claim its shard, because that primary only lacks a
@@ -23,6 +24,7 @@ use crate::lease::LeaseHolder;
 use crate::state::{Consent, Fence};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
+use capstan_proto::rules::Rule;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
@@ -34,7 +36,8 @@ pub const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 /// are asked again.
 pub const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A primary is not failed over for an expired lease if, within this time, it sent a heartbeat as the primary
-/// of the shard's current epoch. It is still running, and its next heartbeat can renew the lease.
+/// of the shard's current epoch. It is still running, and its next heartbeat can renew the lease. With a
+/// short lease the window is three quarters of the lease, so that it never delays a failover.
 const ALIVE_WINDOW: Duration = Duration::from_millis(1250);
 
 /// Returns the next step of an automatic failover of `shard`, if one is due.
@@ -145,18 +148,14 @@ fn answer_timeout(view: &View<'_>, (fence, stake): (Fence, LossRisk), all_answer
         (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, Fence::ProvenDead) if all_answered => {
             Duration::ZERO
         }
-        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, _) => lease(view),
+        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, _) => view.failure_timeout(),
     }
-}
-
-fn lease(view: &View<'_>) -> Duration {
-    Duration::from_millis(view.topology.lease_ttl_ms())
 }
 
 /// Returns the instants at which the timeouts of a failover expire, counted from when it `asked` the
 /// candidates for their positions. The planner must run again at each of them.
 pub(super) fn deadlines(view: &View<'_>, asked: &PositionQuery) -> [BootInstant; 4] {
-    [STRAGGLER_TIMEOUT, QUERY_TIMEOUT, lease(view), disks::restart_wait(view)]
+    [STRAGGLER_TIMEOUT, QUERY_TIMEOUT, view.failure_timeout(), disks::restart_wait(view)]
         .map(|limit| asked.at.after(limit))
 }
 
@@ -166,12 +165,23 @@ pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
     if primary_exited(view, shard) {
         return Some(Fence::ProvenDead);
     }
-    // A newly promoted primary has no lease until it learns of its promotion, so it is given one lease
-    // duration before it can be failed over.
-    let away = view.lease_expired.contains(&shard.id)
-        && !view.newly_promoted.contains(&shard.id)
-        && !claims(view, shard);
-    away.then_some(Fence::LeaseOver)
+    (is_away(view, shard) && promises_ended(view, shard)).then_some(Fence::LeaseOver)
+}
+
+/// Returns whether the primary of `shard` cannot be serving on promises (rule `fence-ends-promises`).
+pub(super) fn promises_ended(view: &View<'_>, shard: &ShardRow) -> bool {
+    !shard.witness_set.may_serve() || !view.rules.on(Rule::FenceEndsPromises)
+}
+
+/// Returns whether the primary of `shard` has exited, or has lost its grant and asks for no other. Unless
+/// [`fence`] says otherwise, it may still be serving on promises.
+#[must_use]
+pub fn is_away(view: &View<'_>, shard: &ShardRow) -> bool {
+    // A newly promoted primary has no lease until it learns of its promotion, so it is given the failure
+    // timeout. One that has proposed witnesses has learnt of it.
+    let is_starting = view.newly_promoted.contains(&shard.id) && shard.witness_set.witnesses.is_none();
+    primary_exited(view, shard)
+        || view.lease_expired.contains(&shard.id) && !is_starting && !claims(view, shard)
 }
 
 /// Returns whether the worker that was promoted to primary of `shard` has provably exited: its exit is
@@ -186,8 +196,9 @@ pub(super) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
 pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     let heartbeat =
         view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation);
+    let window = ALIVE_WINDOW.min(Duration::from_millis(view.topology.lease_ttl_ms()) * 3 / 4);
     heartbeat.is_some_and(|heartbeat| {
-        heartbeat.claim == Some((shard.id, shard.epoch)) && view.now.since(heartbeat.received) < ALIVE_WINDOW
+        heartbeat.claim == Some((shard.id, shard.epoch)) && view.now.since(heartbeat.received) < window
     })
 }
 

@@ -77,7 +77,7 @@ impl Orphans {
             return None;
         }
         self.note(sight);
-        let timeout = Duration::from_millis(topology.lease_ttl_ms());
+        let timeout = Duration::from_millis(topology.failure_timeout_ms());
         let calm = || self.shards.values().filter(|calm| now.since(calm.since) >= timeout);
         let alone = || calm().filter(|calm| calm.alone && calm.shard.replicas.len() < REPLICAS_MAX);
         // Almost every poll returns here, before the slot table is read.

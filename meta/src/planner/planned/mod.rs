@@ -11,13 +11,14 @@
 
 use super::candidates;
 use super::failover::{self, primary_exited};
-use super::{Decision, LastHeartbeat, Promotion, View, holder, last_heartbeat};
+use super::{Decision, LastHeartbeat, Promotion, View, holder, last_heartbeat, witnesses};
 use crate::state::{Body, Consent, Fence};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
 use capstan_proto::settings::HOLD_LIMIT;
 use capstan_proto::timing::{busy_max, counted_by_leader};
 use capstan_proto::topology::{NodeRow, ShardPhase, ShardRow};
+use capstan_proto::witness::FenceStage;
 use std::time::Duration;
 
 /// How much longer than `hold-limit` an attempt may run before the meta group aborts it.
@@ -54,7 +55,7 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
     // A primary that is unreachable after its lease expired cannot hand over, even if its last heartbeat
     // asked to.
-    if failover::fence(view, shard).is_some() && !failover::is_primary_reachable(view, shard) {
+    if failover::is_away(view, shard) && !failover::is_primary_reachable(view, shard) {
         return None;
     }
     let wants = view.current_heartbeat(shard.primary).is_some_and(|heartbeat| heartbeat.wants_handover);
@@ -114,7 +115,8 @@ fn handed_over(
 
 /// Promotes the candidate of a forced failover once the primary has exited or its lease has expired.
 fn fenced(view: &View<'_>, shard: &ShardRow, due: (AttemptId, NodeId), consent: Consent) -> Option<Decision> {
-    let fence = match (primary_exited(view, shard), view.lease_expired.contains(&shard.id)) {
+    let is_over = view.lease_expired.contains(&shard.id) && failover::promises_ended(view, shard);
+    let fence = match (primary_exited(view, shard), is_over) {
         (true, _) => Fence::ProvenDead,
         (false, true) => Fence::LeaseOver,
         (false, false) => return None,
@@ -167,7 +169,12 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
             if lasts < limit(view, shard) {
                 return None;
             }
-            format!("the primary did not hand over within {} ms", lasts.as_millis())
+            match shard.witness_set.stage {
+                FenceStage::Fenced => witnesses::describe_unconfirmed(view.topology, shard),
+                FenceStage::Open | FenceStage::Confirmed => {
+                    format!("the primary did not hand over within {} ms", lasts.as_millis())
+                }
+            }
         }
     };
     Some(Decision::Attempt { shard: shard.id, body: Body::EndAttempt { shard: shard.id, attempt, why } })
@@ -200,10 +207,8 @@ fn limit(view: &View<'_>, shard: &ShardRow) -> Duration {
     match shard.phase {
         ShardPhase::Steady | ShardPhase::Planned { .. } => hold,
         // A forced failover may have to wait for the primary's lease to expire. If the meta leader changes
-        // meanwhile, the new leader first waits out a grace period, so allow two lease durations.
-        ShardPhase::Forced { .. } => {
-            hold + counted_by_leader(Duration::from_millis(view.topology.lease_ttl_ms())) * 2
-        }
+        // meanwhile, the new leader first waits out a grace period, so allow two failure timeouts.
+        ShardPhase::Forced { .. } => hold + counted_by_leader(view.failure_timeout()) * 2,
     }
 }
 

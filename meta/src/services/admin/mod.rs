@@ -17,9 +17,11 @@ use crate::host::{GroupMember, Host};
 use crate::members;
 use crate::raft::MetaRaft;
 use crate::state::{Body, Command, Done, Event, LayoutChange, Outcome, Rejection, Restore, read_asked};
-use capstan_proto::ids::{LeaderId, NodeId, RequestId, Version};
+use capstan_proto::ids::{LeaderId, RequestId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::{redirect, v1};
+use capstan_proto::settings::NODE_TIMEOUT;
+use capstan_proto::timing::FAILURE_TIMEOUT_FLOOR_MS;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
@@ -81,6 +83,13 @@ async fn prepare_proposal(
         {
             return Ok(Err(rejection));
         }
+        if let Body::SetSetting { name, value } = &body
+            && is_short_lease(name, value)
+        {
+            // A new group raises its feature level within moments. If the level stays below 7, the value is
+            // raised to the older floor, and the reply says so.
+            let _ = crate::maintenance::await_level(&member.raft, Level::SEVENTH).await;
+        }
         if let Body::Access(_) | Body::Libraries(_) | Body::Users(_) = &body
             && let Err(rejection) = crate::maintenance::await_level(&member.raft, Level::SIXTH).await
         {
@@ -102,6 +111,12 @@ async fn prepare_proposal(
         Some(judged) => Ok(judged.map(|(leader, begun)| (Some(leader), begun))),
         None => Err(redirect::not_leader(member.raft.leader_address().as_deref())),
     }
+}
+
+/// Returns whether a setting asks for a lease that is shorter than feature level 6 allows.
+fn is_short_lease(name: &str, value: &str) -> bool {
+    name.eq_ignore_ascii_case(NODE_TIMEOUT)
+        && value.trim().parse().is_ok_and(|ms: u64| ms < FAILURE_TIMEOUT_FLOOR_MS)
 }
 
 /// Returns the reply to a request that has already been carried out, or `None` if it needs a proposal.
@@ -262,8 +277,7 @@ impl v1::admin_server::Admin for AdminService {
             RequestId(id)
         };
         if let Some(v1::verb::Verb::Lost(verb)) = &verb.verb {
-            let node = NodeId::from_slice(&verb.node).map_err(invalid_argument)?;
-            return lost::declare(member, node, (id, fresh()), command).await.map(Response::new);
+            return lost::declare(member, verb, (id, fresh), command).await.map(Response::new);
         }
         let judged = match verb.verb {
             Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
@@ -293,7 +307,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(ask) = asked {
             proposed.outcome = settled(member, &ask, proposed.outcome).await?;
         }
-        spread.wait(member, &proposed.outcome).await?;
+        proposed.outcome = spread.wait(member, proposed.outcome).await?;
         Ok(Response::new(reply(&proposed.outcome, proposed.repeated, raft.state().version())))
     }
 

@@ -61,7 +61,10 @@ impl Interest {
         match row {
             Row::Node(node) => node.id == self.node || node.shard.is_some_and(own),
             Row::NodeGone(node) | Row::Drain { node, .. } | Row::Staged { node, .. } => *node == self.node,
-            Row::Shard(shard) => own(shard.id),
+            // A failover waits for a witness to see the fence.
+            Row::Shard(shard) => {
+                own(shard.id) || shard.witness_set.listed().iter().any(|witness| witness.node == self.node)
+            }
             Row::ShardGone(shard) | Row::Open { shard, .. } | Row::SlotVersion { shard, .. } => own(*shard),
             // Only the slots' new owner is checked. For the old owner, the row that ends the migration is
             // urgent.

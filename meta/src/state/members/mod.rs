@@ -12,7 +12,7 @@ use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{DIR_LOST, NODES_MAX, State, holders};
+use super::{DIR_LOST, NODES_MAX, State, holders, witnesses};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
@@ -20,6 +20,7 @@ use capstan_proto::reach::Reach;
 use capstan_proto::rpc::v1::Exit;
 use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardRow};
+use capstan_proto::witness::{Witness, WitnessStatus};
 
 const HOST_MAX: usize = 255;
 const PLACE_MAX: usize = 128;
@@ -88,7 +89,7 @@ pub(super) fn register(
             };
         }
         (Some(row), Some(last)) if register.follows(row, state.version()) => {
-            (last.counter.saturating_add(1), row.shard, proof_of_end(row, register, leader, rules)?)
+            (last.counter.saturating_add(1), row.shard, proof_of_end(state, row, register, leader, rules)?)
         }
         (Some(row), last) => {
             let given = last.map_or_else(|| "none".to_owned(), |last| last.to_string());
@@ -125,19 +126,18 @@ pub(super) fn register(
 
 /// Returns what is recorded about a member's copy on disk after its restart. It remains a holder (rule
 /// `wait-for-holders`), but is marked if its data directory was replaced, because the WAL there may be an
-/// older copy that looks intact. A directory is identified by the inode of its lock file; the device is
-/// ignored, because a reboot can renumber devices.
+/// older copy that looks intact.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
     let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
         return Holding::default();
     };
-    let directory_replaced = row.holding.directory_replaced || row.place.folder.1 != register.place.folder.1;
+    let directory_replaced = row.holding.directory_replaced || !register.place.has_same_dir(&row.place);
     Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 
-/// Builds the change that stores the new incarnation's row, and aborts a planned failover whose candidate was
-/// the previous incarnation.
+/// Builds the change that stores the new incarnation's row. If the previous incarnation was the candidate of a
+/// planned failover, that is aborted. If it was a witness, the change records what is known of its end.
 fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     let (node, incarnation) = (row.id, row.incarnation);
     let subject = Subject { shard: row.shard, nodes: vec![node] };
@@ -148,6 +148,11 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
         subject,
     };
     let ended = super::planned::end_of_candidate(state, &row);
+    let previous = state.topology.nodes.get(&node).filter(|old| row.place.has_same_dir(&old.place));
+    let previous = previous.map(|old| match row.place.proves_end_of(&old.place) {
+        true => (old.incarnation, WitnessStatus::Exited),
+        false => (old.incarnation, WitnessStatus::Rebooted),
+    });
     let mut rows = vec![Row::Node(row)];
     if let Some((attempt, shard)) = ended {
         let number = shard.number;
@@ -155,12 +160,16 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
         told.why = "its process has restarted".to_owned();
         rows.push(Row::Shard(shard));
     }
+    if let Some((old, status)) = previous {
+        witnesses::mark(&state.topology, &mut rows, status, |it| it.node == node && it.incarnation == old);
+    }
     Change::with_event(Done::Registered { incarnation }, rows, told)
 }
 
 /// Returns the proof that the incarnation in `row` has stopped, as text for the history, or `MustWait` if
 /// there is none yet.
 fn proof_of_end(
+    state: &State,
     row: &NodeRow,
     register: &Register,
     leader: Option<LeaderId>,
@@ -176,8 +185,9 @@ fn proof_of_end(
     if register.place.proves_end_of(&row.place) {
         return Ok(format!("it holds the directory lock that incarnation {last} held, in the same boot"));
     }
+    let has_stopped = witnesses::check_node_stopped(&state.topology, row, rules).is_ok();
     match (&register.lease_over, leader) {
-        (Some(LeaseOver { incarnation, evidence }), Some(leader)) if *incarnation == last => {
+        (Some(LeaseOver { incarnation, evidence }), Some(leader)) if *incarnation == last && has_stopped => {
             Ok(format!("leader {leader} saw the lease of incarnation {last} expire: {evidence}"))
         }
         (Some(LeaseOver { incarnation, .. }), None) if *incarnation == last => {
@@ -208,9 +218,17 @@ pub(super) fn dead(
     if leader.is_some() && state.topology.level >= Level::FIFTH {
         fresh.place.folder = DIR_LOST;
     }
-    if fresh == *row {
-        return Ok(Change::nothing(done));
+    let mut rows = Vec::new();
+    if leader.is_some() {
+        witnesses::check_node_stopped(&state.topology, row, rules)?;
+    } else {
+        let is_meant = |witness: &Witness| witness.node == node && witness.incarnation == incarnation;
+        witnesses::mark(&state.topology, &mut rows, WitnessStatus::Exited, is_meant);
     }
+    if fresh == *row {
+        return Ok(Change { rows, ..Change::nothing(done) });
+    }
+    rows.insert(0, Row::Node(fresh));
     let (ended, evidence) = match leader {
         None if exit == Some(Exit::default()) => ("stopped", "its supervisor saw a clean exit".to_owned()),
         None => ("died", "its supervisor saw the process exit".to_owned()),
@@ -229,7 +247,7 @@ pub(super) fn dead(
         evidence,
         subject: Subject { shard: row.shard, nodes: vec![node] },
     };
-    Ok(Change::with_event(done, vec![Row::Node(fresh)], told))
+    Ok(Change::with_event(done, rows, told))
 }
 
 /// Removes a node from the cluster state, provided that it has no shard and is still in `incarnation`. The
@@ -247,6 +265,11 @@ pub(super) fn evict(
     if row.incarnation != incarnation {
         let given = incarnation.to_string();
         return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
+    }
+    if witnesses::is_needed(&state.topology, node) {
+        let text =
+            format!("node {node} is still a witness of a shard: wait until that shard's primary drops it");
+        return Err(Rejection::InWords { code: "WITNESS".to_owned(), text, redis: None });
     }
     let told = EventText {
         what: format!("forgot node {node}, which has no shard"),
@@ -296,7 +319,7 @@ pub(super) fn update(
             (NodeRow { reach: Reach::default(), ..row.clone() }, format!("node {node} is reachable again"))
         }
         NodeUpdate::Reachable(false) => {
-            let told = format!("node {node} is unreachable: no heartbeat for a node timeout");
+            let told = format!("node {node} is unreachable: no heartbeat for the failure timeout");
             (NodeRow { reach: Reach { unreachable: true, ..row.reach }, ..row.clone() }, told)
         }
         NodeUpdate::InSync { shard, epoch, set } => {
