@@ -1,7 +1,7 @@
 //! Tests of the Admin service's replies.
 
 use super::*;
-use capstan_proto::ids::AttemptId;
+use capstan_proto::ids::{AttemptId, NodeId};
 use capstan_proto::rpc::v1::finished_request::Outcome as Wire;
 
 fn told(outcome: &Outcome) -> (v1::ProposeReply, Option<Wire>) {

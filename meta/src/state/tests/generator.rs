@@ -3,7 +3,8 @@
 use super::builders::{LEADER, OTHER, addresses, node, place, request, shard, token};
 use crate::state::{
     Body, ClusterRequest, Command, Consent, Draining, Fence, JoinRole, LeaseOver, MigrationOutcome,
-    MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Promote, Register, State,
+    MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Promote, Register, State, WitnessChange,
+    WitnessStep,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -50,6 +51,12 @@ impl Generator {
     fn single(&mut self, seen: &State) -> Command {
         if seen.topology().level >= Level::SIXTH && self.rng.gen_ratio(1, 6) {
             let body = self.strict(seen);
+            return self.wrap(body).for_log(Level::NEWEST).expect("a form");
+        }
+        if seen.topology().level >= Level::SEVENTH
+            && self.rng.gen_ratio(1, 10)
+            && let Some(body) = self.witnesses(seen)
+        {
             return self.wrap(body).for_log(Level::NEWEST).expect("a form");
         }
         let moves = seen.topology().level >= Level::THIRD && self.rng.gen_ratio(1, 4);
@@ -202,6 +209,21 @@ impl Generator {
         let set = InSyncSet { revision: row.safety.in_sync.revision, members };
         let what = NodeUpdate::InSync { shard: row.id, epoch: row.epoch, set };
         Some(Body::Update { node: row.primary, incarnation: row.incarnation, what })
+    }
+
+    /// Returns a change of some shard's witness set: arbitrary nodes as witnesses, or any step of a fence.
+    fn witnesses(&mut self, seen: &State) -> Option<Body> {
+        let row = seen.topology().shards.get(&self.shard())?;
+        let drawn = seen.topology().nodes.values().filter(|_| self.rng.gen_ratio(1, 4));
+        let members = drawn.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
+        let steps = [
+            WitnessStep::Replace(Some(members)),
+            WitnessStep::Replace(None),
+            WitnessStep::Fence,
+            WitnessStep::Confirm,
+            WitnessStep::Lift,
+        ];
+        Some(Body::Witnesses(WitnessChange::of(row, steps.choose(&mut self.rng)?.clone(), String::new())))
     }
 
     /// Returns a command for strict mode: a proposal, or a change of mode for one shard or for all.

@@ -19,3 +19,4 @@ mod past;
 mod planned;
 mod replicas;
 mod restores;
+mod witnesses;

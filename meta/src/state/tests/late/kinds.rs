@@ -2,7 +2,7 @@
 
 use crate::state::Body;
 
-pub(super) const KINDS: [&str; 27] = [
+pub(super) const KINDS: [&str; 29] = [
     "Found",
     "Register",
     "Dead",
@@ -30,6 +30,8 @@ pub(super) const KINDS: [&str; 27] = [
     "Access",
     "Libraries",
     "Users",
+    "Witnesses",
+    "PoweredOff",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -62,6 +64,8 @@ pub(super) fn kind(body: &Body) -> &'static str {
         Body::Access(_) => "Access",
         Body::Libraries(_) => "Libraries",
         Body::Users(_) => "Users",
+        Body::Witnesses(_) => "Witnesses",
+        Body::PoweredOff { .. } => "PoweredOff",
         // Another encoding of one of the other kinds.
         Body::Message(_) => "Message",
     }

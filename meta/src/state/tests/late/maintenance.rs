@@ -1,11 +1,11 @@
 //! Late duplicates of the meta leader's maintenance commands.
 
 use super::{Case, Expected, next_incarnation};
-use crate::state::tests::builders::{node, register};
+use crate::state::tests::builders::{node, register, shard};
 use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
-use crate::state::{Body, Done};
+use crate::state::{Body, Done, WitnessChange, WitnessStep};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
@@ -50,6 +50,13 @@ pub(super) fn cases() -> Vec<Case> {
         ),
         configured_user(),
         revocation(),
+        fence(),
+        case(
+            "a statement that a host is powered off, after its node has come back",
+            |bench| Body::PoweredOff { node: node(2), incarnation: bench.incarnation(2) },
+            |bench| next_incarnation(bench, 2),
+            Expected::Refused("STALEINCARNATION"),
+        ),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -84,6 +91,20 @@ fn configured_user() -> Case {
             bench.done(Body::Users(UserChange { edits, is_first: false }));
         },
         then: Expected::Refused("USERCHANGED"),
+    }
+}
+
+fn fence() -> Case {
+    Case {
+        what: "a fence, after it was lifted",
+        command: |bench| {
+            bench.raise_level();
+            bench.take(bench.members(&[2]));
+            let row = &bench.state.topology().shards[&shard(1)];
+            Body::Witnesses(WitnessChange::of(row, WitnessStep::Fence, "silent".into()))
+        },
+        moves_on: |bench| bench.take(WitnessStep::Lift),
+        then: Expected::Refused("STALESET"),
     }
 }
 
