@@ -11,14 +11,14 @@ use capstan_node::view::report::{HandedOver, SyncedWith};
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
-use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
+use capstan_proto::timing::FAILURE_TIMEOUT_FLOOR_MS;
 use capstan_proto::topology::{ShardPhase, ShardRow};
 use capstan_tests::timing;
 use std::sync::Arc;
 use std::time::Duration;
 
 const SHARD: ShardId = ShardId([7; 20]);
-const TTL: Duration = Duration::from_millis(LEASE_TTL_FLOOR_MS);
+const TTL: Duration = Duration::from_millis(FAILURE_TIMEOUT_FLOOR_MS);
 
 struct Pair {
     metas: Metas,
@@ -28,13 +28,14 @@ struct Pair {
 }
 
 impl Pair {
-    /// A primary of all slots under the shortest lease, and its whole replica.
+    /// A primary of all slots that serves only under grants, and its whole replica.
     async fn start() -> Self {
         let metas = Metas::start(3);
         let dir = tempfile::tempdir().expect("a temporary directory");
         let primary = Node::start(&metas, dir.path().join("a"));
         let replica = Node::start(&metas, dir.path().join("b"));
-        metas.set("cluster-node-timeout", &LEASE_TTL_FLOOR_MS.to_string()).await;
+        primary.registered().await;
+        metas.use_grants_only(&primary).await;
         metas.give_all_slots(primary.registered().await).await;
         let node = replica.registered().await;
         let shard = Some(SHARD.0.to_vec().into());

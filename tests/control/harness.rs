@@ -8,13 +8,16 @@ use capstan_node::connection::accept;
 use capstan_node::control::{self, ControlConfig, ControlError};
 use capstan_node::core::NodeCore;
 use capstan_node::persistence::identity::DataDir;
+use capstan_node::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BootInstant, Env, HangSwitch, HangingDisk};
 use capstan_proto::ids::{NodeId, SpawnToken};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, transport, v1};
 use capstan_proto::slot::Slot;
+use capstan_proto::timing::FAILURE_TIMEOUT_FLOOR_MS;
 use capstan_tests::admin::run;
 use capstan_tests::process::capstan;
 use std::path::PathBuf;
@@ -133,8 +136,8 @@ impl Metas {
         (self.peers[at].address.clone(), self.disks[at].clone())
     }
 
-    /// Names the leader last from now on: a node's watch goes to the first. Says whether that one's disk
-    /// answers.
+    /// Names the leader last from now on: a watch that cannot reach it goes to the first. Says whether its
+    /// disk answers.
     pub(crate) async fn name_the_leader_last(&mut self) -> HangSwitch {
         let (_, at) = self.leader().await;
         self.peers.rotate_left(at + 1);
@@ -245,6 +248,14 @@ impl Metas {
         self.propose(v1::verb::Verb::SetSetting(setting)).await;
     }
 
+    /// Makes primaries serve only under grants, which last long enough to outlast an election. `node` must
+    /// have registered.
+    pub(crate) async fn use_grants_only(&self, node: &Node) {
+        until("the level is raised", || node.core.engine.topology().level == Level::NEWEST).await;
+        self.set("cluster-serve-without-meta", "no").await;
+        self.set("cluster-node-timeout", &FAILURE_TIMEOUT_FLOOR_MS.to_string()).await;
+    }
+
     /// The node founds a shard that owns every slot.
     pub(crate) async fn give_all_slots(&self, node: NodeId) {
         let (node, shard) = (node.0.to_vec(), vec![7u8; 20]);
@@ -281,6 +292,19 @@ impl Node {
 
     /// A node with these rules, this disk, clock and net.
     pub(crate) fn within(env: Env, metas: &Metas, dir: PathBuf) -> Self {
+        Self::running(Self::core(env, metas, dir))
+    }
+
+    /// A node that also serves its peer port, so that it can be a witness.
+    pub(crate) async fn with_peer_port(metas: &Metas, dir: PathBuf) -> Self {
+        let core = Self::core(Env::real(), metas, dir);
+        for listener in peer_port::bind(&core.control.services, &Secret::NONE).await.expect("a free port") {
+            tokio::spawn(peer_port::run(Arc::clone(&core.control.services), listener, Secret::NONE));
+        }
+        Self::running(core)
+    }
+
+    fn core(env: Env, metas: &Metas, dir: PathBuf) -> Arc<NodeCore> {
         let flags = [
             ("port", free_port().to_string()),
             ("meta", metas.list()),
@@ -290,7 +314,10 @@ impl Node {
         ];
         let flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value));
         let config = load::load(None, |_| None, flags).expect("good settings");
-        let core = NodeCore::new(env, config);
+        NodeCore::new(env, config)
+    }
+
+    fn running(core: Arc<NodeCore>) -> Self {
         let running =
             tokio::spawn(control::run_on_own_thread(Arc::clone(&core.control), ControlConfig::default()));
         Self { core, running }

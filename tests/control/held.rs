@@ -12,7 +12,7 @@ use capstan_proto::env::{Env, HangSwitch, HangingDisk};
 use capstan_proto::ids::Version;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rules;
-use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
+use capstan_proto::timing::FAILURE_TIMEOUT_FLOOR_MS;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -27,7 +27,7 @@ const SETTING: &str = "cluster-require-full-coverage";
 async fn serves_through_two_leases(metas: &Metas, node: &Node) {
     let begun = node.now();
     for turn in 0.. {
-        if node.now().since(begun) > 2 * Duration::from_millis(LEASE_TTL_FLOOR_MS) {
+        if node.now().since(begun) > 2 * Duration::from_millis(FAILURE_TIMEOUT_FLOOR_MS) {
             return;
         }
         let value = if turn % 2 == 0 { "no" } else { "yes" };
@@ -85,7 +85,7 @@ async fn hung_disk_is_reported_and_blocks_neither_lease_nor_new_versions() {
     disk.stop();
     serves_through_two_leases(&metas, &node).await;
     let health = said(&metas).await.health.unwrap_or_default();
-    assert!(health.disk_ms > LEASE_TTL_FLOOR_MS, "{health:?}");
+    assert!(health.disk_ms > FAILURE_TIMEOUT_FLOOR_MS, "{health:?}");
     disk.go_on();
     let newest = Arc::clone(&node.core.engine.topology());
     node.stop().await;
@@ -109,7 +109,7 @@ async fn node_reports_its_data_clients_and_activity_to_the_meta_group() {
     node.stop().await;
 }
 
-async fn says(client: &mut TcpStream, command: &str, reply: &str) {
+pub(crate) async fn says(client: &mut TcpStream, command: &str, reply: &str) {
     client.write_all(command.as_bytes()).await.expect("connected");
     let mut got = vec![0; reply.len()];
     let read = tokio::time::timeout(LIMIT, client.read_exact(&mut got)).await;

@@ -4,11 +4,11 @@ use super::harness::{LIMIT, Metas, Node, until};
 use capstan_node::control::admin::MetaRequest;
 use capstan_proto::env::Env;
 use capstan_proto::rules::Rules;
-use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
+use capstan_proto::timing::FAILURE_TIMEOUT_FLOOR_MS;
 use capstan_tests::timing;
 use std::time::Duration;
 
-/// A primary of all slots under the shortest lease.
+/// A primary of all slots that serves only under grants.
 async fn primary(metas: &Metas, dir: &tempfile::TempDir) -> Node {
     primary_under(Rules::ALL, metas, dir).await
 }
@@ -22,7 +22,7 @@ pub(crate) async fn primary_under(rules: Rules, metas: &Metas, dir: &tempfile::T
 pub(crate) async fn primary_in(env: Env, metas: &Metas, dir: &tempfile::TempDir) -> Node {
     let node = Node::within(env, metas, dir.path().join("node"));
     let id = node.registered().await;
-    metas.set("cluster-node-timeout", &LEASE_TTL_FLOOR_MS.to_string()).await;
+    metas.use_grants_only(&node).await;
     metas.give_all_slots(id).await;
     until("the node serves", || node.serves() && node.owns(0)).await;
     node
@@ -59,7 +59,7 @@ async fn traffic_goes_on_while_the_meta_leader_is_replaced() {
     let stopped = node.now();
     let lease_then = node.core.engine.serving.until();
     // Until a lease of the next leader has come, the node must never have been without one.
-    let ttl = Duration::from_millis(LEASE_TTL_FLOOR_MS);
+    let ttl = Duration::from_millis(FAILURE_TIMEOUT_FLOOR_MS);
     until("a lease that only the next leader can have granted", || {
         assert!(node.serves(), "no lease {:?} after the leader stopped", node.now().since(stopped));
         node.core.engine.serving.until() > lease_then.after(ttl)
@@ -76,7 +76,7 @@ async fn node_serves_out_its_lease_when_all_metas_stop_and_then_recovers() {
     tokio::task::block_in_place(|| metas.stop_all());
     let granted = node.core.engine.serving.until();
     // A last grant may still be on its way; it counts from a heartbeat that was sent before.
-    let latest = node.now().after(Duration::from_millis(LEASE_TTL_FLOOR_MS));
+    let latest = node.now().after(Duration::from_millis(FAILURE_TIMEOUT_FLOOR_MS));
     until("the end of the lease", || {
         let before = node.now();
         let serves = node.serves();
@@ -121,7 +121,7 @@ async fn copied_directory_waits_while_the_original_node_runs() {
     std::fs::copy(dir.path().join("node/identity"), copy.join("identity")).expect("copied");
     let second = Node::start(&metas, copy);
     let first_lease = node.core.engine.serving.until();
-    let ttl = Duration::from_millis(LEASE_TTL_FLOOR_MS);
+    let ttl = Duration::from_millis(FAILURE_TIMEOUT_FLOOR_MS);
     // Long enough that the lease of then would be over: the first node must have gone on getting grants.
     until("a lease later", || {
         assert!(node.serves(), "the living node lost its lease to a copy");

@@ -1,9 +1,9 @@
 //! Tests of leases between real meta servers and the control path of real nodes, in one process over
 //! loopback.
 //!
-//! Settings are the defaults, except that the lease duration is at its minimum. The tests stop and start
-//! complete servers, with their directories and ports. What clients see of a lease is tested through the
-//! client port.
+//! Settings are the defaults, except that primaries serve only under grants of three seconds, outside
+//! `witnesses.rs`. The tests stop and start complete servers, with their directories and ports. What clients
+//! see of a lease is tested through the client port.
 
 mod asked;
 mod disks;
@@ -15,3 +15,4 @@ mod incarnations;
 mod leases;
 mod levels;
 mod replies;
+mod witnesses;

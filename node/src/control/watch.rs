@@ -25,8 +25,8 @@ use tonic::transport::Channel;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay of the retry backoff.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// In a cluster of up to this many nodes, each node fetches the cluster state from the meta leader, whose loss
-/// its heartbeats reveal at once. In a larger one, it picks a server at random, to spread the load.
+/// In a cluster of up to this many nodes, each node fetches the cluster state from the meta leader, whose
+/// loss its heartbeats reveal at once. In a larger one, it picks a server at random, to spread the load.
 const SMALL_CLUSTER_NODES: usize = 32;
 
 /// The reason that an update of the cluster state from a meta server could not be applied.

@@ -14,6 +14,7 @@ use std::sync::atomic::AtomicU64;
 
 mod expiry;
 mod freed;
+mod gap;
 mod open;
 mod stopped;
 

@@ -5,9 +5,9 @@
 //! [`ReplyConditions`], a reply is sent immediately, when the worker thread parks (`flush.rs`), or when its
 //! batch has been sent to the replicas (`release.rs`).
 //!
-//! The lease is checked again before each reply is sent (rule `reply-under-lease`). Without a lease, the reply
-//! waits for a limited time. If the lease does not return in time and in the same epoch, the reply is never
-//! sent. The connection is closed instead, because the outcome must remain unknown.
+//! The lease is checked again before each reply is sent (rule `reply-under-lease`). Without a lease, the
+//! reply waits for a limited time. If the lease does not return in time and in the same epoch, the reply is
+//! never sent. The connection is closed instead, because the outcome must remain unknown.
 //!
 //! When the socket is full, the connection's task takes over writing, and reads nothing meanwhile (I12). An
 //! empty outbox takes over a reply's buffer without copying, so the common case costs one uncontended lock.
@@ -321,8 +321,8 @@ impl Inner {
         }
     }
 
-    /// Sends what is cleared for sending, and leaves the rest to the connection's task. If the socket is full,
-    /// that task tries the rest again once it is writable.
+    /// Sends what is cleared for sending, and leaves the rest to the connection's task. If the socket is
+    /// full, that task tries the rest again once it is writable.
     #[cold]
     fn await_lease(&mut self, core: &Engine, outbox: &Outbox) {
         if self.trouble.is_none() {

@@ -1,0 +1,33 @@
+//! Tests of commands that arrive during a gap in the lease.
+
+use super::*;
+use capstan_proto::ids::ShardEpoch;
+use std::time::Duration;
+
+/// Returns a node whose lease has ended at time 1000, and whose clients wait until time 1500.
+fn in_gap() -> Bench {
+    let bench = Bench::new();
+    bench.core.engine.serving.set_wait_max(Duration::from_nanos(500));
+    bench.core.engine.serving.set_lease(ShardEpoch(1), BootInstant(1000), BootInstant(0));
+    bench.clock.0.store(1000, Ordering::Relaxed);
+    bench
+}
+
+#[test]
+fn a_command_waits_through_a_gap_and_runs_when_the_lease_returns() {
+    let mut bench = in_gap();
+    bench.arrive(b"PING\nINCR a\nPING\n");
+    let (replies, step, ran) = bench.run();
+    assert!(replies == "+PONG\r\n" && matches!(step, Step::Paused) && !ran.under_lease, "{replies}");
+    bench.core.engine.serving.set_lease(ShardEpoch(1), BootInstant(2000), BootInstant(1000));
+    assert_eq!(bench.run().0, ":1\r\n+PONG\r\n");
+}
+
+#[test]
+fn a_command_fails_when_the_gap_has_lasted_too_long() {
+    let mut bench = in_gap();
+    bench.arrive(b"INCR a\n");
+    assert!(matches!(bench.run().1, Step::Paused));
+    bench.clock.0.store(1500, Ordering::Relaxed);
+    assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
+}
