@@ -129,7 +129,8 @@ impl<'a> Stream<'a> {
                         self.handle_reply(reply);
                         search = None;
                         if !std::mem::replace(&mut has_answered, true) {
-                            self.incarnation.heartbeat_moved.send_replace(leader.replace(self.address.clone()));
+                            let previous = leader.replace(self.address.clone());
+                            self.incarnation.heartbeat_moved.send_replace(previous);
                         }
                         continue;
                     }

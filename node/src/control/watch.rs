@@ -25,6 +25,8 @@ use tonic::transport::Channel;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay of the retry backoff.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The meta leader is not chosen for a new stream once it has answered no heartbeat for this long.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// In a cluster of up to this many nodes, each node fetches the cluster state from the meta leader, whose
 /// loss its heartbeats reveal at once. In a larger one, it picks a server at random, to spread the load.
 const SMALL_CLUSTER_NODES: usize = 32;
@@ -96,9 +98,8 @@ pub async fn run(
     loop {
         scatter_if_large(&incarnation, &copy);
         let before = copy.version;
-        let is_small = states.borrow().nodes.len() <= SMALL_CLUSTER_NODES;
-        if let Some(leader) = incarnation.group.leader().filter(|_| is_small && may_use_leader) {
-            incarnation.watch_group.set_leader(&leader);
+        if may_use_leader && states.borrow().nodes.len() <= SMALL_CLUSTER_NODES {
+            prefer_leader(&incarnation);
         }
         // One group's changes cannot be applied to another group's state.
         let from = (resume && copy.group == Some(group)).then_some(copy.version);
@@ -131,6 +132,15 @@ pub async fn run(
             backoff.reset();
         }
         tokio::time::sleep(backoff.pause(copy.nodes.len(), incarnation.core.engine.env.random.u64())).await;
+    }
+}
+
+/// Makes the meta leader the next server to watch, if it answers this node.
+fn prefer_leader(incarnation: &IncarnationContext) {
+    let heard = incarnation.last_leader_reply().max(incarnation.registered);
+    let answers = incarnation.core.engine.now().since(heard) < LEADER_SILENCE_MAX;
+    if let Some(leader) = incarnation.group.leader().filter(|_| answers) {
+        incarnation.watch_group.set_leader(&leader);
     }
 }
 
