@@ -28,7 +28,11 @@ impl Detector {
         let (topology, now) = (view.topology, view.now);
         let timeout = view.failure_timeout();
         let was_stalled = now.since(std::mem::replace(&mut self.last_poll, now)) > timeout / 2;
-        if was_stalled || topology.level < Level::SIXTH {
+        // A leader that hears no node at all is probably cut off itself, while the shards serve on promises.
+        // Its marks would take the cluster down when the first node saw them.
+        let is_cut_off = topology.uses_witnesses()
+            && view.heartbeats.values().all(|heartbeat| now.since(heartbeat.received) > timeout / 2);
+        if was_stalled || is_cut_off || topology.level < Level::SIXTH {
             self.since.clear();
             return Vec::new();
         }
@@ -121,6 +125,19 @@ mod tests {
         scene.node(REPLICA).incarnation = nth_incarnation(2);
         assert_eq!(listen(&mut scene, &mut detector, TIMEOUT - 100), []);
         assert_eq!(listen(&mut scene, &mut detector, 100).len(), 1);
+    }
+
+    #[test]
+    fn a_leader_that_hears_no_node_marks_none_and_starts_the_timeout_again() {
+        let (mut scene, mut detector) = scene();
+        scene.topology.level = Level::SEVENTH;
+        scene.heartbeat(REPLICA);
+        for _ in 0..3 * TIMEOUT / 100 {
+            scene.advance(100);
+            assert_eq!(detector.plan(&scene.view()), []);
+        }
+        assert_eq!(listen(&mut scene, &mut detector, TIMEOUT), []);
+        assert_eq!(listen(&mut scene, &mut detector, 100), replica_is(false));
     }
 
     #[test]

@@ -12,12 +12,14 @@ use crate::group_fencing;
 use crate::host::{GroupMember, Host};
 use crate::planner::witnesses::FenceReason;
 use crate::raft::MetaRaft;
+use crate::state::witnesses::status_after_restart;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::NodeRow;
+use capstan_proto::witness::WitnessStatus;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
@@ -111,7 +113,7 @@ impl NodesService {
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
         if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
             let incarnation = present.incarnation;
-            let is_reboot = register.place.has_same_dir(&present.place);
+            let is_reboot = status_after_restart(present, &register.place) == WitnessStatus::Rebooted;
             let reason = if is_reboot { FenceReason::Reboot } else { FenceReason::Replacement };
             match member.controller.try_fence(register.node, incarnation, reason) {
                 FenceResult::NoWitness { why } => return Ok(wait(raft, RETRY_DELAY, why)),

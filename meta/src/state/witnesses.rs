@@ -4,17 +4,17 @@
 //! Every change names the revision that it replaces and raises it. So a late proposal, fence, confirmation or
 //! lift is rejected. The leader judges the evidence for a confirmation, in `planner::witnesses`.
 
-use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
+use super::{DIR_LOST, State};
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::in_sync::Member;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, witness_change::Step};
 use capstan_proto::rules::{Rule, Rules};
-use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
+use capstan_proto::topology::{NodeRow, ProcessPlace, Row, ShardRow, Topology};
 use capstan_proto::witness::{FenceStage, Witness, WitnessProposal, WitnessSet, WitnessStatus};
 
 /// A command that replaces one revision of a shard's witness set. It must name the meta leader that decided
@@ -168,8 +168,26 @@ pub(super) fn mark(
     }
 }
 
+/// Returns what a registration from `place` shows about the incarnation that it replaces, which is `old`.
+#[must_use]
+pub fn status_after_restart(old: &NodeRow, place: &ProcessPlace) -> WitnessStatus {
+    // The directory of a node that was declared lost is no longer recorded.
+    let is_same_dir = match old.place.folder {
+        DIR_LOST => place.boot != old.place.boot,
+        _ => place.has_same_dir(&old.place),
+    };
+    if place.proves_end_of(&old.place) {
+        WitnessStatus::Exited
+    } else if is_same_dir && !place.is_other_machine(&old.place) {
+        WitnessStatus::Rebooted
+    } else {
+        WitnessStatus::Running
+    }
+}
+
 /// Records an operator's statement that the host of `node` is powered off. Wherever the node is a witness, it
-/// then counts as exited.
+/// then counts as exited. An earlier incarnation does so only if it ran in the same directory, because the
+/// current one may be a copy on another host.
 pub(super) fn powered_off(
     state: &State,
     node: NodeId,
@@ -181,7 +199,8 @@ pub(super) fn powered_off(
         return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
     }
     let mut rows = Vec::new();
-    mark(&state.topology, &mut rows, WitnessStatus::Exited, |witness| witness.node == node);
+    let ran_there = |it: &Witness| it.incarnation == incarnation || it.status == WitnessStatus::Rebooted;
+    mark(&state.topology, &mut rows, WitnessStatus::Exited, |it| it.node == node && ran_there(it));
     let what = format!("stated that the host of node {node} is powered off");
     let event = EventText::plain(what, Subject { shard: row.shard, nodes: vec![node] });
     Ok(Change::with_event(Done::Updated, rows, event))

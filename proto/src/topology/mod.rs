@@ -70,6 +70,13 @@ impl ProcessPlace {
     pub const fn has_same_dir(&self, earlier: &Self) -> bool {
         self.folder.1 == earlier.folder.1
     }
+
+    /// Returns whether both processes have a machine id, and the ids differ. Many containers have none.
+    #[must_use]
+    pub fn is_other_machine(&self, earlier: &Self) -> bool {
+        let has_id = |place: &Self| !place.machine.is_empty() && place.machine != place.boot;
+        has_id(self) && has_id(earlier) && self.machine != earlier.machine
+    }
 }
 
 /// A data node.

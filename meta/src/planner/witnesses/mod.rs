@@ -37,6 +37,8 @@ pub enum FenceReason {
 pub struct Fences {
     /// When each request was last made. Its sender repeats it while it waits.
     requests: BTreeMap<(Member, FenceReason), BootInstant>,
+    /// The shards whose primary something waits for, with since when it does.
+    awaited: BTreeMap<ShardId, BootInstant>,
     /// Each unconfirmed fence, with when this leader first saw it.
     fenced: BTreeMap<(ShardId, ShardEpoch, u64), BootInstant>,
     /// The listed witnesses that have exited, with when this leader first saw that.
@@ -81,6 +83,8 @@ impl Fences {
             self.listening_since = now;
         }
         self.requests.retain(|_, asked| now.since(*asked) < view.failure_timeout());
+        let awaited = shards.values().filter(|shard| self.waiter(view, shard).is_some());
+        self.awaited = first_seen(&self.awaited, awaited.map(|shard| shard.id), now);
         let fenced = shards.values().filter(|shard| shard.witness_set.stage == FenceStage::Fenced);
         let fenced = fenced.map(|shard| (shard.id, shard.epoch, shard.witness_set.revision));
         self.fenced = first_seen(&self.fenced, fenced, now);
@@ -141,7 +145,8 @@ impl Fences {
     }
 
     /// Returns why the fence should wait no longer for the primary, whose grant has expired. A primary that
-    /// its witnesses still hear may only be slow to find this leader, so it gets the failure timeout.
+    /// its witnesses still hear may only be slow to find this leader, so it gets the failure timeout. That
+    /// counts from when something began to wait: until then, this leader may have been unreachable itself.
     fn why_now(&self, view: &View<'_>, shard: &ShardRow) -> Option<String> {
         if let Some((witness, _)) = fresh_reports(view, shard).find(|(_, report)| report.silent) {
             return Some(format!(
@@ -155,10 +160,9 @@ impl Fences {
         if is_known_gone || matches!(shard.phase, ShardPhase::Forced { .. }) {
             return Some("the primary's grant has expired".to_owned());
         }
-        let heard = view.current_heartbeat(shard.primary).map(|heartbeat| heartbeat.received);
-        let silence = view.now.since(self.listening_since.max(heard.unwrap_or_default()));
-        (silence >= view.failure_timeout())
-            .then(|| format!("the meta leader has not heard from the primary for {} ms", silence.as_millis()))
+        let waited = view.now.since(self.listening_since.max(*self.awaited.get(&shard.id)?));
+        (waited >= view.failure_timeout())
+            .then(|| format!("the primary has not asked for a grant for {} ms", waited.as_millis()))
     }
 
     /// Returns the evidence that the primary of the fenced `shard` no longer serves on promises.

@@ -94,6 +94,13 @@ fn a_primary_that_its_witnesses_hear_gets_the_failure_timeout_from_a_running_lea
 }
 
 #[test]
+fn a_leader_that_no_node_could_reach_gives_the_primary_the_failure_timeout() {
+    let mut shard = Shard::new(FenceStage::Open);
+    assert_eq!(shard.first_step(|_| ()), None);
+    assert_eq!(shard.first_step(|it| _ = it.report()), Some((WitnessStep::Fence, FAILURE_TIMEOUT)));
+}
+
+#[test]
 fn a_primary_that_nothing_waits_for_is_not_fenced() {
     assert_eq!(Shard::new(FenceStage::Open).first_step(|_| ()), None, "no replica is reachable");
     let mut shard = Shard::new(FenceStage::Open);

@@ -148,11 +148,8 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
         subject,
     };
     let ended = super::planned::end_of_candidate(state, &row);
-    let previous = state.topology.nodes.get(&node).filter(|old| row.place.has_same_dir(&old.place));
-    let previous = previous.map(|old| match row.place.proves_end_of(&old.place) {
-        true => (old.incarnation, WitnessStatus::Exited),
-        false => (old.incarnation, WitnessStatus::Rebooted),
-    });
+    let previous = state.topology.nodes.get(&node);
+    let previous = previous.map(|old| (old.incarnation, witnesses::status_after_restart(old, &row.place)));
     let mut rows = vec![Row::Node(row)];
     if let Some((attempt, shard)) = ended {
         let number = shard.number;
@@ -209,21 +206,25 @@ pub(super) fn dead(
 ) -> Result<Change, Rejection> {
     let row = state.node(node)?;
     let incarnation = row.incarnation;
+    let (done, mut rows) = (Done::Dead { incarnation }, Vec::new());
+    if leader.is_none() {
+        let is_meant = |witness: &Witness| witness.node == node && witness.incarnation.token == token;
+        witnesses::mark(&state.topology, &mut rows, WitnessStatus::Exited, is_meant);
+    }
     if incarnation.token != token && rules.on(Rule::DeathNeedsProof) {
+        // An incarnation that was replaced without proof may still be listed as a witness.
+        if !rows.is_empty() {
+            return Ok(Change { rows, ..Change::nothing(Done::Updated) });
+        }
         let given = format!("token {token}");
         return Err(Rejection::StaleIncarnation { node, given, current: incarnation });
     }
-    let done = Done::Dead { incarnation };
     let mut fresh = NodeRow { dead: true, ..row.clone() };
     if leader.is_some() && state.topology.level >= Level::FIFTH {
         fresh.place.folder = DIR_LOST;
     }
-    let mut rows = Vec::new();
     if leader.is_some() {
         witnesses::check_node_stopped(&state.topology, row, rules)?;
-    } else {
-        let is_meant = |witness: &Witness| witness.node == node && witness.incarnation == incarnation;
-        witnesses::mark(&state.topology, &mut rows, WitnessStatus::Exited, is_meant);
     }
     if fresh == *row {
         return Ok(Change { rows, ..Change::nothing(done) });

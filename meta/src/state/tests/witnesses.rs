@@ -121,7 +121,8 @@ fn a_proposal_of_a_node_that_has_exited_only_raises_the_revision() {
 fn only_a_proof_or_the_word_of_an_operator_marks_a_witness_as_exited() {
     use WitnessStatus::{Exited, Rebooted, Running};
     let mut cluster = witnessed_by(&[2, 3, 4, 5]);
-    cluster.done(cluster.returns_from(2, place(9)));
+    let original = cluster.lost(2);
+    cluster.done(cluster.returns_from(2, ProcessPlace { machine: "elsewhere".into(), ..place(2) }));
     cluster.done(cluster.returns_from(3, ProcessPlace { boot: "boot-2".into(), ..place(3) }));
     cluster.done(cluster.returns_from(4, place(4)));
     cluster.done(cluster.lost(5));
@@ -129,13 +130,23 @@ fn only_a_proof_or_the_word_of_an_operator_marks_a_witness_as_exited() {
     let evict = Body::Evict { node: node(5), incarnation: cluster.incarnation(5), why: String::new() };
     assert_eq!(cluster.refused(evict.clone()).code(), "WITNESS");
     cluster.exits(2);
-    assert_eq!(cluster.statuses()[0], Running, "the copy has exited, and not the witness");
-    cluster.exits(5);
     cluster.done(Body::PoweredOff { node: node(2), incarnation: cluster.incarnation(2) });
+    assert_eq!(cluster.statuses()[0], Running, "the copy has exited, and not the witness");
+    let report = cluster.command(None, original);
+    cluster.apply(&report);
+    cluster.done(Body::PoweredOff { node: node(5), incarnation: cluster.incarnation(5) });
     assert_eq!(cluster.statuses(), [Exited, Rebooted, Exited, Exited]);
     cluster.done(evict);
     let bytes = cluster.state.encode().expect("plain data");
     assert_eq!(State::decode(&bytes), Ok(cluster.state));
+}
+
+#[test]
+fn a_witness_that_was_declared_lost_and_returns_in_another_boot_has_rebooted() {
+    let mut cluster = witnessed_by(&[2]);
+    cluster.done(cluster.lost(2));
+    cluster.done(cluster.returns_from(2, ProcessPlace { boot: "boot-2".into(), ..place(2) }));
+    assert_eq!(cluster.statuses(), [WitnessStatus::Rebooted]);
 }
 
 #[test]
