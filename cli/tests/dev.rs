@@ -65,7 +65,7 @@ fn a_change_is_done_once_refused_or_unknown_and_says_which() {
     assert_eq!(dev.admin.run(&["settings", "get", "cluster-node-timeout"]).1.trim(), "4000");
     assert_eq!(dev.admin.json(&["outcome", id])["done"], true);
     let (_, raised, _) = dev.admin.run(&["settings", "set", "cluster-node-timeout", "6"]);
-    assert!(raised.contains("cluster-node-timeout = 3s"), "{raised}");
+    assert!(raised.contains("cluster-node-timeout = 1s"), "{raised}");
     dev.admin.json(&["settings", "set", "cluster-node-timeout", "4000"]);
 
     let (code, _, err) = dev.admin.run(&["outcome", "ffffffffffffffffffffffffffffffff"]);

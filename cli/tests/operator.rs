@@ -2,6 +2,7 @@
 
 mod joining;
 mod manners;
+mod outage;
 mod past;
 mod reshape;
 mod servers;

@@ -114,6 +114,7 @@ fn primary_logs_once_when_it_stops_and_resumes_serving() {
     let (mut servers, port) = (Servers::new(), free_port().expect("a port"));
     servers.start_meta();
     servers.member("a", port, "cluster-node-timeout = 3000");
+    servers.admin.json(&["settings", "set", "cluster-serve-without-meta", "no"]);
     servers.admin.json(&["create", &local(port).to_string(), "--replicas", "0", "--yes"]);
     until("it serves", || tell(port, "SET k v") == "+OK");
     assert_eq!(servers.lines("a", "this node is now the primary of shard 1"), 1);

@@ -2,8 +2,10 @@
 
 use super::view::{Report, View};
 use capstan_proto::ids::{AttemptId, ConfigEpoch, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
+use capstan_proto::level::Level;
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun};
+use capstan_proto::witness::{Witness, WitnessSet, WitnessStatus};
 
 pub(super) const PRIMARY: NodeId = NodeId([1; 20]);
 pub(super) const REPLICA: NodeId = NodeId([2; 20]);
@@ -55,6 +57,19 @@ pub(super) fn well() -> View {
     let at = |slot| Slot::new(slot).expect("a slot");
     view.topology.set(Row::Slots(SlotRun { first: at(0), last: at(SLOTS - 1), owner: Some(SHARD) }));
     view
+}
+
+/// Returns the cluster of [`well`] at feature level 7, with the replica as the shard's witness.
+pub(super) fn witnessed() -> View {
+    let mut view = well();
+    view.topology.level = Level::SEVENTH;
+    let witness = Witness { node: REPLICA, incarnation: incarnation(1), status: WitnessStatus::Running };
+    witness_set(&mut view).witnesses = Some(vec![witness]);
+    view
+}
+
+pub(super) fn witness_set(view: &mut View) -> &mut WitnessSet {
+    &mut view.topology.shards.get_mut(&SHARD).expect("there").witness_set
 }
 
 pub(super) fn node(view: &mut View, id: NodeId) -> &mut NodeRow {

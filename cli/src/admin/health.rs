@@ -1,8 +1,8 @@
 //! Finds a cluster's problems, and the advice for each, for both `status` and `check`. It does no I/O.
 
 use super::finding::Finding;
-use super::in_sync;
 use super::view::{self, DISK_STALL_MS, View};
+use super::{in_sync, witnesses};
 use crate::output;
 use capstan_meta::planner::{disks, replica_validity};
 use capstan_proto::rpc::v1;
@@ -13,16 +13,18 @@ use capstan_proto::topology::{NodeRow, ShardRow};
 /// Slot counts, by what is known about the lease of each slot's primary.
 #[derive(Default)]
 pub(super) struct ServedSlots {
-    /// Slots whose primary holds a lease.
+    /// Slots whose primary holds a grant.
     pub(super) confirmed: usize,
     /// Slots whose primary has not reported to a new meta leader yet. It may still serve under a lease from
     /// the previous leader.
     pub(super) unconfirmed: usize,
+    /// Slots whose primary has no grant, but may be serving on promises.
+    pub(super) on_promises: usize,
 }
 
 /// Returns the number of served slots and the cluster's current problems.
 pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (ServedSlots, Vec<Finding>) {
-    let mut findings = meta_findings(members);
+    let mut findings = meta_findings(view, members);
     let mut served = ServedSlots::default();
     for shard in view.shards() {
         assess_shard(view, shard, members.quorum, (&mut served, &mut findings));
@@ -129,10 +131,16 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     Some(advice)
 }
 
-fn meta_findings(members: &v1::MembersReply) -> Vec<Finding> {
+fn meta_findings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !members.quorum {
-        let what = "the meta group has no quorum: the cluster state cannot change, and primaries stop serving when their leases expire";
+        let what = match view.topology.shards.values().any(|shard| shard.witness_set.may_serve()) {
+            true => format!(
+                "the meta group has no quorum: shards with witnesses may be serving on promises; {}",
+                witnesses::MEANWHILE
+            ),
+            false => "the meta group has no quorum: the cluster state cannot change, and primaries stop serving when their leases expire".to_owned(),
+        };
         findings.push(Finding::new("no-quorum", "", what).advise(
             "start a majority of the meta servers; if their data is lost, see `capstan adopt --help`",
         ));
@@ -168,6 +176,12 @@ fn assess_shard(
         served.confirmed += slots;
     } else if view.leader_is_new && !view.reports.contains_key(&shard.primary) {
         served.unconfirmed += slots;
+    } else if view.may_be_serving(shard) {
+        served.on_promises += slots;
+        if slots > 0 && quorum {
+            let found = witnesses::may_be_serving(view, shard, &why_no_lease(view, shard));
+            findings.push(found.advise(waiting_advice(view, shard).unwrap_or_default()));
+        }
     } else if slots > 0 && quorum {
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
@@ -175,6 +189,7 @@ fn assess_shard(
             Finding::new("not-served", number, what).advise(waiting_advice(view, shard).unwrap_or_default()),
         );
     }
+    findings.extend(witnesses::fenced(view, shard).filter(|_| quorum));
     let replicas: Vec<&NodeRow> =
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
     if !replicas.is_empty() && replicas.iter().all(|row| view.is_lost(row)) {

@@ -1,12 +1,13 @@
 //! The admin subcommands. Each prints its result and exits with a code for scripts.
 //!
 //! There is one directory for each group of `capstan --help`. The files beside them are shared: [`client`]
-//! calls the meta group, [`peer`] calls a data node's peer port, [`view`] holds the cluster state, and
-//! [`names`] resolves the names that users type.
+//! calls the meta group, [`peer`] and [`client_port`] call a data node's two ports, [`view`] holds the
+//! cluster state, and [`names`] resolves the names that users type.
 
 pub(crate) mod admission;
 pub(crate) mod change;
 pub(crate) mod client;
+mod client_port;
 mod finding;
 #[cfg(test)]
 mod fixtures;
@@ -23,12 +24,14 @@ mod monitoring;
 pub(crate) mod names;
 mod peer;
 pub(crate) mod plan;
+mod powered_off;
 mod prompt;
 mod recovery;
 mod resolve;
 mod scaling;
 mod unexplained;
 pub(crate) mod view;
+mod witnesses;
 
 use crate::args::AdminCommand;
 use crate::output::Ended;

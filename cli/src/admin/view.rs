@@ -4,12 +4,14 @@
 use super::client::{AskError, Client};
 
 use crate::output;
+use capstan_meta::monitor::promises;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Addresses, NodeRow, Row, ShardRow, SlotRun, Topology};
+use capstan_proto::witness::Witness;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ pub(crate) struct Report {
     pub(crate) heartbeat_age_ms: u64,
     /// The incarnation that sent the heartbeat. A later one may already be registered.
     pub(crate) incarnation: Option<Incarnation>,
-    /// The time left on its lease, or 0 if it has none.
+    /// The time left on its grant, or 0 if it has none.
     pub(crate) lease_left_ms: u64,
     pub(crate) refused_why: String,
     pub(crate) version: Version,
@@ -38,6 +40,8 @@ pub(crate) struct Report {
     pub(crate) unexplained: Option<v1::Unexplained>,
     /// The data that it has set aside instead of erasing it.
     pub(crate) set_aside: Option<v1::SetAside>,
+    /// What it knows about the primaries whose witness it is.
+    pub(crate) witnessed: Vec<v1::WitnessReport>,
 }
 
 /// The cluster as the meta group sees it.
@@ -120,6 +124,7 @@ impl View {
                 disk: last.disk,
                 unexplained: last.unexplained,
                 set_aside: last.set_aside,
+                witnessed: last.witnessed,
                 imports: last.taken_in,
                 stopped_serving: last.let_go,
                 synced_with: whole_of.map(|shard| (shard, ShardEpoch(last.whole_epoch))),
@@ -149,9 +154,24 @@ impl View {
         }
     }
 
-    /// Returns whether `node` holds a lease, as far as the meta leader knows.
+    /// Returns whether `node` holds a grant, as far as the meta leader knows. A primary without one
+    /// [may still serve](Self::may_be_serving).
     pub(crate) fn holds_lease(&self, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|report| report.lease_left_ms > 0)
+    }
+
+    /// Returns whether the shard's primary has no grant, but may be serving on the promises of its witnesses.
+    pub(crate) fn may_be_serving(&self, shard: &ShardRow) -> bool {
+        !self.holds_lease(shard.primary)
+            && promises::may_serve(&self.topology, shard, |witness| self.witness_report(shard, witness))
+    }
+
+    /// Returns what `witness` has recently reported about the shard's primary.
+    pub(crate) fn witness_report(&self, shard: &ShardRow, witness: &Witness) -> Option<&v1::WitnessReport> {
+        let report = self.reports.get(&witness.node).filter(|report| {
+            report.incarnation == Some(witness.incarnation) && report.heartbeat_age_ms < UNREACHABLE_AFTER_MS
+        })?;
+        promises::report_about(shard, &report.witnessed)
     }
 
     /// Returns whether the node is in sync: the cluster state records a complete copy, and a replica has also

@@ -2,6 +2,7 @@
 
 use super::amounts::duration;
 use super::options::{AdminOptions, ConfirmOptions, DryRunOptions, Request};
+use super::scaling::Password;
 use crate::time;
 use capstan_node::config::units::Unit;
 use capstan_proto::env::UnixMs;
@@ -37,8 +38,8 @@ pub(crate) struct FailoverArgs {
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<String>,
     /// Promote the replica even if it lags; the writes it lacks are lost. Still waits until the old primary
-    /// has stopped or its lease has expired. Replaces a failover in progress; --to may also name a primary
-    /// that restarted empty
+    /// has stopped, or its grant has expired and a witness has confirmed the fence. Replaces a failover in
+    /// progress; --to may also name a primary that restarted empty
     #[arg(long)]
     pub(crate) force: bool,
     /// Cancel the failover in progress; the old primary keeps serving
@@ -121,6 +122,12 @@ pub(crate) enum SettingsCommand {
 pub(crate) struct LostArgs {
     /// Node: address, id or id prefix
     pub(crate) node: String,
+    /// State that the node's host is powered off, for when no witness can confirm that a primary has stopped.
+    /// If the host is only cut off, its shard can get two primaries
+    #[arg(long)]
+    pub(crate) powered_off: bool,
+    #[command(flatten)]
+    pub(crate) password: Password,
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]

@@ -1,6 +1,8 @@
 //! Arguments of the subcommands that only read the cluster state.
 
 use super::options::AdminOptions;
+use super::scaling::Password;
+use crate::admin::client::host_and_port;
 use crate::time;
 use capstan_proto::rpc::v1::{self, past_request::At};
 use clap::{Args, Subcommand};
@@ -37,6 +39,22 @@ pub(crate) struct StatusArgs {
     /// Refresh until Ctrl-C; without a terminal, print a line for each change
     #[arg(long, short, conflicts_with = "check")]
     pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) data_nodes: DataNodeOptions,
+}
+
+/// Options for asking primaries directly whether they serve.
+#[derive(Args)]
+pub(crate) struct DataNodeOptions {
+    /// If no meta server answers, find the primaries through these data nodes, and ask whether they serve
+    #[arg(long = "node", value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = address)]
+    pub(crate) nodes: Vec<String>,
+    #[command(flatten)]
+    pub(crate) password: Password,
+}
+
+fn address(text: &str) -> Result<String, String> {
+    host_and_port(text).map(|()| text.to_owned())
 }
 
 #[derive(Args)]
@@ -44,6 +62,8 @@ pub(crate) struct CheckArgs {
     /// Exit with 1 on warnings too
     #[arg(long)]
     pub(crate) strict: bool,
+    #[command(flatten)]
+    pub(crate) data_nodes: DataNodeOptions,
     #[command(flatten)]
     pub(crate) ask: AdminOptions,
 }

@@ -1,6 +1,7 @@
 //! Arguments of the subcommands for backups, data checks and disaster recovery.
 
 use super::options::{AdminOptions, ConfirmOptions, WithKeys};
+use super::scaling::Password;
 use crate::time;
 use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};
@@ -94,6 +95,12 @@ pub(crate) struct AdoptArgs {
     /// Proceed without these data nodes; data and state that only they have are lost
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) without: Vec<String>,
+    /// State that the nodes that are left out are not running. Required if they could keep a shard serving
+    /// among themselves; if they do, that shard gets two primaries
+    #[arg(long)]
+    pub(crate) powered_off: bool,
+    #[command(flatten)]
+    pub(crate) password: Password,
     #[command(flatten)]
     pub(crate) steps: ConfirmOptions,
     #[command(flatten)]

@@ -171,7 +171,7 @@ pub(crate) struct ReshapeOptions {
 
 #[derive(Args)]
 pub(crate) struct Password {
-    /// Client password of the data nodes; needed to count or move keys
+    /// Client password of the data nodes; needed to query them or to move keys
     #[arg(long, env = "CAPSTAN_REQUIREPASS", hide_env_values = true, value_name = "PASSWORD")]
     pub(crate) requirepass: Option<String>,
 }

@@ -19,7 +19,7 @@ fn dry_run_ctrl_c_and_stale_plan_change_nothing() {
         ("move-slots 1 2 1,5-6 9", 0, "4 slots from shard 1 to shard 2: 1 5-6 9"),
         ("migrations --cancel 1.99", 1, "no migration 1.99 is in progress"),
         ("failover 1", 0, "becomes the primary of shard 1"),
-        ("settings set cluster-node-timeout 10", 0, "raised to 3000"),
+        ("settings set cluster-node-timeout 10", 0, "raised to 1000"),
         ("meta members add 2 127.0.0.1:1", 0, "joins the group"),
         ("meta members remove 7", 1, "no meta server 7"),
     ] {

@@ -33,6 +33,7 @@ pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
         let health = health.filter(|_| topology.nodes.get(&node).is_some_and(counts));
         for v1::Setting { name, value } in health.iter().flat_map(|health| &health.settings) {
             let Some(row) = ClusterSetting::find(name).filter(|_| !is_mark(name)) else { continue };
+            let row = row.at_level(topology.level);
             let differs = row.check(value).is_ok_and(|accepted| accepted.value != row.default);
             if differs && !topology.settings.contains_key(row.name) {
                 wanted.entry(row.name).or_insert((node, value));

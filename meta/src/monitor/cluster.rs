@@ -3,11 +3,13 @@
 //! Failover counts come from shard epochs and their times from the history, so all servers agree, even after
 //! a restart.
 
+use super::promises;
 use crate::state::{Event, State};
 use capstan_io::metrics::Page;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun, Topology};
+use capstan_proto::witness::Witness;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -71,6 +73,7 @@ pub(super) fn collect(page: &mut Page, topology: &Topology, reports: &[v1::NodeR
     let by_node = reports.iter().filter_map(|report| Some((NodeId::from_slice(&report.node).ok()?, report)));
     let cluster = Cluster { topology, reports: by_node.collect() };
     cluster.shards(page);
+    cluster.witnesses(page);
     cluster.nodes(page);
     cluster.migrations(page);
 }
@@ -93,6 +96,15 @@ impl Cluster<'_> {
         is_alive && self.reports.get(&shard.primary).is_some_and(|report| report.lease_left_ms > 0)
     }
 
+    fn may_be_serving(&self, shard: &ShardRow) -> bool {
+        let report_of = |witness: &Witness| {
+            let node =
+                self.topology.nodes.get(&witness.node).filter(|it| it.incarnation == witness.incarnation)?;
+            promises::report_about(shard, &self.heartbeat(node)?.witnessed)
+        };
+        !self.is_served(shard) && promises::may_serve(self.topology, shard, report_of)
+    }
+
     fn replicas_in_sync(&self, shard: &ShardRow) -> usize {
         let follows = |beat: &v1::HeartbeatRequest| {
             beat.whole_of == shard.id.0[..] && beat.whole_epoch == shard.epoch.0
@@ -111,7 +123,7 @@ impl Cluster<'_> {
         let owned: Vec<_> = shards().map(|shard| (shard, slots(&self.topology.runs_of(shard.id)))).collect();
         let served: u32 =
             owned.iter().filter(|(shard, _)| self.is_served(shard)).map(|(_, slots)| slots).sum();
-        page.gauge("capstan_meta_slots_served", "Slots whose primary holds a lease; leader only", served);
+        page.gauge("capstan_meta_slots_served", "Slots whose primary holds a grant; leader only", served);
         page.gauges(
             "capstan_meta_shard_slots",
             "Slots that a shard owns; leader only",
@@ -120,7 +132,7 @@ impl Cluster<'_> {
         );
         page.gauges(
             "capstan_meta_shard_served",
-            "1 if a shard's primary holds a lease; leader only",
+            "1 if a shard's primary holds a grant; leader only",
             ["shard"],
             shards().map(|shard| (label(shard), self.is_served(shard))),
         );
@@ -141,6 +153,29 @@ impl Cluster<'_> {
             "In-sync replicas that a shard needs to accept writes: min-in-sync in strict mode, otherwise 0; leader only",
             ["shard"],
             shards().map(|shard| (label(shard), self.topology.min_in_sync(shard))),
+        );
+    }
+
+    fn witnesses(&self, page: &mut Page) {
+        let shards = || self.topology.shards.values();
+        page.gauges(
+            "capstan_meta_shard_may_be_serving",
+            "1 if a shard's primary has no grant, but may be serving on promises; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), self.may_be_serving(shard))),
+        );
+        page.gauges(
+            "capstan_meta_shard_fenced",
+            "1 if a shard is fenced, and no witness has confirmed that yet; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), promises::awaits_witness(self.topology, shard))),
+        );
+        let lacks = |shard| self.topology.uses_witnesses() && !promises::has_witnesses(self.topology, shard);
+        page.gauges(
+            "capstan_meta_shard_witnesses_missing",
+            "1 if the cluster uses witnesses, but a shard would stop without the meta group; leader only",
+            ["shard"],
+            shards().map(|shard| (label(shard), lacks(shard))),
         );
     }
 

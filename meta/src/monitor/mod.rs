@@ -2,6 +2,7 @@
 //! cluster.
 
 mod cluster;
+pub mod promises;
 
 use crate::host::{GroupMember, Host, SOFTWARE};
 use crate::raft::MetaRaft;

@@ -25,8 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// the pause ends.
 const PAUSE_REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for the attempt to end. It normally ends much sooner: within `hold-limit`, or within a
-/// lease and a grace period if forced.
+/// few failure timeouts if forced.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many of a shard's newest history events are searched for the end of an attempt. The lifting of a fence
+/// and new witnesses can follow it.
+const RECENT_EVENTS: u32 = 8;
 
 #[derive(Serialize)]
 struct FailoverReport {
@@ -179,7 +182,7 @@ async fn wait(
         match attempt_state(&view, wanted) {
             AttemptState::Promoted(primary, epoch) => return Ok((view, primary, epoch)),
             AttemptState::Ended => {
-                let why = last_event(client, &view, wanted.shard).await;
+                let why = ending_event(client, &view, wanted).await;
                 return Err(Ended::refused(format!("shard {number} was not failed over: {why}")));
             }
             AttemptState::InProgress if now() >= until => {
@@ -201,17 +204,26 @@ fn attempt_state(view: &View, wanted: AwaitedAttempt) -> AttemptState {
     }
 }
 
-/// Describes the shard's newest history event, which records how the attempt ended.
-async fn last_event(client: &mut Client, view: &View, shard: ShardId) -> String {
+/// Describes the history event that records how the attempt ended.
+async fn ending_event(client: &mut Client, view: &View, wanted: AwaitedAttempt) -> String {
     let request = v1::HistoryRequest {
-        limit: 1,
-        shard: shard.to_string(),
+        limit: RECENT_EVENTS,
+        shard: wanted.shard.to_string(),
         linearizable: true,
         ..v1::HistoryRequest::default()
     };
     let events = client.history(request).await.map(|reply| reply.events).unwrap_or_default();
-    let Some(event) = events.last() else { return "its attempt has ended".to_owned() };
+    let Some(event) = ending_among(&events, wanted.attempt) else {
+        return "its attempt has ended".to_owned();
+    };
     names::replace_ids(view, &format!("{} ({})", event.what, event.why))
+}
+
+/// Returns the event that says that it has ended `attempt`, or else the newest event.
+fn ending_among(events: &[v1::HistoryEvent], attempt: AttemptId) -> Option<&v1::HistoryEvent> {
+    let name = format!("failover {attempt} of shard");
+    let ends = |event: &&v1::HistoryEvent| event.what.contains("ended ") && event.what.contains(&name);
+    events.iter().rfind(ends).or(events.last())
 }
 
 async fn pause_duration_us(client: &mut Client, wanted: AwaitedAttempt) -> Option<u64> {
@@ -233,6 +245,18 @@ mod tests {
     use super::*;
     use capstan_proto::ids::{ConfigEpoch, Incarnation, SpawnToken};
     use capstan_proto::topology::{Row, ShardPhase};
+
+    #[test]
+    fn end_of_an_attempt_is_found_among_later_events() {
+        let events = [
+            "began planned failover 2 of shard 1 to node a",
+            "ended planned failover 2 of shard 1 without a promotion",
+            "lifted the fence of shard 1",
+        ]
+        .map(|what| v1::HistoryEvent { what: what.to_owned(), ..Default::default() });
+        assert_eq!(ending_among(&events, AttemptId(2)), events.get(1));
+        assert_eq!(ending_among(&events, AttemptId(3)), events.last());
+    }
 
     #[test]
     fn attempt_is_in_progress_until_the_epoch_or_phase_changes() {

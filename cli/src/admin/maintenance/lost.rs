@@ -1,12 +1,14 @@
 //! `capstan lost`: declares a node permanently lost, after waiting until it can no longer hold a lease.
 //!
 //! The operator thereby discards any data that only this node had. The meta group refuses the request while
-//! the node still sends heartbeats.
+//! the node still sends heartbeats. For a primary with witnesses it also needs the word of one of them, or
+//! the operator's statement that the host is powered off.
 
 use crate::admin::change::{author, print_dry_run, print_reply, request_id, with_readable_names};
 use crate::admin::client::connect;
-use crate::admin::names;
+use crate::admin::client_port::NodeCredentials;
 use crate::admin::view::View;
+use crate::admin::{names, powered_off};
 use crate::args::maintenance::LostArgs;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::Env;
@@ -17,10 +19,11 @@ use std::time::Duration;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The meta group's rejection code while the node may still hold a lease.
 const MUST_WAIT: &str = "MUSTWAIT";
-/// Returns how long to keep retrying while the node may still hold a lease of `ttl_ms`. It allows for that
-/// lease, an election, and a second lease for which a new meta leader waits.
-const fn wait_at_most(ttl_ms: u64) -> Duration {
-    Duration::from_millis(ttl_ms * 2 + 10_000)
+
+/// Returns how long to keep retrying while the node may still hold a lease. It allows for an election and for
+/// four waits of at most the failure timeout: for the grant, by a new meta leader, before the fence and after.
+const fn wait_at_most(failure_timeout_ms: u64) -> Duration {
+    Duration::from_millis(failure_timeout_ms * 4 + 10_000)
 }
 
 pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
@@ -29,6 +32,10 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let view = View::fetch(&mut client).await?;
     let node = names::unreachable_node(&view, &args.node).map_err(Ended::refused)?;
     let said = format!("{} is declared lost", view.address(node));
+    if args.powered_off {
+        let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+        powered_off::require_silence(&args.request.ask, &credentials, &view, node).await?;
+    }
     if args.step.dry_run {
         let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
         return match is_dead || view.unreachable_for(node).is_some() {
@@ -41,10 +48,10 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     }
     let request = request_id(args.request.request_id);
     let clock = Env::real().clock;
-    let until = clock.boot().after(wait_at_most(view.topology.lease_ttl_ms()));
+    let until = clock.boot().after(wait_at_most(view.topology.failure_timeout_ms()));
     let mut is_wait_reported = false;
     loop {
-        let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: false });
+        let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: args.powered_off });
         let reply = client.propose(request, &author(), verb).await?;
         let reply = with_readable_names(&mut client, reply).await;
         if reply.done || reply.rejected_code != MUST_WAIT {

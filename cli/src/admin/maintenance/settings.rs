@@ -2,13 +2,14 @@
 //! once.
 
 use crate::admin::change::{self, Change};
-use crate::admin::client::connect;
+use crate::admin::client::{Client, connect};
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::maintenance::{SettingsArgs, SettingsCommand};
 use crate::output::{self, Ended};
 use capstan_node::config::units::with_unit;
 use capstan_proto::in_sync::WriteSafety;
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting, WRITE_SAFETY, is_mark, suggestion};
 use serde::Serialize;
@@ -61,7 +62,8 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
                 .await
         }
         Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
-            let (name, value, note) = validate(&name, &value).map_err(Ended::refused)?;
+            let level = level_for(&mut client, &name).await?;
+            let (name, value, note) = validate(&name, &value, level).map_err(Ended::refused)?;
             let note = note.map(|note| format!("; {note}")).unwrap_or_default();
             Ok(change::print_dry_run(
                 &format!("{name} = {}{note}", if args.ask.json { value } else { with_unit(name, &value) }),
@@ -71,7 +73,9 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
             let plain = without_unit(&name, &value).map_err(Ended::refused)?;
             // The meta group raises a value that is below the minimum, and refuses an invalid one.
-            let stored = validate(&name, &value).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
+            let level = level_for(&mut client, &name).await?;
+            let stored =
+                validate(&name, &value, level).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
             let value = if args.ask.json { plain.clone() } else { with_unit(&name, &stored) };
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
@@ -80,6 +84,17 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
                 .await
         }
     }
+}
+
+/// Returns the feature level by which to judge a value of the setting `name`. The meta group is asked only if
+/// the level matters.
+async fn level_for(client: &mut Client, name: &str) -> Result<Level, Ended> {
+    if ClusterSetting::find(name).is_none_or(|row| row.at_level(Level::FIRST) == *row) {
+        return Ok(Level::NEWEST);
+    }
+    let view = View::fetch(client).await?;
+    // A new cluster reaches the newest level before it applies the setting.
+    Ok(if view.levels.is_upgrading(view.topology.level) { view.topology.level } else { Level::NEWEST })
 }
 
 /// Returns the setting `name`, with the override of `shard` applied if it has one.
@@ -100,7 +115,7 @@ fn shard_setting(
     shard: &str,
     (name, value): (&str, String),
 ) -> Result<(v1::Setting, String), String> {
-    let (name, kept, _) = validate(name, &value)?;
+    let (name, kept, _) = validate(name, &value, view.topology.level)?;
     if name != WRITE_SAFETY {
         return Err(format!("{name} cannot be set for one shard: only {WRITE_SAFETY} can"));
     }
@@ -109,12 +124,16 @@ fn shard_setting(
     Ok((v1::Setting { name: WriteSafety::setting_of(names::shard(view, shard)?), value }, said))
 }
 
-/// Validates a setting. Returns its name and value as the meta group would store them, and a note if the
-/// value is clamped or has no effect.
-pub(crate) fn validate(name: &str, value: &str) -> Result<(&'static str, String, Option<String>), String> {
+/// Validates a setting. Returns its name and value as the meta group would store them at feature level
+/// `level`, and a note if the value is clamped or has no effect.
+pub(crate) fn validate(
+    name: &str,
+    value: &str,
+    level: Level,
+) -> Result<(&'static str, String, Option<String>), String> {
     let unknown =
         || format!("the cluster has no setting '{name}'{}: `capstan settings` shows them", suggestion(name));
-    let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?;
+    let row = ClusterSetting::find(name).filter(|_| !is_mark(name)).ok_or_else(unknown)?.at_level(level);
     let kept = row
         .check(&without_unit(name, value)?)
         .map_err(|want| format!("{name} cannot be '{value}': {want}"))?;
@@ -141,6 +160,7 @@ fn rows(view: &View) -> Vec<SettingEntry> {
     let stored = &view.topology.settings;
     let mut all: Vec<SettingEntry> = CLUSTER_SETTINGS
         .iter()
+        .map(|row| row.at_level(view.topology.level))
         .map(|row| SettingEntry {
             name: row.name.to_owned(),
             value: stored.get(row.name).cloned().unwrap_or_else(|| row.default.to_owned()),
@@ -174,7 +194,21 @@ fn cells(row: SettingEntry) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{SHARD, well};
+    use crate::admin::fixtures::{SHARD, well, witnessed};
+    use capstan_proto::settings::NODE_TIMEOUT;
+    use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
+
+    #[test]
+    fn default_and_floor_of_the_lease_follow_the_feature_level() {
+        let shown = |view: &View| row(view, NODE_TIMEOUT, None).map(|row| (row.value, row.default));
+        assert_eq!(shown(&well()), Ok(("5000".to_owned(), "5000".to_owned())));
+        assert_eq!(
+            shown(&witnessed()),
+            Ok((LEASE_TTL_DEFAULT_MS.to_string(), LEASE_TTL_DEFAULT_MS.to_string()))
+        );
+        let stored = |level| validate(NODE_TIMEOUT, "2000", level).expect("it is valid").1;
+        assert_eq!([Level::SIXTH, Level::SEVENTH].map(stored), ["3000", "2000"]);
+    }
 
     #[test]
     fn shard_shows_its_write_safety_override_or_the_cluster_value() {

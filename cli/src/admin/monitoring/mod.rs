@@ -5,6 +5,7 @@ mod history;
 mod loss;
 mod nodes;
 mod past;
+mod primaries;
 mod shards;
 mod slots;
 mod status;
@@ -16,7 +17,7 @@ use crate::output::Ended;
 
 pub(super) async fn run(command: MonitoringCommand) -> Result<Ended, Ended> {
     match command {
-        MonitoringCommand::Status(args) if args.watch => watch::run(args.ask).await,
+        MonitoringCommand::Status(args) if args.watch => watch::run(args).await,
         MonitoringCommand::Status(args) => status::run(args).await,
         MonitoringCommand::Check(args) => check::run(args).await,
         MonitoringCommand::Nodes(args) => nodes::run(args).await,

@@ -25,8 +25,10 @@ struct NodeEntry {
     lost: bool,
     /// The time since its last heartbeat, or `None` if the current meta leader has received none.
     heartbeat_age_ms: Option<u64>,
-    /// The time left on its lease, or 0 if it has none.
+    /// The time left on its grant, or 0 if it has none.
     lease_left_ms: u64,
+    /// Whether it is a primary that has no grant, but may be serving on promises.
+    may_be_serving: bool,
     /// Why the meta leader refuses this primary a lease, if it does.
     refused_why: String,
     /// The version of the cluster state that it has reached.
@@ -73,6 +75,7 @@ fn rows(view: &View) -> Vec<NodeEntry> {
             lost: view.is_lost(node),
             heartbeat_age_ms: last_report.map(|report| report.heartbeat_age_ms),
             lease_left_ms: report.lease_left_ms,
+            may_be_serving: view.topology.led_by(node.id).is_some_and(|shard| view.may_be_serving(shard)),
             refused_why: report.refused_why,
             version: report.version.to_string(),
             keys: report.health.keys,
@@ -93,6 +96,9 @@ fn state(row: &NodeEntry) -> String {
         NodeEntry { lost: true, .. } => "lost".to_owned(),
         NodeEntry { dead: true, drained: true, .. } => "dead, drained".to_owned(),
         NodeEntry { dead: true, .. } => "dead".to_owned(),
+        NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), may_be_serving: true, .. } => {
+            "unreachable, may be serving".to_owned()
+        }
         NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), .. } => "unreachable".to_owned(),
         NodeEntry { disk_hangs_ms: DISK_STALL_MS.., .. } => {
             format!("disk stalled for {}", output::duration(row.disk_hangs_ms))
@@ -105,6 +111,7 @@ fn state(row: &NodeEntry) -> String {
         NodeEntry { drained: true, .. } => "drained".to_owned(),
         // Match the role too: the meta leader may still count the lease of a former primary.
         NodeEntry { role: "primary", lease_left_ms: 1.., .. } => "serving".to_owned(),
+        NodeEntry { may_be_serving: true, .. } => "may be serving".to_owned(),
         NodeEntry { role: "primary", .. } => "no lease".to_owned(),
         NodeEntry { shard: Some(_), .. } => "in sync".to_owned(),
         NodeEntry { shard: None, .. } => "unassigned".to_owned(),

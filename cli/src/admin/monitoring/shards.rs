@@ -6,6 +6,7 @@ use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::topology::{ShardPhase, ShardRow};
+use capstan_proto::witness::{FenceStage, Witness};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -14,8 +15,14 @@ struct ShardEntry {
     id: String,
     primary: String,
     primary_address: String,
-    /// Whether the primary holds a lease, as far as the meta leader knows.
+    /// Whether the primary holds a grant, as far as the meta leader knows.
     serving: bool,
+    /// Whether the primary has no grant, but may be serving on promises.
+    may_be_serving: bool,
+    /// The primary's witnesses, or `None` if it serves only under grants.
+    witnesses: Option<Vec<String>>,
+    /// `open`, `fenced` or `confirmed`.
+    fence: &'static str,
     replicas: Vec<String>,
     epoch: u64,
     config_epoch: u64,
@@ -48,12 +55,20 @@ pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
 
 fn row(view: &View, shard: &ShardRow) -> ShardEntry {
     let runs = view.topology.runs_of(shard.id);
+    let ids = |list: &[Witness]| list.iter().map(|witness| witness.node.to_string()).collect();
     ShardEntry {
         number: shard.number,
         id: shard.id.to_string(),
         primary: shard.primary.to_string(),
         primary_address: view.address(shard.primary),
         serving: view.holds_lease(shard.primary),
+        may_be_serving: view.may_be_serving(shard),
+        witnesses: shard.witness_set.witnesses.as_deref().map(ids),
+        fence: match shard.witness_set.stage {
+            FenceStage::Open => "open",
+            FenceStage::Fenced => "fenced",
+            FenceStage::Confirmed => "confirmed",
+        },
         replicas: shard.replicas.iter().map(ToString::to_string).collect(),
         epoch: shard.epoch.0,
         config_epoch: shard.config_epoch.0,
@@ -74,7 +89,12 @@ fn cells(row: ShardEntry) -> Vec<String> {
     vec![
         row.number.to_string(),
         row.primary_address,
-        if row.serving { "yes" } else { "no" }.to_owned(),
+        match row.serving {
+            true => "yes",
+            false if row.may_be_serving => "maybe",
+            false => "no",
+        }
+        .to_owned(),
         match row.write_safety == WriteSafety::Strict.name() {
             true => format!("{} (strict, {} in sync)", row.replicas.len(), row.in_sync.len()),
             false => row.replicas.len().to_string(),

@@ -2,22 +2,25 @@
 //!
 //! [`health`] finds the problems. This module adds the counts and formats the report.
 
-use crate::admin::client::{Client, connect};
+use super::primaries::{self, NoReport, PrimaryLease};
+use crate::admin::client::{AskError, Client, connect};
 use crate::admin::finding::Finding;
 use crate::admin::health;
 use crate::admin::migration::MigrationProgress;
 use crate::admin::view::{Role, View};
-use crate::admin::{in_sync, levels, names};
-use crate::args::monitoring::StatusArgs;
+use crate::admin::{in_sync, levels, names, witnesses};
+use crate::args::monitoring::{DataNodeOptions, StatusArgs};
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
-use capstan_proto::topology::NodeRow;
+use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::{Serialize, Serializer};
 use std::time::Duration;
 
-/// The delay before `--check` polls again while the meta leader is new.
+/// The delay before polling again while the meta leader is new, or a shard is choosing its witnesses.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// For how many polls a shard may lack witnesses. That is normal for a moment after a failover or a restart.
+const WITNESS_POLLS_MAX: usize = 15;
 
 #[derive(Serialize)]
 pub(super) struct Meta {
@@ -32,8 +35,10 @@ pub(super) struct Meta {
 struct Nodes {
     total: usize,
     primaries: usize,
-    /// Primaries that hold a lease.
+    /// Primaries that hold a grant.
     serving: usize,
+    /// Primaries that have no grant, but may be serving on promises.
+    may_be_serving: usize,
     replicas: usize,
     unassigned: usize,
 }
@@ -47,6 +52,7 @@ impl Nodes {
             total: nodes().count(),
             primaries: count(Role::Primary),
             serving: nodes().filter(serves).count(),
+            may_be_serving: view.topology.shards.values().filter(|it| view.may_be_serving(it)).count(),
             replicas: count(Role::Replica),
             unassigned: count(Role::Unassigned),
         }
@@ -55,9 +61,11 @@ impl Nodes {
     /// Formats the node counts as one line. Serving nodes are shown as a fraction of the primaries, not of
     /// all nodes, so that replicas do not look like failures.
     fn line(&self) -> String {
-        let Self { total, primaries, serving, replicas, unassigned } = self;
+        let Self { total, primaries, serving, may_be_serving, replicas, unassigned } = self;
+        let more =
+            if *may_be_serving > 0 { format!(", {may_be_serving} may be serving") } else { String::new() };
         format!(
-            "{total}: {serving} of {primaries} primaries serving, {replicas} replicas, {unassigned} unassigned"
+            "{total}: {serving} of {primaries} primaries serving{more}, {replicas} replicas, {unassigned} unassigned"
         )
     }
 }
@@ -66,14 +74,16 @@ impl Nodes {
 struct Slots {
     owned: usize,
     served: usize,
+    /// Slots whose primary has no grant, but may be serving on promises.
+    may_be_served: usize,
     unassigned: usize,
 }
 
 /// The status of the cluster. `--json` prints this struct.
 #[derive(Serialize)]
 pub(super) struct StatusReport {
-    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served), or
-    /// `asking`: the meta leader is new, and not all primaries have reported to it yet.
+    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served under
+    /// a grant), or `asking`: the meta leader is new, and not all primaries have reported to it yet.
     pub(super) state: &'static str,
     group: Option<String>,
     /// The meta server that was asked.
@@ -88,6 +98,10 @@ pub(super) struct StatusReport {
     /// The strict-mode summary for text output. JSON omits it, because `shards --json` has the same facts.
     #[serde(skip)]
     safety: Option<String>,
+    /// The shards that would stop serving without the meta group, or `None` if witnesses are not used.
+    shards_without_witnesses: Option<Vec<u32>>,
+    /// The answers of the primaries that may be serving on promises.
+    primaries: Vec<PrimaryLease>,
     #[serde(serialize_with = "as_lines")]
     pub(super) problems: Vec<Finding>,
 }
@@ -98,9 +112,11 @@ fn as_lines<S: Serializer>(problems: &[Finding], serializer: S) -> Result<S::Ok,
 
 pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-
     let report = loop {
-        let report = fetch(&mut client).await?;
+        // `--check` gates rolling updates, whose next step may stop a meta server.
+        let patience = if args.check { Patience::AwaitWitnesses } else { Patience::None };
+        let report =
+            fetch(&mut client, &args.data_nodes, patience).await.map_err(|it| it.print(args.ask.json))?;
         // `--check` needs a definite answer, so poll until the primaries have reported to the new meta
         // leader.
         if report.state != ASKING || !args.check {
@@ -119,12 +135,48 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
     Ok(Ended::Success)
 }
 
-/// Fetches the cluster's current status.
-pub(super) async fn fetch(client: &mut Client) -> Result<StatusReport, Ended> {
+/// Whether to give shards that lack witnesses a moment to choose them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    None,
+    AwaitWitnesses,
+}
+
+/// Fetches the meta group's members and the cluster's view, which is stale if the group has no quorum.
+pub(super) async fn observe(
+    client: &mut Client,
+    patience: Patience,
+) -> Result<(View, v1::MembersReply), AskError> {
     let mut members = client.members().await?;
     client.confirm_lag(&mut members).await;
-    let view = View::fetch_or_stale(client, members.quorum).await?;
-    Ok(build_report(&view, &members))
+    let mut view = View::fetch_or_stale(client, members.quorum).await?;
+    // A server without a quorum may still name a leader, but that leader will collect no heartbeats.
+    view.leader_is_new &= members.quorum;
+    let polls = if members.quorum && patience == Patience::AwaitWitnesses { WITNESS_POLLS_MAX } else { 0 };
+    for _ in 0..polls {
+        let is_choosing =
+            |it: &ShardRow| view.holds_lease(it.primary) && witnesses::lacks_witnesses(&view, it);
+        if !view.topology.shards.values().any(is_choosing) {
+            break;
+        }
+        tokio::time::sleep(view.poll_delay(RETRY_INTERVAL)).await;
+        view = View::fetch_or_stale(client, true).await?;
+    }
+    Ok((view, members))
+}
+
+/// Fetches the cluster's current status.
+pub(super) async fn fetch(
+    client: &mut Client,
+    data_nodes: &DataNodeOptions,
+    patience: Patience,
+) -> Result<StatusReport, NoReport> {
+    let (view, members) = match observe(client, patience).await {
+        Ok(observed) => observed,
+        Err(error) => return Err(NoReport::of(error, client, data_nodes).await),
+    };
+    let primaries = primaries::ask(client, data_nodes, &view).await;
+    Ok(StatusReport { primaries, ..build_report(&view, &members) })
 }
 
 const ASKING: &str = "asking";
@@ -160,11 +212,14 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         slots: Slots {
             owned: all - unassigned_slots,
             served: served.confirmed,
+            may_be_served: served.on_promises,
             unassigned: unassigned_slots,
         },
         migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
         feature_level: levels::FeatureLevel::of(view, members),
         safety: in_sync::summary(view),
+        shards_without_witnesses: witnesses::shards_without(view),
+        primaries: Vec::new(),
         problems,
     }
 }
@@ -181,7 +236,12 @@ impl StatusReport {
         let group = self.group.as_ref().map_or_else(|| "not founded yet".to_owned(), names::short);
         let why = match self.state {
             ASKING => ": the meta leader is new, and not all nodes have found it yet",
+            _ if slots.may_be_served > 0 => ": some slots have no grant, but may be served on promises",
             _ => "",
+        };
+        let more = match slots.may_be_served {
+            0 => String::new(),
+            count => format!(", {count} may be served"),
         };
         let (answer, members, term) = (meta.reachable, meta.members, meta.term);
         let mut rows = vec![
@@ -190,20 +250,30 @@ impl StatusReport {
             ("meta", format!("{answer} of {members} servers reachable, {leader}, term {term}")),
             ("nodes", nodes.line()),
             ("shards", self.shards.to_string()),
-            ("slots", format!("{} of {SLOTS} served, {} owned", slots.served, slots.owned)),
+            ("slots", format!("{} of {SLOTS} served{more}, {} owned", slots.served, slots.owned)),
             ("level", self.feature_level.line()),
         ];
         rows.extend(self.safety.clone().map(|line| ("writes", line)));
+        rows.extend(self.witnesses_line().map(|line| ("witnesses", line)));
+        rows.extend(self.primaries.iter().map(PrimaryLease::row));
         rows.extend(self.migrations.iter().map(|migration| ("moving", migration.sentence())));
         rows.extend(self.problems.iter().map(|problem| ("problem", problem.line())));
         output::lay_out_pairs(rows)
+    }
+
+    /// Names the shards without witnesses. Returns `None` if there are none.
+    fn witnesses_line(&self) -> Option<String> {
+        let numbers = self.shards_without_witnesses.as_ref().filter(|numbers| !numbers.is_empty())?;
+        let list = Vec::from_iter(numbers.iter().map(u32::to_string)).join(", ");
+        let shards = if numbers.len() == 1 { "shard" } else { "shards" };
+        Some(format!("none for {shards} {list}, which cannot serve without the meta group"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, incarnation, node, well};
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, incarnation, node, well, witness_set, witnessed};
     use crate::admin::view::Report as Heard;
     use capstan_proto::ids::{NodeId, ShardEpoch};
     use capstan_proto::topology::{NodeRow, Row};
@@ -279,6 +349,27 @@ mod tests {
         assert_eq!(state_and_problems(&view), (ASKING, String::new()));
         view.leader_is_new = false;
         assert_eq!(state_and_problems(&view).0, "down");
+    }
+
+    #[test]
+    fn primary_with_witnesses_but_no_grant_may_be_serving() {
+        let mut view = witnessed();
+        assert_eq!(state_and_problems(&view), ("ok", String::new()));
+        view.reports.entry(PRIMARY).or_default().lease_left_ms = 0;
+        let (state, problems) = state_and_problems(&view);
+        assert!(state == "down" && problems.contains("may be serving on promises"), "{problems}");
+        view.reports.clear();
+        let without_quorum = |view: &View| build_report(view, &v1::MembersReply::default());
+        let report = without_quorum(&view);
+        assert_eq!(
+            (report.state, report.nodes.may_be_serving, report.slots.may_be_served),
+            ("down", 1, 16384)
+        );
+        assert!(report.problems[0].what.contains("no failover"), "{:?}", report.problems);
+        witness_set(&mut view).witnesses = None;
+        let report = without_quorum(&view);
+        assert_eq!(report.slots.may_be_served, 0);
+        assert!(report.lines().iter().any(|line| line.contains("none for shard 1")), "{:?}", report.lines());
     }
 
     #[test]

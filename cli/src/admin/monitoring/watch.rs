@@ -4,10 +4,10 @@
 //! A change is a new state, a new meta leader, or a problem that appears or disappears. A problem whose text
 //! changes, such as a growing duration, is not a change.
 
-use super::status::{self, StatusReport};
+use super::status::{self, Patience, StatusReport};
 use crate::admin::client::connect;
 use crate::admin::finding::Finding;
-use crate::args::options::AdminOptions;
+use crate::args::monitoring::StatusArgs;
 use crate::output::{self, Ended};
 use capstan_proto::env::Env;
 use std::time::Duration;
@@ -17,17 +17,20 @@ const CURSOR_HOME: &str = "\x1b[H";
 const ERASE_TO_END_OF_LINE: &str = "\x1b[K";
 const ERASE_BELOW: &str = "\x1b[J";
 
-pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
+pub(super) async fn run(StatusArgs { ask, data_nodes, .. }: StatusArgs) -> Result<Ended, Ended> {
     let (client, json) = (&mut connect(&ask)?, ask.json);
     let mut before = Observation::default();
     loop {
-        let fetched = status::fetch(client).await;
+        let fetched = status::fetch(client, &data_nodes, Patience::None).await;
         let time = output::time(Env::real().clock.wall().0);
         if output::on_a_terminal() && !json {
-            let shown = fetched.map_or_else(|ended| vec![ended.why().to_owned()], |report| report.lines());
+            let shown = match fetched {
+                Ok(report) => report.lines(),
+                Err(failed) => [vec![failed.ended.why().to_owned()], failed.lines()].concat(),
+            };
             output::text(&in_place(&time, &shown))?;
         } else {
-            let now = fetched.as_ref().map_or_else(Observation::unknown, Observation::of);
+            let now = fetched.as_ref().map_or_else(|it| Observation::unknown(&it.ended), Observation::of);
             let changes = now.since(&before);
             match fetched {
                 Ok(report) if json && !changes.is_empty() => output::json_line(&report)?,

@@ -244,7 +244,11 @@ fn describe_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
     let (number, epoch, primary) = (shard.number, shard.epoch.0, view.address(shard.primary));
     let slots = view::runs(&view.topology.runs_of(shard.id));
     let slots = if slots.is_empty() { "no slots".to_owned() } else { format!("slots {slots}") };
-    let serves = if view.holds_lease(shard.primary) { "" } else { ", but is not serving" };
+    let serves = match view.holds_lease(shard.primary) {
+        true => "",
+        false if view.may_be_serving(shard) => ", and has no grant, but may be serving on promises",
+        false => ", but is not serving",
+    };
     let refuses =
         in_sync::refusal_now(view, shard).map(|why| format!("; the shard {why}")).unwrap_or_default();
     let now = format!("shard {number} with {slots}: {primary} is primary in epoch {epoch}{serves}{refuses}");

@@ -1,11 +1,12 @@
 //! Chooses the next step of a rolling restart. It does no I/O and keeps no state: it uses only the cluster's
 //! state and each process's uptime, so an interrupted restart resumes where it stopped.
 //!
-//! No step starts until the cluster is healthy. Meta servers go first, their leader last among them, and then
-//! replicas. A primary fails over before it restarts, so that no shard ever depends on a copy that is still
-//! syncing.
+//! No step starts until the cluster is healthy. Meta servers go first, their leader last among them, and only
+//! while the shards have their witnesses. Replicas follow. A primary fails over before it restarts, so that
+//! no shard ever depends on a copy that is still syncing.
 
 use crate::admin::view::{Report, Role, View};
+use crate::admin::witnesses;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::{NodeRow, ShardRow};
@@ -41,7 +42,11 @@ pub(super) fn next(
         return Ok(RestartStep::Wait(why));
     }
     if let Some(server) = servers(members, elapsed).first() {
-        return Ok(RestartStep::Server(server.id));
+        // The restart may cause an election that outlasts the grants.
+        let exposed = view.shards().into_iter().find(|shard| witnesses::lacks_witnesses(view, shard));
+        return Ok(exposed.map_or(RestartStep::Server(server.id), |shard| {
+            RestartStep::Wait(format!("shard {} has no witnesses yet", shard.number))
+        }));
     }
     if view.leader_is_new {
         return Ok(RestartStep::Wait(
@@ -158,7 +163,7 @@ fn shard_wait_reason(view: &View, shard: &ShardRow) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, node, well};
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, node, well, witness_set, witnessed};
 
     const ELAPSED: Duration = Duration::from_secs(10);
 
@@ -200,6 +205,15 @@ mod tests {
             matches!(next(&unheard, &meta([1; 3]), ELAPSED), Ok(RestartStep::Wait(_))),
             "nobody is done yet"
         );
+    }
+
+    #[test]
+    fn meta_servers_wait_until_the_shards_have_witnesses() {
+        let (mut view, members) = (witnessed(), meta([60_000; 3]));
+        assert_eq!(next(&view, &members, ELAPSED), Ok(RestartStep::Server(2)));
+        witness_set(&mut view).witnesses = None;
+        let waits = RestartStep::Wait("shard 1 has no witnesses yet".to_owned());
+        assert_eq!(next(&view, &members, ELAPSED), Ok(waits));
     }
 
     #[test]

@@ -8,13 +8,15 @@ mod certificates;
 mod passwords;
 mod settings;
 
+use super::primaries::{self, NoReport, PrimaryLease};
+use super::status::{self, Patience};
 use crate::admin::client::connect;
 use crate::admin::finding::Finding;
 use crate::admin::health;
 use crate::admin::plan::machine;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{self, Role, View, address};
-use crate::admin::{admission, levels};
+use crate::admin::{admission, levels, witnesses};
 use crate::args::monitoring::CheckArgs;
 use crate::output::{self, Ended, counted};
 use capstan_proto::env::Env;
@@ -28,18 +30,22 @@ use std::collections::{BTreeMap, BTreeSet};
 struct CheckReport {
     wrong: Vec<Finding>,
     soon: Vec<Finding>,
+    /// The answers of the primaries that may be serving on promises.
+    primaries: Vec<PrimaryLease>,
 }
 
 pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.ask)?;
-    let mut members = client.members().await?;
-    client.confirm_lag(&mut members).await;
-    let view = View::fetch_or_stale(&mut client, members.quorum).await?;
+    let (view, members) = match status::observe(&mut client, Patience::AwaitWitnesses).await {
+        Ok(observed) => observed,
+        Err(error) => return Err(NoReport::of(error, &client, &args.data_nodes).await.print(args.ask.json)),
+    };
     let view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let key_findings =
         open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
     let wrong = health::assess(&view, &members).1.into_iter().chain(key_findings).collect();
-    let mut report = CheckReport { wrong, soon: warnings(&view, &members) };
+    let primaries = primaries::ask(&client, &args.data_nodes, &view).await;
+    let mut report = CheckReport { wrong, soon: warnings(&view, &members), primaries };
     report.wrong.extend(aside::errors(&view));
     report.soon.extend(aside::warnings(&view));
     let (expired, expiring) = certificates::findings(&view, &members, Env::real().clock.wall());
@@ -69,7 +75,8 @@ fn print(report: &CheckReport) {
         };
         findings.iter().map(|found| (name, text(found))).collect()
     };
-    let all = [rows("error", &report.wrong), rows("warning", &report.soon)].concat();
+    let primaries = report.primaries.iter().map(PrimaryLease::row).collect();
+    let all = [rows("error", &report.wrong), primaries, rows("warning", &report.soon)].concat();
     if all.is_empty() {
         output::line("0 errors, 0 warnings");
     }
@@ -89,27 +96,30 @@ fn open_slots(view: &View) -> Option<Finding> {
 
 /// Returns the warnings: conditions that are harmless now but need attention, such as missing redundancy.
 fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
-    let mut findings = meta_warnings(members);
+    let mut findings = meta_warnings(view, members);
     let machines: BTreeSet<&str> = view.topology.nodes.values().map(machine).collect();
     for shard in view.shards() {
         findings.extend(shard_warnings(view, shard, machines.len() > 1));
     }
     findings.extend(view.topology.nodes.values().filter_map(|node| node_warning(view, node)));
+    if members.quorum {
+        findings.extend(witnesses::warnings(view));
+    }
     findings.extend(upgrade_warning(view, members));
     findings.extend(settings::conflicts(view));
     findings.extend(passwords::differing(view));
     findings
 }
 
-fn meta_warnings(members: &v1::MembersReply) -> Vec<Finding> {
-    let mut findings = Vec::new();
+fn meta_warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
+    let (mut findings, effect) = (Vec::new(), witnesses::outage_effect(view));
     let voters: Vec<&v1::Member> = members.members.iter().filter(|member| member.voter).collect();
     let (all, alive) = (voters.len(), voters.iter().filter(|member| member.reachable).count());
     if all == 1 {
         let found = Finding::new(
             "one-meta-server",
             "",
-            "the meta group is one server: the cluster stops serving if it fails",
+            format!("the meta group is one server: {effect} if it fails"),
         );
         findings.push(
             found.advise(
@@ -117,9 +127,7 @@ fn meta_warnings(members: &v1::MembersReply) -> Vec<Finding> {
             ),
         );
     } else if members.quorum && alive <= all / 2 + 1 && alive < all {
-        let what = format!(
-            "{alive} of {all} meta servers are reachable: the cluster stops serving if another one fails"
-        );
+        let what = format!("{alive} of {all} meta servers are reachable: {effect} if another one fails");
         findings.push(Finding::new("last-quorum", "", what).advise("start the others, or replace them"));
     } else if all > 0 && all.is_multiple_of(2) {
         let what = format!("{all} meta servers tolerate no more failures than {}", all - 1);
@@ -129,7 +137,7 @@ fn meta_warnings(members: &v1::MembersReply) -> Vec<Finding> {
     voters.iter().for_each(|member| *hosts.entry(host(member)).or_default() += 1);
     let most = hosts.iter().find(|(_, count)| hosts.len() > 1 && **count > all / 2);
     if let Some((host, count)) = most {
-        let what = format!("{count} of {all} meta servers are on {host}: its loss stops the cluster");
+        let what = format!("{count} of {all} meta servers are on {host}: {effect} if it fails");
         findings.push(Finding::new("meta-on-one-machine", host, what).advise("move one to another machine"));
     }
     findings
@@ -231,6 +239,7 @@ mod tests {
 
     #[test]
     fn missing_redundancy_is_a_warning() {
+        let meta_warnings = |members: &v1::MembersReply| meta_warnings(&well(), members);
         let (a, b, c) = (("a", true), ("b", true), ("c", true));
         assert!(kinds(meta_warnings(&meta(&[a, b, c]))).is_empty());
         assert_eq!(kinds(meta_warnings(&meta(&[a]))), ["one-meta-server"]);

@@ -4,6 +4,7 @@
 use crate::admin::names;
 use crate::admin::view::{self, Role, View};
 use capstan_proto::ids::ShardId;
+use capstan_proto::level::Level;
 use capstan_proto::migration::{Mark, Migration};
 use capstan_proto::settings::CLUSTER_SETTINGS;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -92,7 +93,8 @@ impl Snapshot {
     pub(super) fn remarks(&self) -> Vec<(&'static str, String)> {
         let mut all = vec![("level", format!("{} (feature level)", self.level))];
         for row in CLUSTER_SETTINGS {
-            let set = self.settings.get(row.name).filter(|value| *value != row.default);
+            let default = row.at_level(Level(self.level)).default;
+            let set = self.settings.get(row.name).filter(|value| *value != default);
             all.extend(set.map(|value| ("setting", format!("{} {value}", row.name))));
         }
         all.extend((!self.unowned.is_empty()).then(|| ("unowned", view::runs(&self.unowned))));

@@ -12,6 +12,8 @@ mod survey;
 use super::backup::directory;
 use crate::admin::change::{author, request_id};
 use crate::admin::client::{Client, connect_with_secret};
+use crate::admin::client_port::NodeCredentials;
+use crate::admin::powered_off;
 use crate::admin::prompt::confirm;
 use crate::admin::view::View;
 use crate::args::options::AdminOptions;
@@ -42,6 +44,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     let known = if is_restored { present } else { initial_state(&args, &present)? };
     let mut survey = Survey::take(&args, group, known).await?;
     let mut recovered = RecoveredState::of(&survey).map_err(Ended::refused)?;
+    require_powered_off(&client, &args, &survey).await?;
     let unbound = survey.unbound_nodes();
     let names = Vec::from_iter(unbound.iter().map(|node| survey.newest.address(*node)));
     if !ask.json {
@@ -55,6 +58,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
                 // The confirmation may have taken hours, and the old group may be back by now.
                 survey = Survey::take(&args, group, survey.newest.topology).await?;
                 RecoveredState::of(&survey).map_err(Ended::refused)?;
+                require_powered_off(&client, &args, &survey).await?;
             }
             bind(&mut client, ask, &survey).await?;
         }
@@ -65,6 +69,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
             if shown.last != recovered.last || !survey.unbound_nodes().is_empty() {
                 return Err(Ended::refused("the nodes now report a newer state: run the same command again"));
             }
+            require_powered_off(&client, &args, &survey).await?;
             if level < Level::SIXTH {
                 // Meta servers of an earlier software release cannot read slot releases. Without them, nodes
                 // keep the keys.
@@ -79,6 +84,28 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
         output::json(&json!({ "done": done, "group": group, "adopted": names, "notes": recovered.notes }));
     }
     Ok(Ended::Success)
+}
+
+/// Fails if the nodes that are left out could keep a shard serving among themselves, unless the operator
+/// states that they are powered off and none of them answers.
+async fn require_powered_off(client: &Client, args: &AdoptArgs, survey: &Survey) -> Result<(), Ended> {
+    let (view, left_out) = (&survey.newest, survey.left_out_that_may_serve());
+    if survey.is_restored() || left_out.is_empty() {
+        return Ok(());
+    }
+    if !args.powered_off {
+        let names = Vec::from_iter(left_out.iter().map(|node| view.address(*node))).join(", ");
+        return Err(Ended::refused(format!(
+            "the nodes that are left out ({names}) may be serving on promises, and would go on beside their \
+             successors. Make them reachable, or make sure that they are not running and add --powered-off"
+        )));
+    }
+    let credentials =
+        NodeCredentials { password: args.password.requirepass.clone(), tls: client.connector() };
+    for node in left_out {
+        powered_off::require_silence(&args.ask, &credentials, view, node).await?;
+    }
+    Ok(())
 }
 
 /// Polls until `is_ready` holds or the timeout expires, and returns the last view in either case.

@@ -12,6 +12,7 @@ use crate::output::Ended;
 use capstan_meta::planner::disks::is_declared_lost;
 use capstan_proto::ids::{GroupId, NodeId};
 use capstan_proto::topology::{Addresses, NodeRow, Topology};
+use capstan_proto::witness::WitnessSet;
 use std::collections::BTreeMap;
 
 pub(super) struct Survey {
@@ -112,6 +113,26 @@ impl Survey {
         self.absent().filter(|row| row.shard.is_some() && !is_declared_lost(&self.newest.topology, row))
     }
 
+    /// Returns the nodes that have not responded, if they could keep a shard serving on promises without any
+    /// adopted node (rule `promises-from-all`). Otherwise returns none.
+    pub(super) fn left_out_that_may_serve(&self) -> Vec<NodeId> {
+        let topology = &self.newest.topology;
+        let sets = || topology.shards.values().map(|shard| (shard.primary, &shard.witness_set));
+        // A node that was declared lost while it was only cut off can still give promises.
+        let is_witness =
+            |row: &NodeRow| sets().any(|(_, set)| set.listed().iter().any(|it| it.node == row.id));
+        let is_member = |row: &NodeRow| row.shard.is_some() && !is_declared_lost(topology, row);
+        let counts = |row: &&NodeRow| !row.dead || is_member(row) || is_witness(row);
+        let left_out = Vec::from_iter(self.absent().filter(counts).map(|row| row.id));
+        let is_alone = |(primary, set): (NodeId, &WitnessSet)| {
+            left_out.contains(&primary) && set.may_serve() && set.listed().is_empty()
+        };
+        // The lists may have changed since this state, so any two nodes could be a primary and its witness.
+        let uses_witnesses = topology.uses_witnesses() || sets().any(|(_, set)| set.may_serve());
+        let is_pair = uses_witnesses && left_out.len() > 1 && self.missing_members().next().is_some();
+        if is_pair || sets().any(is_alone) { left_out } else { Vec::new() }
+    }
+
     /// Returns the nodes that have responded but have not yet been switched to the adopting meta group.
     pub(super) fn unbound_nodes(&self) -> Vec<NodeId> {
         let others = self.reports.iter().filter(|(_, it)| it.adopter.or(it.group) != Some(self.group));
@@ -143,4 +164,31 @@ fn addresses(text: &str) -> Option<Addresses> {
     let (ip, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse::<u16>().ok()?);
     let peer_port = peer.map_or(port.checked_add(PEER_PORT_OFFSET), |peer| peer.parse().ok())?;
     Some(Addresses { ip, port, peer_port, ..Addresses::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, free, well, witness_set, witnessed};
+    use capstan_proto::topology::Row;
+
+    const SPARE: NodeId = NodeId([3; 20]);
+
+    fn left_out(mut view: View, answered: &[NodeId]) -> Vec<NodeId> {
+        view.topology.set(Row::Node(free(SPARE, "127.0.0.1", 7003)));
+        let mut survey = Survey::new(GroupId([2; 16]), view.topology);
+        survey.reports.extend(answered.iter().map(|node| (*node, AdoptionReport::default())));
+        survey.left_out_that_may_serve()
+    }
+
+    #[test]
+    fn nodes_that_are_left_out_together_may_be_serving() {
+        assert_eq!(left_out(witnessed(), &[SPARE]), [PRIMARY, REPLICA]);
+        assert_eq!(left_out(witnessed(), &[REPLICA]), [PRIMARY, SPARE], "it may have borrowed the spare");
+        assert_eq!(left_out(witnessed(), &[REPLICA, SPARE]), []);
+        assert_eq!(left_out(well(), &[SPARE]), [], "this feature level has no witnesses");
+        let mut alone = witnessed();
+        witness_set(&mut alone).witnesses = Some(Vec::new());
+        assert_eq!(left_out(alone, &[REPLICA, SPARE]), [PRIMARY], "it needs no promise");
+    }
 }

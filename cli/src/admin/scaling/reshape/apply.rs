@@ -6,11 +6,11 @@
 //! another shard may leave its old shard without a replica; the plan warns of that.
 
 use super::declared::{self, Declared, Safety, Shard};
-use super::keys::NodeCredentials;
 use super::plan::{Plan, members};
 use super::step::{Step, is_running};
 use super::{dragonfly, execute, remove};
 use crate::admin::client::connect;
+use crate::admin::client_port::NodeCredentials;
 use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::admin::{admission, change};

@@ -9,6 +9,7 @@ use crate::admin::view::{self, View};
 use crate::args::scaling::{WEIGHT_ONE, weight};
 use capstan_proto::ids::NodeId;
 use capstan_proto::in_sync::WriteSafety;
+use capstan_proto::level::Level;
 use capstan_proto::settings::{CLUSTER_SETTINGS, WRITE_SAFETY};
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +55,9 @@ pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
     let mut declared = Declared::default();
     for (key, item) in document.iter() {
         match (key, item) {
-            ("settings", Item::Table(table)) => declared.settings = settings(table, &mut declared.notes)?,
+            ("settings", Item::Table(table)) => {
+                declared.settings = settings(table, view.topology.level, &mut declared.notes)?;
+            }
             ("shard", Item::ArrayOfTables(tables)) => {
                 for (table, place) in tables.iter().zip(1..) {
                     declared
@@ -97,11 +100,15 @@ fn plain(key: &str, item: &Item) -> Result<String, String> {
     }
 }
 
-fn settings(table: &Table, notes: &mut Vec<String>) -> Result<BTreeMap<&'static str, String>, String> {
+fn settings(
+    table: &Table,
+    level: Level,
+    notes: &mut Vec<String>,
+) -> Result<BTreeMap<&'static str, String>, String> {
     let mut all: BTreeMap<_, _> =
-        CLUSTER_SETTINGS.iter().map(|row| (row.name, row.default.to_owned())).collect();
+        CLUSTER_SETTINGS.iter().map(|row| (row.name, row.at_level(level).default.to_owned())).collect();
     for (name, item) in table {
-        let (name, value, note) = settings::validate(name, &plain(name, item)?)?;
+        let (name, value, note) = settings::validate(name, &plain(name, item)?, level)?;
         all.insert(name, value);
         notes.extend(note);
     }

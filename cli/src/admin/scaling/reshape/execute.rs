@@ -4,12 +4,12 @@
 //! A step that is refused or rolled back has changed nothing, and is retried with backoff. A failover or an
 //! election during a plan therefore only delays it.
 
-use super::keys::{KeysError, NodeCredentials};
 use super::plan::Plan;
 use super::show::PlanReport;
 use super::step::{Next, Step, is_same_primary};
 use crate::admin::change::{self, author, request_id};
 use crate::admin::client::Client;
+use crate::admin::client_port::{NodeCredentials, NodeError};
 use crate::admin::view::View;
 use crate::admin::{migration, prompt};
 use crate::args::scaling::ReshapeOptions;
@@ -210,10 +210,10 @@ impl<'c> Pending<'c> {
                         "the node that sent the keys has exited or was replaced, and some may be left"
                             .to_owned()
                     }
-                    Err(trouble @ (KeysError::Duplicates { .. } | KeysError::Password { .. })) => {
+                    Err(trouble @ (NodeError::Duplicates { .. } | NodeError::Password { .. })) => {
                         return Err(stopped(&trouble.to_string()));
                     }
-                    Err(trouble @ KeysError::Failed { .. }) => trouble.to_string(),
+                    Err(trouble @ NodeError::Failed { .. }) => trouble.to_string(),
                 }
             }
         };

@@ -1,9 +1,9 @@
 //! `capstan rebalance`: gives each shard its share of the slots, keys or bytes.
 
 use super::execute;
-use super::keys::NodeCredentials;
 use super::plan::{Loads, Plan};
 use crate::admin::client::connect;
+use crate::admin::client_port::NodeCredentials;
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::scaling::{Measure, RebalanceArgs, WEIGHT_ONE};

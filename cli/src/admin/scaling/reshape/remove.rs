@@ -5,10 +5,10 @@
 //! that.
 
 use super::execute;
-use super::keys::NodeCredentials;
 use super::plan::{Plan, members};
 use super::step::{Step, has_running_primary, is_running};
 use crate::admin::client::connect;
+use crate::admin::client_port::NodeCredentials;
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::scaling::RemoveNodeArgs;

@@ -8,10 +8,10 @@
 //! * Nodes that were declared lost are replaced with unassigned nodes.
 
 use super::execute;
-use super::keys::{KeysError, NodeCredentials};
 use super::plan::{Plan, members};
 use super::step::{Duplicates, Step, has_no_copy, has_running_primary, is_lost, is_running, is_same_primary};
 use crate::admin::client::connect;
+use crate::admin::client_port::{NodeCredentials, NodeError};
 use crate::admin::plan::machine;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::View;
@@ -50,7 +50,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
         if let Some(shard) = view.shards().into_iter().find(|it| !is_same_primary(&view, &after, it.primary))
         {
             let why = "it exited or was replaced while keys were counted; try again".to_owned();
-            return Err(unknown(KeysError::Failed { at: view.address(shard.primary), why }));
+            return Err(unknown(NodeError::Failed { at: view.address(shard.primary), why }));
         }
     }
     let mut plan =
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
     execute::run((&mut client, &primaries), &plan, &args.reshape, "found nothing that `repair` can fix").await
 }
 
-async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, KeysError> {
+async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, NodeError> {
     let topology = &view.topology;
     let ownerless = Slot::all().filter(|slot| topology.owner(*slot).is_none());
     let astray: Vec<SlotRange> = Unexplained::all(view).flat_map(|keys| keys.within).collect();
@@ -80,11 +80,11 @@ async fn search(view: &View, primaries: &NodeCredentials) -> Result<KeyCounts, K
             }
             let why = "it is lost, and a replica may have its keys; try again when that replica is promoted"
                 .to_owned();
-            return Err(KeysError::Failed { at: view.address(shard.primary), why });
+            return Err(NodeError::Failed { at: view.address(shard.primary), why });
         }
         if topology.nodes.get(&shard.primary).is_some_and(|row| row.incarnation != shard.incarnation) {
             let why = "it has restarted, and may be empty; try again when its shard is served".to_owned();
-            return Err(KeysError::Failed { at: view.address(shard.primary), why });
+            return Err(NodeError::Failed { at: view.address(shard.primary), why });
         }
         let counts = primaries.count(view, shard.primary, &slots).await?;
         for (holders, keys) in found.values_mut().zip(counts).filter(|(_, keys)| *keys > 0) {

@@ -1,0 +1,210 @@
+//! Asks primaries directly whether they serve, for `status` and `check`. The meta group cannot know that
+//! about a primary that has no grant.
+
+use crate::admin::client::{AskError, Client};
+use crate::admin::client_port::{ClientPort, NodeCredentials, NodeError};
+use crate::admin::view::View;
+use crate::admin::witnesses::MEANWHILE;
+use crate::args::monitoring::DataNodeOptions;
+use crate::output::{self, Ended};
+use capstan_proto::topology::ShardRow;
+use serde::Serialize;
+use std::time::Duration;
+
+/// How long a node may take to accept a connection and answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of nodes that are asked at a time.
+const CONCURRENT_MAX: usize = 128;
+
+/// What a primary serves under.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum LeaseSource {
+    Grant,
+    Promises,
+    None,
+    /// The node has not answered, or its release does not say.
+    Unknown,
+}
+
+/// A primary's own account of its lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct PrimaryLease {
+    address: String,
+    /// The shard's number, or `None` if no meta server has answered.
+    shard: Option<u32>,
+    lease_source: LeaseSource,
+    /// How long it has been serving without a grant.
+    on_promises_ms: u64,
+    /// Why `lease_source` is unknown. Empty if it is known.
+    error: String,
+}
+
+impl PrimaryLease {
+    fn from_info(address: String, shard: Option<u32>, info: Result<String, NodeError>) -> Self {
+        let field = |name: &str| {
+            info.as_ref().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+        };
+        let (lease_source, error) = match (field("capstan_lease_source"), &info) {
+            (Some("grant"), _) => (LeaseSource::Grant, String::new()),
+            (Some("promises"), _) => (LeaseSource::Promises, String::new()),
+            (Some("none"), _) => (LeaseSource::None, String::new()),
+            (_, Ok(_)) => (LeaseSource::Unknown, format!("node {address} does not report its lease")),
+            (_, Err(why)) => (LeaseSource::Unknown, why.to_string()),
+        };
+        let on_promises_ms = field("capstan_on_promises_ms").and_then(|ms| ms.parse().ok()).unwrap_or(0);
+        Self { address, shard, lease_source, on_promises_ms, error }
+    }
+
+    /// Returns the name and the text of this primary's row in the text output.
+    pub(super) fn row(&self) -> (&'static str, String) {
+        let Self { address, error, .. } = self;
+        let text = match self.lease_source {
+            LeaseSource::Grant => format!("{address} is serving under a grant"),
+            LeaseSource::Promises => {
+                format!(
+                    "{address} has been serving on promises for {}",
+                    output::duration(self.on_promises_ms)
+                )
+            }
+            LeaseSource::None => format!("{address} is not serving"),
+            LeaseSource::Unknown => format!("may be serving; {error}"),
+        };
+        ("primary", self.shard.map(|number| format!("shard {number}: ")).unwrap_or_default() + &text)
+    }
+}
+
+fn credentials(client: &Client, options: &DataNodeOptions) -> NodeCredentials {
+    NodeCredentials { password: options.password.requirepass.clone(), tls: client.connector() }
+}
+
+/// Asks the primaries that may be serving on promises according to `view`.
+pub(super) async fn ask(client: &Client, options: &DataNodeOptions, view: &View) -> Vec<PrimaryLease> {
+    // A new meta leader will soon know more.
+    let is_in_doubt = |shard: &&ShardRow| {
+        view.may_be_serving(shard) && !view.leader_is_new && !view.topology.runs_of(shard.id).is_empty()
+    };
+    let shards = view.shards().into_iter().filter(is_in_doubt);
+    let ports = shards.map(|shard| (ClientPort::of(view, shard.primary), Some(shard.number)));
+    ask_all(&credentials(client, options), &Vec::from_iter(ports)).await
+}
+
+async fn ask_all(credentials: &NodeCredentials, ports: &[(ClientPort, Option<u32>)]) -> Vec<PrimaryLease> {
+    let mut leases = Vec::new();
+    for some in ports.chunks(CONCURRENT_MAX) {
+        let start = |(port, shard): (ClientPort, Option<u32>)| {
+            let credentials = credentials.clone();
+            tokio::spawn(async move {
+                let info = credentials.ask(&port, &[b"INFO"], ANSWER_TIMEOUT).await;
+                PrimaryLease::from_info(port.name, shard, info)
+            })
+        };
+        let tasks = Vec::from_iter(some.iter().cloned().map(start));
+        for task in tasks {
+            leases.extend(task.await.ok());
+        }
+    }
+    leases
+}
+
+/// Asks all primaries that the first answering node of `seeds` knows. Fails with the last error if none
+/// answers.
+async fn ask_through(credentials: &NodeCredentials, seeds: &[String]) -> Result<Vec<PrimaryLease>, String> {
+    let mut failure = String::new();
+    for seed in seeds {
+        match credentials.ask(&ClientPort::at(seed), &[b"CLUSTER", b"NODES"], ANSWER_TIMEOUT).await {
+            Ok(nodes) => {
+                let ports = primaries_in(&nodes).into_iter().map(|address| (ClientPort::at(&address), None));
+                return Ok(ask_all(credentials, &Vec::from_iter(ports)).await);
+            }
+            Err(why) => failure = why.to_string(),
+        }
+    }
+    Err(failure)
+}
+
+/// Returns the sorted addresses of the primaries with slots in a reply to CLUSTER NODES.
+fn primaries_in(nodes: &str) -> Vec<String> {
+    let primary = |line: &str| {
+        let fields = Vec::from_iter(line.split(' '));
+        let [_, address, flags, _, _, _, _, _, _slots, ..] = fields[..] else { return None };
+        let (host, port) = address.split('@').next()?.rsplit_once(':')?;
+        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        flags.split(',').any(|flag| flag == "master").then_some(address)
+    };
+    let mut addresses = Vec::from_iter(nodes.lines().filter_map(primary));
+    addresses.sort();
+    addresses
+}
+
+/// The failure of `status` or `check` to get a report from the meta group.
+pub(super) struct NoReport {
+    /// The subcommand's result.
+    pub(super) ended: Ended,
+    /// The answers of the primaries that were found through `--node`.
+    primaries: Vec<PrimaryLease>,
+}
+
+impl NoReport {
+    /// Explains `error`. If no meta server has answered, asks the primaries that `--node` leads to.
+    pub(super) async fn of(error: AskError, client: &Client, options: &DataNodeOptions) -> Self {
+        if !matches!(error, AskError::Unreachable { .. }) {
+            return Self { ended: error.into(), primaries: Vec::new() };
+        }
+        let (primaries, hint) = match ask_through(&credentials(client, options), &options.nodes).await {
+            Ok(primaries) => (primaries, String::new()),
+            Err(_) if options.nodes.is_empty() => {
+                (Vec::new(), ". To ask them, name any data node with --node HOST:PORT".to_owned())
+            }
+            Err(why) => (Vec::new(), format!(". They were not asked: {why}")),
+        };
+        let message = format!(
+            "{error}. If the meta group is down, shards may be serving on promises; {MEANWHILE}{hint}"
+        );
+        Self { ended: Ended::refused(message), primaries }
+    }
+
+    /// Returns one line for each primary that was asked.
+    pub(super) fn lines(&self) -> Vec<String> {
+        match self.primaries.is_empty() {
+            true => Vec::new(),
+            false => output::lay_out_pairs(self.primaries.iter().map(PrimaryLease::row)),
+        }
+    }
+
+    /// Prints the answers of the primaries, if there are any, and returns the subcommand's result.
+    pub(super) fn print(self, json: bool) -> Ended {
+        if !json {
+            self.lines().iter().for_each(output::line);
+        } else if !self.primaries.is_empty() {
+            output::json(&serde_json::json!({ "primaries": self.primaries }));
+        }
+        self.ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_primaries_with_slots_are_asked() {
+        let nodes = "a 10.0.0.2:7000@17000,two myself,master - 0 0 1 connected 0-99 200\n\
+                     b 10.0.0.3:7000@17000 slave a 0 0 1 connected\n\
+                     c 10.0.0.4:7000@17000 master,fail - 0 0 2 disconnected\n\
+                     d ::1:7001@17001 master - 0 0 3 connected 100-199\n\
+                     garbage\n";
+        assert_eq!(primaries_in(nodes), ["10.0.0.2:7000", "[::1]:7001"]);
+    }
+
+    #[test]
+    fn info_says_whether_and_for_how_long_a_primary_serves_on_promises() {
+        let text = |info| PrimaryLease::from_info("a:1".to_owned(), Some(2), info).row().1;
+        let info = |source| Ok(format!("capstan_lease_source:{source}\r\ncapstan_on_promises_ms:7000\r\n"));
+        assert_eq!(text(info("promises")), "shard 2: a:1 has been serving on promises for 7.0 s");
+        assert_eq!(text(info("grant")), "shard 2: a:1 is serving under a grant");
+        assert_eq!(text(info("none")), "shard 2: a:1 is not serving");
+        assert_eq!(text(Ok(String::new())), "shard 2: may be serving; node a:1 does not report its lease");
+        assert!(text(Err(NodeError::Password { at: "a:1".to_owned() })).contains("CAPSTAN_REQUIREPASS"));
+    }
+}

@@ -1,0 +1,196 @@
+//! Checks and messages about witnesses and fences, shared by the admin subcommands. They do no I/O.
+
+use super::finding::Finding;
+use super::view::View;
+use crate::output;
+use capstan_meta::monitor::promises;
+use capstan_proto::settings::SERVE_WITHOUT_META;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::witness::Witness;
+
+/// What cannot happen while primaries serve without the meta group.
+pub(super) const MEANWHILE: &str = "meanwhile there is no failover and no change of slots, users or settings, and a \
+     shard stops if its primary or one of its witnesses restarts";
+
+/// Describes the consequence of losing the quorum, as a clause.
+pub(super) fn outage_effect(view: &View) -> &'static str {
+    match view.topology.uses_witnesses() {
+        true => "failovers and all other changes stop",
+        false => "the cluster stops serving",
+    }
+}
+
+/// Returns the addresses of `witnesses`, separated by commas.
+fn addresses<'w>(view: &View, witnesses: impl IntoIterator<Item = &'w Witness>) -> String {
+    Vec::from_iter(witnesses.into_iter().map(|witness| view.address(witness.node))).join(", ")
+}
+
+/// Returns how long the shard's primary had been serving on promises at its last heartbeat, or `None` if it
+/// was not, or has since become unreachable.
+pub(super) fn on_promises_ms(view: &View, shard: &ShardRow) -> Option<u64> {
+    let report =
+        view.reports.get(&shard.primary).filter(|_| view.unreachable_for(shard.primary).is_none())?;
+    Some(report.health.on_promises_ms).filter(|ms| *ms > 0)
+}
+
+/// Returns the finding for a shard whose primary [may be serving](View::may_be_serving). `why` says why the
+/// primary has no grant.
+pub(super) fn may_be_serving(view: &View, shard: &ShardRow, why: &str) -> Finding {
+    let (number, primary, listed) = (shard.number, view.address(shard.primary), shard.witness_set.listed());
+    let hearing = addresses(view, listed.iter().filter(|it| view.witness_report(shard, it).is_some()));
+    let evidence = match on_promises_ms(view, shard) {
+        Some(ms) => format!("it reports that it has done so for {}", output::duration(ms)),
+        None if listed.is_empty() => "it needs no witness".to_owned(),
+        None if hearing.is_empty() => format!("no witness reports ({})", addresses(view, listed)),
+        None => format!("it is still heard by {hearing}"),
+    };
+    let what = format!(
+        "shard {number}: its primary {primary} has no grant ({why}), but may be serving on promises: {evidence}. \
+         Until it has a grant, its slots cannot move, it may have old users and settings, and it stops if it or \
+         a witness restarts"
+    );
+    Finding::new("may-be-serving", number, what)
+}
+
+/// Returns a finding if the shard's primary has no grant, and its fence waits for a witness.
+pub(super) fn fenced(view: &View, shard: &ShardRow) -> Option<Finding> {
+    let set = &shard.witness_set;
+    if !promises::awaits_witness(&view.topology, shard) || view.holds_lease(shard.primary) {
+        return None;
+    }
+    let (number, primary) = (shard.number, view.address(shard.primary));
+    let (waits, remedy) = match set.listed() {
+        [] => ("has no witness to".to_owned(), "start the primary"),
+        listed => (
+            format!("waits for one of its witnesses ({}) to", addresses(view, listed)),
+            "let the primary or a witness reach the meta group",
+        ),
+    };
+    let what = format!("shard {number} is fenced, and {waits} confirm that {primary} has stopped");
+    let advice =
+        format!("{remedy}; if the primary's host is off, run `capstan lost --powered-off {primary}`");
+    Some(Finding::new("fenced", number, what).advise(advice))
+}
+
+/// Returns whether the shard has slots and a running primary that could have witnesses, but would stop
+/// serving if the meta group failed now.
+pub(super) fn lacks_witnesses(view: &View, shard: &ShardRow) -> bool {
+    let topology = &view.topology;
+    let is_running = |row: &NodeRow| !row.dead && view.unreachable_for(row.id).is_none();
+    let primary = topology.nodes.get(&shard.primary).filter(|row| row.incarnation == shard.incarnation);
+    let could_have = || {
+        topology.nodes.len() == 1
+            || topology.nodes.values().any(|row| row.id != shard.primary && is_running(row))
+    };
+    topology.uses_witnesses()
+        && !promises::has_witnesses(topology, shard)
+        && primary.is_some_and(is_running)
+        && !topology.runs_of(shard.id).is_empty()
+        && could_have()
+}
+
+/// Returns a warning for each shard that [lacks witnesses](lacks_witnesses).
+pub(super) fn warnings(view: &View) -> Vec<Finding> {
+    let warning = |shard: &ShardRow| {
+        let (number, primary) = (shard.number, view.address(shard.primary));
+        let what = format!("shard {number} has no witnesses: it stops serving if the meta group fails");
+        Finding::new("no-witnesses", number, what).advise(format!(
+            "check that {primary} reaches the peer ports of the other nodes, or set {SERVE_WITHOUT_META} to no"
+        ))
+    };
+    view.shards().into_iter().filter(|shard| lacks_witnesses(view, shard)).map(warning).collect()
+}
+
+/// Returns the numbers of the shards with slots that would stop serving if the meta group failed now. Returns
+/// `None` if the cluster does not use witnesses.
+pub(super) fn shards_without(view: &View) -> Option<Vec<u32>> {
+    let topology = &view.topology;
+    let lacks = |shard: &&ShardRow| {
+        !promises::has_witnesses(topology, shard) && !topology.runs_of(shard.id).is_empty()
+    };
+    topology.uses_witnesses().then(|| view.shards().into_iter().filter(lacks).map(|it| it.number).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, incarnation, node, witness_set, witnessed};
+    use capstan_proto::rpc::v1;
+    use capstan_proto::topology::Row;
+    use capstan_proto::witness::{FenceStage, WitnessStatus};
+
+    /// Returns a cluster whose primary has been cut off from the meta leader for 4 s.
+    fn cut_off() -> View {
+        let mut view = witnessed();
+        let primary = view.reports.entry(PRIMARY).or_default();
+        (primary.lease_left_ms, primary.heartbeat_age_ms) = (0, 4000);
+        view
+    }
+
+    fn report(view: &mut View, epoch: u64, silent: bool) {
+        let report =
+            v1::WitnessReport { shard: SHARD.0.to_vec().into(), epoch, silent, ..Default::default() };
+        view.reports.entry(REPLICA).or_default().witnessed = vec![report];
+    }
+
+    #[test]
+    fn primary_without_a_grant_may_be_serving_until_something_rules_that_out() {
+        let after = |change: fn(&mut View)| {
+            let mut view = cut_off();
+            change(&mut view);
+            view.may_be_serving(&view.topology.shards[&SHARD])
+        };
+        assert!(after(|_| ()));
+        assert!(after(|view| report(view, 1, false)));
+        assert!(after(|view| report(view, 0, true)), "the report is about an earlier epoch");
+        assert!(after(|view| witness_set(view).stage = FenceStage::Fenced), "the witness may not know yet");
+        assert!(!after(|view| report(view, 1, true)));
+        assert!(!after(|view| witness_set(view).stage = FenceStage::Confirmed));
+        assert!(!after(|view| witness_set(view).witnesses = None));
+        assert!(!after(|view| node(view, PRIMARY).dead = true));
+        assert!(!after(|view| node(view, PRIMARY).incarnation = incarnation(2)));
+        assert!(!after(|view| view.reports.entry(PRIMARY).or_default().lease_left_ms = 1), "it does serve");
+        assert!(!after(|view| {
+            witness_set(view).witnesses.iter_mut().flatten().for_each(|it| it.status = WitnessStatus::Exited);
+        }));
+    }
+
+    #[test]
+    fn finding_names_the_best_evidence_that_the_primary_serves() {
+        let what = |view: &View| may_be_serving(view, &view.topology.shards[&SHARD], "").what;
+        let mut view = cut_off();
+        view.reports.entry(PRIMARY).or_default().health.on_promises_ms = 7000;
+        assert!(what(&view).contains("no witness reports (127.0.0.1:7002)"), "{}", what(&view));
+        report(&mut view, 1, false);
+        assert!(what(&view).contains("still heard by 127.0.0.1:7002"), "{}", what(&view));
+        view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 0;
+        assert!(what(&view).contains("for 7.0 s"), "{}", what(&view));
+    }
+
+    #[test]
+    fn fenced_shard_names_its_witnesses_until_one_confirms() {
+        let line = |view: &View| fenced(view, &view.topology.shards[&SHARD]).map(|found| found.line());
+        let mut view = cut_off();
+        assert_eq!(line(&view), None);
+        witness_set(&mut view).stage = FenceStage::Fenced;
+        let said = line(&view).expect("it is fenced");
+        assert!(said.contains("(127.0.0.1:7002)") && said.contains("--powered-off 127.0.0.1:7001"), "{said}");
+        witness_set(&mut view).stage = FenceStage::Confirmed;
+        assert_eq!(line(&view), None);
+    }
+
+    #[test]
+    fn missing_witnesses_are_a_warning_only_if_the_shard_could_have_some() {
+        let mut view = witnessed();
+        assert_eq!((warnings(&view).len(), shards_without(&view)), (0, Some(Vec::new())));
+        node(&mut view, REPLICA).incarnation = incarnation(2);
+        assert_eq!((warnings(&view).len(), shards_without(&view)), (1, Some(vec![1])), "it has restarted");
+        witness_set(&mut view).witnesses = None;
+        assert_eq!(warnings(&view).len(), 1);
+        node(&mut view, REPLICA).dead = true;
+        assert_eq!((warnings(&view).len(), shards_without(&view)), (0, Some(vec![1])));
+        node(&mut view, REPLICA).dead = false;
+        view.topology.set(Row::Setting { name: SERVE_WITHOUT_META.into(), value: "no".into() });
+        assert_eq!((warnings(&view).len(), shards_without(&view)), (0, None));
+    }
+}
