@@ -7,7 +7,7 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Only {{ $value }} of 16384 slots are served"
+          summary: "Only {{ $value }} of 16384 slots are served under a grant"
           description: "Run `capstan check`."
       - alert: CapstanClusterDown
         expr: max without (instance) (capstan_cluster_state and capstan_shard_epoch) == 0
@@ -15,6 +15,26 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No node reports cluster_state:ok"
+          description: "Run `capstan check`."
+      - alert: CapstanServingOnPromises
+        expr: capstan_serving_on_promises_seconds > 30
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has been serving without the meta group for {{ $value | humanizeDuration }}"
+          description: "Its shard cannot fail over or change, and stops if it or a witness restarts. Restore the meta group, and restart no data node."
+      - alert: CapstanShardFenced
+        expr: max without (instance) (capstan_meta_shard_fenced) == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Shard {{ $labels.shard }} cannot fail over, because no witness confirms that its primary has stopped"
+          description: "Run `capstan check`."
+      - alert: CapstanWitnessesMissing
+        expr: max without (instance) (capstan_meta_shard_witnesses_missing) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} has no witnesses, and would stop without the meta group"
           description: "Run `capstan check`."
       - alert: CapstanCertificateExpiresSoon
         expr: (capstan_tls_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
@@ -88,7 +108,7 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "The meta group has no leader, so primaries stop serving"
+          summary: "The meta group has no leader, so no shard can fail over"
           description: "Start a majority of the meta servers."
       - alert: CapstanMetaServerMissing
         expr: sum without (instance) (capstan_raft_has_leader) < max without (instance) (capstan_raft_voters)

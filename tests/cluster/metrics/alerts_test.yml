@@ -14,7 +14,7 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: critical, job: capstan, instance: m1 }
-            exp_annotations: { summary: Only 10923 of 16384 slots are served, description: Run `capstan check`. }
+            exp_annotations: { summary: Only 10923 of 16384 slots are served under a grant, description: Run `capstan check`. }
 
   - name: a change of the leader is no alert, and a group without one is, once for each cluster
     interval: 15s
@@ -29,8 +29,47 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: capstan }
             exp_annotations:
-              summary: The meta group has no leader, so primaries stop serving
+              summary: The meta group has no leader, so no shard can fail over
               description: Start a majority of the meta servers.
+
+  - name: serving on promises through an election does not page, and through an outage it does
+    interval: 15s
+    input_series:
+      - { series: 'capstan_serving_on_promises_seconds{instance="a"}', values: 0 2 0 0 0 }
+      - { series: 'capstan_serving_on_promises_seconds{instance="b"}', values: 0+15x4 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 30s, exp_samples: [] }
+    alert_rule_test:
+      - alertname: CapstanServingOnPromises
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: b }
+            exp_annotations:
+              summary: b has been serving without the meta group for 1m 0s
+              description: Its shard cannot fail over or change, and stops if it or a witness restarts. Restore the meta group, and restart no data node.
+
+  - name: a fence and missing witnesses are alerts only if they last
+    interval: 1m
+    input_series:
+      - { series: 'capstan_meta_shard_fenced{instance="m1", shard="1"}', values: 0x10 1 }
+      - { series: 'capstan_meta_shard_fenced{instance="m1", shard="2"}', values: 1x11 }
+      - { series: 'capstan_meta_shard_witnesses_missing{instance="m1", shard="1"}', values: 0x9 1 1 }
+      - { series: 'capstan_meta_shard_witnesses_missing{instance="m1", shard="3"}', values: 1x11 }
+    alert_rule_test:
+      - alertname: CapstanShardFenced
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: critical, shard: "2" }
+            exp_annotations:
+              summary: Shard 2 cannot fail over, because no witness confirms that its primary has stopped
+              description: Run `capstan check`.
+      - alertname: CapstanWitnessesMissing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, shard: "3" }
+            exp_annotations:
+              summary: Shard 3 has no witnesses, and would stop without the meta group
+              description: Run `capstan check`.
 
   - name: a meta server that stays behind is an alert, and a passing lag is not
     interval: 1m
