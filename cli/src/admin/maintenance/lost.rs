@@ -21,7 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MUST_WAIT: &str = "MUSTWAIT";
 
 /// Returns how long to keep retrying while the node may still hold a lease. It allows for an election and for
-/// four waits of at most the failure timeout: for the grant, by a new meta leader, before the fence and after.
+/// four waits of at most the failure timeout: for the grant, by a new meta leader, and before and after the
+/// fence.
 const fn wait_at_most(failure_timeout_ms: u64) -> Duration {
     Duration::from_millis(failure_timeout_ms * 4 + 10_000)
 }

@@ -82,8 +82,8 @@ struct Slots {
 /// The status of the cluster. `--json` prints this struct.
 #[derive(Serialize)]
 pub(super) struct StatusReport {
-    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served under
-    /// a grant), or `asking`: the meta leader is new, and not all primaries have reported to it yet.
+    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served
+    /// under a grant), or `asking`: the meta leader is new, and not all primaries have reported to it yet.
     pub(super) state: &'static str,
     group: Option<String>,
     /// The meta server that was asked.
