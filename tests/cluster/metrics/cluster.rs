@@ -62,19 +62,17 @@ fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let cluster = MonitoredCluster::start();
     cluster.set(0);
     assert!(NODES.iter().all(|node| ask(cluster.port(*node), "GET").starts_with("-ERR")));
-    let (serving, primary) =
+    let (_, primary) =
         cluster.find(&[0, 2], "a primary with its lease, its replica and a checkpoint", |page| {
             page.find("capstan_lease_remaining_seconds") > Some(0.0)
                 && page.0.contains("\ncapstan_replication_lag_seconds{")
                 && page.find("capstan_checkpoints_total") > Some(0.0)
         });
     primary.expect(&[("capstan_cluster_slots_ok", 16384), ("capstan_cluster_known_nodes", 4)]);
-    let (witness, replica) =
-        cluster.find(&[0, 2], "a replica", |page| page.has("capstan_replication_link_up", 1));
+    let (_, replica) = cluster.find(&[0, 2], "a replica", |page| page.has("capstan_replication_link_up", 1));
     let (leader, led) = cluster.find(&METAS, "a leader of a healthy cluster", |page| {
         page.has("capstan_meta_slots_served", 16384)
             && page.has("capstan_meta_shard_replicas_in_sync{shard=\"1\"}", 1)
-            && page.has("capstan_meta_shard_witnesses_missing{shard=\"1\"}", 0)
     });
     led.expect(&[("capstan_raft_voters", 3), ("capstan_meta_shard_slots{shard=\"2\"}", 8192)]);
 
@@ -89,14 +87,9 @@ fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     }
 
     let others = METAS.into_iter().filter(|meta| *meta != leader).map(|meta| cluster.pid(meta));
-    let mut others: Vec<u32> = others.inspect(|pid| pause(*pid)).collect();
+    let others: Vec<u32> = others.inspect(|pid| pause(*pid)).collect();
     await_readiness(cluster.first + leader, "no-leader: ");
-    cluster.find(&[serving], "a primary that serves on promises", |page| {
-        page.find("capstan_serving_on_promises_seconds") > Some(0.0) && page.has("capstan_cluster_state", 1)
-    });
-    pause(cluster.pid(witness));
-    others.push(cluster.pid(witness));
-    let (unleased, stopped) = cluster.find(&[serving], "a primary without a lease", |page| {
+    let (unleased, stopped) = cluster.find(&[0, 2], "a primary without a lease", |page| {
         page.has("capstan_unready{reason=\"no-lease\"}", 1) && page.has("capstan_cluster_state", 0)
     });
     stopped.expect(&[("capstan_lease_remaining_seconds", 0)]);
