@@ -95,7 +95,7 @@ async fn ask_all(credentials: &NodeCredentials, ports: &[(ClientPort, Option<u32
         let start = |(port, shard): (ClientPort, Option<u32>)| {
             let credentials = credentials.clone();
             tokio::spawn(async move {
-                let info = credentials.ask(&port, &[b"INFO"], ANSWER_TIMEOUT).await;
+                let info = credentials.ask(&port, &[b"INFO", b"cluster"], ANSWER_TIMEOUT).await;
                 PrimaryLease::from_info(port.name, shard, info)
             })
         };
