@@ -71,7 +71,6 @@ fn holds(cluster: &Wired, port: u16, keys: usize) {
 /// One shard with a replica, at the newest feature level.
 fn pair(links: Links) -> (Wired, Shard) {
     let cluster = Wired::start(1, 1, links);
-    cluster.wait_for_level(6);
     let shard = cluster.shard(1);
     (cluster, shard)
 }

@@ -2,8 +2,11 @@
 
 use crate::talk::ask;
 use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
-use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
+use capstan_proto::timing::{
+    FAILURE_TIMEOUT_DEFAULT_MS, FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_FLOOR_MS, counted_by_leader,
+};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::fleet::{files_in, log_tails};
 use capstan_tests::wait::wait_for;
@@ -11,12 +14,15 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Output;
+use std::time::Duration;
 
 pub(crate) use capstan_tests::process::{alive, pause, signal};
 pub(crate) use capstan_tests::wait::LIMIT;
 
-/// The minimum lease duration, for tests in which a lease must expire.
-pub(crate) const TTL_FLOOR_MS: u64 = 3000;
+/// The lease of a cluster whose test sets no other. It outlasts a stall of a busy test machine.
+pub(crate) const STEADY_LEASE_MS: u64 = FAILURE_TIMEOUT_DEFAULT_MS;
+/// The lease that gives the shortest failure timeout, for tests in which both must run out.
+pub(crate) const SHORT_LEASE_MS: u64 = FAILURE_TIMEOUT_FLOOR_MS;
 /// A lease duration far above [`LIMIT`], so that a test that waited for the lease to expire would fail.
 const TTL_LONG_MS: u64 = 600_000;
 /// Three shards with a replica each, three meta servers: what `capstan dev` starts by default.
@@ -160,19 +166,41 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait_for("the meta group has a leader", leader)
     }
 
-    /// Ends leases as soon as they can be, and waits until the old ones count no longer: one old TTL, and 1 %
-    /// for the rate of clocks (rule `delay-shorter-lease`).
+    /// Sets `cluster-node-timeout`.
+    fn set_lease(&self, lease_ms: u64) {
+        self.done(&["settings", "set", "cluster-node-timeout", &lease_ms.to_string()]);
+    }
+
+    /// Lowers the lease from [`STEADY_LEASE_MS`], and waits until the old leases no longer count (rule
+    /// `delay-shorter-lease`).
+    fn lower_lease(&self, lease_ms: u64) {
+        self.set_lease(lease_ms);
+        let old = counted_by_leader(Duration::from_millis(STEADY_LEASE_MS));
+        pass_time(now(), old.as_millis() as u64 + 50);
+    }
+
+    /// Lowers the lease and the failure timeout to [`SHORT_LEASE_MS`].
     fn short_lease(&self) {
-        self.done(&["settings", "set", "cluster-node-timeout", &TTL_FLOOR_MS.to_string()]);
-        let set = now();
-        let old = LEASE_TTL_DEFAULT_MS + LEASE_TTL_DEFAULT_MS / 100 + 50;
-        self.wait("the old TTL is over", || now() - set > old * 1_000_000);
+        self.lower_lease(SHORT_LEASE_MS);
+    }
+
+    /// Lowers the lease to its floor. The failure timeout keeps its default.
+    fn shortest_lease(&self) {
+        self.lower_lease(LEASE_TTL_FLOOR_MS);
+    }
+
+    /// Makes primaries serve only under grants, and waits until none has witnesses.
+    fn grants_only(&self) {
+        self.done(&["settings", "set", "cluster-serve-without-meta", "no"]);
+        for shard in self.shards() {
+            self.wait("the witnesses are dropped", || info(shard.primary, "capstan_witnesses") == "-1");
+        }
     }
 
     /// Makes leases so long that none ends within the test, and waits until every primary has one. A failover
     /// that happens after this has not waited for a lease.
     fn long_lease(&self) {
-        self.done(&["settings", "set", "cluster-node-timeout", &TTL_LONG_MS.to_string()]);
+        self.set_lease(TTL_LONG_MS);
         let is_long = |shard: &Shard| self.lease_left_ms(shard.primary) > TTL_LONG_MS / 2;
         let shards = self.shards();
         self.wait("every primary has a long lease", || shards.iter().all(is_long));
@@ -210,10 +238,10 @@ pub(crate) trait ClusterAdmin: Sized {
         self.wait("the next incarnation is registered", || self.node(port).incarnation > incarnation);
     }
 
-    /// Waits until the cluster has reached a feature level.
-    fn wait_for_level(&self, level: u64) {
-        let now = || self.json(&["status"])?["feature_level"]["level"].as_u64();
-        self.wait("the feature level is raised", || now() >= Some(level));
+    /// Waits until a new cluster has reached the newest feature level.
+    fn wait_for_newest_level(&self) {
+        let level = || self.json(&["status"])?["feature_level"]["level"].as_u64();
+        self.wait("the feature level is raised", || level() == Some(Level::NEWEST.0.into()));
     }
 
     /// Waits until another node leads a shard and serves, and says which.
@@ -257,14 +285,16 @@ pub(crate) trait ClusterAdmin: Sized {
 pub(crate) struct Cluster(pub(crate) DevCluster);
 
 impl Cluster {
-    /// One that is ready and writes down what it serves.
+    /// Starts a cluster that records serving traces, at the newest feature level and with a steady lease.
     pub(crate) fn start(shape: Shape) -> Self {
         let cluster = Self(DevCluster::start(shape, &["--trace-serving"]).expect("capstan dev gets ready"));
         cluster.0.nodes().iter().for_each(|node| cluster.wait_for_checkpoint(node.port()));
+        cluster.wait_for_newest_level();
+        cluster.set_lease(STEADY_LEASE_MS);
         cluster
     }
 
-    /// One with the lease at its floor.
+    /// One with a lease of [`SHORT_LEASE_MS`].
     pub(crate) fn with_short_lease(shape: Shape) -> Self {
         let cluster = Self::start(shape);
         cluster.short_lease();
@@ -321,6 +351,21 @@ impl ClusterAdmin for Cluster {
 
     fn logs(&self) -> String {
         self.0.output() + &log_tails(&self.0.dir().join("logs"))
+    }
+}
+
+/// Returns a field of a node's `INFO cluster`.
+pub(crate) fn info(port: u16, name: &str) -> String {
+    let info = ask(port, "INFO cluster");
+    let value = info.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap_or_else(|| panic!("no {name} in {info}")).to_owned()
+}
+
+/// Returns once `duration_ms` have passed after the instant `since`. It is for tests in which something must
+/// not happen during that time.
+pub(crate) fn pass_time(since: u64, duration_ms: u64) {
+    while let Some(left) = (since + duration_ms * 1_000_000).checked_sub(now()) {
+        std::thread::park_timeout(Duration::from_nanos(left));
     }
 }
 

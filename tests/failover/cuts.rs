@@ -1,11 +1,13 @@
 //! Tests of a partitioned primary: which links matter for a failover, and that the primary stops serving once
 //! its lease expires.
 
-use crate::cluster::{ClusterAdmin, TTL_FLOOR_MS, now};
+use crate::cluster::{ClusterAdmin, SHORT_LEASE_MS, now};
 use crate::faults::{Fault, report, rounds};
 use crate::load::Load;
 use crate::pauses::{address, key_of};
-use crate::wired::{Links, Wired};
+use crate::wired::{Disks, Links, Wired};
+use crate::witnesses::wait_for_witnesses;
+use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use capstan_tests::process::wait_until;
 use capstan_tests::proxy::Link;
 use capstan_tests::wire::tell;
@@ -19,17 +21,18 @@ pub(crate) fn answer(port: u16, key: &str) -> String {
 /// Cuts links of the primary that it needs for its lease, and follows the failover until the cut is mended;
 /// then the same to the next primary.
 fn is_replaced(test: &str, links: fn(u16) -> Vec<Link>) {
-    let cluster = Wired::start(1, 1, Links::Relayed);
-    cluster.short_lease();
+    let cluster = Wired::formed(Disks::Real, &[1], Links::Relayed, LEASE_TTL_FLOOR_MS);
     let load = Load::start(&cluster.clients(), 10);
     let first = cluster.shard(1);
     let mut before = first.clone();
     let mut faults = Vec::new();
     for round in rounds() {
         let key = key_of(&before, &format!("cut-{round}"));
+        wait_for_witnesses(&cluster);
         links(before.primary).into_iter().for_each(|link| cluster.cuts.cut(link));
         let (fault, after) = Fault::answered(&cluster, &before, now(), &key);
-        // It has not heard of that, and knows all the same that it may not serve.
+        // It has not heard of that, and knows all the same that it may not serve. It holds the command for
+        // the failure timeout.
         let said = answer(before.primary, &key);
         assert!(said.starts_with("-CLUSTERDOWN"), "the old primary says {said}");
         load.wait_for(1000);
@@ -63,7 +66,7 @@ fn a_primary_cut_from_its_replicas_only_goes_on() {
         cluster.cuts.cut(Link::Peers(before.primary));
         // A failover that waits for a lease would have come a second earlier.
         let moved = || cluster.shard(1).epoch != before.epoch;
-        assert!(!wait_until(Duration::from_millis(TTL_FLOOR_MS + 2000), moved), "a failover");
+        assert!(!wait_until(Duration::from_millis(SHORT_LEASE_MS + 2000), moved), "a failover");
         load.wait_for(1000);
         cluster.cuts.mend();
         cluster.wait_until_whole();
@@ -77,15 +80,15 @@ fn a_primary_cut_from_its_replicas_only_goes_on() {
 
 #[test]
 fn a_primary_lost_with_its_supervisor_for_good_is_replaced_when_its_lease_is_over() {
-    let mut cluster = Wired::start(1, 1, Links::Direct);
-    cluster.short_lease();
+    let mut cluster = Wired::formed(Disks::Real, &[1], Links::Direct, LEASE_TTL_FLOOR_MS);
+    wait_for_witnesses(&cluster);
     let load = Load::start(&cluster.clients(), 10);
     let before = cluster.shard(1);
     let mut lease_ends = 0;
     cluster.wait("the primary has a lease", || {
         let (asked, left) = (now(), cluster.lease_left_ms(before.primary));
         lease_ends = asked + left * 1_000_000;
-        left > TTL_FLOOR_MS - 600
+        left > LEASE_TTL_FLOOR_MS / 2
     });
     let killed = now();
     cluster.kill_node(before.primary);

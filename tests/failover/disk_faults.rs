@@ -9,6 +9,7 @@ use crate::returns::fill;
 use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, Wired};
 use capstan_node::config::{Config, Key};
+use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use capstan_tests::dev::Shape;
 use capstan_tests::wire::Wire;
 use std::time::Duration;
@@ -141,7 +142,8 @@ fn on_real_devices_a_freeze_is_survived_and_a_node_starts_without_room() {
 
 #[test]
 fn brief_stall_of_all_disks_causes_no_failover_error_or_blocked_read() {
-    let cluster = Wired::on(Disks::Faulty("always"), 1, 1, Links::Direct);
+    // The stall is longer than this lease, but shorter than half the failure timeout.
+    let cluster = Wired::formed(Disks::Faulty("always"), &[1], Links::Direct, LEASE_TTL_FLOOR_MS);
     if !cluster.can_ail() {
         return;
     }

@@ -1,7 +1,7 @@
 //! Tests of hung disks under real processes that store no keys on them. No client waits for the disks, and
 //! `capstan status` names the affected servers.
 
-use crate::cluster::{ClusterAdmin, TTL_FLOOR_MS, now};
+use crate::cluster::{ClusterAdmin, SHORT_LEASE_MS, now};
 use crate::load::Load;
 use crate::wired::{Disks, Links, Wired};
 use capstan_tests::process::capstan_node;
@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// How long a disk hangs, in nanoseconds: three leases.
-const HANGS_FOR: u64 = 3 * TTL_FLOOR_MS * 1_000_000;
+const HANGS_FOR: u64 = 3 * SHORT_LEASE_MS * 1_000_000;
 /// Number of writing clients.
 const CLIENTS: u64 = 6;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);

@@ -67,7 +67,6 @@ fn full_cache_evicts_for_an_incoming_slot_but_not_from_it() {
         let oldest = keys(target).into_iter().filter(|key| key.starts_with("{a}"));
         oldest.map(|key| ask(target, &format!("OBJECT IDLETIME {key}"))).all(|idle| idle != ":0")
     });
-    cluster.wait_for_level(6);
     cluster.done(&["move-slots", "1", "2", "0"]);
     cluster.wait("the target owns it", || ask(target, "EXISTS {afps}0") == ":1");
     cluster.wait("the target keeps its limit", || fits(target));

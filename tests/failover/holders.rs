@@ -4,7 +4,7 @@
 use crate::cluster::{ClusterAdmin, Shard, now};
 use crate::returns::fill;
 use crate::talk::ask;
-use crate::wired::{Disks, Links, METAS, Wired};
+use crate::wired::{Disks, Links, Wired};
 use capstan_tests::process::utility;
 use std::path::Path;
 
@@ -14,7 +14,6 @@ const NEW_KEYS: usize = 400;
 /// One shard whose two nodes have the old keys on their disks. No timer is longer than a lease.
 fn filled(links: Links) -> (Wired, Shard) {
     let cluster = Wired::on(Disks::Synced("always"), 1, 1, links);
-    cluster.wait_for_level(6);
     cluster.short_lease();
     cluster.done(&["settings", "set", "restart-wait", "100"]);
     let shard = cluster.shard(1);
@@ -35,8 +34,8 @@ fn replace_keys(shard: &Shard) {
 }
 
 fn restart_metas(cluster: &mut Wired) {
-    cluster.kill_at_once(&[], &Vec::from_iter(1..=METAS));
-    (1..=METAS).for_each(|id| cluster.start_meta(id));
+    cluster.kill_metas();
+    cluster.start_metas();
 }
 
 /// Waits until `check` names the node that the shard waits for, and then for ten times `restart-wait`: nobody

@@ -1,9 +1,9 @@
 //! Tests of clusters of real processes that lose primaries, supervisors, meta servers and links. They check
 //! which node takes over, how soon, and that two nodes never serve at once (I3, I4, I10).
 //!
-//! The lease is at its minimum where it must expire, and very long where a test must not wait for it. All
-//! waits are on conditions, and no test is retried. Timings are printed as `worst NAME MS` for
-//! `capstan-bench failovers` and `tests/repeat`.
+//! The lease is short where it must expire, and very long where a test must not wait for it. Elsewhere it is
+//! 5 s, so that a stall of the test machine causes no failover. All waits are on conditions, and no test is
+//! retried. Timings are printed as `worst NAME MS` for `capstan-bench failovers` and `tests/repeat`.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // prints measurements, and the logs of a failed run
 
 mod arrays;
@@ -43,5 +43,6 @@ mod tracking;
 mod under_way;
 mod waiting;
 mod wired;
+mod witnesses;
 
 use capstan_tests::talk;

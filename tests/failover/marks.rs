@@ -4,7 +4,7 @@
 //! A host's death is simulated by ending the supervisor and the worker together, so that the exit is not
 //! reported.
 
-use crate::cluster::{Cluster, ClusterAdmin, LIMIT, TTL_FLOOR_MS, pause, signal};
+use crate::cluster::{Cluster, ClusterAdmin, LIMIT, SHORT_LEASE_MS, pause, signal};
 use crate::talk::{ask, key_in};
 use capstan_tests::dev::Shape;
 use capstan_tests::process::{redis_server, wait_until};
@@ -126,7 +126,7 @@ fn redis_shows_a_dead_replica_primary_and_shard_as_capstan_does() {
     let (Some(program), Some(tool)) = (skip::program("redis-server"), skip::program("redis-cli")) else {
         return;
     };
-    let timeout = TTL_FLOOR_MS.to_string();
+    let timeout = SHORT_LEASE_MS.to_string();
     let flags =
         ["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout, "--repl-diskless-sync-delay", "0"];
     let flags = [&flags[..], &["--cluster-allow-replica-migration", "no"]].concat();

@@ -6,7 +6,7 @@
 //! message is delivered late. `CAPSTAN_MATRIX_RUNS` sets the number of runs and `CAPSTAN_MATRIX_FROM` the
 //! first one. 49 runs cover every cell.
 
-use crate::cluster::{ClusterAdmin, Shard, TTL_FLOOR_MS, alive, signal};
+use crate::cluster::{ClusterAdmin, SHORT_LEASE_MS, Shard, alive, signal};
 use crate::load::{Load, Outcome};
 use crate::pauses::address;
 use crate::wired::{Links, Wired};
@@ -39,7 +39,7 @@ const LOST_MS: u64 = 1000;
 /// The prefixes of messages between the two primaries (`node/engine/src/replication/wire/migration.rs`):
 /// version, magic, kind.
 const WISH: &[u8] = &[2, 0xC9, 8, 0];
-const END: &[u8] = &[2, 0xC9, 13, 0];
+pub(crate) const END: &[u8] = &[2, 0xC9, 13, 0];
 const TAKEN: &[u8] = &[2, 0xC9, 14, 0];
 /// The line that a target logs when it and its replica have all keys.
 const IMPORT_COMPLETE: &str = "imported all keys";
@@ -85,7 +85,7 @@ struct Matrix {
 impl Matrix {
     fn start() -> Self {
         let cluster = Wired::start(2, 1, Links::Relayed);
-        cluster.done(&["settings", "set", "cluster-node-timeout", &TTL_FLOOR_MS.to_string()]);
+        cluster.set_lease(SHORT_LEASE_MS);
         let old = (0..).map(|n| format!("old-{n}.")).filter(|key| MOVING.contains(&slot(key)));
         let matrix = Self { cluster, old: old.take(OLD_KEYS).collect(), moves: 0 };
         let pushes = matrix.old.iter().map(|key| encode(&[&["RPUSH", key][..], &OLD_ELEMENTS].concat()));
@@ -134,7 +134,6 @@ impl Matrix {
         let whole_before = times_whole();
         let (from, to) = (source.number.to_string(), target.number.to_string());
         let slots = format!("{}-{}", MOVING.start(), MOVING.end());
-        // A young cluster has not reached the feature level for it yet.
         let begin = || cluster.succeeds(&["move-slots", &from, &to, &slots, "--no-wait"]);
         cluster.wait("the slots begin to move", begin);
         let shows = |what: &dyn Fn() -> bool| wait_until(PHASE_TIMEOUT, what);

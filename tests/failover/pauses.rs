@@ -52,7 +52,8 @@ fn pauses(cluster: &Cluster, load: &Load, before: &Shard, key: &str) -> (Fault, 
 
 #[test]
 fn a_primary_paused_beyond_its_lease_serves_nothing_afterwards() {
-    let cluster = Cluster::with_short_lease(DEFAULT);
+    let cluster = Cluster::start(DEFAULT);
+    cluster.shortest_lease();
     let load = Load::start(&cluster.0.nodes(), 20);
     let first = cluster.shard(1);
     let mut before = first.clone();

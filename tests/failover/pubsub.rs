@@ -11,7 +11,6 @@ use rustix::process::Signal;
 fn start() -> (Cluster, [u16; 4]) {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
-    cluster.wait_for_level(6);
     cluster.wait_until_whole();
     let [first, second] = [1, 2].map(|number| cluster.shard(number));
     let ports = [first.primary, first.replicas[0], second.primary, second.replicas[0]];

@@ -1,10 +1,9 @@
 //! Tests of scripts in a cluster: which undeclared keys they may access on primaries, replicas and moving
 //! slots, and long-running scripts.
 
-use crate::cluster::{Cluster, ClusterAdmin, signal};
+use crate::cluster::{Cluster, ClusterAdmin, STEADY_LEASE_MS, signal};
 use crate::talk::{Talk, ask, key_in};
 use capstan_proto::env::{Clock, RealClock};
-use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::dev::Shape;
 use capstan_tests::wait::LIMIT;
 use capstan_tests::wire::encode;
@@ -239,7 +238,7 @@ fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
     assert_eq!(other.ask("CONFIG SET busy-reply-threshold 50"), "+OK");
     runner.say(&format!("EVAL repeat--[[]]until(false) 1 {held}"));
     cluster.wait("the script is busy", || other.ask(&format!("GET {held}")).starts_with("-BUSY"));
-    let end = RealClock.boot().after(Duration::from_millis(LEASE_TTL_DEFAULT_MS.max(4000) + 1000));
+    let end = RealClock.boot().after(Duration::from_millis(STEADY_LEASE_MS + 1000));
     let mut count = 0;
     while RealClock.boot() < end {
         count += 1;
@@ -250,7 +249,6 @@ fn while_a_script_runs_for_longer_than_a_lease_other_lanes_are_served() {
         assert_eq!(other.ask("WAIT 1 0"), ":1");
     }
     assert_eq!(other.ask("SCRIPT KILL"), "+OK");
-    // The connection would have been closed instead, had the lease lapsed meanwhile.
     assert!(runner.hear().starts_with("-ERR Script killed by user"));
     assert_eq!(cluster.shard(1).epoch, before.epoch);
 }

@@ -2,7 +2,7 @@
 //! the loss when it is cut off from all servers while clients still reach it, and check that a cut from only
 //! its replicas or only the meta group costs nothing. `tests/cuts` repeats both, and compares with Redis.
 
-use crate::cluster::{ClusterAdmin, TTL_FLOOR_MS, now};
+use crate::cluster::{ClusterAdmin, SHORT_LEASE_MS, now};
 use crate::faults::rounds;
 use crate::load::{Load, Outcome};
 use crate::wired::{Links, Wired};
@@ -85,7 +85,7 @@ fn holds_back(cluster: &Wired, (name, link): (&str, fn(u16) -> Link), round: u32
     let (earlier, cut) = (holds(), now());
     cluster.cuts.cut(link(before.primary));
     // As long as the lease lasts at least, which was granted a heartbeat ago.
-    let lasts = Duration::from_millis(TTL_FLOOR_MS * 8 / 10);
+    let lasts = Duration::from_millis(SHORT_LEASE_MS * 8 / 10);
     cluster.wait("most of a lease has passed", || now() - cut > lasts.as_nanos() as u64);
     let looked = cut + lasts.as_nanos() as u64;
     let held = holds() > earlier;

@@ -12,12 +12,6 @@ use serde_json::Value;
 /// The `replica-max-lag` under test. It is below an idle replica's lag at the normal echo interval.
 const BOUND_MS: u64 = 400;
 
-fn start() -> Wired {
-    let cluster = Wired::start(1, 1, Links::Relayed);
-    cluster.wait_for_level(6);
-    cluster
-}
-
 fn wait_out_the_bound(cluster: &Wired) {
     let since = now();
     cluster.wait("the bound has passed", || now() - since > (BOUND_MS + 1) * 1_000_000);
@@ -25,7 +19,7 @@ fn wait_out_the_bound(cluster: &Wired) {
 
 #[test]
 fn replica_serves_reads_only_within_replica_max_lag() {
-    let cluster = start();
+    let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.long_lease();
     let shard = cluster.shard(1);
     let (primary, replica) = (shard.primary, shard.replicas[0]);
@@ -73,7 +67,7 @@ fn loss(cluster: &Wired) -> Value {
 
 #[test]
 fn a_failover_names_a_range_that_holds_the_lost_write_and_not_an_earlier_one() {
-    let mut cluster = start();
+    let mut cluster = Wired::start(1, 1, Links::Relayed);
     let first = cluster.shard(1);
     cluster.long_hold_limit();
     cluster.done(&["failover", "1"]);

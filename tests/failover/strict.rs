@@ -13,7 +13,6 @@ use std::time::Duration;
 const NEVER_STALLED: &str = "3600000";
 
 fn strict(cluster: Wired, settings: &[(&str, &str)]) -> Wired {
-    cluster.wait_for_level(6);
     for (name, value) in settings.iter().chain(&[("write-safety", "strict")]) {
         cluster.done(&["settings", "set", name, value]);
     }
@@ -167,7 +166,6 @@ fn a_replica_outside_the_set_is_not_promoted_and_the_shard_waits_for_its_primary
 #[test]
 fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load() {
     let cluster = Wired::start(2, 1, Links::Direct);
-    cluster.wait_for_level(6);
     cluster.long_lease();
     cluster.long_hold_limit();
     cluster.done(&["settings", "set", "stalled-member-timeout", NEVER_STALLED]);
@@ -193,7 +191,6 @@ fn switching_both_ways_planned_failovers_and_slot_moves_go_unnoticed_under_load(
 #[test]
 fn plans_keep_a_shards_own_mode_and_a_restore_that_would_stall_does_not_begin() {
     let cluster = Wired::start(2, 1, Links::Direct);
-    cluster.wait_for_level(6);
     cluster.long_lease();
     cluster.done(&["settings", "set", "write-safety", "strict", "--shard", "1"]);
     let mode = |shard| words(&cluster, &["settings", "get", "write-safety", "--shard", shard]);

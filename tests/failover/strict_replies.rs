@@ -10,7 +10,6 @@ use capstan_tests::proxy::Link;
 /// acknowledge.
 fn with_a_waiting_write(prepare: impl Fn(&Wired)) -> (Wired, u16, Talk) {
     let cluster = Wired::start(1, 1, Links::Relayed);
-    cluster.wait_for_level(6);
     prepare(&cluster);
     cluster.done(&["settings", "set", "stalled-member-timeout", "3600000"]);
     cluster.done(&["settings", "set", "write-safety", "strict"]);
@@ -32,7 +31,7 @@ fn lost_lease_reveals_no_waiting_write_to_keyless_commands_or_migrate() {
     mover.say(&format!("MIGRATE 127.0.0.1 {} k 0 60000 COPY", cluster.shard(1).replicas[0]));
     cluster.wait("MIGRATE has run", || ask(port, "INFO commandstats").contains("cmdstat_migrate"));
     cluster.cuts.cut(Link::Meta(port));
-    assert!(writer.0.reply().is_err(), "the write's connection is closed when the lease ends");
+    assert!(writer.0.reply().is_err(), "the write's connection is closed when the lease stays away");
     let moved = mover.0.reply().map(|reply| String::from_utf8_lossy(&reply).into_owned());
     assert!(moved.is_err(), "MIGRATE was answered: {moved:?}");
     for line in ["KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY", "EVAL return(redis.call('keys','*')) 0"] {

@@ -62,7 +62,6 @@ fn a_replica_invalidates_and_raises_events_and_a_failover_empties_the_caches() {
 fn the_keys_of_a_slot_that_moves_are_invalidated_on_its_primary_and_replica() {
     let cluster = Cluster::with_long_lease(Shape { shards: 2, replicas: 1, meta: 1 });
     cluster.long_hold_limit();
-    cluster.wait_for_level(6);
     cluster.wait_until_whole();
     let shard = cluster.shard(1);
     let (moving, staying) = (key_in(0), key_in(64));
@@ -81,6 +80,7 @@ fn the_keys_of_a_slot_that_moves_are_invalidated_on_its_primary_and_replica() {
 #[test]
 fn a_primary_whose_lease_ends_empties_the_caches_without_hearing_of_a_successor() {
     let cluster = Cluster::with_short_lease(Shape { shards: 1, replicas: 0, meta: 1 });
+    cluster.grants_only();
     let primary = cluster.shard(1).primary;
     let mut talk = Talk::to(primary);
     cluster.wait("the client has read under a lease", || {

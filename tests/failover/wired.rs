@@ -1,9 +1,12 @@
 //! A cluster whose servers the test starts individually, with links that can be cut. `capstan dev` is not
 //! used because it would restart servers that must stay down.
 
-use crate::cluster::{ClusterAdmin, alive, check_traces, now, pause, signal};
+use crate::cluster::{ClusterAdmin, STEADY_LEASE_MS, alive, check_traces, now, pause, signal};
 use crate::device::{Device, reboot};
-use capstan_proto::env::cut_power;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{Env, cut_power};
+use capstan_proto::rpc::transport;
+use capstan_proto::rpc::v1::{StateReply, StateRequest, admin_client::AdminClient};
 use capstan_tests::admin::Admin;
 use capstan_tests::fleet::{Fleet, log_tails, meta_name, node_name};
 use capstan_tests::ports::{PEER_OFFSET, free_port, local};
@@ -16,9 +19,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Number of meta servers.
 pub(crate) const METAS: u64 = 3;
+/// How long [`Wired::leader_state`] waits for one meta server.
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether links are direct, or go through relays that can cut them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +70,11 @@ impl Wired {
     }
 
     pub(crate) fn on(disks: Disks, shards: usize, replicas: usize, links: Links) -> Self {
+        Self::formed(disks, &vec![replicas; shards], links, STEADY_LEASE_MS)
+    }
+
+    /// Starts a cluster at the newest feature level, with one shard for each number of replicas in `replicas`.
+    pub(crate) fn formed(disks: Disks, replicas: &[usize], links: Links, lease_ms: u64) -> Self {
         let mut cluster = Self {
             fleet: Fleet::with_secret(),
             devices: BTreeMap::new(),
@@ -78,8 +89,14 @@ impl Wired {
             cluster.meta_ports.insert(id, (real, shown));
             cluster.relayed(Front::Meta, shown, real);
         }
-        (1..=METAS).for_each(|id| cluster.start_meta(id));
-        cluster.form(shards, replicas);
+        cluster.start_metas();
+        let ports =
+            Vec::from_iter(replicas.iter().flat_map(|count| 0..=*count).map(|_| cluster.start_node()));
+        ports.iter().for_each(|port| cluster.wait_for_registration(*port));
+        // Before there is a shard, so that no primary ever has a lease of another length.
+        cluster.wait_for_newest_level();
+        cluster.set_lease(lease_ms);
+        cluster.form(&ports, replicas);
         cluster
     }
 
@@ -157,20 +174,18 @@ impl Wired {
         self.fleet.path(&format!("{server}.hangs"))
     }
 
-    /// Starts data nodes one after the other, so that the first ones lead, and waits until all are whole.
-    fn form(&mut self, shards: usize, replicas: usize) {
-        for number in 1..=shards {
-            let node = format!("127.0.0.1:{}", self.start_registered());
+    /// Makes the first nodes of `ports` primaries and the others replicas, and waits until all are whole.
+    fn form(&self, ports: &[u16], replicas: &[usize]) {
+        let (shards, mut nodes) = (replicas.len(), ports.iter().map(|port| local(*port).to_string()));
+        for (number, node) in (1..=shards).zip(&mut nodes) {
             self.done(&["join", &node, "--new-shard"]);
             let bound = |number: usize| number * 16384 / shards;
             let slots = format!("{}-{}", bound(number - 1), bound(number) - 1);
             self.done(&["add-slots", &number.to_string(), &slots]);
         }
-        for _ in 0..replicas {
-            for number in 1..=shards {
-                let node = format!("127.0.0.1:{}", self.start_registered());
-                self.done(&["join", &node, "--shard", &number.to_string()]);
-            }
+        let numbers = (1..=shards).zip(replicas).flat_map(|(number, count)| vec![number; *count]);
+        for (number, node) in numbers.zip(nodes) {
+            self.done(&["join", &node, "--shard", &number.to_string()]);
         }
         self.wait_until_whole();
         for port in self.ports() {
@@ -181,9 +196,42 @@ impl Wired {
 
     pub(crate) fn start_registered(&mut self) -> u16 {
         let port = self.start_node();
+        self.wait_for_registration(port);
+        port
+    }
+
+    fn wait_for_registration(&self, port: u16) {
         self.wait("the node is registered", || self.nodes().iter().any(|node| node.port == port));
         self.cuts.name(self.worker(port), port);
-        port
+    }
+
+    /// Starts a second process of the data node with this port, on another port and in a directory that has a
+    /// copy of the node's identity. None of its links can be cut. It is killed when it is dropped.
+    pub(crate) fn start_copy(&mut self, port: u16) -> Process {
+        let name = format!("copy-{port}");
+        let dir = self.fleet.path(&name);
+        std::fs::create_dir(&dir).expect("room");
+        std::fs::copy(self.dir(port).join("identity"), dir.join("identity")).expect("room");
+        let other_port = free_port().expect("a free port").to_string();
+        let mut command = capstan(&["node", "--port", &other_port, "--bind", "127.0.0.1"]);
+        command.args(["--meta", &self.admin().meta]);
+        self.spawn(&name, command.arg("--trace-serving").arg(dir.with_extension("serving")));
+        self.fleet.take(&name)
+    }
+
+    /// Returns the cluster state and the nodes' last heartbeats, if there is a meta leader. Unlike a
+    /// subcommand, it starts no process and does not wait for an election.
+    pub(crate) fn leader_state(&self) -> Option<StateReply> {
+        let secret = std::fs::read_to_string(self.fleet.path("secret")).expect("the secret");
+        let secret = Secret::from_text(&secret).expect("a secret");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let ask = async |port: u16| {
+            let channel = transport::channel(&Env::real(), &secret, &local(port).to_string()).ok()?;
+            let mut client = AdminClient::new(channel);
+            let asking = client.state(StateRequest { linearizable: true });
+            Some(tokio::time::timeout(STATE_TIMEOUT, asking).await.ok()?.ok()?.into_inner())
+        };
+        self.meta_ports.values().find_map(|(port, _)| runtime.block_on(ask(*port)))
     }
 
     fn admin(&self) -> Admin {
@@ -251,6 +299,30 @@ impl Wired {
         self.fleet.kill_meta(id);
     }
 
+    /// Kills all meta servers, and returns when that was.
+    pub(crate) fn kill_metas(&mut self) -> u64 {
+        self.kill_at_once(&[], &Vec::from_iter(1..=METAS))
+    }
+
+    /// Starts all meta servers.
+    pub(crate) fn start_metas(&mut self) {
+        (1..=METAS).for_each(|id| self.start_meta(id));
+    }
+
+    /// Kills all meta servers, and starts a new group at their addresses.
+    pub(crate) fn replace_meta_group(&mut self) {
+        self.kill_metas();
+        for id in 1..=METAS {
+            std::fs::remove_dir_all(self.fleet.path(&meta_name(id))).expect("its directory");
+        }
+        self.start_metas();
+    }
+
+    /// Returns the process of a meta server.
+    pub(crate) fn meta_pid(&self, id: u64) -> u32 {
+        self.fleet.running[&meta_name(id)].pid()
+    }
+
     /// Stops a data node in good order, and waits until its end is on record.
     pub(crate) fn stop(&mut self, port: u16) {
         self.fleet.take_node(port).stop(Signal::TERM);
@@ -286,6 +358,11 @@ impl Wired {
             return ports.iter().for_each(|port| cut_power(&self.dir(*port), seed()).expect("its files"));
         }
         std::thread::scope(|all| self.devices.values().for_each(|it| drop(all.spawn(|| it.cut_power()))));
+        self.reboot();
+    }
+
+    /// Gives the servers that start from now on another boot id. The test must run in [`crate::device::apart`].
+    pub(crate) fn reboot(&self) {
         reboot(self.fleet.root());
     }
 

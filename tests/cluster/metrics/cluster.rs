@@ -62,14 +62,16 @@ fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let cluster = MonitoredCluster::start();
     cluster.set(0);
     assert!(NODES.iter().all(|node| ask(cluster.port(*node), "GET").starts_with("-ERR")));
-    let (_, primary) =
+    let (serving, primary) =
         cluster.find(&[0, 2], "a primary with its lease, its replica and a checkpoint", |page| {
             page.find("capstan_lease_remaining_seconds") > Some(0.0)
+                && page.has("capstan_witnesses", 1)
                 && page.0.contains("\ncapstan_replication_lag_seconds{")
                 && page.find("capstan_checkpoints_total") > Some(0.0)
         });
     primary.expect(&[("capstan_cluster_slots_ok", 16384), ("capstan_cluster_known_nodes", 4)]);
-    let (_, replica) = cluster.find(&[0, 2], "a replica", |page| page.has("capstan_replication_link_up", 1));
+    let (witness, replica) =
+        cluster.find(&[0, 2], "a replica", |page| page.has("capstan_replication_link_up", 1));
     let (leader, led) = cluster.find(&METAS, "a leader of a healthy cluster", |page| {
         page.has("capstan_meta_slots_served", 16384)
             && page.has("capstan_meta_shard_replicas_in_sync{shard=\"1\"}", 1)
@@ -89,14 +91,20 @@ fn cluster_exports_the_metrics_of_the_reference_and_explains_unreadiness() {
     let others = METAS.into_iter().filter(|meta| *meta != leader).map(|meta| cluster.pid(meta));
     let others: Vec<u32> = others.inspect(|pid| pause(*pid)).collect();
     await_readiness(cluster.first + leader, "no-leader: ");
-    let (unleased, stopped) = cluster.find(&[0, 2], "a primary without a lease", |page| {
+    let (_, on_promises) = cluster.find(&[serving], "a primary on promises", |page| {
+        page.find("capstan_serving_on_promises_seconds") > Some(0.0) && page.has("capstan_cluster_state", 1)
+    });
+    await_readiness(cluster.first + serving, "ok");
+    pause(cluster.pid(witness));
+    let (unleased, stopped) = cluster.find(&[serving], "a primary without a lease", |page| {
         page.has("capstan_unready{reason=\"no-lease\"}", 1) && page.has("capstan_cluster_state", 0)
     });
     stopped.expect(&[("capstan_lease_remaining_seconds", 0)]);
     await_readiness(cluster.first + unleased, "no-lease: ");
     assert_eq!(get(cluster.first + unleased, "/healthz").unwrap().0, 200);
-    let (nodes, metas) = ([primary, replica, stopped], [led, Scrape::of(cluster.first + leader)]);
-    others.into_iter().for_each(|pid| signal(pid, Signal::CONT));
+    let (nodes, metas) =
+        ([primary, replica, on_promises, stopped], [led, Scrape::of(cluster.first + leader)]);
+    others.into_iter().chain([cluster.pid(witness)]).for_each(|pid| signal(pid, Signal::CONT));
 
     nodes.iter().chain(&metas).for_each(shipped::check_with_promtool);
     shipped::check_names(nodes.iter().chain(&metas));

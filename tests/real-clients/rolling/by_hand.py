@@ -5,20 +5,36 @@ The plan is an upgrade that is tried, taken back, and done: all processes but th
 older one again, and then every process the newer. As long as one process of the older release is there, the cluster must write
 only what that one reads, or the way back would be closed; afterwards it must be at the newer release's level, and must turn the older one
 away if that level is higher.
+
+Witnesses and the short default lease start at `WITNESS_LEVEL`. An upgrade that reaches it ends with an outage of the meta group.
 """
 
 import re
 import secrets
 import signal
 import subprocess
+import time
 
+import resp
 import servers
-from capstan import Capstan, Timeout, Trouble
+from capstan import Capstan, Timeout, Trouble, port_of
 
 # A process that must not start says so within this.
 REFUSED_LIMIT_S = 60
 # The leader looks once a second whether everybody reads the next level.
 RAISED_LIMIT_S = 60
+WITNESS_LEVEL = 7
+# The default of `cluster-node-timeout` below that level.
+OLD_LEASE_MS = 5000
+# Longer than a lease and the failure timeout together, so that a primary without witnesses would refuse its clients.
+OUTAGE_S = 11
+
+
+def is_primary(port):
+    try:
+        return resp.ask(port, "ROLE")[0] == b"master"
+    except (OSError, resp.Failure):
+        return False
 
 
 class ByHand(Capstan):
@@ -98,19 +114,108 @@ class ByHand(Capstan):
         if planned != port:
             raise Trouble(f"{planned} is next, not {port}")
         moment("told to end")
-        servers.tell(self.processes[port].pid, how)
-        self.processes[port].wait(limit_s)
-        self.spawn(port, binary)
+        self.replace(port, binary, how)
         moment("new process")
         self.await_whole(port, lives, limit_s)
         moment("whole")
         if self.plan:
             self.hold_level(self.shape.older_level, f"{self.data[-1]} is of the older release")
+            if self.shape.older_level < WITNESS_LEVEL:
+                self.hold_old_leases()
         else:
             newer_level = self.newer_level()
             servers.wait_for("the newer formats are used", RAISED_LIMIT_S, lambda: self.level() == newer_level, self.alive)
             if newer_level > self.shape.older_level:
                 self.turn_away()
+            self.await_witnesses()
+            self.survive_outage()
+
+    def replace(self, port, binary, how="TERM"):
+        """Ends the process of a port, and starts `binary` in its place."""
+        servers.tell(self.processes[port].pid, how)
+        self.processes[port].wait(self.shape.limit)
+        self.spawn(port, binary)
+
+    def primaries(self):
+        """Returns the rows of `capstan nodes` for the primaries."""
+        return [node for node in self.verb("nodes") or [] if node["role"] == "primary"]
+
+    def lease_ms(self, port):
+        return int(resp.ask(port, "CONFIG", "GET", "cluster-node-timeout")[1])
+
+    def witnesses(self, port):
+        """Returns the number of witnesses of a node's shard, or -1 if it has no witness set. An older release has no such field."""
+        return int(resp.fields(port, "INFO", "cluster").get("capstan_witnesses", -1))
+
+    def hold_old_leases(self):
+        """Checks that no node uses witnesses or a shorter lease, which the older release would not wait for."""
+        for port in self.data:
+            found = self.witnesses(port), self.lease_ms(port)
+            if found != (-1, OLD_LEASE_MS):
+                raise Trouble(f"{port} has {found[0]} witnesses and a lease of {found[1]} ms below feature level {WITNESS_LEVEL}")
+
+    def await_witnesses(self):
+        """Waits until every primary has its replicas as witnesses, and a grant of the new default length."""
+
+        def is_upgraded(node):
+            port = port_of(node)
+            lease_ms = self.lease_ms(port)
+            return self.witnesses(port) == self.shape.replicas and 0 < node["lease_left_ms"] <= lease_ms < OLD_LEASE_MS
+
+        def all_are_upgraded():
+            return sum(map(is_upgraded, self.primaries())) == self.shape.shards
+
+        servers.wait_for("every primary has witnesses and the new lease", RAISED_LIMIT_S, all_are_upgraded, self.alive)
+
+    def survive_outage(self):
+        """Kills all meta servers, and starts them again after `OUTAGE_S`. The primaries must serve on, and stay."""
+        primaries = sorted(map(port_of, self.primaries()))
+        for port in self.meta:
+            self.processes[port].kill()
+            self.processes[port].wait()
+        time.sleep(OUTAGE_S)
+        sources = [resp.fields(port, "INFO", "cluster").get("capstan_lease_source") for port in primaries]
+        for port in self.meta:
+            self.spawn(port, self.binary)
+        if sources != ["promises"] * self.shape.shards:
+            raise Trouble(f"without the meta group, the primaries' lease sources are {sources}")
+        servers.wait_for("the cluster is whole after the outage", self.shape.limit, lambda: not self.unwell(), self.alive)
+        if sorted(map(port_of, self.primaries())) != primaries:
+            raise Trouble("the outage of the meta group caused a failover")
+
+    def check_old_grant_is_awaited(self):
+        """Upgrades a cluster of one shard. As the level rises, the meta leader dies and the primary hangs with a grant of the old
+        length. The next leader must wait for that grant, although the lease is now shorter (rule `delay-shorter-lease`)."""
+        *most, last = [*self.meta, *self.data]
+        for port in most:
+            lives = self.lives()
+            self.replace(port, self.binary)
+            self.await_whole(port, lives, self.shape.limit)
+        self.replace(last, self.binary)
+        # The latest time until which each primary is known to have had a grant.
+        granted = {}
+
+        def has_witnesses():
+            asked = time.monotonic()
+            for node in self.primaries():
+                granted[port_of(node)] = max(granted.get(port_of(node), 0), asked + node["lease_left_ms"] / 1000)
+                if self.witnesses(port_of(node)) > 0:
+                    return port_of(node)
+            return None
+
+        primary = servers.wait_for("the primary has witnesses", RAISED_LIMIT_S, has_witnesses, self.alive)
+        leader = next(port for port, part in self.parts().items() if part == "meta leader")
+        worker = int(resp.fields(primary, "INFO", "server")["process_id"])
+        servers.tell(worker, "STOP")
+        try:
+            self.replace(leader, self.binary, "KILL")
+            others = [port for port in self.data if port != primary]
+            servers.wait_for("a replica is promoted", self.shape.limit, lambda: any(map(is_primary, others)), self.alive)
+            early_s = granted[primary] - time.monotonic()
+        finally:
+            servers.tell(worker, "CONT")
+        if early_s > 0:
+            raise Trouble(f"a replica was promoted {early_s:.2f} s before the old primary's grant expired")
 
     def newer_level(self) -> int:
         """Returns the highest feature level that the newer release supports."""

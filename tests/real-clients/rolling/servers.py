@@ -21,13 +21,14 @@ class Trouble(Exception):
 
 
 def wait_for(what, limit_s, condition, alive=lambda: None):
-    """Returns once the condition is true. `alive` raises when waiting has become pointless."""
+    """Returns the value of the condition once it is true. `alive` raises when waiting has become pointless."""
     end = time.monotonic() + limit_s
-    while not condition():
+    while not (value := condition()):
         alive()
         if time.monotonic() > end:
             raise Timeout(f"not within {limit_s} s: {what}")
         time.sleep(LOOK_EVERY_S)
+    return value
 
 
 def free_base(offsets, chance=random):
