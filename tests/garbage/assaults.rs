@@ -1,7 +1,7 @@
 //! The kinds of invalid input ("assaults"). Each checks its own memory bounds and returns a summary. The
 //! caller checks that the server survives.
 
-use crate::port::{Port, PortProtocol};
+use crate::port::{PROMISE_ANSWER_BYTES, PROMISE_REQUEST_BYTES, Port, PortProtocol};
 use crate::victim::Victim;
 use capstan_jepsen::resp::encode_command;
 use capstan_proto::env::{Clock, RealClock, Stream};
@@ -43,12 +43,15 @@ pub(crate) enum Assault {
     IdleConnections,
     /// A client that keeps sending requests and never reads a reply.
     NeverReads,
+    /// Random requests for a promise, none of which may get one.
+    StrayRequests,
 }
 
 impl Assault {
     /// All assaults, in order. Memory is compared with the process before the first one, so those that may
     /// leave much freed memory resident come last.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
+        Self::StrayRequests,
         Self::VastHeaders,
         Self::DeepArray,
         Self::EndlessLine,
@@ -68,6 +71,7 @@ impl Assault {
             Self::EndlessLine => "an endless line",
             Self::IdleConnections => "idle connections",
             Self::NeverReads => "a client that never reads",
+            Self::StrayRequests => "random requests for a promise",
         }
     }
 
@@ -76,7 +80,10 @@ impl Assault {
         match self {
             Self::RandomBytes | Self::TruncatedFrames | Self::VastHeaders | Self::NeverReads => true,
             Self::DeepArray | Self::EndlessLine => speaks == PortProtocol::Client,
-            Self::IdleConnections => !matches!(speaks, PortProtocol::MetaGreeted | PortProtocol::PeerGreeted),
+            Self::IdleConnections => {
+                matches!(speaks, PortProtocol::Client | PortProtocol::MetaRaw | PortProtocol::PeerRaw)
+            }
+            Self::StrayRequests => speaks == PortProtocol::WitnessLink,
         }
     }
 
@@ -90,6 +97,7 @@ impl Assault {
             Self::EndlessLine => endless_line(port, victim).await,
             Self::IdleConnections => idle_connections(port, victim).await,
             Self::NeverReads => never_reads(port, victim).await,
+            Self::StrayRequests => stray_requests(port, seed).await,
         }
     }
 }
@@ -161,6 +169,21 @@ async fn random_bytes(port: &Port, seed: u64) -> io::Result<String> {
         }
     }
     Ok(format!("{total} bytes over 200 connections, {cut} seen cut"))
+}
+
+async fn stray_requests(port: &Port, seed: u64) -> io::Result<String> {
+    const REQUESTS: usize = 500;
+    let (mut rng, mut stream) = (SmallRng::seed_from_u64(seed), port.open().await?);
+    let (mut request, mut answer) = ([0; PROMISE_REQUEST_BYTES], [0; PROMISE_ANSWER_BYTES]);
+    for _ in 0..REQUESTS {
+        rng.fill_bytes(&mut request);
+        stream.write_all(&request).await?;
+        tokio::time::timeout(capstan_tests::wait::LIMIT, stream.read_exact(&mut answer)).await??;
+        if answer != [0; PROMISE_ANSWER_BYTES] {
+            return Err(io::Error::other(format!("the answer {} is no refusal", answer.escape_ascii())));
+        }
+    }
+    Ok(format!("{REQUESTS} refused"))
 }
 
 async fn truncated_frames(port: &Port) -> io::Result<String> {
@@ -325,7 +348,9 @@ async fn never_reads(port: &Port, victim: &Victim) -> io::Result<String> {
         PortProtocol::MetaRaw | PortProtocol::MetaGreeted => {
             [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], b"garbage!"].concat()
         }
-        PortProtocol::PeerRaw | PortProtocol::PeerGreeted => port.sensible_bytes(),
+        PortProtocol::PeerRaw | PortProtocol::PeerGreeted | PortProtocol::WitnessLink => {
+            port.sensible_bytes()
+        }
     };
     let base = victim.baseline(port);
     let mut stream = port.open().await?;

@@ -72,7 +72,7 @@ async fn a_cluster_survives_garbage_on_every_port() {
         ports.push(port(cluster.meta()[0], stage));
     }
     let peer = cluster.peers()[0];
-    for stage in [PortProtocol::PeerGreeted, PortProtocol::PeerRaw] {
+    for stage in [PortProtocol::WitnessLink, PortProtocol::PeerGreeted, PortProtocol::PeerRaw] {
         ports.push(port(peer, stage));
     }
     let mut victim = Victim::cluster(&cluster).await.expect("a filled cluster");

@@ -5,6 +5,13 @@ use capstan_proto::env::{Env, RealRandom, Stream};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use tokio::io::AsyncWriteExt;
+
+/// The message that turns a peer connection into a witness link: version, magic, kind and an empty body.
+const WITNESS_OPENING: [u8; 8] = [2, 0xC9, 80, 0, 0, 0, 0, 0];
+/// The lengths of a request for a promise and of its answer (`node/src/control/witness/wire.rs`).
+pub(crate) const PROMISE_REQUEST_BYTES: usize = 132;
+pub(crate) const PROMISE_ANSWER_BYTES: usize = 49;
 
 /// The protocol that a server expects, and whether the test completes the handshake first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +26,8 @@ pub(crate) enum PortProtocol {
     PeerRaw,
     /// A data node's peer port, after the handshake: length-framed.
     PeerGreeted,
+    /// A data node's peer port, after the opening of a witness link: requests of a fixed length.
+    WitnessLink,
 }
 
 /// A port that garbage is sent to.
@@ -42,13 +51,16 @@ impl Port {
         let mut stream = Env::real().net.connect(&self.at.to_string()).await?;
         match self.protocol {
             PortProtocol::Client | PortProtocol::MetaRaw | PortProtocol::PeerRaw => {}
-            PortProtocol::MetaGreeted | PortProtocol::PeerGreeted => {
+            PortProtocol::MetaGreeted | PortProtocol::PeerGreeted | PortProtocol::WitnessLink => {
                 let service =
                     if self.protocol == PortProtocol::MetaGreeted { Service::Meta } else { Service::Peer };
                 handshake(&mut stream, Side::Dialer, service, &self.secret, &RealRandom)
                     .await
                     .map_err(io::Error::other)?;
             }
+        }
+        if self.protocol == PortProtocol::WitnessLink {
+            stream.write_all(&WITNESS_OPENING).await?;
         }
         Ok(stream)
     }
@@ -70,6 +82,7 @@ impl Port {
                 [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &headers].concat()
             }
             PortProtocol::PeerGreeted => [&16u32.to_le_bytes()[..], &[1; 16]].concat(),
+            PortProtocol::WitnessLink => vec![1; PROMISE_REQUEST_BYTES],
         }
     }
 
@@ -96,7 +109,7 @@ impl Port {
                     frame(&[0, 0, 5, 0, 0, 0, 0, 0, 1, 0, 0xff, 0xff, 0xff, 0xff]),
                 ]
             }
-            PortProtocol::PeerRaw | PortProtocol::PeerGreeted => {
+            PortProtocol::PeerRaw | PortProtocol::PeerGreeted | PortProtocol::WitnessLink => {
                 let len = |n: u32| [n.to_le_bytes(), n.to_be_bytes()].concat();
                 vec![len(512 << 20), len(u32::MAX), [0xff; 64].to_vec()]
             }
