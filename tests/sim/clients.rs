@@ -18,8 +18,8 @@ use capstan_proto::slot::{SLOTS, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Interval between the commands of a node's clients, in milliseconds.
-const COMMAND_INTERVAL_MS: std::ops::Range<u64> = 5..40;
+/// Interval between the commands of a node's clients, in steps.
+const COMMAND_INTERVAL: std::ops::Range<u64> = 5..40;
 /// Number of keys of each kind.
 const KEYS: u64 = 600;
 /// Number of key names tried to find one in the node's own shard.
@@ -60,9 +60,8 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
     let mut waiting = VecDeque::new();
     loop {
         let chance = core.engine.env.random.u64();
-        let pause =
-            COMMAND_INTERVAL_MS.start + chance % (COMMAND_INTERVAL_MS.end - COMMAND_INTERVAL_MS.start);
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let steps = COMMAND_INTERVAL.start + chance % (COMMAND_INTERVAL.end - COMMAND_INTERVAL.start);
+        tokio::time::sleep(Duration::from_millis(steps * stage.setup.step_ms)).await;
         answer(stage, machine, core, &mut waiting);
         if stage.is_quiet() {
             tokio::time::sleep(QUIET_POLL_INTERVAL).await;
@@ -113,8 +112,9 @@ fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut VecDeque<
 
 /// Most commands are about slots of the shard that the node belongs to.
 fn command(stage: &Stage, chance: u64, node: usize) -> Command {
+    let shard = stage.setup.layout.shard_of(node);
     let own = |name: &String| {
-        usize::from(Slot::of_key(name.as_bytes()).number()) * SHARDS / usize::from(SLOTS) == node % SHARDS
+        usize::from(Slot::of_key(name.as_bytes()).number()) * SHARDS / usize::from(SLOTS) == shard
     };
     let (kind, first) = (chance % 20, (chance >> 5) % KEYS);
     let name = |letter: &str| {

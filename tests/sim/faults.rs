@@ -1,13 +1,14 @@
 //! The faults that the driver injects into processes and links.
 
 use crate::deaths::Death;
-use crate::plan::{Cut, Fault, Kill, METAS, NODES, NodeSelector, SHARDS};
-use crate::world::{DriverAction, World, machine_of, meta_name};
+use crate::plan::{Cut, Fault, Kill, METAS, NODES, NodeSelector, Outage};
+use crate::world::{DriverAction, World, link, machine_of, meta_name};
+use capstan_proto::settings::NODE_TIMEOUT;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Both ends of a broken link give up on it and reconnect within this time.
-const LINKS_SETTLE_MS: u64 = 7_000;
+pub(crate) const LINKS_SETTLE_MS: u64 = 7_000;
 /// The delay of a supervisor's exit report that arrives late.
 const LATE_REPORT_DELAY_MS: u64 = 2_500;
 /// Delay before a worker that exited on its own is restarted.
@@ -30,17 +31,36 @@ impl World {
         match fault {
             Fault::Kill(kill) => self.kill(ms, kill),
             Fault::Cut(cut) => self.cut(ms, cut),
+            Fault::Outage { how, for_ms } => self.outage(ms, how, for_ms),
+            Fault::Lost { who, for_ms } => {
+                let node = self.node(who);
+                self.cut_from_meta(ms, node, None, for_ms);
+                self.stage.wishes(|wishes| wishes.lost.insert(node, false));
+                self.later(ms + for_ms, DriverAction::StopDeclaringLost(node));
+            }
+            Fault::PoweredOff { shard, with_witnesses, down_ms } => {
+                let node = self.stage.primary_of(shard);
+                let is_switched_off = self.kill_node(ms, node, End::PowerLoss, down_ms);
+                if with_witnesses {
+                    self.kill(ms, Kill::WithWitnesses { shard, down_ms });
+                }
+                if is_switched_off {
+                    self.stage.wishes(|wishes| wishes.lost.insert(node, true));
+                }
+            }
             Fault::MoveNode { node, start_ms, kill_leader_ms, for_ms } => {
                 let from = self.home(node);
                 let to = machine_of(node, if from.ends_with('a') { 'b' } else { 'a' });
-                self.stage.count("cut: a node's disk is moved");
+                self.stage.count("cut: a node's directory is copied");
                 self.cut_from_meta(ms, node, None, for_ms);
                 self.later(ms + start_ms, DriverAction::StartSpare { node, from, to });
                 if let Some(wait) = kill_leader_ms {
                     self.later(ms + wait, DriverAction::Fault(Fault::Kill(Kill::Leader { down_ms: 3_000 })));
                 }
             }
-            Fault::SetTtl { ms } => self.stage.wishes(|wishes| wishes.ttl_ms = Some(ms)),
+            Fault::SetTtl { ms } => {
+                self.stage.wishes(|wishes| wishes.settings.push_back((NODE_TIMEOUT, ms.to_string())));
+            }
             Fault::Failover { shard, forced } => self.fail_over(shard, forced),
             Fault::KillInFailover { shard, after_ms } => {
                 self.fail_over(shard, false);
@@ -49,6 +69,7 @@ impl World {
                 self.later(ms + 100 + after_ms, DriverAction::Fault(Fault::Kill(kill)));
             }
             Fault::HandOver { who, down_ms } => {
+                self.involve(&[self.node(who)], down_ms);
                 let home = self.home(self.node(who));
                 if let Some(core) = self.stage.core(&home) {
                     self.stage.event(&format!("{home} is told to hand over and end"));
@@ -58,6 +79,24 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Takes the meta group out of service. From now on, the shards that no fault involves must serve.
+    fn outage(&mut self, ms: u64, how: Outage, for_ms: u64) {
+        self.stage.count("outage: begun");
+        match how {
+            Outage::AllDown => self.kill(ms, Kill::AllMetas { down_ms: for_ms }),
+            Outage::NoQuorum { survivor } => {
+                (0..METAS).filter(|meta| *meta != survivor).for_each(|meta| self.kill_meta(ms, meta, for_ms));
+            }
+            Outage::Unreachable => {
+                for machine in self.machines().into_iter().filter(|name| !name.starts_with("meta")) {
+                    self.cut_machine_from_meta(ms, machine, None, for_ms);
+                }
+            }
+        }
+        self.outage_until = self.outage_until.max(ms + for_ms);
+        self.undisturbed.outage_begins(&self.stage, self.outage_until);
     }
 
     fn kill(&mut self, ms: u64, kill: Kill) {
@@ -75,16 +114,22 @@ impl World {
                 }
             }
             Kill::WithSupervisor { who, down_ms } => {
-                self.kill_node(ms, self.node(who), End::Unwitnessed, down_ms)
+                self.kill_node(ms, self.node(who), End::Unwitnessed, down_ms);
             }
-            Kill::Machine { who, down_ms } => self.kill_node(ms, self.node(who), End::PowerLoss, down_ms),
+            Kill::Machine { who, down_ms } => self.kill_nodes(ms, [self.node(who)], End::PowerLoss, down_ms),
             Kill::Shard { shard, respawn_ms } => {
-                self.kill_node(ms, shard, End::Witnessed, respawn_ms);
-                self.kill_node(ms, shard + SHARDS, End::Witnessed, respawn_ms);
+                self.kill_nodes(ms, self.stage.setup.layout.members(shard), End::Witnessed, respawn_ms);
             }
             Kill::Everything { down_ms } => {
-                (0..METAS).for_each(|meta| self.kill_meta(ms, meta, down_ms));
-                (0..NODES).for_each(|node| self.kill_node(ms, node, End::Unwitnessed, down_ms));
+                self.kill(ms, Kill::AllMetas { down_ms });
+                self.kill_nodes(ms, 0..NODES, End::Unwitnessed, down_ms);
+            }
+            Kill::WithWitnesses { shard, down_ms } => {
+                self.kill_nodes(ms, self.primary_and_witnesses(shard), End::PowerLoss, down_ms);
+            }
+            Kill::Site { down_ms } => {
+                self.kill(ms, Kill::AllMetas { down_ms });
+                self.kill_nodes(ms, 0..NODES, End::PowerLoss, down_ms);
             }
         }
     }
@@ -97,8 +142,24 @@ impl World {
             }
             Cut::Peers { shard, for_ms } => {
                 self.stage.count("cut: a shard's nodes from each other");
-                self.disturb(ms, &[shard, shard + SHARDS], for_ms);
-                self.cut_pair(ms, self.home(shard), self.home(shard + SHARDS), for_ms);
+                for (a, b) in self.disturb_peers(ms, shard, for_ms) {
+                    self.cut_pair(ms, a, b, for_ms);
+                }
+            }
+            Cut::Island { shard, for_ms } => {
+                self.stage.count("cut: a primary with its witnesses");
+                self.isolate(ms, &self.primary_and_witnesses(shard), for_ms);
+            }
+            Cut::BetweenWitnesses { shard, pick, for_ms } => {
+                let mut side = self.stage.witnesses_of(shard);
+                if side.len() > 1 {
+                    self.stage.count("cut: between two witnesses");
+                }
+                if let Some(index) = pick.checked_rem(side.len()) {
+                    side.remove(index);
+                }
+                side.push(self.stage.primary_of(shard));
+                self.isolate(ms, &side, for_ms);
             }
             Cut::Primaries { shards, for_ms } => {
                 self.stage.count("cut: two primaries from each other");
@@ -107,18 +168,11 @@ impl World {
             }
             Cut::Off { who, for_ms } => {
                 self.stage.count("cut: a node from everything");
-                let node = self.node(who);
-                self.disturb(ms, &[node], for_ms);
-                self.cut_from_meta(ms, node, None, for_ms);
-                let home = self.home(node);
-                for other in
-                    self.machines().into_iter().filter(|other| *other != home && !other.starts_with("meta"))
-                {
-                    self.cut_pair(ms, home.clone(), other, for_ms);
-                }
+                self.isolate(ms, &[self.node(who)], for_ms);
             }
             Cut::Meta { meta, for_ms } => {
                 self.stage.count("cut: a meta server from everything");
+                self.undisturbed.meta_fault(ms, for_ms);
                 let name = meta_name(meta);
                 for other in self.machines().into_iter().filter(|other| *other != name) {
                     self.cut_pair(ms, name.clone(), other, for_ms);
@@ -126,20 +180,38 @@ impl World {
             }
             Cut::Slow { who, latency_ms, for_ms } => {
                 self.stage.count("slow: a node to meta");
+                self.involve(&[self.node(who)], for_ms + latency_ms);
                 let home = self.home(self.node(who));
                 (0..METAS)
                     .for_each(|meta| self.slow(ms, (home.clone(), meta_name(meta)), latency_ms, for_ms));
             }
             Cut::SlowPeers { shard, latency_ms, for_ms } => {
                 self.stage.count("slow: a shard's nodes to each other");
-                self.disturb(ms, &[shard, shard + SHARDS], for_ms + latency_ms);
-                let pair = (self.home(shard), self.home(shard + SHARDS));
-                self.slow(ms, pair, latency_ms, for_ms);
+                for pair in self.disturb_peers(ms, shard, for_ms + latency_ms) {
+                    self.slow(ms, pair, latency_ms, for_ms);
+                }
             }
         }
     }
 
-    fn fail_over(&self, shard: usize, forced: bool) {
+    /// Lets `nodes` reach each other, but no other server.
+    fn isolate(&mut self, ms: u64, nodes: &[usize], for_ms: u64) {
+        self.disturb(ms, nodes, for_ms);
+        let inside: Vec<String> = nodes.iter().map(|node| self.home(*node)).collect();
+        let mut outside = self.machines();
+        outside.retain(|name| !inside.contains(name) && !name.starts_with("meta"));
+        for home in inside {
+            outside.iter().for_each(|other| self.cut_pair(ms, home.clone(), other.clone(), for_ms));
+            self.cut_machine_from_meta(ms, home, None, for_ms);
+        }
+    }
+
+    fn primary_and_witnesses(&self, shard: usize) -> Vec<usize> {
+        [vec![self.stage.primary_of(shard)], self.stage.witnesses_of(shard)].concat()
+    }
+
+    fn fail_over(&mut self, shard: usize, forced: bool) {
+        self.involve(&self.stage.setup.layout.members(shard), 0);
         self.stage.count(if forced { "asked: a forced failover" } else { "asked: a failover" });
         self.stage.wishes(|wishes| wishes.failovers.push_back((shard, forced)));
     }
@@ -152,6 +224,7 @@ impl World {
     }
 
     fn kill_meta(&mut self, ms: u64, meta: usize, down_ms: u64) {
+        self.undisturbed.meta_fault(ms, down_ms);
         let name = meta_name(meta);
         if self.down.contains(&name) {
             return;
@@ -165,12 +238,21 @@ impl World {
         self.later(ms + down_ms, DriverAction::Restart(name));
     }
 
-    fn kill_node(&mut self, ms: u64, node: usize, end: End, down_ms: u64) {
+    fn kill_nodes(&mut self, ms: u64, nodes: impl IntoIterator<Item = usize>, end: End, down_ms: u64) {
+        for node in nodes {
+            self.kill_node(ms, node, end, down_ms);
+        }
+    }
+
+    /// Kills the process of `node`. Returns `false`, and does nothing, if it has none.
+    fn kill_node(&mut self, ms: u64, node: usize, end: End, down_ms: u64) -> bool {
         let name = self.home(node);
         if self.down.contains(&name) || !self.stage.is_running(&name) {
-            return;
+            return false;
         }
-        let role = if self.stage.primary_of(node % SHARDS) == node { "primary" } else { "replica" };
+        self.involve(&[node], down_ms);
+        let shard = self.stage.setup.layout.shard_of(node);
+        let role = if self.stage.primary_of(shard) == node { "primary" } else { "replica" };
         let how = match end {
             End::Witnessed => "'s worker",
             End::Unwitnessed => "'s worker and supervisor",
@@ -199,6 +281,7 @@ impl World {
         let again =
             if end == End::PowerLoss { DriverAction::SwitchOn(name) } else { DriverAction::Restart(name) };
         self.later(ms + down_ms.max(1), again);
+        true
     }
 
     /// The supervisor on a machine has the meta group told of the end, once it reaches it.
@@ -218,17 +301,22 @@ impl World {
         if let Some(node) = home {
             self.node_disks[node].lose_power();
             let down_ms = self.handing_over.remove(machine).unwrap_or(RESPAWN_MS);
+            self.involve(&[node], down_ms);
             self.down.push(machine.to_owned());
             self.later(ms + down_ms, DriverAction::Restart(machine.to_owned()));
         }
     }
 
-    /// Moves a node's disk from machine `from` to machine `to`, while the old process keeps running unaware.
+    /// Copies a node's directory from machine `from` to machine `to` and starts it there, while the old process
+    /// keeps running unaware.
     pub(crate) fn start_spare(&mut self, node: usize, from: &str, to: &str) {
         if self.home(node) != from {
             return;
         }
-        self.stage.event(&format!("the disk of node {} goes from {from} to {to}", node + 1));
+        self.stage.event(&format!("the directory of node {} is copied from {from} to {to}", node + 1));
+        self.stop_declaring_lost(node);
+        self.involve(&[node], 0);
+        self.copies[to].store(self.copies[from].load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.node_disks[node].lose_power();
         self.homes.lock()[node] = to.to_owned();
         self.down.retain(|down| down != to && down != from);
@@ -241,7 +329,11 @@ impl World {
 
     /// Cuts a node from the meta servers, but for one of them.
     fn cut_from_meta(&mut self, ms: u64, node: usize, but: Option<usize>, for_ms: u64) {
-        let home = self.home(node);
+        self.involve(&[node], for_ms);
+        self.cut_machine_from_meta(ms, self.home(node), but, for_ms);
+    }
+
+    fn cut_machine_from_meta(&mut self, ms: u64, home: String, but: Option<usize>, for_ms: u64) {
         for meta in (0..METAS).filter(|meta| Some(*meta) != but) {
             self.cut_pair(ms, home.clone(), meta_name(meta), for_ms);
         }
@@ -253,6 +345,8 @@ impl World {
 
     fn cut_pair(&mut self, ms: u64, a: String, b: String, for_ms: u64) {
         self.sim.partition(a.as_str(), b.as_str());
+        let until = self.cut_until.entry(link(&a, &b)).or_default();
+        *until = (*until).max(ms + for_ms);
         self.later(ms + for_ms, DriverAction::Repair(a, b));
     }
 
@@ -262,7 +356,22 @@ impl World {
         self.later(ms + for_ms, DriverAction::RestoreLatency(a, b));
     }
 
-    fn disturb(&self, ms: u64, nodes: &[usize], for_ms: u64) {
+    /// Records that the links between `nodes` and their peers are unreliable for `for_ms`.
+    fn disturb(&mut self, ms: u64, nodes: &[usize], for_ms: u64) {
+        self.involve(nodes, for_ms);
         nodes.iter().for_each(|node| self.stage.disturb(*node, ms + for_ms + LINKS_SETTLE_MS));
+    }
+
+    /// Calls `disturb` for the nodes of `shard`, and returns every pair of their machines.
+    fn disturb_peers(&mut self, ms: u64, shard: usize, for_ms: u64) -> Vec<(String, String)> {
+        let members = self.stage.setup.layout.members(shard);
+        self.disturb(ms, &members, for_ms);
+        let pairs = members.iter().flat_map(|a| members.iter().map(move |b| (*a, *b)));
+        pairs.filter(|(a, b)| a < b).map(|(a, b)| (self.home(a), self.home(b))).collect()
+    }
+
+    /// Records that a fault involves `nodes` for `for_ms`, so that their shards need not serve.
+    fn involve(&mut self, nodes: &[usize], for_ms: u64) {
+        self.undisturbed.node_fault(nodes, self.ms + for_ms);
     }
 }

@@ -1,25 +1,24 @@
-//! The checks at the end of a healed run: every shard is served, its replica has the same data, and no
-//! planned failover has lost a write (I10).
+//! The checks at the end of a healed run: every shard is served and has its witnesses, its replicas have the
+//! same data, and no planned failover has lost a write (I10).
 
 use crate::contents;
 use crate::operator::Kind;
-use crate::plan::{QUIET_MS, SHARDS};
+use crate::plan::SHARDS;
 use crate::stage::{Shared, Stage, at};
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::ShardRow;
+use capstan_proto::witness::{FenceStage, Witness, WitnessStatus};
 
-/// Each shard must have executed a command within this time before the clients go quiet.
-const SERVED_WITHIN_MS: u64 = 2_000;
-
-/// Checks a run that has healed; what does not hold is noted.
-pub(crate) fn check(stage: &Stage) {
+/// Checks a run that has healed; what does not hold is noted. Each shard must have executed a command since
+/// `served_since_ms`.
+pub(crate) fn check(stage: &Stage, served_since_ms: u64) {
     let mut found = Vec::new();
     if !stage.is_formed() {
         found.push("liveness: the cluster was never formed".to_owned());
     }
     {
         let shared = stage.shared.lock();
-        found.extend((0..SHARDS).filter_map(|place| served(&shared, place)));
+        found.extend((0..SHARDS).filter_map(|place| served(&shared, place, served_since_ms)));
         let newest = shared.checks.newest();
         let shards = newest.into_iter().flat_map(|topology| topology.shards.values());
         found.extend(shards.filter_map(|shard| level(&shared, shard).or_else(|| copies(&shared, shard))));
@@ -28,12 +27,12 @@ pub(crate) fn check(stage: &Stage) {
     found.into_iter().for_each(|what| stage.broken(what));
 }
 
-fn served(shared: &Shared, place: usize) -> Option<String> {
+fn served(shared: &Shared, place: usize, since_ms: u64) -> Option<String> {
     let bound = |at: usize| (at * usize::from(SLOTS)).div_ceil(SHARDS) as u16;
     let slots = (bound(place)..bound(place + 1)).filter_map(Slot::new);
     let last = slots.filter_map(|slot| shared.checks.last_served(slot)).map(|served| served.at).max();
     let last_ms = last.map(|at| at / 1_000_000);
-    let late = last_ms.is_none_or(|at| at + SERVED_WITHIN_MS < QUIET_MS);
+    let late = last_ms.is_none_or(|at| at < since_ms);
     late.then(|| format!("liveness: shard {} of a healed run was last served at {last_ms:?} ms", place + 1))
 }
 
@@ -41,6 +40,20 @@ fn served(shared: &Shared, place: usize) -> Option<String> {
 pub(crate) fn not_level(stage: &Stage) -> Option<String> {
     let shared = stage.shared.lock();
     shared.checks.newest()?.shards.values().find_map(|shard| level(&shared, shard))
+}
+
+/// Returns why some shard is not served, or lacks a replica or a witness. Unlike [`not_level`], it allows
+/// for writes in flight.
+pub(crate) fn not_recovered(stage: &Stage) -> Option<String> {
+    let shared = stage.shared.lock();
+    let Some(topology) = shared.checks.newest() else { return Some("liveness: no cluster state".to_owned()) };
+    topology.shards.values().find_map(|shard| incomplete(&shared, shard))
+}
+
+/// Returns whether the operator has read every promotion from the history.
+pub(crate) fn is_history_read(stage: &Stage) -> bool {
+    let opened = stage.shared.lock().ledger.opened.clone();
+    stage.wishes(|wishes| opened.iter().all(|one| wishes.kinds.contains_key(&(one.number, one.epoch.0))))
 }
 
 /// The primary and its replica hold the same.
@@ -52,10 +65,23 @@ fn copies(shared: &Shared, shard: &ShardRow) -> Option<String> {
     })
 }
 
-/// The primary serves under a lease, its replica is whole, and both are at the same position.
+/// The shard is complete, and its nodes are at the same position.
 fn level(shared: &Shared, shard: &ShardRow) -> Option<String> {
+    incomplete(shared, shard).or_else(|| {
+        let ours = shared.process_of(shard.primary)?.core.engine.log.last();
+        shard.replicas.iter().filter_map(|replica| shared.process_of(*replica)).find_map(|process| {
+            let theirs = process.core.engine.log.last();
+            (ours != theirs)
+                .then(|| format!("liveness: {} is at {theirs}, its primary at {ours}", process.name))
+        })
+    })
+}
+
+/// Returns why `shard` is incomplete: its primary does not serve, a replica is not whole, or it is not ready
+/// for an outage of the meta group although it should be.
+pub(crate) fn incomplete(shared: &Shared, shard: &ShardRow) -> Option<String> {
     let number = shard.number;
-    let Some(primary) = shared.process_of(shard.primary) else {
+    let Some(primary) = shared.process_of(shard.primary).filter(|process| process.leads().is_some()) else {
         return Some(format!("liveness: the primary of shard {number} does not run"));
     };
     if !primary.core.engine.serving.covers(primary.core.engine.env.clock.boot()) {
@@ -64,16 +90,24 @@ fn level(shared: &Shared, shard: &ShardRow) -> Option<String> {
     let topology = shared.checks.newest()?;
     for replica in &shard.replicas {
         let row = topology.nodes.get(replica)?;
-        let Some(process) = shared.process_of(*replica).filter(|_| row.whole && !row.dead) else {
+        if shared.process_of(*replica).is_none() || !row.whole || row.dead {
             let who = at(row.addresses.port).map(|node| node + 1);
             return Some(format!("liveness: replica {who:?} of shard {number} is not whole in a healed run"));
-        };
-        let (ours, theirs) = (primary.core.engine.log.last(), process.core.engine.log.last());
-        if ours != theirs {
-            return Some(format!("liveness: {} is at {theirs}, its primary at {ours}", process.name));
         }
     }
-    None
+    let set = &shard.witness_set;
+    let is_running = |witness: &Witness| {
+        let process = shared.process_of(witness.node).and_then(|process| process.incarnation());
+        witness.status == WitnessStatus::Running && process == Some((witness.node, witness.incarnation))
+    };
+    let listed: Vec<_> = set.listed().iter().map(|witness| witness.node).collect();
+    let is_chosen = match topology.uses_witnesses() {
+        true if shard.replicas.is_empty() => listed.len() == 1,
+        true => listed == shard.replicas,
+        false => set.witnesses.is_none(),
+    };
+    let is_ready = is_chosen && set.stage == FenceStage::Open && set.listed().iter().all(is_running);
+    (!is_ready).then(|| format!("liveness: shard {number} of a healed run has the witnesses {set:?}"))
 }
 
 /// Judges each promotion by what the history calls it.

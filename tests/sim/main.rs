@@ -1,6 +1,7 @@
 //! Simulates failover in virtual time. The real meta servers and the nodes' control path, log and replication
-//! run on simulated machines, as three shards of two nodes. Faults include kills, restarts, cut and slow
-//! links, clock drift, requested failovers, and disks that move while their process keeps running.
+//! run on simulated machines, as three shards on six nodes. Faults include kills, restarts, cut and slow
+//! links, outages of the meta group, clock drift, requested failovers, and directories that are copied while
+//! their process keeps running.
 //!
 //! A seed determines the whole run. Each seed runs in its own process (this test binary, executed again),
 //! because state left by one run would affect the next. A failure prints its seed and how to replay it:
@@ -24,11 +25,14 @@ mod logs;
 mod matrix;
 mod node;
 mod operator;
+mod outages;
 mod plan;
 mod process;
+mod run;
 mod seeds;
 mod sim_env;
 mod stage;
+mod undisturbed;
 mod world;
 
 use capstan_proto::rules::{Rule, Rules};
@@ -58,7 +62,7 @@ const EXECUTED_FLOOR: u64 = 10_000;
 const BUDGET: u64 = 100;
 
 /// The rules that the simulation can switch off.
-const SWITCHABLE: [Rule; 14] = [
+const SWITCHABLE: [Rule; 19] = [
     Rule::DecisionsNameTheirLeader,
     Rule::PromotionIsJudged,
     Rule::LeaderCountsLonger,
@@ -73,6 +77,11 @@ const SWITCHABLE: [Rule; 14] = [
     Rule::MarkerBeginsCopy,
     Rule::TargetIsWhole,
     Rule::HoldersAreAwaited,
+    Rule::PromisesFromAll,
+    Rule::AskBeforeProposing,
+    Rule::ReportAfterPromise,
+    Rule::EvidenceFromWitness,
+    Rule::FenceEndsPromises,
 ];
 
 fn rules(without: Option<Rule>) -> Rules {
@@ -82,15 +91,14 @@ fn rules(without: Option<Rule>) -> Rules {
 /// Runs the seed that is set in the environment, if any.
 #[test]
 fn one_seed() {
-    seeds::run_wanted(world::run);
+    seeds::run_wanted(|seed, rules, aloud| run::run(seed, &plan::plan(seed), rules, aloud));
 }
 
 #[test]
 fn every_seed_keeps_one_server_loses_nothing_that_is_held_and_heals() {
     let count = seeds::number("CAPSTAN_SIM_SEEDS").unwrap_or(SEEDS);
     let outcomes = FAILOVERS.many(1..=count, None, |_| false);
-    println!("{} seeds of {} virtual seconds", outcomes.len(), plan::RUN_MS / 1000);
-    println!("{}", histogram::of(&outcomes));
+    println!("{} seeds\n{}", outcomes.len(), histogram::of(&outcomes));
     FAILOVERS.assert_sound(&outcomes);
     assert_eq!(outcomes.len() as u64, count);
     if outcomes.len() < ENOUGH_SEEDS {
@@ -120,7 +128,9 @@ fn is_found_and_replays(rule: Rule, likely: u64, signs: &[&str]) {
 
 #[test]
 fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::NewLeaderWaits, 13, &["I4"]);
+    // Where a primary has witnesses, fencing it mostly takes longer than its grant lasts.
+    let seeds = (1..).filter(|seed| !plan::plan(*seed).setup.has_witnesses).take(BUDGET as usize);
+    FAILOVERS.finds(Rule::NewLeaderWaits, std::iter::once(13).chain(seeds), &["I4"]);
 }
 
 #[test]

@@ -26,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(6);
 /// The history is polled once per this many `PAUSE` intervals.
 const HISTORY_EVERY: u32 = 20;
+/// `capstan lost` is tried once per this many `PAUSE` intervals.
+const LOST_EVERY: u32 = 4;
 
 /// The kind of a promotion, according to the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,8 +71,11 @@ impl Kind {
 /// The operator's pending requests, and the promotions that it has found in the history.
 #[derive(Debug, Default)]
 pub(crate) struct OperatorTasks {
-    /// The lease duration to set.
-    pub(crate) ttl_ms: Option<u64>,
+    /// Settings to change, each with its new value.
+    pub(crate) settings: VecDeque<(&'static str, String)>,
+    /// The nodes to declare lost, each with whether its machine is powered off. The driver removes a node
+    /// before it switches the machine on.
+    pub(crate) lost: BTreeMap<usize, bool>,
     /// Failovers to request: the index of the shard's first node, and whether to force it.
     pub(crate) failovers: VecDeque<(usize, bool)>,
     /// The migration to request.
@@ -97,11 +102,15 @@ pub(crate) async fn operate(stage: Stage, env: Env, metas: String) -> Result<(),
         if rounds.is_multiple_of(HISTORY_EVERY) && stage.is_formed() {
             read_history(&stage, &group).await;
         }
-        if stage.is_formed() && open.is_none() && !stage.wishes(|wishes| wishes.wants()) {
+        if rounds.is_multiple_of(LOST_EVERY) {
+            declare_lost(&stage, &env, &group).await;
+        }
+        if stage.is_formed() && open.is_none() && !stage.wishes(|wishes| wishes.wants()) && !has_drain(&stage)
+        {
             continue;
         }
         let Ok(topology) = state(&stage, &group).await else { continue };
-        let verb = open.take().or_else(|| match next_step(&topology, &env) {
+        let verb = open.take().or_else(|| match next_step(&stage, &topology, &env) {
             Forming::Next(verb) => Some(fresh(&env, verb)),
             Forming::Wait => None,
             Forming::Formed => {
@@ -121,6 +130,31 @@ pub(crate) async fn operate(stage: Stage, env: Env, metas: String) -> Result<(),
     }
 }
 
+/// Runs `capstan lost` once for each node that is to be declared lost. The operator states that a machine is
+/// powered off only if that is true, so not while the recorded incarnation runs on another machine.
+async fn declare_lost(stage: &Stage, env: &Env, group: &MetaGroup) {
+    for place in stage.wishes(|wishes| wishes.lost.keys().copied().collect::<Vec<_>>()) {
+        let Ok(topology) = state(stage, group).await else { return };
+        let Some(node) = at(&topology, place).map(|row| row.id) else { continue };
+        let Some(is_off) = stage.wishes(|wishes| wishes.lost.get(&place).copied()) else { continue };
+        let powered_off = is_off && stage.shared.lock().process_of(node).is_none();
+        let change = fresh(env, Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off }));
+        let Ok(reply) = send(group, change.request, change.verb).await else { return };
+        let name = if powered_off { "operator: lost --powered-off" } else { "operator: lost" };
+        if reply.done {
+            stage.count(&format!("{name}: done"));
+            stage.wishes(|wishes| wishes.lost.remove(&place));
+        }
+        stage.event(&format!("{name} {node}: {}", if reply.done { "done" } else { &reply.rejected_why }));
+    }
+}
+
+/// Returns whether a node is drained. `capstan lost` drains a node, and the operator undoes that, because
+/// every node returns.
+fn has_drain(stage: &Stage) -> bool {
+    stage.shared.lock().checks.newest().is_some_and(|topology| !topology.drained.is_empty())
+}
+
 fn fresh(env: &Env, verb: Verb) -> PendingChange {
     let mut request = [0; 16];
     env.random.fill(&mut request);
@@ -129,14 +163,18 @@ fn fresh(env: &Env, verb: Verb) -> PendingChange {
 
 impl OperatorTasks {
     fn wants(&self) -> bool {
-        self.ttl_ms.is_some() || self.migration.is_some() || !self.failovers.is_empty()
+        !self.settings.is_empty() || self.migration.is_some() || !self.failovers.is_empty()
+    }
+
+    fn next_setting(&mut self) -> Option<Verb> {
+        let (name, value) = self.settings.pop_front()?;
+        Some(Verb::SetSetting(v1::Setting { name: name.to_owned(), value }))
     }
 
     /// What is wanted next.
     fn next(&mut self, topology: &Topology) -> Option<Verb> {
-        if let Some(ms) = self.ttl_ms.take() {
-            let name = "cluster-node-timeout".to_owned();
-            return Some(Verb::SetSetting(v1::Setting { name, value: ms.to_string() }));
+        if let Some(node) = topology.drained.first() {
+            return Some(Verb::Drain(v1::DrainVerb { node: node.0.to_vec().into(), end: true }));
         }
         if let Some(migration) = self.migration.take() {
             return Some(Verb::BeginMigration((&migration).into()));
@@ -162,7 +200,14 @@ pub(crate) fn at(topology: &Topology, node: usize) -> Option<&NodeRow> {
 }
 
 /// As `capstan dev` forms a cluster: shards in the order of the ports, their slots, then their replicas.
-fn next_step(topology: &Topology, env: &Env) -> Forming {
+/// Settings come first.
+fn next_step(stage: &Stage, topology: &Topology, env: &Env) -> Forming {
+    if topology.level < Level::NEWEST {
+        return Forming::Wait;
+    }
+    if let Some(verb) = stage.wishes(OperatorTasks::next_setting) {
+        return Forming::Next(verb);
+    }
     let join = |node: &NodeRow, shard: Option<Bytes>, new_shard: Bytes| {
         Forming::Next(Verb::Join(v1::JoinVerb { node: node.id.0.to_vec().into(), shard, new_shard }))
     };
@@ -184,7 +229,7 @@ fn next_step(topology: &Topology, env: &Env) -> Forming {
     for place in SHARDS..NODES {
         let Some(node) = at(topology, place) else { return Forming::Wait };
         if node.shard.is_none() {
-            let shard = founders.get(place - SHARDS).and_then(|founder| founder.shard);
+            let shard = founders.get(stage.setup.layout.shard_of(place)).and_then(|founder| founder.shard);
             return join(node, shard.map(|shard| shard.0.to_vec().into()), Bytes::new());
         }
     }

@@ -1,31 +1,85 @@
 //! Generates a run's faults and their times from the seed. Pure.
 //!
-//! This is swarm testing: each seed chooses which kinds of fault occur and how often, so that runs differ in
-//! character. In the last part of each run, everything is restarted and reconnected. The cluster must then
-//! recover by itself, with a leased primary and an identical replica in every shard.
+//! This is swarm testing: each seed chooses its layout and settings, which kinds of fault occur and how often,
+//! so that runs differ in character. In the last part of each run, everything is restarted and reconnected.
 
+use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use std::ops::Range;
 
 /// Number of meta servers.
 pub(crate) const METAS: usize = 3;
-/// Number of shards.
+/// Number of shards. Node `n` founds shard `n`.
 pub(crate) const SHARDS: usize = 3;
-/// Number of data nodes, two per shard. Each has its own machine and a spare machine.
+/// Number of data nodes. Each has its own machine and a spare machine.
 pub(crate) const NODES: usize = 2 * SHARDS;
-/// The duration of a run.
-pub(crate) const RUN_MS: u64 = 60_000;
 /// The earliest time of a fault. The cluster forms before it.
 const FIRST_MS: u64 = 4_000;
-/// The time at which all faults are healed.
-pub(crate) const HEAL_MS: u64 = 44_000;
-/// The time at which clients stop, so that the copies of a shard can be compared.
-pub(crate) const QUIET_MS: u64 = 58_500;
+/// The time at which all faults of the failover scenario are healed.
+const HEAL_MS: u64 = 44_000;
 /// Maximum drift of a clock, so that any two machines differ by less than 1% (docs/guarantees.md).
 const DRIFT_MAX_PPM: i64 = 4_900;
 /// Number of kinds of fault.
-const KINDS: u32 = 19;
+const KINDS: u32 = 26;
+
+/// How the data nodes are divided among the shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Layout {
+    /// Every shard has one replica.
+    #[default]
+    Even,
+    /// The shards have two replicas, one, and none. The last primary must borrow its witness.
+    Uneven,
+}
+
+impl Layout {
+    /// Returns the shard that `node` belongs to.
+    pub(crate) const fn shard_of(self, node: usize) -> usize {
+        match self {
+            Self::Uneven if node == NODES - 1 => 0,
+            Self::Even | Self::Uneven => node % SHARDS,
+        }
+    }
+
+    /// Returns the nodes of `shard`.
+    pub(crate) fn members(self, shard: usize) -> Vec<usize> {
+        (0..NODES).filter(|node| self.shard_of(*node) == shard).collect()
+    }
+}
+
+/// The parameters that are fixed for a whole run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Setup {
+    pub(crate) layout: Layout,
+    /// The length of a step. Most of the cost of a run is per step.
+    pub(crate) step_ms: u64,
+    /// The initial `cluster-node-timeout`. With `None`, it is not set.
+    pub(crate) lease_ms: Option<u64>,
+    /// The value of `cluster-serve-without-meta`.
+    pub(crate) has_witnesses: bool,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self { layout: Layout::Even, step_ms: 1, lease_ms: None, has_witnesses: true }
+    }
+}
+
+impl Setup {
+    /// Draws a layout and a lease.
+    pub(crate) fn draw(rng: &mut SmallRng) -> Self {
+        let layout = if rng.gen_bool(0.6) { Layout::Uneven } else { Layout::Even };
+        let leases = [None, Some(LEASE_TTL_FLOOR_MS), Some(LEASE_TTL_FLOOR_MS), Some(3_000), Some(5_000)];
+        Self { layout, lease_ms: leases[rng.gen_range(0..leases.len())], ..Self::default() }
+    }
+
+    /// Returns the maximum message latency on a link that is not slowed down.
+    pub(crate) fn latency_ms(self) -> u64 {
+        (2 * self.step_ms).max(4)
+    }
+}
 
 /// Selects the data node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,10 +106,14 @@ pub(crate) enum Kill {
     WithSupervisor { who: NodeSelector, down_ms: u64 },
     /// A data node's machine loses power. Nothing is reported, and the next boot does not prove the exit.
     Machine { who: NodeSelector, down_ms: u64 },
-    /// Both workers of a shard are killed at once.
+    /// All workers of a shard are killed at once.
     Shard { shard: usize, respawn_ms: u64 },
     /// Every server is killed.
     Everything { down_ms: u64 },
+    /// The machines of a shard's primary and of all its witnesses lose power.
+    WithWitnesses { shard: usize, down_ms: u64 },
+    /// Every machine loses power.
+    Site { down_ms: u64 },
 }
 
 /// A fault that cuts or slows a link.
@@ -65,6 +123,11 @@ pub(crate) enum Cut {
     FromMeta { who: NodeSelector, but: Option<usize>, for_ms: u64 },
     /// The nodes of a shard cannot reach each other.
     Peers { shard: usize, for_ms: u64 },
+    /// A primary and all its witnesses can reach only each other.
+    Island { shard: usize, for_ms: u64 },
+    /// Like `Island`, but one witness stays on the side of the meta group. `pick` is its index in the list,
+    /// modulo the length.
+    BetweenWitnesses { shard: usize, pick: usize, for_ms: u64 },
     /// The primaries of two shards cannot reach each other, which matters while slots move between them.
     Primaries { shards: [usize; 2], for_ms: u64 },
     /// A data node cannot reach any server.
@@ -77,13 +140,50 @@ pub(crate) enum Cut {
     SlowPeers { shard: usize, latency_ms: u64, for_ms: u64 },
 }
 
+/// The way in which the meta group is out of service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// All meta servers lose power.
+    AllDown,
+    /// All meta servers except this one lose power.
+    NoQuorum { survivor: usize },
+    /// The meta group keeps running, but no data node can reach it.
+    Unreachable,
+}
+
+impl Outage {
+    /// Draws one of the ways at random.
+    pub(crate) fn draw(rng: &mut SmallRng) -> Self {
+        let survivor = rng.gen_range(0..METAS);
+        [Self::AllDown, Self::NoQuorum { survivor }, Self::Unreachable][rng.gen_range(0..3)]
+    }
+}
+
 /// A fault, or an operator's action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Kill(Kill),
     Cut(Cut),
-    /// A data node is cut off, and its disk is attached to the spare machine. The node is started there while
-    /// the first process keeps running. With `kill_leader_ms`, the meta leader dies at about the same time.
+    /// The meta group is out of service for longer than the failure timeout.
+    Outage {
+        how: Outage,
+        for_ms: u64,
+    },
+    /// A data node is cut off from the meta group, and an operator declares it lost although it keeps running.
+    Lost {
+        who: NodeSelector,
+        for_ms: u64,
+    },
+    /// The machine of a shard's primary loses power, and so do those of its witnesses if `with_witnesses` is
+    /// set. While the machine is off, an operator states that with `capstan lost --powered-off`.
+    PoweredOff {
+        shard: usize,
+        with_witnesses: bool,
+        down_ms: u64,
+    },
+    /// A data node is cut off, and its directory is copied to the spare machine. The node is started there
+    /// while the first process keeps running. With `kill_leader_ms`, the meta leader dies at about the same
+    /// time.
     MoveNode {
         node: usize,
         start_ms: u64,
@@ -114,29 +214,53 @@ pub(crate) enum Fault {
 /// The plan of one run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
+    pub(crate) setup: Setup,
+    /// The time at which all faults are healed.
+    pub(crate) heal_ms: u64,
     /// The faults, each with its start time in milliseconds.
     pub(crate) faults: Vec<(u64, Fault)>,
     /// The clock drift of each machine, in the world's order of machines.
     pub(crate) drifts_ppm: Vec<i64>,
 }
 
-/// The run of a seed.
+/// Returns the plan of a seed of the failover scenario.
 pub(crate) fn plan(seed: u64) -> Plan {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut kinds: Vec<u32> = (0..KINDS).collect();
-    kinds.shuffle(&mut rng);
-    kinds.truncate(rng.gen_range(4..=KINDS as usize));
-    let pause = rng.gen_range(1_200..5_000);
-    let mut faults = Vec::new();
-    let mut at = FIRST_MS + rng.gen_range(0..pause);
-    while at < HEAL_MS {
-        let kind = kinds[rng.gen_range(0..kinds.len())];
-        faults.push((at, fault(kind, &mut rng)));
-        at += rng.gen_range(pause / 4..pause * 2);
+    let faults = Swarm::new(&mut rng).faults(FIRST_MS..HEAL_MS, &mut rng);
+    let setup = Setup { has_witnesses: rng.gen_bool(0.8), ..Setup::draw(&mut rng) };
+    Plan { setup, heal_ms: HEAL_MS, faults, drifts_ppm: drifts_ppm(&mut rng) }
+}
+
+/// Draws the clock drift of every machine.
+pub(crate) fn drifts_ppm(rng: &mut SmallRng) -> Vec<i64> {
+    (0..METAS + 2 * NODES).map(|_| rng.gen_range(-DRIFT_MAX_PPM..=DRIFT_MAX_PPM)).collect()
+}
+
+/// The kinds of fault that occur in one run, and their typical distance.
+pub(crate) struct Swarm {
+    kinds: Vec<u32>,
+    pause_ms: u64,
+}
+
+impl Swarm {
+    pub(crate) fn new(rng: &mut SmallRng) -> Self {
+        let mut kinds: Vec<u32> = (0..KINDS).collect();
+        kinds.shuffle(rng);
+        kinds.truncate(rng.gen_range(4..=KINDS as usize));
+        Self { kinds, pause_ms: rng.gen_range(1_200..5_000) }
     }
-    let machines = METAS + 2 * NODES;
-    let drifts_ppm = (0..machines).map(|_| rng.gen_range(-DRIFT_MAX_PPM..=DRIFT_MAX_PPM)).collect();
-    Plan { faults, drifts_ppm }
+
+    /// Draws the faults that begin within `span_ms`, in order.
+    pub(crate) fn faults(&self, span_ms: Range<u64>, rng: &mut SmallRng) -> Vec<(u64, Fault)> {
+        let mut faults = Vec::new();
+        let mut at = span_ms.start + rng.gen_range(0..self.pause_ms);
+        while at < span_ms.end {
+            let kind = self.kinds[rng.gen_range(0..self.kinds.len())];
+            faults.push((at, fault(kind, rng)));
+            at += rng.gen_range(self.pause_ms / 4..self.pause_ms * 2);
+        }
+        faults
+    }
 }
 
 fn fault(kind: u32, rng: &mut SmallRng) -> Fault {
@@ -160,10 +284,21 @@ fn fault(kind: u32, rng: &mut SmallRng) -> Fault {
         11 => Fault::Cut(Cut::Meta { meta, for_ms }),
         12 => Fault::Cut(Cut::Slow { who, latency_ms: rng.gen_range(20..800), for_ms }),
         13 => Fault::Cut(Cut::SlowPeers { shard, latency_ms: rng.gen_range(20..800), for_ms }),
-        14 => Fault::SetTtl { ms: rng.gen_range(3_000..7_000) },
+        14 => Fault::SetTtl { ms: rng.gen_range(0..7_000).max(LEASE_TTL_FLOOR_MS) },
         15 => Fault::Failover { shard, forced: rng.gen_bool(0.3) },
         16 => Fault::HandOver { who, down_ms },
         17 => Fault::KillInFailover { shard, after_ms: rng.gen_range(0..30) },
+        18 => Fault::Kill(Kill::WithWitnesses { shard, down_ms }),
+        19 => Fault::Kill(Kill::Site { down_ms }),
+        20 => Fault::Cut(Cut::Island { shard, for_ms: 2 * for_ms }),
+        21 => Fault::Cut(Cut::BetweenWitnesses { shard, pick: node, for_ms }),
+        22 => Fault::Outage { how: Outage::draw(rng), for_ms: rng.gen_range(8_000..20_000) },
+        23 => Fault::Lost { who, for_ms: rng.gen_range(4_000..12_000) },
+        24 => Fault::PoweredOff {
+            shard,
+            with_witnesses: rng.gen_bool(0.6),
+            down_ms: rng.gen_range(4_000..14_000),
+        },
         _ => Fault::MoveNode {
             node,
             start_ms: rng.gen_range(10..1_500),

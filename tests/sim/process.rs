@@ -3,6 +3,7 @@
 use crate::contents;
 use crate::ledger::{Ledger, Opening, ProcessId};
 use crate::logs::Logs;
+use crate::plan::Setup;
 use capstan_node::core::NodeCore;
 use capstan_node::view::View;
 use capstan_proto::ids::{Position, ShardEpoch, ShardId};
@@ -10,9 +11,11 @@ use capstan_proto::topology::Topology;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// A write in the socket of a caught-up replica has arrived after this long, if the link is undisturbed.
-/// Latency is up to 4 ms, and a simulation step is 1 ms.
-const DELIVERY_MS_MAX: u64 = 20;
+/// Returns the time after which a write in the socket of a caught-up replica has arrived, if the link is
+/// undisturbed. That is 20 ms with steps of 1 ms.
+fn delivery_ms_max(setup: Setup) -> u64 {
+    4 * (setup.latency_ms() + setup.step_ms)
+}
 
 /// A running node process.
 pub(crate) struct Process {
@@ -103,6 +106,7 @@ impl Process {
     pub(crate) fn look_followers(
         &mut self,
         now_ms: u64,
+        setup: Setup,
         ledger: &mut Ledger,
         disturbed: impl Fn(&ProcessId) -> bool,
     ) {
@@ -116,7 +120,7 @@ impl Process {
                 continue;
             }
             sent.push_back((now_ms, follower.sent));
-            while let Some((_, batch)) = sent.pop_front_if(|(at, _)| *at + DELIVERY_MS_MAX <= now_ms) {
+            while let Some((_, batch)) = sent.pop_front_if(|(at, _)| *at + delivery_ms_max(setup) <= now_ms) {
                 ledger.holds(shard, epoch, incarnation, batch);
             }
         }

@@ -110,6 +110,21 @@ struct SimDisk {
     machine: String,
     /// Number of times that the machine has booted.
     boot: u64,
+    /// Which copy of the data directory the machine has.
+    copy: u64,
+}
+
+/// The lock of a data directory. Each copy of the directory has a lock file with another inode.
+struct SimLock {
+    lock: Arc<dyn DirLock>,
+    copy: u64,
+}
+
+impl DirLock for SimLock {
+    fn inode(&self) -> (u64, u64) {
+        let (device, inode) = self.lock.inode();
+        (device, inode + (self.copy << 32))
+    }
 }
 
 impl Disk for SimDisk {
@@ -136,7 +151,7 @@ impl Disk for SimDisk {
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
-        self.disk.lock_dir(dir)
+        Ok(Arc::new(SimLock { lock: self.disk.lock_dir(dir)?, copy: self.copy }))
     }
 
     fn files(&self) -> Option<Arc<dyn Files>> {
@@ -156,6 +171,8 @@ pub(crate) struct Machine {
     /// Number of times that the machine has booted. A new boot proves nothing about earlier incarnations
     /// (rule `death-needs-proof`).
     pub(crate) boots: Arc<AtomicU64>,
+    /// Which copy of its node's data directory the machine has. The original is 0.
+    pub(crate) copy: Arc<AtomicU64>,
 }
 
 impl Machine {
@@ -182,6 +199,7 @@ impl Machine {
                 files,
                 machine: self.name.clone(),
                 boot: self.boots.load(Ordering::Relaxed),
+                copy: self.copy.load(Ordering::Relaxed),
             }),
             clock: Arc::new(SimClock { now: now.clone(), drift_ppm: self.drift_ppm, begin }),
             random: Arc::new(SimRandom(Mutex::new(random))),

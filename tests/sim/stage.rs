@@ -8,14 +8,14 @@ use crate::ledger::{Ledger, ProcessId};
 use crate::logs::Logs;
 use crate::node::FIRST_PORT;
 use crate::operator::OperatorTasks;
-use crate::plan::NODES;
+use crate::plan::{NODES, Setup};
 use crate::process::Process;
 use crate::sim_env::Now;
 use capstan_node::core::NodeCore;
 use capstan_proto::env::BoxFuture;
 use capstan_proto::ids::{NodeId, ShardEpoch};
 use capstan_proto::slot::Slot;
-use capstan_proto::topology::Topology;
+use capstan_proto::topology::{ShardRow, Topology};
 use capstan_tests::matrix::Hit;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -57,6 +57,7 @@ pub(crate) struct Shared {
 #[derive(Clone, Default)]
 pub(crate) struct Stage {
     pub(crate) now: Now,
+    pub(crate) setup: Setup,
     pub(crate) shared: Arc<Mutex<Shared>>,
     /// Wakes the supervisors.
     died: Arc<Notify>,
@@ -88,8 +89,8 @@ pub(crate) struct Answered<'a> {
 
 impl Stage {
     /// A fresh one; `aloud` prints every event.
-    pub(crate) fn new(aloud: bool) -> Self {
-        let stage = Self::default();
+    pub(crate) fn new(setup: Setup, aloud: bool) -> Self {
+        let stage = Self { setup, ..Self::default() };
         stage.shared.lock().verbose = aloud;
         stage
     }
@@ -170,12 +171,14 @@ impl Stage {
     /// The node that leads the shard whose first node this is, by the newest state that anybody has seen.
     pub(crate) fn primary_of(&self, place: usize) -> usize {
         let shared = self.shared.lock();
-        let primary = shared.checks.newest().and_then(|topology| {
-            let first = topology.nodes.values().find(|row| at(row.addresses.port) == Some(place))?;
-            let shard = topology.shards.get(&first.shard?)?;
-            at(topology.nodes.get(&shard.primary)?.addresses.port)
-        });
-        primary.unwrap_or(place)
+        shared.shard_of(place).and_then(|shard| shared.place_of(shard.primary)).unwrap_or(place)
+    }
+
+    /// Returns the nodes that the newest state lists as witnesses of the shard whose first node is `place`.
+    pub(crate) fn witnesses_of(&self, place: usize) -> Vec<usize> {
+        let shared = self.shared.lock();
+        let listed = shared.shard_of(place).map(|shard| shard.witness_set.listed()).unwrap_or_default();
+        listed.iter().filter_map(|witness| shared.place_of(witness.node)).collect()
     }
 
     /// A number that was not given before.
@@ -253,7 +256,7 @@ impl Stage {
             checks.broken.extend(process.look(ledger));
             process.look_whole();
             let own = disturbed[process.node];
-            process.look_followers(now_ms, ledger, |incarnation| {
+            process.look_followers(now_ms, self.setup, ledger, |incarnation| {
                 let theirs = incarnations.get(incarnation).map_or(u64::MAX, |node| disturbed[*node]);
                 own.max(theirs) > now_ms
             });
@@ -362,6 +365,17 @@ impl Shared {
             let count = counter.load(std::sync::atomic::Ordering::Relaxed);
             *self.counts.entry(name.to_owned()).or_default() += count;
         }
+    }
+
+    /// Returns the newest row of the shard whose first node is `place`.
+    pub(crate) fn shard_of(&self, place: usize) -> Option<&ShardRow> {
+        let topology = self.checks.newest()?;
+        topology.shards.get(&crate::operator::at(topology, place)?.shard?)
+    }
+
+    /// Returns the index of `node` among the simulated nodes.
+    pub(crate) fn place_of(&self, node: NodeId) -> Option<usize> {
+        at(self.checks.newest()?.nodes.get(&node)?.addresses.port)
     }
 
     /// Returns the process of the incarnation that the cluster state records for `node`.

@@ -1,17 +1,18 @@
 //! The simulated machines, and the driver that advances their time and applies the plan.
 
-use crate::healed;
 use crate::node::{live, secret};
 use crate::operator::{observe, operate, supervise};
-use crate::plan::{Fault, HEAL_MS, METAS, NODES, Plan, QUIET_MS, RUN_MS, plan};
+use crate::plan::{Fault, Layout, METAS, NODES, Plan, Setup};
 use crate::sim_env::Machine;
-use crate::stage::{Outcome, Stage};
+use crate::stage::Stage;
+use crate::undisturbed::Undisturbed;
 use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};
 use capstan_proto::env::MemDisk;
 use capstan_proto::rules::Rules;
+use capstan_proto::settings::{NODE_TIMEOUT, REPLICA_MIGRATION, SERVE_WITHOUT_META};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -21,8 +22,6 @@ use turmoil::{Builder, Sim};
 /// The duration of a flush of a meta server's disk.
 const FLUSH: Duration = Duration::from_micros(300);
 const META_PORT: u16 = 7050;
-/// Maximum message latency on a link that is not slowed down.
-pub(crate) const LATENCY: Duration = Duration::from_millis(4);
 
 /// An action that the driver performs at a given millisecond.
 #[derive(Debug, Clone)]
@@ -40,8 +39,8 @@ pub(crate) enum DriverAction {
     Repair(String, String),
     RestoreLatency(String, String),
     ReportDeath(crate::deaths::Death),
-    Heal,
-    Quiet,
+    /// The operator stops trying to declare this node lost.
+    StopDeclaringLost(usize),
 }
 
 pub(crate) struct World {
@@ -56,6 +55,13 @@ pub(crate) struct World {
     pub(crate) homes: Arc<Mutex<Vec<String>>>,
     /// Number of times that each machine has booted.
     pub(crate) boots: BTreeMap<String, Arc<AtomicU64>>,
+    /// Which copy of its node's data directory each machine has.
+    pub(crate) copies: BTreeMap<String, Arc<AtomicU64>>,
+    /// The time in milliseconds until which each link is cut. The two machines are sorted by name.
+    pub(crate) cut_until: BTreeMap<(String, String), u64>,
+    /// The time in milliseconds at which the latest outage of the meta group ends.
+    pub(crate) outage_until: u64,
+    pub(crate) undisturbed: Undisturbed,
     /// Machines without a process, until they are started again.
     pub(crate) down: Vec<String>,
     /// The time in milliseconds until which each machine's supervisor cannot reach a meta server.
@@ -80,6 +86,11 @@ pub(crate) fn machine_of(node: usize, letter: char) -> String {
     format!("n{}{letter}", node + 1)
 }
 
+/// Returns the key of the link between two machines.
+pub(crate) fn link(a: &str, b: &str) -> (String, String) {
+    (a.min(b).to_owned(), a.max(b).to_owned())
+}
+
 /// Every machine that a server may run on. Each step visits every link, so there is a spare one only where
 /// the plan needs it.
 fn machines(plan: &Plan) -> impl Iterator<Item = String> {
@@ -89,18 +100,13 @@ fn machines(plan: &Plan) -> impl Iterator<Item = String> {
     (0..METAS).map(meta_name).chain((0..NODES).map(|node| machine_of(node, 'a'))).chain(spares)
 }
 
-/// Runs a seed to its end, or to the first thing that does not hold.
-pub(crate) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
-    let plan = plan(seed);
-    let mut world = World::new(seed, &plan, rules, aloud);
-    world.later(HEAL_MS, DriverAction::Heal);
-    while world.ms < RUN_MS && !world.stage.is_broken() {
-        world.step();
-    }
-    if !world.stage.is_broken() {
-        healed::check(&world.stage);
-    }
-    world.stage.outcome(seed)
+/// Returns the settings that the operator changes before it forms the cluster.
+fn settings(setup: Setup) -> VecDeque<(&'static str, String)> {
+    let lease = setup.lease_ms.map(|ms| (NODE_TIMEOUT, ms.to_string()));
+    let witnesses = (!setup.has_witnesses).then(|| (SERVE_WITHOUT_META, "no".to_owned()));
+    // A replica would otherwise move to the shard that has none.
+    let migration = (setup.layout == Layout::Uneven).then(|| (REPLICA_MIGRATION, "no".to_owned()));
+    [lease, witnesses, migration].into_iter().flatten().collect()
 }
 
 /// A net without machines, whose time moves in such steps and whose messages take up to this long.
@@ -158,7 +164,8 @@ pub(crate) fn add_meta(
 
 impl World {
     pub(crate) fn new(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Self {
-        let sim = simulation(seed, Duration::from_millis(1), LATENCY);
+        let [step, latency] = [plan.setup.step_ms, plan.setup.latency_ms()].map(Duration::from_millis);
+        let sim = simulation(seed, step, latency);
         let mut deeds: BTreeMap<u64, Vec<DriverAction>> = BTreeMap::new();
         for (at, fault) in &plan.faults {
             deeds.entry(*at).or_default().push(DriverAction::Fault(*fault));
@@ -166,21 +173,27 @@ impl World {
         let mut world = Self {
             sim,
             ms: 0,
-            stage: Stage::new(aloud),
+            stage: Stage::new(plan.setup, aloud),
             actions: deeds,
             meta_disks: (0..METAS).map(|_| MemDisk::new(FLUSH)).collect(),
             node_disks: (0..NODES).map(|_| MemDisk::new(Duration::ZERO)).collect(),
             homes: Arc::new(Mutex::new((0..NODES).map(|node| machine_of(node, 'a')).collect())),
             boots: machines(plan).map(|name| (name, Arc::default())).collect(),
+            copies: machines(plan).map(|name| (name, Arc::default())).collect(),
+            cut_until: BTreeMap::new(),
+            outage_until: 0,
+            undisturbed: Undisturbed::default(),
             down: Vec::new(),
             cut_off_until: BTreeMap::new(),
             handing_over: BTreeMap::new(),
         };
-        let boots = world.boots.clone();
+        world.stage.wishes(|wishes| wishes.settings = settings(plan.setup));
+        let (boots, copies) = (world.boots.clone(), world.copies.clone());
         let machine = |at: usize, name: String| {
             let seed = seed.wrapping_mul(1_000_003).wrapping_add(at as u64 + 1);
             let boots = boots.get(&name).cloned().unwrap_or_default();
-            Machine { name, drift_ppm: plan.drifts_ppm.get(at).copied().unwrap_or(0), seed, boots }
+            let copy = copies.get(&name).cloned().unwrap_or_default();
+            Machine { name, drift_ppm: plan.drifts_ppm.get(at).copied().unwrap_or(0), seed, boots, copy }
         };
         for meta in 0..METAS {
             let (machine, disk) = (machine(meta, meta_name(meta)), world.meta_disks[meta].clone());
@@ -200,12 +213,12 @@ impl World {
         world
     }
 
-    /// One millisecond passes.
+    /// Performs the actions that are due, and advances the time by one step.
     pub(crate) fn step(&mut self) {
         let ms = self.ms;
         self.stage.now.set(ms * 1_000_000);
-        for deed in self.actions.remove(&ms).unwrap_or_default() {
-            self.do_it(ms, deed);
+        while let Some(due) = self.actions.first_entry().filter(|first| *first.key() <= ms) {
+            due.remove().into_iter().for_each(|deed| self.do_it(ms, deed));
         }
         if let Err(error) = self.sim.step() {
             self.stage.broken(format!("a simulated machine failed: {error}"));
@@ -214,7 +227,8 @@ impl World {
         for machine in self.stage.take_ended() {
             self.ended(ms, &machine);
         }
-        self.ms += 1;
+        self.undisturbed.check(&self.stage);
+        self.ms += self.stage.setup.step_ms;
     }
 
     /// Every machine with a server on it.
@@ -282,43 +296,64 @@ impl World {
                 self.stage.event(&format!("{fault:?}"));
                 self.fault(ms, fault);
             }
+            DriverAction::Restart(name) if name.starts_with("meta") && ms < self.outage_until => {
+                self.later(self.outage_until, DriverAction::Restart(name));
+            }
             DriverAction::Restart(name) => self.restart(&name),
             DriverAction::SwitchOn(name) => {
-                self.machines().iter().filter(|other| **other != name).for_each(|other| {
-                    self.sim.repair(name.as_str(), other.as_str());
-                });
+                self.machines()
+                    .iter()
+                    .filter(|other| **other != name)
+                    .for_each(|other| self.repair(&name, other));
                 self.restart(&name);
             }
             DriverAction::StartSpare { node, from, to } => self.start_spare(node, &from, &to),
-            DriverAction::Repair(a, b) => self.sim.repair(a.as_str(), b.as_str()),
-            DriverAction::RestoreLatency(a, b) => {
-                self.sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY);
-            }
+            DriverAction::Repair(a, b) => self.repair(&a, &b),
+            DriverAction::RestoreLatency(a, b) => self.restore_latency(&a, &b),
             DriverAction::ReportDeath(death) => self.stage.tell(death),
-            DriverAction::Heal => self.heal(),
-            DriverAction::Quiet => self.stage.set_quiet(),
+            DriverAction::StopDeclaringLost(node) => self.stop_declaring_lost(node),
         }
+    }
+
+    /// Repairs the link between two machines, unless a cut of it is still in force.
+    fn repair(&mut self, a: &str, b: &str) {
+        if self.cut_until.get(&link(a, b)).is_none_or(|until| *until <= self.ms) {
+            self.sim.repair(a, b);
+        }
+    }
+
+    fn restore_latency(&self, a: &str, b: &str) {
+        self.sim.set_link_max_message_latency(a, b, Duration::from_millis(self.stage.setup.latency_ms()));
+    }
+
+    pub(crate) fn stop_declaring_lost(&self, node: usize) {
+        self.stage.wishes(|wishes| wishes.lost.remove(&node));
     }
 
     /// Starts what a machine is for: a data node only where its disk is.
     pub(crate) fn restart(&mut self, name: &str) {
         let Some(at) = self.down.iter().position(|down| down == name) else { return };
         self.down.remove(at);
-        let spare = !name.starts_with("meta") && !self.homes.lock().iter().any(|home| home == name);
-        if !spare {
+        let node = self.homes.lock().iter().position(|home| home == name);
+        node.into_iter().for_each(|node| self.stop_declaring_lost(node));
+        if node.is_some() || name.starts_with("meta") {
             self.sim.bounce(name);
         }
     }
 
-    fn heal(&mut self) {
+    /// Ends every fault: all links work, and all servers run.
+    pub(crate) fn heal(&mut self) {
         self.stage.event("everything heals");
         self.actions.clear();
-        self.later(QUIET_MS, DriverAction::Quiet);
+        self.cut_until.clear();
+        self.cut_off_until.clear();
+        self.outage_until = 0;
+        self.stage.wishes(|wishes| wishes.lost.clear());
         let machines = self.machines();
         for (at, a) in machines.iter().enumerate() {
             for b in &machines[at + 1..] {
                 self.sim.repair(a.as_str(), b.as_str());
-                self.sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY);
+                self.restore_latency(a, b);
             }
         }
         for name in self.down.clone() {

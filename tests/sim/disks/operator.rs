@@ -5,7 +5,7 @@
 //! calls.
 
 use super::judge::Judge;
-use super::plan::{LEASE_MS, Setup};
+use super::plan::Setup;
 use crate::operator::{at, fetch, send};
 use crate::stage::Stage;
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use capstan_proto::settings::{NODE_TIMEOUT, RESTART_WAIT};
 use capstan_proto::slot::SLOTS;
 use capstan_proto::topology::{NodeRow, Topology};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -27,7 +28,7 @@ pub(super) const SHARD: ShardId = ShardId([7; 20]);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Delay between tries of `lost`, which is refused while the node has a recent heartbeat or may hold a lease.
 const LOST_PAUSE: Duration = Duration::from_millis(500);
-const LOST_TRIES: usize = 20;
+const LOST_TRIES: usize = 30;
 /// Maximum number of times that `repair` polls the cluster.
 const REPAIR_POLLS_MAX: usize = 8;
 /// The commands treat a node as unreachable if its last heartbeat is this old.
@@ -47,6 +48,8 @@ pub(super) struct Shared {
     pub(super) judge: Judge,
     /// Number of unfinished commands.
     pub(super) busy: usize,
+    /// The nodes whose machines have no power, or whose disks are gone.
+    pub(super) powered_off: BTreeSet<NodeId>,
     /// Whether `repair` needs a spare node.
     pub(super) wants_spare: bool,
 }
@@ -109,10 +112,6 @@ impl Operator {
     }
 
     async fn form(&self) {
-        for (name, ms) in [(NODE_TIMEOUT, LEASE_MS), (RESTART_WAIT, self.setup.restart_wait_ms)] {
-            let setting = v1::Setting { name: name.to_owned(), value: ms.to_string() };
-            self.request("form", Verb::SetSetting(setting)).await;
-        }
         let members = loop {
             let (state, _) = self.state().await;
             let ids = (0..self.setup.logs.len() - 1).map(|node| Some(at(&state, node)?.id));
@@ -121,6 +120,10 @@ impl Operator {
                 Some(_) | None => tokio::time::sleep(PAUSE).await,
             }
         };
+        for (name, ms) in [(NODE_TIMEOUT, self.setup.lease_ms), (RESTART_WAIT, self.setup.restart_wait_ms)] {
+            let setting = v1::Setting { name: name.to_owned(), value: ms.to_string() };
+            self.request("form", Verb::SetSetting(setting)).await;
+        }
         for (place, node) in members.into_iter().enumerate() {
             let (shard, new_shard) = match place {
                 0 => (None, wire(SHARD.0)),
@@ -147,12 +150,14 @@ impl Operator {
         reply
     }
 
+    /// Runs `capstan lost`, with `--powered-off` while that is true.
     async fn lost(&self, node: NodeId) {
         for _ in 0..LOST_TRIES {
-            let reply = self
-                .give_up(node, "lost", Verb::Lost(v1::LostVerb { node: wire(node.0), powered_off: false }))
-                .await;
-            if reply.done {
+            // Wait for the meta server first, so that the statement is still true when it arrives.
+            self.state().await;
+            let powered_off = self.shared.lock().powered_off.contains(&node);
+            let verb = Verb::Lost(v1::LostVerb { node: wire(node.0), powered_off });
+            if self.give_up(node, "lost", verb).await.done {
                 return;
             }
             tokio::time::sleep(LOST_PAUSE).await;

@@ -3,12 +3,10 @@
 //! Each seed chooses a setup and the kinds of event that may occur. Each event is then chosen from those that
 //! are possible at that moment, so that few are wasted. No order of events is scripted.
 
+use capstan_proto::timing::{FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_FLOOR_MS, failure_timeout_ms};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-
-/// The shortest lease that the product allows, which keeps waits cheap.
-pub(super) const LEASE_MS: u64 = capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 
 /// A node's `appendonly` and `appendfsync`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -83,6 +81,8 @@ pub(super) struct Step {
 pub(super) struct Setup {
     /// The log setting of each member. The last is for a spare node that runs only when `repair` needs one.
     pub(super) logs: Vec<Log>,
+    /// Either the shortest lease, or the lease with the shortest failure timeout, which keeps waits cheap.
+    pub(super) lease_ms: u64,
     pub(super) restart_wait_ms: u64,
     /// The WAL size that triggers a checkpoint. It is small, so that some crashes interrupt one.
     pub(super) checkpoint_size: &'static str,
@@ -123,6 +123,7 @@ impl Plan {
         ];
         let setup = Setup {
             logs,
+            lease_ms: if seed.is_multiple_of(3) { LEASE_TTL_FLOOR_MS } else { FAILURE_TIMEOUT_FLOOR_MS },
             restart_wait_ms: one_of(rng, &[(6, 300), (3, 1_500), (1, 10_000)]),
             checkpoint_size: one_of(rng, &[(1, "1kb"), (3, "64mb")]),
             steps: rng.gen_range(6..=16),
@@ -139,9 +140,9 @@ impl Plan {
     pub(super) fn next(&mut self, running: usize, down: usize, is_served: bool) -> Step {
         // A generator of its own: what one step draws does not shift the next.
         let (setup, rng) = (&self.setup, &mut SmallRng::seed_from_u64(self.rng.r#gen()));
-        let long_ms = LEASE_MS + setup.restart_wait_ms + 1_500;
+        let long_ms = failure_timeout_ms(setup.lease_ms) + setup.restart_wait_ms + 1_500;
         let time = |rng: &mut SmallRng| {
-            let most = one_of(rng, &[(2, 0), (2, 150), (4, 1_000), (1, LEASE_MS), (3, long_ms)]);
+            let most = one_of(rng, &[(2, 0), (2, 150), (4, 1_000), (1, setup.lease_ms), (3, long_ms)]);
             rng.gen_range(most * 3 / 4..=most)
         };
         let how = setup.stops[rng.gen_range(0..setup.stops.len())];

@@ -244,6 +244,7 @@ impl Run {
 
     fn start(&mut self, node: usize) {
         (self.nodes[node].is_up, self.nodes[node].was_started) = (true, true);
+        self.world.shared.lock().powered_off.retain(|id| Some(*id) != self.nodes[node].id);
         self.world.start(node);
     }
 
@@ -275,7 +276,10 @@ impl Run {
         self.nodes[node] = Node { was_started: true, id, ..Node::default() };
         match how {
             Stop::Worker | Stop::Process | Stop::Sigterm => self.world.kill(node),
-            Stop::PowerCut | Stop::DiskLost => self.world.cut_power(node, self.rng.r#gen()),
+            Stop::PowerCut | Stop::DiskLost => {
+                self.world.cut_power(node, self.rng.r#gen());
+                self.world.shared.lock().powered_off.extend(id);
+            }
         }
         if let Some(id) = id {
             self.world.shared.lock().judge.stopped(id, how, self.world.ms);

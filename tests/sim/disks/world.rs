@@ -60,7 +60,7 @@ impl World {
     /// The meta server runs, the data nodes do not.
     pub(super) fn new(seed: u64, setup: &Setup, rules: Rules, aloud: bool) -> Self {
         let mut sim = simulation(seed, Duration::from_millis(STEP_MS), Duration::from_millis(2 * STEP_MS));
-        let (stage, meta_disk) = (Stage::new(aloud), MemDisk::new(Duration::ZERO));
+        let (stage, meta_disk) = (Stage::new(Default::default(), aloud), MemDisk::new(Duration::ZERO));
         // The driver is the only client.
         stage.shared.lock().users = Some(Arc::new(|_, _, _| Box::pin(std::future::pending())));
         let machine = |name: String, place: u64| Machine {
@@ -68,6 +68,7 @@ impl World {
             drift_ppm: 0,
             seed: seed.wrapping_mul(1_000_003) + place,
             boots: Arc::default(),
+            copy: Arc::default(),
         };
         add_meta(&mut sim, &stage, (0, 1), machine(meta_name(0), 0), meta_disk.clone(), rules);
         let host = |(node, log): (usize, &Log)| Host {

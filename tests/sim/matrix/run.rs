@@ -8,7 +8,7 @@
 use super::book::AtRisk;
 use super::users::Users;
 use crate::clients::is_able;
-use crate::plan::{Cut, Fault, Kill, NODES, NodeSelector, Plan, RUN_MS, SHARDS, plan};
+use crate::plan::{Cut, Fault, Kill, NODES, NodeSelector, Plan, SHARDS, Setup, plan};
 use crate::stage::Outcome;
 use crate::world::World;
 use crate::{contents, healed};
@@ -35,11 +35,12 @@ const MOVING: u16 = 256;
 /// link.
 const LATENCY_MS: u64 = 12;
 const SLOW_MS: u64 = 60;
+/// How long the slow link stays slow.
+const SLOW_FOR_MS: u64 = 60_000;
 /// Maximum time for which an isolated primary acknowledges writes (docs/guarantees.md, rule
 /// `isolation-withholds-replies`).
 const UNNOTICED_MS: u64 = 500;
-/// Timeout after which the run counts as stuck. A lease, a new leader's grace period and a link's timeout are
-/// 5 s each.
+/// Timeout after which the run counts as stuck. The failure timeout and a link's timeout are 5 s each.
 const STUCK_MS: u64 = 20_000;
 /// Interval between expensive checks.
 const CHECK_INTERVAL_MS: u64 = 10;
@@ -91,7 +92,8 @@ pub(super) fn may_outrun_an_heir(seed: u64) -> bool {
 pub(super) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
     let slot = |number| Slot::new(number).expect("a slot");
     let slots = SlotRange { first: slot(0), last: slot(MOVING - 1) };
-    let world = World::new(seed, &Plan { faults: Vec::new(), ..plan(seed) }, rules, aloud);
+    let world =
+        World::new(seed, &Plan { setup: Setup::default(), faults: Vec::new(), ..plan(seed) }, rules, aloud);
     let (stage, users) = (world.stage.clone(), Arc::new(Users::of(slots)));
     let ours = Arc::clone(&users);
     stage.shared.lock().checks.moving = Some(slots);
@@ -155,7 +157,7 @@ impl Run {
         self.world.step();
         self.until("the replica has the keys", |run| run.unwell().is_none())?;
         self.world.sim.set_max_message_latency(Duration::from_millis(LATENCY_MS));
-        let (latency_ms, for_ms) = (SLOW_MS, RUN_MS);
+        let (latency_ms, for_ms) = (SLOW_MS, SLOW_FOR_MS);
         let cut = match Slow::of(self.seed) {
             Slow::Nothing => return Ok(()),
             Slow::ToReplica(side) => Cut::SlowPeers { shard: self.place(side), latency_ms, for_ms },
@@ -233,9 +235,9 @@ impl Run {
     /// Says when whoever is struck is back.
     fn strike(&mut self, Cell { blow, phase }: Cell) -> u64 {
         let (now, force) = (self.world.ms, Severity::of(self.seed));
-        // Every other cut of each kind outlasts a lease.
+        // Every other cut of each kind outlasts a grant, the failure timeout and a promise.
         let is_long = matches!(blow, MigrationFault::Cut(_)) && (self.seed / CELLS) % 2 == 1;
-        let for_ms = if is_long { self.rng.gen_range(5_200..6_000) } else { self.rng.gen_range(10..800) };
+        let for_ms = if is_long { self.rng.gen_range(7_200..8_000) } else { self.rng.gen_range(10..800) };
         let kill = |node| match (force, NodeSelector::Node(node)) {
             (Severity::Light, who) => Kill::Worker { who, respawn_ms: for_ms, leader: false },
             (Severity::Middle, who) => Kill::WithSupervisor { who, down_ms: for_ms },
