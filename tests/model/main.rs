@@ -13,3 +13,4 @@ mod failover;
 mod in_sync;
 mod leases;
 mod migrations;
+mod witnesses;
