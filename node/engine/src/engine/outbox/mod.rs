@@ -65,7 +65,8 @@ impl ReplyConditions {
     /// Decides whether these replies may be sent now, as far as the lease is concerned (rule
     /// `reply-under-lease`).
     #[inline]
-    fn action(&self, core: &Engine) -> ReplyAction {
+    #[must_use]
+    pub fn action(&self, core: &Engine) -> ReplyAction {
         let (serving, clock) = (&core.serving, &*core.env.clock);
         let may_send = !self.under_lease
             || !core.env.rules.on(Rule::CheckBeforeReply)
