@@ -14,8 +14,8 @@ use capstan_node::dispatch::{self, RunSummary, Scratch};
 use capstan_node::engine::outbox::ReplyConditions;
 use capstan_node::resp::{Reply, Resp};
 use capstan_node::store::Access;
+use capstan_node::view::serving::ReplyAction;
 use capstan_proto::slot::{SLOTS, Slot};
-use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Interval between the commands of a node's clients, in steps.
@@ -46,7 +46,6 @@ struct Command {
 
 /// A reply that has not been released yet.
 struct Waiting {
-    stamp: ReplyConditions,
     slot: Slot,
     key: String,
     about: CommandKind,
@@ -57,7 +56,7 @@ struct Waiting {
 /// Executes commands for ever.
 pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCore) {
     let mut session = Session { authenticated: true, ..Session::default() };
-    let mut waiting = VecDeque::new();
+    let mut waiting = Vec::new();
     loop {
         let chance = core.engine.env.random.u64();
         let steps = COMMAND_INTERVAL.start + chance % (COMMAND_INTERVAL.end - COMMAND_INTERVAL.start);
@@ -88,7 +87,7 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
         let late = (chance >> 32).is_multiple_of(LATE_ONE_IN);
         let due = stage.now.millis() + if late { (chance >> 40) % LATE_MAX_MS } else { 0 };
         let Command { key, about, .. } = command;
-        waiting.push_back(Waiting { stamp: ran.stamp(), slot, key, about, due });
+        waiting.push((Waiting { slot, key, about, due }, ran.stamp()));
         // The batcher has its turn; what is not late leaves then.
         tokio::task::yield_now().await;
         tokio::task::yield_now().await;
@@ -96,17 +95,29 @@ pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCo
     }
 }
 
-/// Lets the replies go whose batch was sent, unless lease or epoch have ended (rule `reply-under-lease`).
-fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut VecDeque<Waiting>) {
+/// Removes the replies that `is_due` accepts from `waiting`, and returns those that a connection would send.
+/// During a gap in the lease they stay, and after the end of their epoch they are dropped (rule
+/// `reply-under-lease`).
+pub(crate) fn release<T>(
+    core: &NodeCore,
+    waiting: &mut Vec<(T, ReplyConditions)>,
+    is_due: impl Fn(&T, &ReplyConditions) -> bool,
+) -> Vec<(T, ReplyConditions)> {
+    let is_decided = |(reply, stamp): &mut (T, ReplyConditions)| {
+        is_due(reply, stamp) && stamp.action(&core.engine) != ReplyAction::Wait
+    };
+    let decided = waiting.extract_if(.., is_decided);
+    decided.filter(|(_, stamp)| stamp.action(&core.engine) == ReplyAction::Send).collect()
+}
+
+/// Sends the replies that are due, and whose batch was sent.
+fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut Vec<(Waiting, ReplyConditions)>) {
     let now = stage.now.millis();
-    let may_go = |one: &Waiting| one.due <= now && core.engine.log.is_sent(one.stamp.batch);
-    let (going, staying) = std::mem::take(waiting).into_iter().partition::<VecDeque<_>, _>(may_go);
-    *waiting = staying;
-    for Waiting { stamp, slot, key, about, .. } in going {
-        if stamp.may_send(&core.engine) {
-            let serial = if let CommandKind::Write(serial) = about { Some(serial) } else { None };
-            stage.answered(machine, &Answered { slot, epoch: stamp.tenure.epoch, key: &key, serial });
-        }
+    let going =
+        release(core, waiting, |reply, stamp| reply.due <= now && core.engine.log.is_sent(stamp.batch));
+    for (Waiting { slot, key, about, .. }, stamp) in going {
+        let serial = if let CommandKind::Write(serial) = about { Some(serial) } else { None };
+        stage.answered(machine, &Answered { slot, epoch: stamp.tenure.epoch, key: &key, serial });
     }
 }
 

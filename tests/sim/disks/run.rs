@@ -8,7 +8,7 @@ use super::history::{Keys, Serial};
 use super::operator::{Command, SHARD};
 use super::plan::{Event, Plan, Step, Stop};
 use super::world::World;
-use crate::clients::{bytes, execute, is_able};
+use crate::clients::{bytes, execute, is_able, release};
 use crate::deaths::Death;
 use crate::ledger::ProcessId;
 use crate::stage::Outcome;
@@ -363,14 +363,11 @@ impl Run {
             node.incarnation = node.incarnation.filter(|_| node.core.is_some());
         }
         let (Some(core), Some(id)) = (&node.core, node.id) else { return Ok(()) };
-        for (write, stamp) in
-            node.waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.reply_gate())
-        {
-            if stamp.may_send(&core.engine) {
-                stage.count("writes acknowledged");
-                stage.event(&format!("{name} acknowledges write {write}"));
-                judge.acknowledged(id, write)?;
-            }
+        let gate = core.engine.log.reply_gate();
+        for (write, _) in release(core, &mut node.waiting, |_, stamp| stamp.batch <= gate) {
+            stage.count("writes acknowledged");
+            stage.event(&format!("{name} acknowledges write {write}"));
+            judge.acknowledged(id, write)?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! before a fault. They run slowly while the cluster waits for a lease to expire.
 
 use super::book::{Book, ListOp, Lists};
-use crate::clients::{bytes, execute, is_able};
+use crate::clients::{bytes, execute, is_able, release};
 use crate::stage::Stage;
 use capstan_node::commands::session::Session;
 use capstan_node::core::NodeCore;
@@ -113,9 +113,8 @@ impl Users {
             }
         }
         // As a connection's outbox lets them go (rules `reply-under-lease`, `isolation-withholds-replies`).
-        let sent = waiting.extract_if(.., |(_, stamp)| stamp.batch <= core.engine.log.reply_gate());
-        let mut leaving = sent.filter(|(_, stamp)| stamp.may_send(&core.engine));
-        leaving.try_for_each(|(number, _)| self.book.lock().acknowledge(number))
+        let sent = release(core, waiting, |_, stamp| stamp.batch <= core.engine.log.reply_gate());
+        sent.into_iter().try_for_each(|(number, _)| self.book.lock().acknowledge(number))
     }
 
     fn write(
