@@ -336,6 +336,15 @@ pub(crate) struct Tenure {
     pub(crate) end: u64,
 }
 
+/// A time in which one shard executed commands for a slot, and no other shard did.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotTenure {
+    pub(crate) slot: u16,
+    pub(crate) shard: String,
+    pub(crate) start: u64,
+    pub(crate) end: u64,
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 enum Line {
@@ -345,6 +354,7 @@ enum Line {
     Window(Window),
     Topology(Topology),
     Tenure(Tenure),
+    SlotTenure(SlotTenure),
 }
 
 /// Everything that the checkers and the report need.
@@ -356,6 +366,7 @@ pub(crate) struct History {
     pub(crate) windows: Vec<Window>,
     pub(crate) topologies: Vec<Topology>,
     pub(crate) tenures: Vec<Tenure>,
+    pub(crate) slot_tenures: Vec<SlotTenure>,
 }
 
 impl History {
@@ -380,7 +391,8 @@ impl History {
         if let Line::Op(Op { start, end, .. })
         | Line::Fault(Fault { start, end, .. })
         | Line::Window(Window { start, end, .. })
-        | Line::Tenure(Tenure { start, end, .. }) = &line
+        | Line::Tenure(Tenure { start, end, .. })
+        | Line::SlotTenure(SlotTenure { start, end, .. }) = &line
             && (end < start || *end > TIME_MAX)
         {
             return Err(format!("`end` must lie between `start` and {TIME_MAX}"));
@@ -392,6 +404,7 @@ impl History {
             Line::Window(window) => self.windows.push(window),
             Line::Topology(topology) => self.topologies.push(topology),
             Line::Tenure(tenure) => self.tenures.push(tenure),
+            Line::SlotTenure(tenure) => self.slot_tenures.push(tenure),
         }
         Ok(())
     }
@@ -402,6 +415,7 @@ impl History {
             .chain(self.windows.iter().cloned().map(Line::Window))
             .chain(self.topologies.iter().cloned().map(Line::Topology))
             .chain(self.tenures.iter().cloned().map(Line::Tenure))
+            .chain(self.slot_tenures.iter().cloned().map(Line::SlotTenure))
             .chain(self.ops.iter().cloned().map(Line::Op));
         for line in lines {
             serde_json::to_writer(&mut to, &line)?;

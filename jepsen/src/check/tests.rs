@@ -1,7 +1,9 @@
 //! Tests the checkers against simulated stores, exhaustive search, and a small example of each anomaly.
 
 use super::{STEPS_DEFAULT, check};
-use crate::history::{Action, History, Model, Op, Outcome, Promise, Shard, Step, Tenure, Topology, Window};
+use crate::history::{
+    Action, History, Model, Op, Outcome, Promise, Shard, SlotTenure, Step, Tenure, Topology, Window,
+};
 use crate::synthetic::{self, Defect, Shape};
 use crate::verdict::{Verdict, judge};
 use Step::{Append, Read};
@@ -259,6 +261,26 @@ fn each_breach_of_the_topology_has_its_name() {
     assert_eq!(found(promoted(), vec![tenure("c", 2, 0, 6)]), ["served-without-promotion"]);
     assert_eq!(found(vec![shard("s", 1, "b", (0, 9))], vec![]), ["epoch-not-raised"]);
     assert_eq!(found(vec![shard("s", 1, "a", (0, 9)), shard("t", 1, "b", (9, 20))], vec![]), ["two-owners"]);
+}
+
+#[test]
+fn shards_must_serve_a_slot_in_the_order_in_which_they_own_it() {
+    let found = |owners: &str, servers: &str| {
+        let version = |(index, owner): (u64, char)| {
+            let (id, primary) = (owner.to_string(), owner.to_string());
+            Topology { index, shards: vec![Shard { id, number: 1, epoch: 1, primary, slots: vec![(0, 9)] }] }
+        };
+        let tenure = |(start, id): (u64, char)| SlotTenure { slot: 5, shard: id.into(), start, end: start };
+        let topologies = (0..).zip(owners.chars()).map(version).collect();
+        let slot_tenures = (0..).zip(servers.chars()).map(tenure).collect();
+        names(&History { topologies, slot_tenures, ..History::default() })
+    };
+    for (owners, servers) in [("sstt", "st"), ("sts", "sts"), ("stus", "su"), ("", "st")] {
+        assert_eq!(found(owners, servers), [""; 0], "{owners} {servers}");
+    }
+    for (owners, servers) in [("sstt", "sts"), ("st", "ts"), ("s", "t")] {
+        assert_eq!(found(owners, servers), ["two-servers"], "{owners} {servers}");
+    }
 }
 
 #[test]

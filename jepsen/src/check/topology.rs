@@ -2,13 +2,14 @@
 //! node at a time (I4).
 
 use super::Anomaly;
-use crate::history::{History, Shard, Topology, seconds};
+use crate::history::{History, Shard, SlotTenure, Topology, seconds};
 use std::collections::HashMap;
 
 pub(super) fn check(history: &History, found: &mut Vec<Anomaly<'_>>) {
     let mut report = |name, text| found.push(Anomaly::corruption(name, text, &[]));
     let mut versions: Vec<&Topology> = history.topologies.iter().collect();
     versions.sort_by_key(|version| version.index);
+    slots_served_out_of_turn(history, &versions).into_iter().for_each(|text| report("two-servers", text));
     let mut latest: HashMap<&str, &Shard> = HashMap::new();
     let mut primaries: HashMap<(&str, u64), &str> = HashMap::new();
     for Topology { index, shards } in versions {
@@ -68,4 +69,29 @@ pub(super) fn check(history: &History, found: &mut Vec<Anomaly<'_>>) {
             }
         }
     }
+}
+
+/// Describes each slot that shards served in another order than they owned it. That shows an old owner that
+/// went on serving after the slot had moved, or a new one that began too early.
+fn slots_served_out_of_turn(history: &History, versions: &[&Topology]) -> Vec<String> {
+    let mut tenures: Vec<&SlotTenure> = history.slot_tenures.iter().collect();
+    tenures.sort_by_key(|tenure| (tenure.slot, tenure.start));
+    let out_of_turn = |tenures: &[&SlotTenure]| {
+        let mut rest = versions;
+        for SlotTenure { slot, shard, start, .. } in tenures {
+            let has_slot = |row: &Shard| row.slots.iter().any(|(first, last)| (first..=last).contains(&slot));
+            let owns =
+                |version: &&Topology| version.shards.iter().any(|row| row.id == *shard && has_slot(row));
+            let (index, time) = (rest.first()?.index, seconds(*start));
+            let Some(at) = rest.iter().position(owns) else {
+                return Some(format!(
+                    "Shard {shard} served slot {slot} at {time}, when version {index} or a later one was in \
+                     use. It owns the slot in none of these."
+                ));
+            };
+            rest = &rest[at..];
+        }
+        None
+    };
+    tenures.chunk_by(|a, b| a.slot == b.slot).filter_map(out_of_turn).collect()
 }

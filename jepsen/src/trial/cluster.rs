@@ -172,6 +172,23 @@ impl Cluster {
         agreed.ok_or_else(|| "there is no node".to_owned())
     }
 
+    /// Checks that every primary has a grant, and a witness for each of its replicas. A primary that serves
+    /// only on promises may yet be replaced, and a fault aimed at witnesses needs them to be there.
+    pub(super) async fn check_witnesses(&self, nodes: &[Node]) -> Result<(), String> {
+        for Node { id, address, .. } in nodes.iter().filter(|node| node.follows.is_none()) {
+            let info = self.text(address, &["INFO", "cluster"]).await?;
+            if info_field(&info, "capstan_lease_source") != Some("grant") {
+                return Err(format!("the primary {address} has no grant"));
+            }
+            let replicas = nodes.iter().filter(|node| node.follows.as_ref() == Some(id)).count();
+            let witnesses = info_field(&info, "capstan_witnesses").and_then(|count| count.parse().ok());
+            if witnesses.unwrap_or(0) < replicas {
+                return Err(format!("the primary {address} has fewer witnesses than replicas"));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn owner(nodes: &[Node], slot: u16) -> Result<Owner, String> {
         let primary =
             nodes.iter().find(|node| has(&node.slots, slot)).ok_or(format!("no node serves slot {slot}"))?;

@@ -1,25 +1,23 @@
-//! Collects the servers' own records of topologies, tenures and failovers. Derives from them the windows in
-//! which the target's promise allows a loss.
+//! Collects the servers' own records of topologies and failovers. Derives from them the windows in which
+//! the target's promise allows a loss.
 
 use super::Stopwatch;
 use super::cluster::Admin;
 use super::faults::Kind;
 use super::flags::Flags;
 use super::site::Host;
-use super::target::TRACE_FILE;
-use crate::history::{Fault, History, SECOND, Shard, Tenure, Topology, Window, name_of, seconds};
+use super::timing::Timing;
+use crate::history::{Fault, History, SECOND, Shard, Topology, Window, name_of, seconds};
 use capstan_proto::slot::SLOTS;
 use clap::ValueEnum;
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::fs;
 
 const MILLISECOND: u64 = SECOND / 1000;
 /// Maximum age of the writes that a replica may be missing when a fault begins.
 const REPLICATION_LAG: u64 = SECOND;
 /// Maximum age of unsynced writes with `appendfsync everysec`: one second, plus the time of one fsync.
 const FSYNC_LAG: u64 = 2 * SECOND;
-/// A failover is attributed to a fault for this long after the fault ends.
+/// A failover is attributed to a fault for this long after the fault, and the wait for a silent primary, end.
 const ATTRIBUTION_WINDOW: u64 = 5 * SECOND;
 
 /// Number of cluster state versions that are fetched concurrently.
@@ -51,7 +49,7 @@ pub(super) fn all_slots(start: u64, end: u64, why: String) -> Window {
 /// Redis promises nothing around any fault, and to lose nothing by a planned change.
 pub(super) fn of_redis(flags: &Flags, hosts: &[Host], history: &mut History) {
     for fault in history.faults.iter().filter(|fault| !fault.planned) {
-        let end = fault.end + flags.node_timeout * MILLISECOND + ATTRIBUTION_WINDOW;
+        let end = fault.end + flags.node_timeout_ms() * MILLISECOND + ATTRIBUTION_WINDOW;
         history.windows.push(all_slots(
             fault.start.saturating_sub(FSYNC_LAG),
             end,
@@ -71,7 +69,7 @@ pub(super) async fn newest_event(admin: &Admin) -> Result<u64, String> {
 /// Reads every version of the cluster state from event `first` on. `stop_nodes` is called once the data nodes
 /// are needed no more.
 pub(super) async fn of_capstan(
-    flags: &Flags,
+    (flags, timing): (&Flags, Timing),
     admin: &Admin,
     first: u64,
     stopwatch: Stopwatch,
@@ -92,8 +90,7 @@ pub(super) async fn of_capstan(
             history.run.failovers += 1;
             let promotions = same.iter().filter(|event| event.what.contains(&shard.primary));
             let promotion = promotions.min_by_key(|event| event.loss.is_none()).unwrap_or(&same[0]);
-            let lease = flags.node_timeout * MILLISECOND;
-            if let Some(start) = loss_begins(promotion, time, lease, &history.faults) {
+            if let Some(start) = loss_begins(promotion, time, timing, &history.faults) {
                 history.windows.extend(windows(shard, promotion.loss.as_ref(), (start, time), stopwatch));
             }
         }
@@ -161,48 +158,17 @@ fn windows(
 }
 
 /// From when on a promotion may have lost writes, by docs/guarantees.md; nothing if it may have lost none.
-fn loss_begins(promotion: &Event, time: u64, lease: u64, faults: &[Fault]) -> Option<u64> {
-    let cause = faults
-        .iter()
-        .rfind(|fault| !fault.planned && fault.start <= time && time <= fault.end + ATTRIBUTION_WINDOW);
+fn loss_begins(promotion: &Event, time: u64, timing: Timing, faults: &[Fault]) -> Option<u64> {
+    // A meta leader that is elected when a fault ends starts its wait for a silent primary only then.
+    let silence = timing.silence_max().as_nanos() as u64;
+    let is_recent = |fault: &Fault| fault.start <= time && time <= fault.end + silence + ATTRIBUTION_WINDOW;
+    let cause = faults.iter().rfind(|fault| !fault.planned && is_recent(fault));
     let is_harmless = |fault: &Fault| Kind::from_str(&fault.name, false).is_ok_and(Kind::loses_nothing);
     if promotion.why.starts_with("planned failover") || cause.is_some_and(is_harmless) {
         return None;
     }
-    // Without a fault of ours, the primary fell silent a lease earlier.
-    Some(cause.map_or(time.saturating_sub(lease), |fault| fault.start).saturating_sub(REPLICATION_LAG))
-}
-
-/// Condenses the serving traces of all nodes. Of a span that outlasted its lease only the beginning counts,
-/// since its replies were withheld.
-pub(super) fn tenures(nodes: &[Host], stopwatch: Stopwatch) -> Result<Vec<Tenure>, String> {
-    let mut tenures: BTreeMap<(String, u64, String), (u64, u64)> = BTreeMap::new();
-    for path in nodes.iter().map(|host| host.dir.join(TRACE_FILE)) {
-        let failed = |why: String| format!("the serving trace {} cannot be read: {why}", path.display());
-        let mut node = String::new();
-        for line in BufReader::new(File::open(&path).map_err(|why| failed(why.to_string()))?).lines() {
-            let line = line.map_err(|why| failed(why.to_string()))?;
-            let number = |word: &str| word.parse::<u64>().map_err(|_| failed(line.clone()));
-            match line.split(' ').collect::<Vec<_>>()[..] {
-                ["node", id, "lanes", _] => id.clone_into(&mut node),
-                [shard, epoch, _, from, to, kind] => {
-                    let (from, to) = (number(from)?, number(if kind == "late" { from } else { to })?);
-                    let span =
-                        tenures.entry((shard.to_owned(), number(epoch)?, node.clone())).or_insert((from, to));
-                    *span = (span.0.min(from), span.1.max(to));
-                }
-                _ => return Err(failed(line.clone())),
-            }
-        }
-    }
-    let tenure = |((shard, epoch, node), (from, to))| Tenure {
-        shard,
-        epoch,
-        node,
-        start: stopwatch.at_boot(from),
-        end: stopwatch.at_boot(to),
-    };
-    Ok(tenures.into_iter().map(tenure).collect())
+    // Without a fault of ours, the primary fell silent at most that wait earlier.
+    Some(cause.map_or(time.saturating_sub(silence), |fault| fault.start).saturating_sub(REPLICATION_LAG))
 }
 
 #[cfg(test)]
@@ -210,6 +176,7 @@ mod tests {
     use super::*;
     use crate::history::{Action, Op, Outcome, Promise};
     use crate::verdict::{Verdict, judge};
+    use capstan_proto::level::Level;
 
     #[test]
     fn a_lost_write_must_lie_in_the_range_that_the_cluster_reported() {
@@ -244,7 +211,7 @@ mod tests {
 
     #[test]
     fn only_an_unplanned_failover_may_lose_writes_and_not_after_every_fault() {
-        let begins = |why: &str, name: &str| {
+        let begins = |why: &str, name: &str, at: u64| {
             let event = Event { index: 1, time_ms: 0, what: String::new(), why: why.to_owned(), loss: None };
             let fault = Fault {
                 name: name.to_owned(),
@@ -253,10 +220,13 @@ mod tests {
                 planned: false,
                 detail: String::new(),
             };
-            loss_begins(&event, 12 * SECOND, 2 * SECOND, &[fault])
+            loss_begins(&event, at * SECOND, Timing::of_capstan(Level::SEVENTH, 1000, Some("yes")), &[fault])
         };
-        assert_eq!(begins("its lease expired", "isolate"), Some(9 * SECOND));
-        assert_eq!(begins("planned failover 1", "isolate"), None);
-        assert_eq!(begins("it restarted", "kill-all"), None);
+        assert_eq!(begins("its lease expired", "isolate", 12), Some(9 * SECOND));
+        assert_eq!(begins("planned failover 1", "isolate", 12), None);
+        assert_eq!(begins("it restarted", "kill-all", 12), None);
+        // After a reboot of a whole shard, the fence is confirmed a failure timeout after the fault has ended.
+        assert_eq!(begins("its lease expired", "meta-outage", 25), Some(9 * SECOND));
+        assert_eq!(begins("its lease expired", "isolate", 40), Some(33 * SECOND));
     }
 }

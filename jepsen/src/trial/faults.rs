@@ -40,6 +40,15 @@ pub(crate) enum Kind {
     Failback,
     /// A slot is to move while its primary is cut off from the other shards
     CutMove,
+    /// All meta servers are away for longer than the failure timeout; in half of the rounds, a second fault
+    /// hits a shard meanwhile
+    MetaOutage,
+    /// A primary and all its replicas but one are cut off from that replica and all other servers
+    SplitWitnesses,
+    /// A primary and all its replicas are cut off together; then one replica returns first
+    CutShard,
+    /// A primary is cut off from its replicas until it borrows a witness, and then from the meta servers too
+    BorrowedWitness,
     /// A primary's outgoing traffic is delayed
     Delay,
     /// One in eight packets that a primary sends is dropped
@@ -70,7 +79,11 @@ pub(crate) struct Capabilities {
     /// Whether the binary is a debug build of Capstan, which supports disk fault injection.
     pub(crate) has_disk_faults: bool,
     pub(crate) has_faketime: bool,
+    /// Whether primaries have witnesses. Until the cluster has formed, every Capstan is assumed to.
+    pub(crate) has_witnesses: bool,
     pub(crate) shards: u8,
+    /// The number of replicas in the shard that has the most.
+    pub(crate) replicas_max: usize,
 }
 
 impl Kind {
@@ -78,7 +91,7 @@ impl Kind {
         matches!(self, Self::MoveSlot | Self::Failover | Self::Membership | Self::RollingRestart)
     }
 
-    /// Whether it ends in an unplanned failover, if it lasts longer than a node timeout.
+    /// Whether it ends in an unplanned failover, if it lasts for its default time.
     fn deposes(self) -> bool {
         matches!(self, Self::KillHost | Self::Pause | Self::Isolate | Self::CutMeta)
     }
@@ -95,9 +108,16 @@ impl Kind {
             (matches!(self, Self::DiskSlow | Self::PowerLoss), self == Self::Clock);
         let obstacles = [
             (
-                matches!(self, Self::KillMeta | Self::CutMeta | Self::OrphanLease) && !means.is_capstan,
+                matches!(self, Self::KillMeta | Self::CutMeta | Self::OrphanLease | Self::MetaOutage)
+                    && !means.is_capstan,
                 "the target has no meta servers",
             ),
+            (
+                matches!(self, Self::SplitWitnesses | Self::CutShard | Self::BorrowedWitness)
+                    && !means.has_witnesses,
+                "it needs Capstan at feature level 7, with cluster-serve-without-meta on",
+            ),
+            (self == Self::SplitWitnesses && means.replicas_max < 2, "it needs a shard with two replicas"),
             (
                 self == Self::Loss && !means.has_namespaces,
                 "a TCP proxy cannot drop packets; it needs namespaces",
@@ -116,7 +136,10 @@ impl Kind {
                 "it needs namespaces or a debug build of Capstan",
             ),
             (self == Self::CutMove && !means.is_capstan, "the target cannot resume a slot move"),
-            (matches!(self, Self::MoveSlot | Self::CutMove) && means.shards < 2, "it needs two shards"),
+            (
+                matches!(self, Self::MoveSlot | Self::CutMove | Self::BorrowedWitness) && means.shards < 2,
+                "it needs two shards",
+            ),
         ];
         obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
     }
@@ -235,6 +258,25 @@ mod tests {
             }
             assert_eq!(missing, [], "from seed {first} on");
         }
+    }
+
+    #[test]
+    fn the_faults_of_witnesses_need_a_cluster_that_has_the_witnesses() {
+        let faults = [Kind::MetaOutage, Kind::SplitWitnesses, Kind::CutShard, Kind::BorrowedWitness];
+        let available = |has_witnesses, shards, replicas_max| {
+            let means = Capabilities {
+                is_capstan: true,
+                has_witnesses,
+                shards,
+                replicas_max,
+                ..Capabilities::default()
+            };
+            let (kinds, _) = select(&[Choice::All], means).unwrap();
+            faults.map(|kind| kinds.contains(&kind))
+        };
+        assert_eq!(available(true, 3, 2), [true; 4]);
+        assert_eq!(available(false, 3, 2), [true, false, false, false]);
+        assert_eq!(available(true, 1, 1), [true, false, true, false]);
     }
 
     #[test]

@@ -5,10 +5,11 @@ use super::workload::Workload;
 use crate::history::Promise;
 use clap::value_parser;
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// A history is kept in memory, so the rate times the duration may not exceed this.
 const OPERATIONS_MAX: u64 = 5_000_000;
+/// The default node timeout of a target whose own default would make failovers slow.
+const NODE_TIMEOUT_DEFAULT_MS: u64 = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Product {
@@ -83,9 +84,9 @@ pub(crate) struct Flags {
     /// Replicas per shard [default: 2 in the first shard, 1 in the others]
     #[arg(long, value_parser = value_parser!(u8).range(1..=4))]
     replicas: Option<u8>,
-    /// cluster-node-timeout of the cluster
-    #[arg(long, value_name = "MILLISECONDS", default_value_t = 2000, value_parser = value_parser!(u64).range(500..=60_000))]
-    pub(crate) node_timeout: u64,
+    /// cluster-node-timeout of the cluster [default: Capstan's own from feature level 7 on, else 2000]
+    #[arg(long, value_name = "MILLISECONDS", value_parser = value_parser!(u64).range(500..=60_000))]
+    pub(crate) node_timeout: Option<u64>,
     /// A cluster-wide setting; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     pub(crate) setting: Vec<(String, String)>,
@@ -101,7 +102,7 @@ pub(crate) struct Flags {
     /// Faults and planned changes by name, or all, planned or none; `capstan-jepsen faults` lists them
     #[arg(long, value_delimiter = ',', default_value = "all", value_parser = Choice::parse)]
     pub(crate) faults: Vec<Choice>,
-    /// How long a fault lasts [default: two node timeouts and 3 s]
+    /// How long a fault lasts [default: 7 to 9, and longer with a longer node timeout]
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u64).range(1..=600))]
     pub(crate) fault_seconds: Option<u64>,
     /// The kind of client
@@ -166,8 +167,9 @@ impl Flags {
         self.sets("write-safety", "strict")
     }
 
-    pub(crate) fn fault_time(&self) -> Duration {
-        self.fault_seconds.map_or(Duration::from_millis(2 * self.node_timeout + 3000), Duration::from_secs)
+    /// Returns `--node-timeout`, or the value for a target that does not keep its own default.
+    pub(crate) fn node_timeout_ms(&self) -> u64 {
+        self.node_timeout.unwrap_or(NODE_TIMEOUT_DEFAULT_MS)
     }
 
     /// Whether the cluster or its nodes are given a setting.

@@ -13,15 +13,21 @@ mod secure;
 mod sequences;
 mod site;
 mod target;
+mod timing;
+mod traces;
+mod witnesses;
 mod workload;
 
 use crate::history::{History, Promise};
 use capstan_proto::env::{Clock, RealClock};
+use cluster::Cluster;
 use flags::Flags;
 use load::Load;
 use nemesis::{Nemesis, UNFINISHED};
+use site::Site;
 use std::path::Path;
 use std::time::Duration;
+use timing::Timing;
 use tokio::sync::watch;
 
 /// The clock of a history: nanoseconds since the clients started.
@@ -116,15 +122,17 @@ async fn with_own_cluster(
     interrupt: &Interrupt,
 ) -> Result<History, String> {
     let mut history = History::default();
-    let means = target::means(flags, &target::program(flags)?, dir);
-    let (kinds, unavailable) = faults::select(&flags.faults, means)?;
+    let mut means = target::means(flags, &target::program(flags)?, dir);
+    let (kinds, _) = faults::select(&flags.faults, means)?;
     let flags = &target::with_needed_settings(flags, &kinds);
     let (mut site, cluster) = target::start(flags, means, &kinds, dir)
         .map_err(|why| format!("the servers cannot be started: {why}"))?;
-    interrupt
+    let timing = interrupt
         .or(target::form(flags, &mut site, &cluster))
         .await
         .map_err(|why| format!("the cluster did not form: {why}"))?;
+    means.has_witnesses = timing.has_witnesses;
+    let (kinds, unavailable) = faults::select(&flags.faults, means)?;
     let place = if means.has_namespaces { "in namespaces" } else { "on loopback behind a proxy" };
     history.run.target = target::version(&cluster).await?;
     history.run.hosts = format!("{} shards on {} data nodes, {place}", cluster.shards, cluster.nodes.len());
@@ -140,6 +148,7 @@ async fn with_own_cluster(
     let mut nemesis = Nemesis {
         flags,
         capabilities: means,
+        timing,
         site: &mut site,
         cluster: &cluster,
         stopwatch,
@@ -157,14 +166,23 @@ async fn with_own_cluster(
     history.ops = recorded.ops;
     history.run.incomplete.extend([played, healed, read].into_iter().filter_map(Result::err));
     history.run.incomplete.dedup();
+    gather_evidence((flags, timing), &mut site, &cluster, first_event, stopwatch, &mut history).await;
+    Ok(history)
+}
 
-    let Some(admin) = &cluster.admin else {
-        evidence::of_redis(flags, &site.hosts, &mut history);
-        return Ok(history);
-    };
+/// Adds the servers' own records to `history`, from the event with index `first_event` on.
+async fn gather_evidence(
+    (flags, timing): (&Flags, Timing),
+    site: &mut Site,
+    cluster: &Cluster,
+    first_event: u64,
+    stopwatch: Stopwatch,
+    history: &mut History,
+) {
+    let Some(admin) = &cluster.admin else { return evidence::of_redis(flags, &site.hosts, history) };
     let stop_nodes = || site.kill(&Vec::from_iter(0..cluster.nodes.len()));
     if let Err(why) =
-        evidence::of_capstan(flags, admin, first_event, stopwatch, &mut history, stop_nodes).await
+        evidence::of_capstan((flags, timing), admin, first_event, stopwatch, history, stop_nodes).await
     {
         let why = format!("the failovers are not known, so losses cannot be judged: {why}");
         history.run.incomplete.push(why);
@@ -172,9 +190,8 @@ async fn with_own_cluster(
         history.windows.push(whole_run);
     }
     site.kill(&Vec::from_iter(0..site.hosts.len()));
-    match evidence::tenures(&site.hosts[..cluster.nodes.len()], stopwatch) {
-        Ok(tenures) => history.tenures = tenures,
-        Err(why) => history.run.incomplete.push(why),
+    let slots = Vec::from_iter(cluster.tags.iter().map(|(_, slot)| *slot));
+    if let Err(why) = traces::read(&site.hosts[..cluster.nodes.len()], &slots, stopwatch, history) {
+        history.run.incomplete.push(why);
     }
-    Ok(history)
 }

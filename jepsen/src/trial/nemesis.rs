@@ -6,6 +6,7 @@ use super::faults::{Capabilities, Kind, Round};
 use super::flags::Flags;
 use super::site::{self, Site};
 use super::target::{CLOCK_FILE, DISK_FAULT_FILE, DISK_SIZE};
+use super::timing::Timing;
 use crate::history::{Fault, NOT_COMPLETED, SECOND, name_of, seconds};
 use capstan_proto::env::{Clock, RealClock, cut_power};
 use rand::rngs::SmallRng;
@@ -25,6 +26,7 @@ const BALLAST_FILE: &str = "ballast";
 pub(super) struct Nemesis<'r> {
     pub(super) flags: &'r Flags,
     pub(super) capabilities: Capabilities,
+    pub(super) timing: Timing,
     pub(super) site: &'r mut Site,
     pub(super) cluster: &'r Cluster,
     pub(super) stopwatch: Stopwatch,
@@ -100,7 +102,11 @@ impl Nemesis<'_> {
                 self.log.last().into_iter().for_each(announce);
                 self.site.start(at).map_err(|why| why.to_string())?;
             }
-            self.cluster.health().await
+            let nodes = self.cluster.health().await?;
+            if self.timing.has_witnesses {
+                self.cluster.check_witnesses(&nodes).await?;
+            }
+            Ok(nodes)
         };
         eventually(is_healthy).await.map_err(|why| format!("the cluster did not recover: {why}"))
     }
@@ -118,8 +124,9 @@ impl Nemesis<'_> {
             (SmallRng::seed_from_u64(round.seed), self.cluster, self.stopwatch);
         let mut pick = || Cluster::owner(nodes, cluster.tags[rng.gen_range(0..cluster.tags.len())].1);
         let (mut owner, mut other) = (pick()?, pick()?);
-        if round.kind == Kind::StaleReplica {
-            // Only a shard with a second replica goes on acknowledging writes in strict mode.
+        if matches!(round.kind, Kind::StaleReplica | Kind::SplitWitnesses) {
+            // Only a shard with a second replica has witnesses to split, and goes on acknowledging writes in
+            // strict mode.
             for (_, slot) in &cluster.tags {
                 let next = Cluster::owner(nodes, *slot)?;
                 owner = if next.replicas.len() > owner.replicas.len() { next } else { owner };
@@ -165,13 +172,13 @@ impl Nemesis<'_> {
 
     /// One fault from its beginning to its healing, or one planned change. Returns what was done.
     async fn inflict(&mut self, kind: Kind, owner: &Owner, rng: &mut SmallRng) -> Result<String, String> {
-        let (victim, time) = (self.host_of(&owner.primary)?, self.flags.fault_time());
-        let others = self.others(victim);
-        let metas: Vec<usize> = (self.cluster.nodes.len()..self.site.hosts.len()).collect();
+        let (victim, time) = (self.host_of(&owner.primary)?, self.timing.fault_time(self.flags));
+        let (others, metas, outage) =
+            (self.others(victim), self.metas(), self.timing.outage_time(self.flags));
         let replicas = owner.replicas.iter().map(|node| self.host_of(node)).collect::<Result<Vec<_>, _>>()?;
         let site = &mut *self.site;
         let done = |result: io::Result<()>, text: &str| result.map(|()| text.to_owned());
-        let mut cut = |from: &[usize], text: &str| (time, done(site.cut(both_ways(&[victim], from)), text));
+        let mut cut = |from: &[usize], text: &str| done(site.cut(both_ways(&[victim], from)), text);
         let (lasts, detail) = match kind {
             Kind::MoveSlot | Kind::Failover => {
                 return change(self.cluster, kind, owner, rng.gen_range(0..1000)).await;
@@ -195,16 +202,20 @@ impl Nemesis<'_> {
                 site.signal(victim, Signal::STOP);
                 (time, Ok("paused".to_owned()))
             }
-            Kind::Isolate => cut(&others, "cut off from all servers"),
-            Kind::CutMeta => cut(&metas, "cut off from the meta servers"),
-            Kind::CutReplicas => cut(&replicas, "cut off from its replicas"),
+            Kind::Isolate => (time, cut(&others, "cut off from all servers")),
+            Kind::CutMeta => (outage, cut(&metas, "cut off from the meta servers")),
+            Kind::CutReplicas => (time, cut(&replicas, "cut off from its replicas")),
             Kind::Halves => (time, halve(site, victim, others, rng)),
             Kind::OneWay => (time, cut_one_way(site, victim, &others, rng)),
             Kind::Flap => (Duration::ZERO, self.flap(both_ways(&[victim], &others), rng).await),
-            Kind::OrphanLease => (time, self.orphan_lease(victim, &metas).await),
+            Kind::OrphanLease => (outage, self.orphan_lease(victim, &metas).await),
             Kind::StaleReplica => (time, self.stale_replica(victim, replicas, rng).await),
             Kind::Failback => (time, self.failback(victim, &replicas, rng).await),
             Kind::CutMove => (Duration::ZERO, self.cut_move(victim, &replicas, owner, rng).await),
+            Kind::MetaOutage => (Duration::ZERO, self.meta_outage(victim, &replicas, rng).await),
+            Kind::SplitWitnesses => (Duration::ZERO, self.split_witnesses(victim, &replicas, rng).await),
+            Kind::CutShard => (Duration::ZERO, self.cut_shard(victim, &replicas, rng).await),
+            Kind::BorrowedWitness => (Duration::ZERO, self.borrowed_witness(victim, &replicas).await),
             Kind::Delay => (time, site.delay(victim, Duration::from_millis(rng.gen_range(20..300)))),
             Kind::Loss => (time, done(site.lose_packets(victim), "one in eight of its packets is dropped")),
             Kind::Clock => (Duration::ZERO, self.step_clock(victim, rng).await),
@@ -249,16 +260,18 @@ impl Nemesis<'_> {
     async fn kill_meta_leader(&mut self) -> Result<String, String> {
         let at = self.meta_leader().await?;
         self.site.power_off(at).map_err(|why| why.to_string())?;
-        sleep(self.flags.fault_time()).await;
+        sleep(self.timing.fault_time(self.flags)).await;
         self.site.heal().map_err(|why| why.to_string())?;
         Ok(format!("the host of {}, the leader, died", self.site.hosts[at].name))
     }
 
     async fn flap(&mut self, pairs: Vec<(usize, usize)>, rng: &mut SmallRng) -> io::Result<String> {
-        let (end, mut count) = (self.stopwatch.now() + self.flags.fault_time().as_nanos() as u64, 0);
+        let (end, mut count) =
+            (self.stopwatch.now() + self.timing.fault_time(self.flags).as_nanos() as u64, 0);
         while self.stopwatch.now() < end {
             self.site.cut(pairs.clone())?;
-            sleep(Duration::from_millis(rng.gen_range(100..self.flags.node_timeout * 5 / 4))).await;
+            sleep(Duration::from_millis(rng.gen_range(100..self.timing.lease.as_millis() as u64 * 5 / 4)))
+                .await;
             self.site.cut(Vec::new())?;
             sleep(Duration::from_millis(rng.gen_range(100..600))).await;
             count += 1;
@@ -271,7 +284,7 @@ impl Nemesis<'_> {
         // After a step back, a Redis node sends no pings for as long as the step, so larger steps would stall
         // the run.
         let step: i64 = rng.gen_range(8..25) * if rng.r#gen() { 1 } else { -1 };
-        let (host, time) = (&self.site.hosts[victim], self.flags.fault_time());
+        let (host, time) = (&self.site.hosts[victim], self.timing.fault_time(self.flags));
         let set = |offset: i64| {
             let draft = host.dir.join("clock.new");
             fs::write(&draft, format!("{offset:+}\n"))
@@ -313,7 +326,7 @@ impl Nemesis<'_> {
                 other => return other.and(Err(io::Error::other("the disk did not fill up"))),
             }
         }
-        sleep(self.flags.fault_time()).await;
+        sleep(self.timing.fault_time(self.flags)).await;
         fs::remove_file(file)?;
         if !self.capabilities.has_disk_faults {
             resize(DISK_SIZE)?;

@@ -11,10 +11,6 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The time, on top of the node timeout, that a cluster needs to replace a primary or stop waiting for a
-/// replica.
-const REACTION_TIME: Duration = Duration::from_millis(1500);
-
 impl Nemesis<'_> {
     pub(super) fn others(&self, host: usize) -> Vec<usize> {
         (0..self.site.hosts.len()).filter(|other| *other != host).collect()
@@ -25,8 +21,24 @@ impl Nemesis<'_> {
         hosts.iter().flat_map(|host| both_ways(&[*host], &self.others(*host))).collect()
     }
 
-    fn reaction_time(&self) -> Duration {
-        Duration::from_millis(self.flags.node_timeout) + REACTION_TIME
+    pub(super) fn metas(&self) -> Vec<usize> {
+        (self.cluster.nodes.len()..self.site.hosts.len()).collect()
+    }
+
+    /// Waits at most `limit` for one of `replicas` to become a primary, and returns whether one has.
+    pub(super) async fn is_replaced_within(&self, limit: Duration, replicas: &[usize]) -> bool {
+        let cluster = self.cluster;
+        let replaced = eventually(async || {
+            for replica in replicas {
+                if facts::following(&cluster.text(&cluster.nodes[*replica], &["INFO", "replication"]).await?)
+                    .is_some()
+                {
+                    return Ok(());
+                }
+            }
+            Err(String::new())
+        });
+        matches!(timeout(limit, replaced).await, Ok(Ok(())))
     }
 
     /// The next meta leader has not granted the lease under which the primary still serves.
@@ -52,7 +64,7 @@ impl Nemesis<'_> {
         current.shuffle(rng);
         let stale = current.pop().ok_or_else(|| io::Error::other("the shard has no replica"))?;
         self.site.cut(both_ways(&[primary], &[stale]))?;
-        sleep(self.reaction_time()).await;
+        sleep(self.timing.past_lease()).await;
         self.site.cut([both_ways(&[primary], &[stale]), self.isolating(&current)].concat())?;
         self.site.power_off(primary)?;
         let also = if current.is_empty() { "" } else { ", and the other replicas were cut off" };
@@ -71,7 +83,7 @@ impl Nemesis<'_> {
         let foreign: Vec<usize> = (0..self.cluster.nodes.len()).filter(is_foreign).collect();
         self.site.cut(both_ways(&[primary], &foreign))?;
         let healing = async {
-            sleep(self.flags.fault_time()).await;
+            sleep(self.timing.fault_time(self.flags)).await;
             self.site.heal()
         };
         let (moved, healed) = tokio::join!(self.cluster.move_slot(owner, rng.gen_range(0..1000)), healing);
@@ -86,18 +98,7 @@ impl Nemesis<'_> {
         rng: &mut SmallRng,
     ) -> io::Result<String> {
         self.site.cut(self.isolating(&[primary]))?;
-        let cluster = self.cluster;
-        let replaced = eventually(async || {
-            for replica in replicas {
-                if facts::following(&cluster.text(&cluster.nodes[*replica], &["INFO", "replication"]).await?)
-                    .is_some()
-                {
-                    return Ok(());
-                }
-            }
-            Err(String::new())
-        });
-        if !matches!(timeout(2 * self.reaction_time(), replaced).await, Ok(Ok(()))) {
+        if !self.is_replaced_within(2 * self.timing.past_lease(), replicas).await {
             return Ok("cut off from all servers, and not replaced".to_owned());
         }
         sleep(Duration::from_millis(rng.gen_range(400..1000))).await;

@@ -275,7 +275,7 @@ impl Site {
             Network::Namespaces(bed) => bed.disconnect(&self.hosts[at].name)?,
             Network::Loopback(_) | Network::Direct => {
                 let pairs = (0..self.hosts.len()).flat_map(|other| [(at, other), (other, at)]);
-                self.cut(pairs.chain(self.cuts.iter().copied()).collect())?;
+                self.cut_also(pairs.collect())?;
             }
         }
         self.kill(&[at]);
@@ -326,6 +326,12 @@ impl Site {
         }
         self.cuts = pairs;
         Ok(())
+    }
+
+    /// Like [`Self::cut`], but keeps the other cuts.
+    pub(super) fn cut_also(&mut self, mut pairs: Vec<(usize, usize)>) -> io::Result<()> {
+        pairs.extend(&self.cuts);
+        self.cut(pairs)
     }
 
     /// Delays what a host sends, and says how.

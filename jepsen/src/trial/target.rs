@@ -4,12 +4,15 @@ use super::cluster::{Admin, Cluster, eventually, parse_nodes};
 use super::faults::{Capabilities, Choice, Kind};
 use super::flags::{Flags, Product};
 use super::site::{self, BUS_OFFSET, Host, Site};
+use super::timing::Timing;
 use super::workload::{tags, words};
 use capstan_io::tls::{ClientOptions, Connector};
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::hosts;
 use capstan_jepsen::resp::info_field;
 use capstan_proto::env::{Random, RealRandom};
+use capstan_proto::level::Level;
+use capstan_proto::settings::{NODE_TIMEOUT, SERVE_WITHOUT_META};
 use capstan_proto::slot::SLOTS;
 use std::fs;
 use std::io::{self, Write};
@@ -75,7 +78,9 @@ pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Capabilities {
         has_namespaces: hosts::is_isolated(),
         has_disk_faults: is_capstan && knows_disk_faults(),
         has_faketime: may_step_clock && !is_capstan && can_hide_files && runs_under_faketime(program),
+        has_witnesses: is_capstan,
         shards: flags.shards,
+        replicas_max: flags.replicas().0 + flags.replicas().1,
     }
 }
 
@@ -250,7 +255,7 @@ fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> 
             ("repl-diskless-sync-delay", "0"),
         ];
         settings.extend(fixed.map(|(name, value)| (name, value.to_owned())));
-        settings.push(("cluster-node-timeout", flags.node_timeout.to_string()));
+        settings.push(("cluster-node-timeout", flags.node_timeout_ms().to_string()));
         // The default of 10 s exceeds the short node timeout, and replicas would think their data too old.
         settings.push(("repl-ping-replica-period", "1".to_owned()));
         given.extend(flags.setting.iter().cloned());
@@ -289,8 +294,8 @@ fn prepare_faults(node: &mut Host, means: Capabilities, kinds: &[Kind]) -> io::R
     Ok(())
 }
 
-/// Makes one cluster of the servers.
-pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> Result<(), String> {
+/// Makes one cluster of the servers, and returns its timeouts.
+pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> Result<Timing, String> {
     for node in &cluster.nodes {
         let answers = async || match site.exited().first().map(|at| &site.hosts[*at]) {
             Some(host) => {
@@ -300,34 +305,46 @@ pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> R
         };
         eventually(answers).await??;
     }
-    if let Some(admin) = &cluster.admin {
-        let (timeout, replicas) = (flags.node_timeout.to_string(), flags.replicas().0.to_string());
-        let (even, more) = cluster.nodes.split_at(cluster.nodes.len() - flags.replicas().1);
-        eventually(async || admin.run(&["settings", "set", "cluster-node-timeout", &timeout]).await).await?;
-        let create: Vec<&str> = ["create", "--yes", "--replicas", &replicas]
-            .into_iter()
-            .chain(even.iter().map(String::as_str))
-            .collect();
-        eventually(async || admin.run(&create).await).await?;
-        for node in more {
-            eventually(async || admin.run(&["add-node", node, "--shard", "1"]).await).await?;
-        }
-        // New settings need the newest feature level, which the group reaches by itself.
-        let is_raised = async || {
-            let status: serde_json::Value = admin.json(&["status"]).await?;
-            status["feature_level"]["level"]
-                .as_u64()
-                .filter(|level| *level > 1)
-                .ok_or("the feature level is still 1".to_owned())
-        };
-        eventually(is_raised).await?;
-        for (name, value) in &flags.setting {
-            admin.run(&["settings", "set", name, value]).await?;
-        }
-    } else {
-        form_redis(cluster).await?;
+    let timing = match &cluster.admin {
+        Some(admin) => form_capstan(flags, admin, cluster).await?,
+        None => form_redis(cluster).await.map(|()| Timing::of_redis(flags))?,
+    };
+    eventually(async || cluster.health().await).await.map(|_| timing)
+}
+
+async fn form_capstan(flags: &Flags, admin: &Admin, cluster: &Cluster) -> Result<Timing, String> {
+    let replicas = flags.replicas().0.to_string();
+    let (even, more) = cluster.nodes.split_at(cluster.nodes.len() - flags.replicas().1);
+    let create: Vec<&str> = ["create", "--yes", "--replicas", &replicas]
+        .into_iter()
+        .chain(even.iter().map(String::as_str))
+        .collect();
+    eventually(async || admin.run(&create).await).await?;
+    for node in more {
+        eventually(async || admin.run(&["add-node", node, "--shard", "1"]).await).await?;
     }
-    eventually(async || cluster.health().await).await.map(drop)
+    // New settings and short leases need the newest feature level, which the group reaches by itself.
+    let is_raised = async || {
+        let status: serde_json::Value = admin.json(&["status"]).await?;
+        let level = status["feature_level"]["level"].as_u64().and_then(|level| u32::try_from(level).ok());
+        level
+            .map(Level)
+            .filter(|level| *level > Level::FIRST)
+            .ok_or("the feature level is still 1".to_owned())
+    };
+    let level = eventually(is_raised).await?;
+    if flags.node_timeout.is_some() || level < Level::SEVENTH {
+        let timeout = flags.node_timeout_ms().to_string();
+        eventually(async || admin.run(&["settings", "set", NODE_TIMEOUT, &timeout]).await).await?;
+    }
+    for (name, value) in &flags.setting {
+        admin.run(&["settings", "set", name, value]).await?;
+    }
+    let settings: Vec<serde_json::Value> = eventually(async || admin.json(&["settings"]).await).await?;
+    let value = |name: &str| settings.iter().find(|row| row["name"] == name)?["value"].as_str();
+    let lease_ms = value(NODE_TIMEOUT).and_then(|text| text.parse().ok());
+    let lease_ms = lease_ms.ok_or(format!("`capstan settings` shows no {NODE_TIMEOUT}"))?;
+    Ok(Timing::of_capstan(level, lease_ms, value(SERVE_WITHOUT_META)))
 }
 
 /// Makes a cluster of new Redis or Valkey servers. The first `cluster.shards` nodes become the primaries.
