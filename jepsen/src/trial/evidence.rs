@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(begins("its lease expired", "isolate", 12), Some(9 * SECOND));
         assert_eq!(begins("planned failover 1", "isolate", 12), None);
         assert_eq!(begins("it restarted", "kill-all", 12), None);
-        // After a reboot of a whole shard, the fence is confirmed a failure timeout after the fault has ended.
+        // After a reboot of a whole shard, the fence is confirmed only a failure timeout later.
         assert_eq!(begins("its lease expired", "meta-outage", 25), Some(9 * SECOND));
         assert_eq!(begins("its lease expired", "isolate", 40), Some(33 * SECOND));
     }
