@@ -95,6 +95,26 @@ impl SledStore {
         }
     }
 
+    /// Sets or removes sled entries, atomically. A single change is atomic by itself and avoids a batch,
+    /// which costs two more writes that sled waits for at the disk.
+    fn apply(&self, changes: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> sled::Result<()> {
+        match &changes[..] {
+            [] => Ok(()),
+            [(key, Some(value))] => self.db.insert(key, &value[..]).map(drop),
+            [(key, None)] => self.db.remove(key).map(drop),
+            [_, _, ..] => {
+                let mut batch = sled::Batch::default();
+                for (key, value) in changes {
+                    match value {
+                        Some(value) => batch.insert(key, value),
+                        None => batch.remove(key),
+                    }
+                }
+                self.db.apply_batch(batch)
+            }
+        }
+    }
+
     fn value(&self, key: &[u8], head: &[u8]) -> io::Result<Vec<u8>> {
         let parts = match read_head(head)? {
             Ok(value) => return Ok(value.to_vec()),
@@ -261,29 +281,28 @@ impl Store for SledStore {
     }
 
     fn write(&self, ops: Vec<Op>) -> io::Result<()> {
-        let mut batch = sled::Batch::default();
+        let mut changes: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
         for op in ops {
             let (key, value) = match op {
                 Op::Put(key, value) => (key, Some(value)),
                 Op::Del(key) => (key, None),
             };
-            for part in 0..self.parts(&key)? {
-                batch.remove(part_key(&key, part));
-            }
+            changes.extend((0..self.parts(&key)?).map(|part| (part_key(&key, part), None)));
             match value {
-                None => batch.remove(main_key(&key)),
+                None => changes.push((main_key(&key), None)),
                 Some(value) if value.len() <= PART_BYTES_MAX => {
-                    batch.insert(main_key(&key), [&[INLINE], &value[..]].concat())
+                    changes.push((main_key(&key), Some([&[INLINE], &value[..]].concat())));
                 }
                 Some(value) => {
                     let parts = value.chunks(PART_BYTES_MAX);
                     let count = (parts.len() as u32).to_be_bytes();
-                    batch.insert(main_key(&key), [&[PARTED], &count[..]].concat());
-                    (0..).zip(parts).for_each(|(n, part)| batch.insert(part_key(&key, n), part));
+                    changes.push((main_key(&key), Some([&[PARTED], &count[..]].concat())));
+                    changes
+                        .extend((0..).zip(parts).map(|(n, part)| (part_key(&key, n), Some(part.to_vec()))));
                 }
             }
         }
-        self.db.apply_batch(batch).map_err(to_io_error)
+        self.apply(changes).map_err(to_io_error)
     }
 
     fn flush(&self) -> io::Result<()> {
