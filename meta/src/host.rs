@@ -5,6 +5,7 @@
 //! assigned once: only a directory without a log or a vote accepts a different one.
 
 use crate::controller::Controller;
+use crate::members::reachability::Callers;
 use crate::raft::wire::MemberIdentity;
 use crate::raft::{Identity, Links, LogStore, Machine, MetaRaft};
 use capstan_proto::env::{BootInstant, Env};
@@ -34,6 +35,8 @@ pub(crate) struct Host {
     pub(crate) log: LogStore,
     pub(crate) machine: Arc<Machine>,
     pub(crate) links: Links,
+    /// The data nodes that have recently called this server.
+    pub(crate) callers: Arc<Callers>,
     identity: Mutex<Identity>,
     /// This server's id in the group, once it has one.
     member_id: watch::Sender<Option<u64>>,
@@ -54,6 +57,7 @@ impl Host {
     ) -> Self {
         Self {
             started: env.clock.boot(),
+            callers: Callers::new(Arc::clone(&env.clock)),
             env,
             address,
             peers,
@@ -177,6 +181,7 @@ impl Host {
             level: Level::NEWEST.0,
             lives_ms: self.env.clock.boot().since(self.started).as_millis().max(1) as u64,
             certificate_expires_ms: self.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
+            calling_nodes: self.callers.count(),
             ..v1::ServerStatus::default()
         };
         if let Some(GroupMember { raft, .. }) = self.member.get() {

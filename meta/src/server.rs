@@ -319,6 +319,8 @@ async fn run_member(
         secret: config.secret.clone(),
     };
     leading.spawn(members::relocation::run(raft.clone(), relocation));
+    leading.spawn(members::discovery::run(raft.clone()));
+    leading.spawn(members::reachability::run(raft.clone(), Arc::clone(&host.callers)));
     leading.spawn(maintenance::run(raft.clone(), controller.clone()));
     leading.spawn(controller.run());
     let ended = tokio::select! {

@@ -9,3 +9,4 @@ mod bed;
 mod clients;
 mod failures;
 mod site;
+mod stale_names;

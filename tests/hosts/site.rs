@@ -15,7 +15,7 @@ pub(crate) const META: &str = "one:7050,two:7050,three:7050";
 const LIMIT: Duration = Duration::from_secs(90);
 /// The secret file. It is on the test bed's own `/run`, which all hosts share.
 const SECRET_FILE: &str = "/run/secret";
-const PASSWORD: &str = "sesame";
+pub(crate) const PASSWORD: &str = "sesame";
 
 /// Runs the test with this full name again in namespaces of its own, and there runs its body.
 pub(crate) fn on_the_bed(test: &str, body: impl FnOnce(&mut Site)) {

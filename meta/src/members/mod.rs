@@ -6,6 +6,8 @@
 //! that has lost its directory rejoins under a new id. A change that would leave the group without a
 //! reachable quorum is rejected.
 
+pub(crate) mod discovery;
+pub(crate) mod reachability;
 pub(crate) mod relocation;
 
 use crate::raft::{MemberRow, MetaNode, MetaRaft, StoreToken};

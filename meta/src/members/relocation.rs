@@ -52,7 +52,7 @@ pub(crate) async fn run(raft: MetaRaft, config: Config) {
         let missing: Vec<MemberRow> =
             answers.into_iter().filter(|(_, status)| status.is_none()).map(|(row, _)| row).collect();
         if missing.is_empty() {
-            return raft.links().set_address_overrides(BTreeMap::new());
+            return raft.links().routes().listed.clear();
         }
         let mut listed = Vec::new();
         for peer in &config.peers {
@@ -65,12 +65,12 @@ pub(crate) async fn run(raft: MetaRaft, config: Config) {
                 "the meta servers at {original} and {copy} run on copies of one directory, so no new address is recorded. Stop \
                  the copy: it can corrupt the meta group"
             );
-            return raft.links().set_address_overrides(BTreeMap::new());
+            return raft.links().routes().listed.clear();
         }
         note_found(&listed, &missing, &mut found);
         let detour =
             |row: &MemberRow| Some(((row.id.0, row.node.address.clone()), found.get(&row.id.0)?.clone()));
-        raft.links().set_address_overrides(missing.iter().filter_map(detour).collect());
+        raft.links().routes().listed = missing.iter().filter_map(detour).collect();
         if missing.iter().any(|row| row.id == raft.me() && row.node.address != address)
             && let Err(why) = record(&raft, &config, address).await
             && why != last_logged

@@ -11,24 +11,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// The maximum number of writes queued for the thread. openraft awaits each of its writes, so this is never
-/// reached in practice.
+/// The maximum number of writes queued for the thread. A further write waits for room.
 const QUEUED_WRITES_MAX: usize = 64;
 
-/// The point at which a write counts as complete.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Until {
-    /// The write is visible to reads.
-    Visible,
-    /// The write has been flushed to disk.
-    Durable,
-}
+/// Receives the result of a write, once the write is on disk or has failed.
+pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
-
-pub(super) struct Job {
+struct Job {
     ops: Vec<Op>,
-    visible: Option<oneshot::Sender<io::Result<()>>>,
+    /// `None` if the write needs no flush of its own.
     durable: Option<Done>,
 }
 
@@ -109,49 +100,27 @@ impl Journal {
         WriteProgress { pending: count.begun.load(Ordering::Relaxed).saturating_sub(ended), completed: ended }
     }
 
-    /// Writes `ops` atomically, and returns once they are visible or durable, as `until` specifies.
-    pub(super) async fn write(&self, ops: Vec<Op>, until: Until) -> io::Result<()> {
-        match self {
-            Self::Inline(store, flush_takes) => {
-                store.write(ops)?;
-                match until {
-                    Until::Visible => Ok(()),
-                    Until::Durable => flush(&**store, *flush_takes).await,
-                }
-            }
-            Self::Thread(writer) => {
-                let (tx, rx) = oneshot::channel();
-                let job = match until {
-                    Until::Visible => Job { ops, visible: Some(tx), durable: None },
-                    Until::Durable => {
-                        let done: Done = Box::new(move |result| drop(tx.send(result)));
-                        Job { ops, visible: None, durable: Some(done) }
-                    }
-                };
-                writer.send(job).await?;
-                rx.await.map_err(|_| stopped())?
-            }
-        }
+    /// Writes `ops` atomically, and returns once they and all earlier writes are on disk.
+    pub(super) async fn write(&self, ops: Vec<Op>) -> io::Result<()> {
+        let (tx, rx) = oneshot::channel();
+        // The caller may have been cancelled. The write still takes effect.
+        self.submit(ops, Some(Box::new(move |result| drop(tx.send(result))))).await?;
+        rx.await.map_err(|_| stopped())?
     }
 
-    /// Writes `ops` atomically, returns once they are visible, and calls `durable` once they are flushed.
-    pub(super) async fn append(
-        &self,
-        ops: Vec<Op>,
-        durable: impl FnOnce(io::Result<()>) + Send + 'static,
-    ) -> io::Result<()> {
+    /// Starts an atomic write of `ops`, without waiting for the disk. With `durable`, the write is flushed
+    /// and its result is reported there. Without, the next flush covers it and reports its failure.
+    pub(super) async fn submit(&self, ops: Vec<Op>, durable: Option<Done>) -> io::Result<()> {
         match self {
             Self::Inline(store, flush_takes) => {
                 store.write(ops)?;
-                durable(flush(&**store, *flush_takes).await);
+                if let Some(durable) = durable {
+                    let (store, flush_takes) = (Arc::clone(store), *flush_takes);
+                    tokio::spawn(async move { durable(flush(&*store, flush_takes).await) });
+                }
                 Ok(())
             }
-            Self::Thread(writer) => {
-                let (tx, rx) = oneshot::channel();
-                let job = Job { ops, visible: Some(tx), durable: Some(Box::new(durable)) };
-                writer.send(job).await?;
-                rx.await.map_err(|_| stopped())?
-            }
+            Self::Thread(writer) => writer.send(Job { ops, durable }).await,
         }
     }
 }
@@ -175,18 +144,10 @@ fn run_writer(store: &dyn Store, mut queue: mpsc::Receiver<Job>, count: &WriteCo
         let mut taken = 0;
         while let Some(job) = next {
             taken += 1;
-            let result = match &failed {
-                Some(error) => Err(clone_error(error)),
-                None => store.write(job.ops),
-            };
-            if let (Err(error), None) = (&result, &failed) {
-                failed = Some(clone_error(error));
+            if failed.is_none() {
+                failed = store.write(job.ops).err();
             }
             waiting.extend(job.durable);
-            if let Some(visible) = job.visible {
-                // The caller may have been cancelled. The write still takes effect.
-                let _ = visible.send(result);
-            }
             next = queue.try_recv().ok();
         }
         if waiting.is_empty() {

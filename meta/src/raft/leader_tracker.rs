@@ -5,6 +5,9 @@
 //! because the
 //! others may have elected a new leader by then. Code must use this module, and never act on openraft's
 //! `Leader` state alone.
+//!
+//! Likewise, a follower that cannot win a pre-vote keeps its vote for a lost leader. Here it stops naming a
+//! leader that has been silent for that long.
 
 use super::types::{MetaNode, Raft};
 use capstan_proto::env::{BootInstant, Clock};
@@ -47,13 +50,22 @@ pub(crate) struct LeaderTracker {
     me: MetaId,
     clock: Arc<dyn Clock>,
     seen: Arc<Mutex<Observation>>,
+    /// A leader from which this server has not heard within [`QUORUM_WINDOW`].
+    silent: Arc<Mutex<Option<LeaderId>>>,
     published: watch::Sender<Option<LeaderId>>,
     since: Arc<Mutex<KnownLeader>>,
 }
 
 impl LeaderTracker {
     pub(crate) fn new(me: MetaId, clock: Arc<dyn Clock>) -> Self {
-        Self { me, clock, seen: Arc::default(), published: watch::channel(None).0, since: Arc::default() }
+        Self {
+            me,
+            clock,
+            seen: Arc::default(),
+            silent: Arc::default(),
+            published: watch::channel(None).0,
+            since: Arc::default(),
+        }
     }
 
     /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server is the
@@ -65,8 +77,14 @@ impl LeaderTracker {
     /// Returns the current leader, evaluated at this instant. It is `None` if no leader is known, or if this
     /// server is the leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
     pub(crate) fn now(&self) -> Option<LeaderId> {
-        let seen = *self.seen.lock();
-        effective_leader(self.me, seen, self.clock.boot())
+        let (seen, silent) = (*self.seen.lock(), *self.silent.lock());
+        effective_leader(self.me, seen, self.clock.boot()).filter(|leader| Some(*leader) != silent)
+    }
+
+    /// Records the leader from which this server has not heard within [`QUORUM_WINDOW`], or that there is
+    /// none. That never applies to this server itself, which gets no messages from a leader while it leads.
+    pub(super) fn set_silent(&self, leader: Option<LeaderId>) {
+        *self.silent.lock() = leader.filter(|leader| leader.node != self.me);
     }
 
     /// Returns this server's leader id if it is the leader right now.
@@ -110,7 +128,7 @@ impl LeaderTracker {
                 update_observation(self.me, seen, word.as_deref(), self.clock.boot())
             };
             *self.seen.lock() = seen;
-            let now = effective_leader(self.me, seen, self.clock.boot());
+            let now = self.now();
             self.note(now);
             self.published.send_if_modified(|shown| {
                 let changed = *shown != now;

@@ -5,11 +5,14 @@
 //! the log short enough for that. Every record has a version byte. An unreadable record or a gap in the log
 //! makes startup fail.
 //!
+//! A leader replicates an entry while it is still flushing it; `unflushed` explains why that is safe.
+//!
 //! Keys: `L` + index (big-endian u64) for each entry, and `vote`, `purged`, `committed`, `identity` and
 //! `snapshot`.
 
-use super::journal::{Journal, Until};
+use super::journal::{Done, Journal};
 use super::types::{Entry, LogId, StorageError, StoreToken, TypeConfig, Vote};
+use super::unflushed::Unflushed;
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::{Op, Store};
 use openraft::storage::{LogFlushed, RaftLogStorage};
@@ -21,6 +24,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The version byte of every record that this file writes.
 const FORMAT: u8 = 1;
@@ -53,9 +57,17 @@ struct Mirror {
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
+    /// `committed` has changed since the last call of [`LogStore::flush_commit_index`].
+    commit_index_changed: bool,
+    /// This server's id, once Raft has started.
+    me: Option<u64>,
 }
 
 impl Mirror {
+    fn is_leader(&self) -> bool {
+        self.vote.is_some_and(|vote| vote.committed && Some(vote.leader_id.node_id) == self.me)
+    }
+
     fn insert(&mut self, entry: Entry, bytes: usize) {
         self.bytes += bytes;
         if let Some((_, old)) = self.entries.insert(entry.log_id.index, (entry, bytes)) {
@@ -79,6 +91,7 @@ impl Mirror {
 pub struct LogStore {
     journal: Journal,
     mirror: Arc<Mutex<Mirror>>,
+    unflushed: Arc<Unflushed>,
 }
 
 /// The stored records, other than the log and the vote, that `LogStore::open` passes on to its caller.
@@ -132,7 +145,7 @@ impl LogStore {
         check_contiguous(&mirror)?;
         let found = LoadedRecords { identity: read(&*store, IDENTITY)?, snapshot: store.get(SNAPSHOT)? };
         let journal = Journal::start(store)?;
-        Ok((Self { journal, mirror: Arc::new(Mutex::new(mirror)) }, found))
+        Ok((Self { journal, mirror: Arc::new(Mutex::new(mirror)), unflushed: Arc::default() }, found))
     }
 
     /// Returns whether the store has no log and no vote, so this server has never taken part in a Raft group.
@@ -152,8 +165,7 @@ impl LogStore {
 
     /// Writes the data directory's identity. It is durable on return.
     pub(crate) async fn save_identity(&self, identity: Identity) -> io::Result<()> {
-        let op = put(IDENTITY, &identity).map_err(io::Error::other)?;
-        self.journal.write(vec![op], Until::Durable).await
+        self.save(IDENTITY, &identity).await
     }
 
     /// Prevents a server that was the leader when it stopped from resuming under the same leader id.
@@ -162,18 +174,42 @@ impl LogStore {
     /// an uncommitted decision of the previous process could still be at the end of the log, with the same
     /// leader id under which the server now grants leases. Rule `decision-names-leader` could not distinguish
     /// the two processes, so a delayed promotion could commit while a new lease is valid (I4). Marking the
-    /// server's own vote as uncommitted forces an election, and so a new leader id.
+    /// server's own vote as uncommitted forces an election, and so a new leader id. The new id also keeps the
+    /// server from reusing the log ids of entries that it had replicated but not flushed.
     pub(crate) fn stand_down(&self, me: u64) {
-        if let Some(vote) = &mut self.mirror.lock().vote
+        let mut mirror = self.mirror.lock();
+        mirror.me = Some(me);
+        if let Some(vote) = &mut mirror.vote
             && vote.leader_id.node_id == me
         {
             vote.committed = false;
         }
     }
 
-    async fn save<T: Serialize>(&self, key: &[u8], value: &T, until: Until) -> io::Result<()> {
-        let op = put(key, value).map_err(io::Error::other)?;
-        self.journal.write(vec![op], until).await
+    /// Returns the commit index that the leader may send to a follower: `committed` if the leader's own log
+    /// is flushed that far within `limit`, and otherwise an earlier one.
+    pub(super) async fn commit_to_announce(
+        &self,
+        committed: Option<LogId>,
+        limit: Duration,
+    ) -> Option<LogId> {
+        match tokio::time::timeout(limit, self.unflushed.flushed_through(committed?.index)).await {
+            Ok(Ok(())) => committed,
+            Ok(Err(_)) | Err(_) => committed.min(self.mirror.lock().committed),
+        }
+    }
+
+    /// Starts a flush if the commit index has changed since the last call. Otherwise the last commit index of
+    /// an idle server would never reach the disk.
+    pub(super) async fn flush_commit_index(&self) {
+        if std::mem::take(&mut self.mirror.lock().commit_index_changed) {
+            // After a failure the next write fails too, which stops the server.
+            let _ = self.journal.submit(Vec::new(), Some(Box::new(drop))).await;
+        }
+    }
+
+    async fn save<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
+        self.journal.write(vec![put(key, value).map_err(io::Error::other)?]).await
     }
 }
 
@@ -246,7 +282,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         self.mirror.lock().vote = Some(*vote);
-        let saved = self.save(VOTE, vote, Until::Durable).await;
+        let saved = self.save(VOTE, vote).await;
         saved.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())
     }
 
@@ -255,11 +291,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // The stored commit index is only a hint, which lets a restarted server apply the committed entries
-        // without waiting for the leader. It needs no flush: if it is lost, the leader sends it again.
         let Some(committed) = committed else { return Ok(()) };
-        self.mirror.lock().committed = Some(committed);
-        self.save(COMMITTED, &committed, Until::Visible).await.map_err(|error| write_failed(&error))
+        // openraft applies the entries as soon as this returns.
+        self.unflushed.flushed_through(committed.index).await.map_err(|error| write_failed(&error))?;
+        {
+            let mut mirror = self.mirror.lock();
+            (mirror.committed, mirror.commit_index_changed) = (Some(committed), true);
+        }
+        // The stored commit index is only a hint, which lets a restarted server apply the committed entries
+        // without waiting for the leader. Nothing waits for it: if it is lost, the leader sends it again.
+        let op = put(COMMITTED, &committed).map_err(|error| write_failed(&error))?;
+        self.journal.submit(vec![op], None).await.map_err(|error| write_failed(&error))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
@@ -275,24 +317,33 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut ops = Vec::new();
-        {
+        let (mut ops, mut first) = (Vec::new(), None);
+        let is_leader = {
             let mut mirror = self.mirror.lock();
             for entry in entries {
                 let bytes = codec::encode(FORMAT, &entry).map_err(|error| write_failed(&error))?;
                 let (index, size) = (entry.log_id.index, bytes.len());
+                first.get_or_insert(index);
                 ops.push(Op::Put(entry_key(index), bytes));
                 mirror.insert(entry, size);
             }
-        }
-        let durable = move |result| callback.log_io_completed(result);
-        self.journal.append(ops, durable).await.map_err(|error| write_failed(&error))
+            mirror.is_leader()
+        };
+        let durable: Done = match first.filter(|_| is_leader) {
+            Some(first) => {
+                let durable = self.unflushed.begin(first);
+                callback.log_io_completed(Ok(()));
+                durable
+            }
+            None => Box::new(move |result| callback.log_io_completed(result)),
+        };
+        self.journal.submit(ops, Some(durable)).await.map_err(|error| write_failed(&error))
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let gone = self.mirror.lock().keep(..log_id.index);
         let ops = gone.into_iter().map(|index| Op::Del(entry_key(index))).collect();
-        self.journal.write(ops, Until::Durable).await.map_err(|error| write_failed(&error))
+        self.journal.write(ops).await.map_err(|error| write_failed(&error))
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
@@ -303,7 +354,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let gone = mirror.keep((Bound::Excluded(log_id.index), Bound::Unbounded));
             ops.extend(gone.into_iter().map(|index| Op::Del(entry_key(index))));
         }
-        self.journal.write(ops, Until::Durable).await.map_err(|error| write_failed(&error))
+        self.journal.write(ops).await.map_err(|error| write_failed(&error))
     }
 }
 

@@ -8,20 +8,24 @@
 //! * every acknowledged entry is on the disks of a quorum.
 //!
 //! `types` configures openraft. `journal` and `log_store` write to disk. `state_machine` and `feed` hold the
-//! applied state and serve its watchers. `wire` and `network` connect to the other servers. `lead` tracks the
-//! leader, and `propose` submits commands to the log.
+//! applied state and serve its watchers. `wire` and `network` connect to the other servers. `election` and
+//! `hand_over` change the leader, `leader_tracker` tracks it, and `propose` submits commands to the log.
 
+mod election;
 mod feed;
+mod hand_over;
 mod journal;
 mod leader_tracker;
 mod log_store;
 mod network;
+mod pre_vote;
 mod propose;
 mod stall;
 mod state_machine;
 #[cfg(test)]
 mod store_tests;
 mod types;
+mod unflushed;
 pub(crate) mod wire;
 
 pub use feed::{Change, Follow, Start};
@@ -34,12 +38,15 @@ pub use types::{MetaNode, Raft, Reply, StoreToken, TypeConfig};
 pub(crate) use leader_tracker::LeaderTracker;
 pub(crate) use log_store::{Identity, LoadedRecords};
 pub(crate) use network::{Links, REMOVED};
+pub(crate) use types::LogId;
 
 use crate::state::{Command, Outcome, State};
 use capstan_proto::env::Env;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
 use capstan_proto::level::Level;
-use capstan_proto::timing::{ELECTION_MAX_MS, RAFT_HEARTBEAT_MS, election_window_ms};
+use capstan_proto::rpc::transport::is_loopback;
+use capstan_proto::timing::{RAFT_HEARTBEAT_MS, election_window_ms};
+use election::Elections;
 use network::Factory;
 use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
 use openraft::{Config, RaftMetrics, SnapshotPolicy};
@@ -75,9 +82,6 @@ const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 60_000;
 /// How often to check the size of the Raft log and whether the disk is stalled.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a meta leader waits for another server to take over its leadership: twice the longest election
-/// timeout, plus time for the successor to catch up.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 1500);
 
 const _: () = assert!(
     LAG_MAX > SNAPSHOT_EVERY + SNAPSHOT_STEPS * SNAPSHOT_STEP,
@@ -135,6 +139,7 @@ struct Shared {
     log: LogStore,
     lead: LeaderTracker,
     links: Links,
+    elections: Elections,
     proposals: Proposals,
     /// Serializes raising the feature level with joins; see [`MetaRaft::lock_level`].
     level_lock: tokio::sync::Mutex<()>,
@@ -149,6 +154,9 @@ fn config(me: u64) -> Config {
         heartbeat_interval: RAFT_HEARTBEAT_MS,
         election_timeout_min,
         election_timeout_max,
+        // `election` has its own timer. openraft still refuses votes for `election_timeout_max` after a
+        // message from the leader.
+        enable_elect: false,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY + me % SNAPSHOT_STEPS * SNAPSHOT_STEP),
         max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
         replication_lag_threshold: LAG_MAX,
@@ -168,7 +176,7 @@ impl MetaRaft {
         links: Links,
     ) -> Result<Self, Fatal<u64>> {
         log.stand_down(me.id);
-        let factory = Factory { links: links.clone(), me };
+        let factory = Factory { links: links.clone(), me, log: log.clone() };
         machine.inject_bugs(env.rules);
         let state_machine = StateMachine::new(Arc::clone(&machine), &log);
         // openraft picks its random election timeout when `Raft::new` is first polled, on this thread, so
@@ -177,6 +185,9 @@ impl MetaRaft {
         let raft = Raft::new(me.id, Arc::new(config(me.id)), factory, log.clone(), state_machine).await?;
         let lead = LeaderTracker::new(MetaId(me.id), Arc::clone(&env.clock));
         tokio::spawn(lead.clone().run(raft.clone()));
+        let elections =
+            Elections { env: env.clone(), me, raft: raft.clone(), links: links.clone(), lead: lead.clone() };
+        tokio::spawn(elections.clone().run());
         let proposals = Proposals::start(env, raft.clone(), lead.clone());
         let shared = Shared {
             env: env.clone(),
@@ -186,6 +197,7 @@ impl MetaRaft {
             log,
             lead,
             links,
+            elections,
             proposals,
             level_lock: tokio::sync::Mutex::default(),
             stall_ms: AtomicU64::new(0),
@@ -289,15 +301,21 @@ impl MetaRaft {
         (self.shared.lead.now(), self.shared.lead.age())
     }
 
-    /// Returns the leader's address, if the leader is known and is not this server.
+    /// Returns the leader's address, if the leader is known and is not this server. While the leader does not
+    /// answer at its recorded address, this is the address at which this server reaches it.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         let leader = self.shared.lead.now().filter(|leader| leader.node != self.me())?;
-        self.metrics()
-            .membership_config
-            .membership()
-            .get_node(&leader.node.0)
-            .map(|node| node.address.clone())
+        let membership = self.metrics().membership_config;
+        let recorded = &membership.membership().get_node(&leader.node.0)?.address;
+        let route = self.shared.links.route(leader.node.0, recorded);
+        // A loopback address would lead a client on another host astray.
+        Some(if is_loopback(&route) && !is_loopback(recorded) { recorded.clone() } else { route })
+    }
+
+    /// Returns whether this server grants a pre-vote to a candidate whose log ends at `candidate_log`.
+    pub(crate) async fn grants_pre_vote(&self, candidate_log: Option<LogId>) -> Result<bool, Fatal<u64>> {
+        self.shared.elections.grants(candidate_log).await
     }
 
     /// Returns the members, ordered by id.
@@ -377,9 +395,8 @@ impl MetaRaft {
     /// Stops Raft. A leader first tries to transfer its leadership, so that the group is not left without a
     /// leader.
     pub(crate) async fn stop(&self) {
-        if self.leads().is_some()
-            && tokio::time::timeout(HAND_OVER_TIMEOUT, self.hand_over(None)).await.is_err()
-        {
+        let has_successor = self.members().iter().any(|row| row.voter && row.id != self.me());
+        if self.leads().is_some() && has_successor && !self.hand_over_to(None).await {
             tracing::warn!("no other meta server took over in time");
         }
         if let Err(error) = self.shared.raft.shutdown().await {
@@ -387,61 +404,15 @@ impl MetaRaft {
         }
     }
 
-    /// Transfers leadership to the voter `to`, or to the most advanced voter, and continues as a follower.
-    /// Returns whether another server is now the leader.
-    pub(crate) async fn hand_over_to(&self, to: Option<u64>) -> bool {
-        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, self.hand_over(to)).await;
-        self.shared.raft.runtime_config().heartbeat(true);
-        self.metrics().current_leader.is_some_and(|leader| leader != self.me().0)
-    }
-
     /// Asks `member` to restart by executing the binary that is now at its path.
     pub(crate) async fn renew(&self, member: &MemberRow) -> Result<(), tonic::Status> {
         let to = MemberIdentity { id: member.id.0, store: member.node.store };
         self.shared.links.renew(Addressing { from: self.shared.me, to }, &member.node.address).await
     }
-
-    /// Makes the voter `to`, or the most advanced voter, start an election, and waits until another server is
-    /// the leader.
-    async fn hand_over(&self, to: Option<u64>) {
-        let others = || self.members().into_iter().filter(|row| row.voter && row.id != self.me());
-        let count = others().count();
-        let able = others().filter(|row| to.is_none_or(|to| row.id.0 == to));
-        let Some(successor) = able.max_by_key(|row| (row.matched, row.id)) else { return };
-        let mut metrics = self.shared.raft.metrics();
-        let level = |metrics: &RaftMetrics<u64, MetaNode>| {
-            let matched =
-                metrics.replication.as_ref().and_then(|all| all.get(&successor.id.0).copied().flatten());
-            metrics.last_log_index.is_none_or(|last| matched.is_some_and(|matched| matched.index >= last))
-        };
-        if metrics.wait_for(level).await.is_err() {
-            return;
-        }
-        // For one election timeout after its own election (openraft's leader lease), a leader refuses to vote
-        // for another server. Wait until that has passed.
-        let (_, lease) = election_window_ms(self.shared.me.id);
-        tokio::time::sleep(Duration::from_millis(lease).saturating_sub(self.shared.lead.age())).await;
-        // With 3 voters, the successor's vote and this server's form a quorum. A larger group needs a third
-        // vote, and followers grant it only once they have had no Raft heartbeat for an election timeout. So
-        // stop the heartbeats and wait that long.
-        if count + 1 > 3 {
-            self.shared.raft.runtime_config().heartbeat(false);
-            tokio::time::sleep(Duration::from_millis(ELECTION_MAX_MS)).await;
-        }
-        let to = MemberIdentity { id: successor.id.0, store: successor.node.store };
-        let ends = Addressing { from: self.shared.me, to };
-        if let Err(status) = self.shared.links.campaign(ends, &successor.node.address).await {
-            tracing::warn!(to = %successor.id, why = status.message(), "the successor did not answer");
-            return;
-        }
-        let me = self.shared.me.id;
-        let _ = metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != me)).await;
-        tracing::info!(successor = %successor.id, "leadership handed over");
-    }
 }
 
-/// Triggers a snapshot when the log exceeds `LOG_BYTES_MAX`, and detects a stalled disk. openraft only counts
-/// entries, and does not report stalls.
+/// Triggers a snapshot when the log exceeds `LOG_BYTES_MAX`, detects a stalled disk, and flushes the commit
+/// index. openraft only counts entries, and does not report stalls.
 async fn monitor_log(shared: std::sync::Weak<Shared>) {
     let mut hang = StallDetector::default();
     loop {
@@ -453,6 +424,7 @@ async fn monitor_log(shared: std::sync::Weak<Shared>) {
             tracing::error!(hangs_ms, "the disk is stalled");
         }
         shared.stall_ms.store(hangs_ms, Ordering::Relaxed);
+        shared.log.flush_commit_index().await;
         if shared.log.bytes() > LOG_BYTES_MAX && shared.raft.trigger().snapshot().await.is_err() {
             return;
         }

@@ -6,7 +6,7 @@
 //! if a reader still holds that `Arc`.
 
 use super::feed::{Change, Feed, Follow};
-use super::journal::{Journal, Until};
+use super::journal::Journal;
 use super::log_store::{SNAPSHOT, snapshot_failed};
 use super::types::{Entry, LogId, Reply, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
 use crate::state::{Body, Command, State, Switches};
@@ -229,7 +229,7 @@ async fn save(journal: &Journal, kept: &CachedSnapshot) -> io::Result<()> {
     let kept = kept.clone();
     let encode = move || codec::encode(FORMAT, &Record { meta: kept.meta, image: kept.image.to_vec() });
     let bytes = run_blocking(journal, encode).await?.map_err(io::Error::other)?;
-    journal.write(vec![Op::Put(SNAPSHOT.to_vec(), bytes)], Until::Durable).await
+    journal.write(vec![Op::Put(SNAPSHOT.to_vec(), bytes)]).await
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {

@@ -1,6 +1,5 @@
 //! Runs openraft's storage test suite on both stores, and tests recovery after a restart.
 
-use super::journal::Until;
 use super::log_store::{Identity, LogStore};
 use super::state_machine::{Machine, StateMachine};
 use super::types::{LogId, StorageError, StoreToken, TypeConfig, Vote};
@@ -9,6 +8,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite, blank_ent};
 use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use std::sync::Arc;
+use std::time::Duration;
 
 struct Builder<F>(F);
 
@@ -122,11 +122,67 @@ async fn after_a_write_that_failed_nothing_more_is_written() {
         let (log, ..) = open(&faulty);
         let write = |key: &'static [u8]| {
             let journal = log.journal();
-            async move { journal.write(vec![Op::Put(key.to_vec(), vec![1])], Until::Durable).await }
+            async move { journal.write(vec![Op::Put(key.to_vec(), vec![1])]).await }
         };
         assert!(write(b"a").await.is_ok());
         assert!(write(b"b").await.is_err(), "{fault:?}");
         assert!(write(b"c").await.is_err(), "{fault:?}");
         assert_eq!(faulty.get(b"c").expect("readable"), None, "{fault:?}: written after a failure");
     }
+}
+
+/// Opens the log of server 3 under this vote, on a disk whose flushes take `flush_takes`.
+async fn open_under(vote: Vote, flush_takes: Duration) -> (LogStore, MemStore) {
+    let store = MemStore::with_flush(flush_takes);
+    let (mut log, ..) = open(&(Arc::new(store.clone()) as Arc<dyn Store>));
+    log.stand_down(3);
+    // The vote is in force at once, so its own flush need not be awaited.
+    let _ = tokio::time::timeout(A_MOMENT, log.save_vote(&vote)).await;
+    (log, store)
+}
+
+const NEVER: Duration = Duration::from_secs(3600);
+const A_MOMENT: Duration = Duration::from_millis(50);
+
+#[tokio::test]
+async fn a_leader_replicates_during_its_flush_but_reveals_no_commit_before_it() {
+    let (mut log, _) = open_under(Vote::new_committed(4, 3), NEVER).await;
+    log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect("memory");
+    let committed = Some(entries_id(1));
+    let applying = tokio::time::timeout(A_MOMENT, log.save_committed(committed)).await;
+    assert!(applying.is_err(), "the entry would be applied before it is on this disk");
+    assert_eq!(log.commit_to_announce(committed, A_MOMENT).await, None);
+}
+
+#[tokio::test]
+async fn an_entry_that_the_leader_has_committed_survives_a_power_loss() {
+    let (mut log, store) = open_under(Vote::new_committed(4, 3), A_MOMENT).await;
+    log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect("memory");
+    let committed = Some(entries_id(1));
+    log.save_committed(committed).await.expect("memory");
+    store.lose_unflushed();
+    assert_eq!(log.commit_to_announce(committed, NEVER).await, committed);
+    let (mut log, _) = LogStore::open(Arc::new(store)).expect("readable");
+    assert_eq!(log.get_log_state().await.expect("memory").last_log_id, committed);
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_lead_acknowledges_entries_only_after_its_flush() {
+    for vote in [Vote::new_committed(4, 2), Vote::new(4, 3)] {
+        let (mut log, _) = open_under(vote, NEVER).await;
+        let appending = log.blocking_append([blank_ent::<TypeConfig>(4, 2, 1)]);
+        assert!(tokio::time::timeout(A_MOMENT, appending).await.is_err(), "{vote}");
+    }
+}
+
+#[tokio::test]
+async fn a_leader_whose_flush_fails_commits_nothing() {
+    let store: Arc<dyn Store> = Arc::new(FaultyStore::new(Arc::new(MemStore::new()), Fault::Flush(2)));
+    let (mut log, ..) = open(&store);
+    log.stand_down(3);
+    log.save_vote(&Vote::new_committed(4, 3)).await.expect("the first flush");
+    log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect("not flushed yet");
+    let error = log.save_committed(Some(entries_id(1))).await.expect_err("the second flush");
+    assert!(error.to_string().contains("injected fault"), "{error}");
+    assert_eq!(log.commit_to_announce(Some(entries_id(1)), NEVER).await, None);
 }

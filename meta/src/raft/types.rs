@@ -25,7 +25,7 @@ openraft::declare_raft_types!(
 );
 
 pub type Raft = openraft::Raft<TypeConfig>;
-pub(super) type LogId = openraft::LogId<u64>;
+pub(crate) type LogId = openraft::LogId<u64>;
 pub(super) type Entry = openraft::Entry<TypeConfig>;
 pub(super) type Vote = openraft::Vote<u64>;
 pub(super) type StorageError = openraft::StorageError<u64>;
@@ -97,9 +97,8 @@ thread_local! {
     static CHANCE: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// Seeds the random numbers that openraft draws on this thread. openraft draws only once, for its election
-/// timeout at startup. Even a thread that was never seeded does no harm, because the range of that timeout
-/// depends on the id of the server.
+/// Seeds the random numbers that openraft draws on this thread. openraft draws only once, at startup, for an
+/// election timer that `election` replaces. So a thread that was never seeded does no harm.
 pub(super) fn seed_rng(seed: u64) {
     CHANCE.with_borrow_mut(|chance| *chance = Some(SmallRng::seed_from_u64(seed)));
 }

@@ -37,6 +37,9 @@ pub(crate) enum Kind {
     Invite = 6,
     /// Asks the receiver to restart by executing the binary that is now at its path.
     Renew = 7,
+    /// Asks whether the receiver would vote for the sender. The body has the sender's last log id, and the
+    /// reply is a `bool`. Release 0.2.0 answers `Unimplemented`.
+    PreVote = 8,
 }
 
 impl Kind {
@@ -54,6 +57,7 @@ impl Kind {
             5 => Ok(Self::Status),
             6 => Ok(Self::Invite),
             7 => Ok(Self::Renew),
+            8 => Ok(Self::PreVote),
             other => Err(Status::unimplemented(format!("unknown message kind {other}"))),
         }
     }
@@ -96,7 +100,7 @@ mod tests {
     #[test]
     fn every_kind_reads_back_and_foreign_versions_and_kinds_are_refused() {
         let old = [Kind::Append, Kind::Vote, Kind::Snapshot, Kind::Campaign, Kind::Status, Kind::Invite];
-        for kind in old.into_iter().chain([Kind::Renew]) {
+        for kind in old.into_iter().chain([Kind::Renew, Kind::PreVote]) {
             assert_eq!(Kind::of(&envelope(kind, Bytes::new())).expect("known"), kind);
         }
         assert!(Kind::of(&v1::Envelope { version: VERSION + 1, kind: 1, body: Bytes::new() }).is_err());

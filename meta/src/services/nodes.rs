@@ -205,6 +205,7 @@ impl v1::nodes_server::Nodes for NodesService {
         &self,
         request: Request<v1::RegisterRequest>,
     ) -> Result<Response<v1::RegisterReply>, Status> {
+        let _ = self.0.callers.note(&request);
         let asked = read(request.into_inner())?;
         self.register_here(self.0.in_group()?, asked).await.map(Response::new)
     }
@@ -221,7 +222,11 @@ impl v1::nodes_server::Nodes for NodesService {
         &self,
         request: Request<Streaming<v1::HeartbeatRequest>>,
     ) -> Result<Response<HeartbeatReplies>, Status> {
-        let heartbeats = Box::pin(request.into_inner());
+        let note_message = self.0.callers.note(&request);
+        let heartbeats = Box::pin(tokio_stream::StreamExt::map(request.into_inner(), move |heartbeat| {
+            note_message();
+            heartbeat
+        }));
         self.0.in_group()?.controller.heartbeat(heartbeats).map(Response::new)
     }
 }

@@ -3,6 +3,7 @@
 mod asker;
 mod cut;
 mod faults;
+mod leadership;
 mod membership;
 mod refusals;
 mod servers;

@@ -17,14 +17,20 @@ pub const ELECTION_STEP_MS: u64 = 60;
 /// The width of the range from which a meta server draws its Raft election timeout.
 pub const ELECTION_WIDTH_MS: u64 = 50;
 /// The number of disjoint ranges (windows) from which meta servers draw their Raft election timeouts. A
-/// server uses window `id % ELECTION_WINDOWS`. More windows would push the longest meta failover past half of
-/// [`LEASE_TTL_FLOOR_MS`].
+/// server uses window `id % ELECTION_WINDOWS`. More windows would lengthen the longest meta failover.
 pub const ELECTION_WINDOWS: u64 = 3;
 /// The longest Raft election timeout that any meta server can draw.
 pub const ELECTION_MAX_MS: u64 =
     ELECTION_BASE_MS + ELECTION_STEP_MS * (ELECTION_WINDOWS - 1) + ELECTION_WIDTH_MS;
-/// The longest meta failover: openraft waits for the old leader's lease, and then for an election timeout.
+/// How long a follower waits for a silent leader before its election timeout begins.
+pub const LEADER_GRACE_MS: u64 = 400;
+/// The longest meta failover: the grace, an election timeout, and then the pre-vote and the vote. A server of
+/// release 0.2.0 waits for two election timeouts instead.
 pub const META_FAILOVER_MAX_MS: u64 = 2 * ELECTION_MAX_MS;
+const _: () = assert!(LEADER_GRACE_MS + ELECTION_MAX_MS + RAFT_HEARTBEAT_MS <= META_FAILOVER_MAX_MS);
+// When the first follower asks for pre-votes, the others must have given up on the leader, although its last
+// heartbeat may have reached only them.
+const _: () = assert!(LEADER_GRACE_MS + ELECTION_BASE_MS >= ELECTION_MAX_MS + 2 * RAFT_HEARTBEAT_MS);
 
 /// The shortest lease that an operator can set as `cluster-node-timeout`.
 pub const LEASE_TTL_FLOOR_MS: u64 = 3000;

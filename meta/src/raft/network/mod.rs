@@ -4,9 +4,12 @@
 //! reachable again. openraft's own log line for every failed heartbeat is disabled
 //! ([`super::LOG_DIRECTIVE`]).
 
+mod routes;
 mod transfer;
 
-use super::types::{MetaNode, TypeConfig};
+use super::log_store::LogStore;
+use super::pre_vote;
+use super::types::{LogId, MetaNode, TypeConfig};
 use super::wire::{self, Addressing, Kind, MemberIdentity};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
@@ -19,8 +22,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
+use routes::Routes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,13 +46,10 @@ pub(crate) struct Links {
     env: Env,
     secret: Secret,
     open: Arc<Mutex<BTreeMap<String, Arc<Peer>>>>,
-    address_overrides: Arc<Mutex<AddressOverrides>>,
+    routes: Arc<Mutex<Routes>>,
     /// Set when another member reports that this server was removed from the group.
     removed: watch::Sender<bool>,
 }
-
-/// Maps a member's id and recorded address to the address at which it actually answers.
-type AddressOverrides = BTreeMap<(u64, String), String>;
 
 struct Peer {
     client: RaftClient<Channel>,
@@ -60,13 +61,7 @@ pub(crate) const REMOVED: &str = "this server was removed from the group";
 
 impl Links {
     pub(crate) fn new(env: Env, secret: Secret) -> Self {
-        Self {
-            env,
-            secret,
-            open: Arc::default(),
-            address_overrides: Arc::default(),
-            removed: watch::channel(false).0,
-        }
+        Self { env, secret, open: Arc::default(), routes: Arc::default(), removed: watch::channel(false).0 }
     }
 
     /// Returns a channel that becomes `true` when another member reports that this server was removed.
@@ -89,10 +84,24 @@ impl Links {
         Ok(peer)
     }
 
-    /// Replaces all address overrides. Raft messages for a member listed in `detours` go to the address given
-    /// there, instead of the one in the Raft membership.
-    pub(crate) fn set_address_overrides(&self, detours: AddressOverrides) {
-        *self.address_overrides.lock() = detours;
+    /// Locks the table of the addresses at which members answer.
+    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock()
+    }
+
+    /// Returns the address for messages to member `id`, whose address in the membership is `recorded`.
+    pub(super) fn route(&self, id: u64, recorded: &str) -> String {
+        self.routes().address_of(id, recorded)
+    }
+
+    /// Returns `false` if the last call to `address` got no answer.
+    pub(crate) fn is_reachable(&self, address: &str) -> bool {
+        self.open.lock().get(address).is_none_or(|peer| peer.reachable.load(Ordering::Relaxed))
+    }
+
+    /// Drops the channel to `address`. A later call opens a new one.
+    pub(crate) fn close(&self, address: &str) {
+        self.open.lock().remove(address);
     }
 
     /// Drops the channels to all addresses that are not in `addresses`.
@@ -150,6 +159,25 @@ impl Links {
         read_status(self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
+    /// Asks a voter whether it would vote for this server, whose log ends at `last_log`.
+    pub(super) async fn pre_vote(
+        &self,
+        ends: Addressing,
+        recorded: &str,
+        last_log: Option<LogId>,
+    ) -> Result<bool, Status> {
+        let address = self.route(ends.to.id, recorded);
+        let asked = wire::pack(Kind::PreVote, &(ends, last_log));
+        let asked = asked.map_err(|why| Status::internal(why.to_string()))?;
+        match self.call(&address, asked, REQUEST_TIMEOUT).await {
+            Ok(answer) => wire::unpack(&answer),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(pre_vote::older_server_grants(&self.status(&address).await?, ends))
+            }
+            Err(status) => Err(status),
+        }
+    }
+
     /// Asks a follower to start an election.
     pub(crate) async fn campaign(&self, ends: Addressing, address: &str) -> Result<(), Status> {
         self.send_request(Kind::Campaign, ends, address).await
@@ -160,9 +188,9 @@ impl Links {
         self.send_request(Kind::Renew, ends, address).await
     }
 
-    async fn send_request(&self, kind: Kind, ends: Addressing, address: &str) -> Result<(), Status> {
+    async fn send_request(&self, kind: Kind, ends: Addressing, recorded: &str) -> Result<(), Status> {
         let asked = wire::pack(kind, &ends).map_err(|why| Status::internal(why.to_string()))?;
-        self.call(address, asked, REQUEST_TIMEOUT).await.map(drop)
+        self.call(&self.route(ends.to.id, recorded), asked, REQUEST_TIMEOUT).await.map(drop)
     }
 }
 
@@ -174,6 +202,7 @@ fn read_status(envelope: v1::Envelope) -> Result<v1::ServerStatus, Status> {
 pub(super) struct Factory {
     pub(super) links: Links,
     pub(super) me: MemberIdentity,
+    pub(super) log: LogStore,
 }
 
 /// openraft's connection to one other server.
@@ -181,6 +210,7 @@ pub(super) struct Link {
     links: Links,
     ends: Addressing,
     address: String,
+    log: LogStore,
     transfers: transfer::Transfers,
 }
 
@@ -193,6 +223,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
             links: self.links.clone(),
             ends: Addressing { from: self.me, to },
             address: node.address.clone(),
+            log: self.log.clone(),
             transfers: transfer::Transfers::default(),
         }
     }
@@ -212,10 +243,8 @@ impl Link {
         let unreachable = |status: Status| RPCError::Unreachable(Unreachable::new(&status));
         let packed = wire::pack(kind, &(self.ends, asked));
         let packed = packed.map_err(|why| unreachable(Status::internal(why.to_string())))?;
-        let detour =
-            self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
-        let address = detour.as_deref().unwrap_or(&self.address);
-        let answer = self.links.call(address, packed, limit).await.map_err(unreachable)?;
+        let address = self.links.route(self.ends.to.id, &self.address);
+        let answer = self.links.call(&address, packed, limit).await.map_err(unreachable)?;
         let answer: Result<A, RaftError<u64, E>> = wire::unpack(&answer).map_err(unreachable)?;
         answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.ends.to.id, error)))
     }
@@ -224,9 +253,11 @@ impl Link {
 impl RaftNetwork<TypeConfig> for Link {
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failure<openraft::error::Infallible>> {
+        // Wait only briefly for this server's own flush, so that a slow disk does not stop its heartbeats.
+        rpc.leader_commit = self.log.commit_to_announce(rpc.leader_commit, option.hard_ttl() / 4).await;
         self.append(rpc, option.hard_ttl()).await
     }
 

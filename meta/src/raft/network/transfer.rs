@@ -176,9 +176,7 @@ impl Link {
     ) -> Result<impl Future<Output = Reply> + Send + use<Q>, Status> {
         let envelope =
             wire::pack(kind, &(self.ends, rpc)).map_err(|why| Status::internal(why.to_string()))?;
-        let detour =
-            self.links.address_overrides.lock().get(&(self.ends.to.id, self.address.clone())).cloned();
-        let (links, address) = (self.links.clone(), detour.unwrap_or_else(|| self.address.clone()));
+        let (links, address) = (self.links.clone(), self.links.route(self.ends.to.id, &self.address));
         let bulk =
             (envelope.body.len() > SHARED_BYTES_MAX).then(|| self.bulk_client(&address)).transpose()?;
         Ok(async move {
