@@ -1,13 +1,10 @@
 //! The history: a bounded list of changes, each with its time, author, reason and evidence. The oldest events
 //! are dropped first.
-//!
-//! Events are reference-counted, so copying the state costs one pointer per event.
 
+use super::shared_queue::SharedQueue;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{NodeId, ShardId, Version};
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// The maximum length in bytes of an event's `what` and `why`.
 pub(super) const WHY_MAX: usize = 512;
@@ -85,7 +82,7 @@ impl std::fmt::Display for Subject {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Event>", into = "Vec<Event>")]
 pub struct History {
-    events: VecDeque<Arc<Event>>,
+    events: SharedQueue<Event>,
     bytes: usize,
 }
 
@@ -99,14 +96,14 @@ impl From<Vec<Event>> for History {
 
 impl From<History> for Vec<Event> {
     fn from(history: History) -> Self {
-        history.events.iter().map(|event| Event::clone(event)).collect()
+        history.events.iter().cloned().collect()
     }
 }
 
 impl History {
     pub(super) fn push(&mut self, event: Event) {
         self.bytes += event.bytes();
-        self.events.push_back(Arc::new(event));
+        self.events.push_back(event);
     }
 
     /// Drops the oldest events until at most `length` events and `bytes` bytes remain.
@@ -124,18 +121,18 @@ impl History {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.events.is_empty()
+        self.events.len() == 0
     }
 
     /// Iterates over all events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Event> + ExactSizeIterator {
-        self.events.iter().map(AsRef::as_ref)
+        self.events.iter()
     }
 
     /// Iterates over the events of log entries after `index`, oldest first.
     pub fn after(&self, index: u64) -> impl Iterator<Item = &Event> {
         let from = self.events.partition_point(|event| event.version.index <= index);
-        self.events.range(from..).map(AsRef::as_ref)
+        self.events.iter_from(from)
     }
 }
 

@@ -79,10 +79,10 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
             false => Ok(()),
         }
     })?;
-    let moving = state.topology.migrations.values();
-    let clash =
-        moving.flat_map(|other| other.slots.iter().flat_map(SlotRange::slots).map(|slot| (slot, other.id)));
-    if let Some((slot, migration)) = clash.into_iter().find(|(slot, _)| named.contains(slot)) {
+    let first_named =
+        |run: &SlotRange| named.range(run.first..).next().copied().filter(|slot| run.has(*slot));
+    let clash = |other: &Migration| Some((other.slots.iter().find_map(first_named)?, other.id));
+    if let Some((slot, migration)) = state.topology.migrations.values().find_map(clash) {
         return Err(Rejection::SlotMoving { slot, migration });
     }
     if state.topology.migrations.len() >= MIGRATIONS_MAX {
@@ -220,8 +220,11 @@ fn arrived(
     // older releases do.
     let closes =
         |shard| state.topology.level < Level::SIXTH || shard == migration.id.source || Some(shard) == owner;
-    let marks =
-        state.topology.open.keys().copied().filter(|(slot, shard)| migration.has(*slot) && closes(*shard));
+    let marks_in = |run: &SlotRange| {
+        let (from_first, last) = (state.topology.open.range((run.first, ShardId([0; 20]))..), run.last);
+        from_first.map(|(key, _)| *key).take_while(move |(slot, _)| *slot <= last)
+    };
+    let marks = migration.slots.iter().flat_map(marks_in).filter(|(_, shard)| closes(*shard));
     rows.extend(marks.map(|(slot, shard)| Row::Open { slot, shard, mark: None }));
     if let (Some(target), Some(floor)) = (target, floor) {
         let floor = Some(target.floor.map_or(floor, |before| before.max(floor)));

@@ -38,6 +38,7 @@ mod requests;
 mod restore;
 mod settings;
 mod shard_versions;
+mod shared_queue;
 mod slots;
 mod snapshot;
 mod stored;

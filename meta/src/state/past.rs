@@ -7,6 +7,7 @@
 
 use super::State;
 use super::history::History;
+use super::shared_queue::SharedQueue;
 use bytes::Bytes;
 use capstan_proto::ids::Version;
 use capstan_proto::level::Level;
@@ -15,8 +16,6 @@ use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, SlotRun, Topology};
 use prost::Message;
-use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// The maximum total size of the undo log. A node's row takes about 250 bytes, so ten thousand typical
 /// changes fit.
@@ -57,7 +56,7 @@ struct UndoStep {
 /// total size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Past {
-    steps: VecDeque<Arc<UndoStep>>,
+    steps: SharedQueue<UndoStep>,
     bytes: usize,
 }
 
@@ -73,21 +72,20 @@ impl Past {
 
     fn push(&mut self, step: UndoStep) {
         self.bytes += STEP_BYTES + step.rows.len();
-        self.steps.push_back(Arc::new(step));
+        self.steps.push_back(step);
     }
 
     /// Drops the steps that are older than the oldest event in `history`, or that exceed the size limit.
     pub(super) fn trim(&mut self, history: &History) {
         let told = history.iter().next().map(|oldest| oldest.version).unwrap_or_default();
-        while let Some(oldest) = self.steps.front().filter(|step| step.from < told || self.bytes > BYTES_MAX)
-        {
+        while let Some(oldest) = self.steps.get(0).filter(|step| step.from < told || self.bytes > BYTES_MAX) {
             self.bytes -= STEP_BYTES + oldest.rows.len();
             self.steps.pop_front();
         }
     }
 
     pub(super) fn write(&self) -> Vec<v1::StepBack> {
-        let write = |step: &Arc<UndoStep>| v1::StepBack {
+        let write = |step: &UndoStep| v1::StepBack {
             from: Some((&step.from).into()),
             to: Some((&step.to).into()),
             rows: step.rows.clone(),
@@ -112,7 +110,7 @@ impl State {
     /// Returns the topology as it was when the log had reached `version`. The result's own version is that of
     /// the last change up to then.
     pub fn topology_at(&self, version: Version) -> Result<Topology, NotKept> {
-        let oldest = self.past.steps.front().map_or(self.version(), |step| step.to);
+        let oldest = self.past.steps.get(0).map_or(self.version(), |step| step.to);
         // Not every event changes the topology, so the newest event may have a later version than the
         // topology.
         let newest = self

@@ -6,10 +6,10 @@
 //! outcomes and validates nothing.
 
 use super::outcome::Outcome;
+use super::shared_queue::SharedQueue;
 use capstan_proto::ids::RequestId;
+use capstan_proto::topology::{Key, Table};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 /// The number of finished requests whose outcomes are kept, to answer retries.
 pub const REQUESTS_KEPT: u32 = 10_000;
@@ -26,7 +26,18 @@ pub(super) struct FinishedRequest {
     pub(super) outcome: Outcome,
 }
 
-/// The most recent finished requests.
+/// A request id as the key of a [`Table`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct IndexKey(RequestId);
+
+impl Key for IndexKey {
+    fn page(&self) -> u8 {
+        // The ids are random, so their first six bits spread them evenly over the table's 64 pages.
+        self.0.0[0] >> 2
+    }
+}
+
+/// The most recent finished requests. Clones share them.
 ///
 /// *Invariants:* `index` maps the id of each entry of `ring` to `first` plus the entry's offset in `ring`,
 /// and has no other entries; `ring` is no longer than `capacity`, which is not 0.
@@ -36,8 +47,8 @@ pub(super) struct Requests {
     #[serde(rename = "kept")]
     capacity: u32,
     first: u64,
-    ring: VecDeque<Arc<FinishedRequest>>,
-    index: BTreeMap<RequestId, u64>,
+    ring: SharedQueue<FinishedRequest>,
+    index: Table<IndexKey, u64>,
 }
 
 /// The form of `Requests` in a snapshot.
@@ -57,31 +68,31 @@ impl From<Kept> for Requests {
 
 impl From<Requests> for Kept {
     fn from(requests: Requests) -> Self {
-        let ring = requests.ring.iter().map(|finished| FinishedRequest::clone(finished)).collect();
+        let ring = requests.ring.iter().cloned().collect();
         Self { kept: requests.capacity, ring }
     }
 }
 
 impl Requests {
     pub(super) fn new(kept: u32) -> Self {
-        Self { capacity: kept.max(1), first: 0, ring: VecDeque::new(), index: BTreeMap::new() }
+        Self { capacity: kept.max(1), first: 0, ring: SharedQueue::default(), index: Table::default() }
     }
 
     pub(super) fn find(&self, request: &RequestId) -> Option<&FinishedRequest> {
-        let at = self.index.get(request)?.checked_sub(self.first)?;
-        self.ring.get(usize::try_from(at).ok()?).map(AsRef::as_ref)
+        let at = self.index.get(&IndexKey(*request))?.checked_sub(self.first)?;
+        self.ring.get(usize::try_from(at).ok()?)
     }
 
     /// Records an outcome. An id that is already known keeps its first outcome.
     pub(super) fn remember(&mut self, finished: FinishedRequest) {
-        if self.index.contains_key(&finished.request) {
+        if self.index.contains_key(&IndexKey(finished.request)) {
             return;
         }
-        self.index.insert(finished.request, self.first + self.ring.len() as u64);
-        self.ring.push_back(Arc::new(finished));
+        self.index.put(IndexKey(finished.request), self.first + self.ring.len() as u64);
+        self.ring.push_back(finished);
         while self.ring.len() > self.capacity as usize {
             if let Some(oldest) = self.ring.pop_front() {
-                self.index.remove(&oldest.request);
+                self.index.remove(&IndexKey(oldest.request));
                 self.first += 1;
             }
         }
@@ -89,17 +100,18 @@ impl Requests {
 
     /// Iterates over the finished requests, oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = &FinishedRequest> {
-        self.ring.iter().map(AsRef::as_ref)
+        self.ring.iter()
     }
 
     /// Converts all stored rejections to their text form.
     pub(super) fn convert_rejections_to_text(&mut self) {
-        for finished in &mut self.ring {
-            if let Outcome::Rejected(why) = &finished.outcome {
-                let outcome = Outcome::Rejected(why.to_text_form());
-                *finished = Arc::new(FinishedRequest { outcome, ..FinishedRequest::clone(finished) });
+        let convert = |finished: &FinishedRequest| match &finished.outcome {
+            Outcome::Rejected(why) => {
+                FinishedRequest { outcome: Outcome::Rejected(why.to_text_form()), ..*finished }
             }
-        }
+            Outcome::Done { .. } => finished.clone(),
+        };
+        self.ring = self.ring.iter().map(convert).collect();
     }
 
     pub(super) fn len(&self) -> usize {
