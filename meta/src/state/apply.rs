@@ -12,12 +12,13 @@ use super::outcome::{Applied, Done, Outcome};
 use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
-    State, access, asked, failover, layout, levels, libraries, members, migrations, notes, past, planned,
-    replicas, restore, settings, shard_versions, slots, users,
+    State, access, asked, failover, key_moves, layout, levels, libraries, members, migrations, notes, past,
+    planned, replicas, restore, settings, shard_versions, slots, users,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{LeaderId, Version};
+use capstan_proto::level::Level;
 use capstan_proto::rules::Rule;
 use capstan_proto::settings::HISTORY_LENGTH;
 use capstan_proto::topology::Row;
@@ -172,7 +173,8 @@ impl State {
                 replaced.extend(old);
             }
         }
-        self.past.note((self.topology.version, version), &replaced);
+        let key_move = change.key_move.filter(|_| self.topology.level >= Level::SEVENTH);
+        self.past.note((self.topology.version, version), &replaced, key_move.map(|_| command.at));
         if !rows.is_empty() {
             self.topology.version = version;
         }
@@ -189,7 +191,11 @@ impl State {
             self.notes.keep(shard, what);
         }
         if let Some(told) = change.event {
-            self.history.push(event(version, command.at, &command.author, told));
+            let event = event(version, command.at, &command.author, told);
+            match key_move {
+                Some(step) => key_moves::record(&mut self.history, &self.topology, step, event),
+                None => self.history.push(event),
+            }
         }
         let length = self.topology.setting_number(HISTORY_LENGTH);
         let bytes = levels::history_bytes_max(self.topology.level);
@@ -243,6 +249,7 @@ fn event(version: Version, time: UnixMs, who: &str, told: EventText) -> Event {
         why: clip(&told.why, WHY_MAX),
         evidence: clip(&told.evidence, EVIDENCE_MAX),
         subject: told.subject,
+        key_move: None,
     }
 }
 

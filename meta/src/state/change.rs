@@ -4,6 +4,7 @@
 use super::access::Credentials;
 use super::command::NodeEvent;
 use super::history::Subject;
+use super::key_moves::Step;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::env::UnixMs;
@@ -20,6 +21,8 @@ pub(super) struct Change {
     pub(super) rows: Vec<Row>,
     /// The event to add to the history, if any.
     pub(super) event: Option<EventText>,
+    /// Set if the event is a step of a key-by-key slot move.
+    pub(super) key_move: Option<Step>,
     /// If the command lowers the lease duration, the old duration, for which existing leases may still run
     /// (rule `delay-shorter-lease`).
     pub(super) lowered: Option<LoweredTtl>,
@@ -71,6 +74,7 @@ impl Change {
             done,
             rows: Vec::new(),
             event: None,
+            key_move: None,
             lowered: None,
             shards_created: 0,
             noted: None,

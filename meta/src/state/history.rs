@@ -1,6 +1,7 @@
 //! The history: a bounded list of changes, each with its time, author, reason and evidence. The oldest events
 //! are dropped first.
 
+use super::key_moves::KeyMove;
 use super::shared_queue::SharedQueue;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{NodeId, ShardId, Version};
@@ -16,7 +17,7 @@ pub(super) const EVIDENCE_MAX: usize = 2048;
 /// long as an election takes. Ten thousand typical events take half of this size.
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
-/// An entry of the history: one accepted change of the cluster state.
+/// An entry of the history: one accepted change of the cluster state, or a run of key-by-key slot moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The generation and log index of the event's command. The commands of a `Body::Batch` share one
@@ -33,6 +34,10 @@ pub struct Event {
     /// The evidence on which the decision was based.
     pub evidence: String,
     pub subject: Subject,
+    /// Set if the event is about key-by-key slot moves. Snapshot format 1 predates the feature level that
+    /// sets it.
+    #[serde(skip)]
+    pub(super) key_move: Option<KeyMove>,
 }
 
 impl Event {
@@ -40,7 +45,13 @@ impl Event {
     fn bytes(&self) -> usize {
         const NUMBERS: usize = 32;
         let texts = self.who.len() + self.what.len() + self.why.len() + self.evidence.len();
-        NUMBERS + texts + size_of::<ShardId>() + self.subject.nodes.len() * size_of::<NodeId>()
+        let subject = size_of::<ShardId>() + self.subject.nodes.len() * size_of::<NodeId>();
+        NUMBERS + texts + subject + self.key_move.as_ref().map_or(0, KeyMove::bytes)
+    }
+
+    /// Returns the version of the first commit that the event stands for.
+    pub(super) fn first_version(&self) -> Version {
+        self.key_move.as_ref().map_or(self.version, |moves| moves.first_version)
     }
 }
 
@@ -106,6 +117,11 @@ impl History {
         self.events.push_back(event);
     }
 
+    /// Removes the event at `index`, counted from the oldest. This is cheap only for a recent event.
+    pub(super) fn remove(&mut self, index: usize) {
+        self.bytes -= self.events.remove(index).map_or(0, |event| event.bytes());
+    }
+
     /// Drops the oldest events until at most `length` events and `bytes` bytes remain.
     pub(super) fn trim(&mut self, length: usize, bytes: usize) {
         while self.events.len() > length || self.bytes > bytes {
@@ -163,6 +179,7 @@ mod tests {
             why: String::new(),
             evidence: String::new(),
             subject: Subject::default(),
+            key_move: None,
         }
     }
 

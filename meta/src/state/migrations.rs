@@ -9,6 +9,7 @@
 use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
+use super::key_moves::{Stage, Step};
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
@@ -91,8 +92,11 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
     let attempt = row.last_attempt.next();
     let id = MigrationId { source: *source, attempt };
     let migration = Migration { id, target: *target, slots: SlotRange::of(&named), way: *way };
-    let what =
-        format!("began migration {attempt} of shard {}: {}", row.number, describe_slots(&migration, to));
+    let what = format!(
+        "began migration {attempt} of shard {}: {}",
+        row.number,
+        describe_slots(&migration.slots, to)
+    );
     let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::with_event(Done::MigrationBegun { migration: id }, rows, told))
@@ -110,8 +114,8 @@ fn subject(source: &ShardRow, target: Option<&ShardRow>) -> Subject {
 }
 
 /// Describes the slots and their destination, for the history.
-fn describe_slots(migration: &Migration, target: Option<&ShardRow>) -> String {
-    let slots: Vec<String> = migration.slots.iter().map(ToString::to_string).collect();
+pub(super) fn describe_slots(slots: &[SlotRange], target: Option<&ShardRow>) -> String {
+    let slots: Vec<String> = slots.iter().map(ToString::to_string).collect();
     match target {
         Some(target) => format!("slots {} to shard {}", slots.join(","), target.number),
         None => format!("slots {} to nobody", slots.join(",")),
@@ -131,7 +135,7 @@ pub(super) fn end(
     };
     let source = state.shard(id.source)?;
     let target = migration.target.map(|target| state.shard(target)).transpose()?;
-    let (number, attempt, course) = (source.number, id.attempt, describe_slots(migration, target));
+    let (number, attempt, course) = (source.number, id.attempt, describe_slots(&migration.slots, target));
     let mut rows = vec![Row::MigrationGone(id)];
     let told = match end {
         MigrationOutcome::Aborted { why } => EventText {
@@ -162,7 +166,21 @@ pub(super) fn end(
     if state.topology.level >= Level::SIXTH {
         rows.extend(versions(&state.topology.slot_versions, migration, end));
     }
-    Ok(Change::with_event(Done::MigrationEnded, rows, told))
+    Ok(Change { key_move: last_step(migration, end), ..Change::with_event(Done::MigrationEnded, rows, told) })
+}
+
+/// Returns the last step of a key-by-key slot move, if `end` completes one.
+fn last_step(migration: &Migration, end: &MigrationOutcome) -> Option<Step> {
+    let [SlotRange { first: slot, last }] = migration.slots[..] else { return None };
+    let is_completed = matches!(end, MigrationOutcome::Completed { .. });
+    let (stage, source, target) =
+        (Stage::Ended(migration.id.attempt), migration.id.source, migration.target?);
+    (is_completed && migration.way == MigrationKind::Emptied && slot == last).then_some(Step {
+        stage,
+        source,
+        target,
+        slot,
+    })
 }
 
 /// Returns the rows that record which shard releases the slots and which acquires them. Only a release allows

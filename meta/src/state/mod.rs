@@ -22,6 +22,7 @@ pub mod holders;
 pub mod in_sync;
 mod injected_bugs;
 pub mod invariants;
+mod key_moves;
 pub(crate) mod layout;
 mod levels;
 mod libraries;

@@ -6,9 +6,10 @@
 //! encoded, which makes them small and cheap to put in a snapshot.
 
 use super::State;
-use super::history::History;
+use super::history::{Event, History};
 use super::shared_queue::SharedQueue;
 use bytes::Bytes;
+use capstan_proto::env::UnixMs;
 use capstan_proto::ids::Version;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
@@ -48,6 +49,9 @@ struct UndoStep {
     to: Version,
     /// An encoded [`v1::Rows`].
     rows: Bytes,
+    /// The command's time if it was a step of a key-by-key slot move, because the history merges the events
+    /// of those. Otherwise 0.
+    time: UnixMs,
 }
 
 /// The undo log of the topology, from which its past versions are rebuilt.
@@ -62,11 +66,13 @@ pub(super) struct Past {
 
 impl Past {
     /// Records the undo step of a command that led from `before` to `now`. `replaced` is the output of
-    /// [`replaced_by`] for the command's rows, in order.
-    pub(super) fn note(&mut self, (before, now): (Version, Version), replaced: &[Row]) {
+    /// [`replaced_by`] for the command's rows, in order. `time` is given for a step of a key-by-key slot
+    /// move.
+    pub(super) fn note(&mut self, (before, now): (Version, Version), replaced: &[Row], time: Option<UnixMs>) {
         if !replaced.is_empty() {
             let rows = v1::Rows { rows: replaced.iter().rev().map(Into::into).collect() };
-            self.push(UndoStep { from: now, to: before, rows: rows.encode_to_vec().into() });
+            let (rows, time) = (rows.encode_to_vec().into(), time.unwrap_or_default());
+            self.push(UndoStep { from: now, to: before, rows, time });
         }
     }
 
@@ -77,7 +83,7 @@ impl Past {
 
     /// Drops the steps that are older than the oldest event in `history`, or that exceed the size limit.
     pub(super) fn trim(&mut self, history: &History) {
-        let told = history.iter().next().map(|oldest| oldest.version).unwrap_or_default();
+        let told = history.iter().next().map(Event::first_version).unwrap_or_default();
         while let Some(oldest) = self.steps.get(0).filter(|step| step.from < told || self.bytes > BYTES_MAX) {
             self.bytes -= STEP_BYTES + oldest.rows.len();
             self.steps.pop_front();
@@ -89,17 +95,19 @@ impl Past {
             from: Some((&step.from).into()),
             to: Some((&step.to).into()),
             rows: step.rows.clone(),
+            time_ms: step.time.0,
         };
         self.steps.iter().map(write).collect()
     }
 
     pub(super) fn read(steps: Vec<v1::StepBack>) -> Result<Self, BadMessage> {
         let mut past = Self::default();
-        for v1::StepBack { from, to, rows } in steps {
+        for v1::StepBack { from, to, rows, time_ms } in steps {
             past.push(UndoStep {
                 from: super::stored::version(from)?,
                 to: super::stored::version(to)?,
                 rows,
+                time: UnixMs(time_ms),
             });
         }
         Ok(past)
@@ -107,6 +115,20 @@ impl Past {
 }
 
 impl State {
+    /// Iterates over the versions and times of the commits of key-by-key slot moves, newest first.
+    pub fn key_move_times(&self) -> impl Iterator<Item = (Version, UnixMs)> {
+        let timed = self.past.steps.iter().rev().filter(|step| step.time != UnixMs::default());
+        timed.map(|step| (step.from, step.time))
+    }
+
+    /// Returns the version of the last recorded change that was proposed at or before `time`.
+    #[must_use]
+    pub fn version_at(&self, time: UnixMs) -> Version {
+        let event = self.history.iter().rev().find(|event| event.time <= time).map(|event| event.version);
+        let step = self.key_move_times().find(|(_, at)| *at <= time).map(|(version, _)| version);
+        event.max(step).unwrap_or_default()
+    }
+
     /// Returns the topology as it was when the log had reached `version`. The result's own version is that of
     /// the last change up to then.
     pub fn topology_at(&self, version: Version) -> Result<Topology, NotKept> {
@@ -211,6 +233,7 @@ mod tests {
             past.note(
                 (at(index), at(index + 1)),
                 &[Row::Setting { name: "x".repeat(BYTES_MAX / 4), value: String::new() }],
+                None,
             );
             past.trim(&History::default());
         }

@@ -107,6 +107,7 @@ fn event(event: &Event) -> v1::StoredEvent {
         evidence: event.evidence.clone(),
         shard: event.subject.shard.map(|shard| to_bytes(&shard.0)),
         nodes: event.subject.nodes.iter().map(|node| to_bytes(&node.0)).collect(),
+        key_move: event.key_move.as_ref().map(Into::into),
     }
 }
 
@@ -120,6 +121,7 @@ fn read_event(event: v1::StoredEvent) -> Result<Event, BadMessage> {
         why: event.why,
         evidence: event.evidence,
         subject: Subject { shard: event.shard.as_deref().map(ShardId::from_slice).transpose()?, nodes },
+        key_move: event.key_move.map(TryInto::try_into).transpose()?,
     })
 }
 

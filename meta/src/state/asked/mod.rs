@@ -16,6 +16,7 @@ use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
 use super::injected_bugs::Planted;
+use super::key_moves::{Stage, Step};
 use super::members::{joining, leaving};
 use super::migrations::{self, MigrationRequest};
 use super::outcome::Done;
@@ -299,7 +300,12 @@ fn open(
         }
     };
     let told = EventText::plain(what, Subject::shard(here.id, &[asked.id]));
-    Ok(Change::with_event(Done::Updated, vec![Row::Open { slot, shard: here.id, mark }], told))
+    let key_move = mark.map(|mark| match mark {
+        Mark::Migrating { to } => Step { stage: Stage::Opened, source: here.id, target: to, slot },
+        Mark::Importing { from } => Step { stage: Stage::Opened, source: from, target: here.id, slot },
+    });
+    let rows = vec![Row::Open { slot, shard: here.id, mark }];
+    Ok(Change { key_move, ..Change::with_event(Done::Updated, rows, told) })
 }
 
 /// Performs SETSLOT IMPORTING for many slots at once. Skips slots for which that would be rejected, and slots
@@ -353,7 +359,9 @@ fn own(
                     slots,
                     way: MigrationKind::Emptied,
                 };
-                migrations::begin(state, &request, "its keys were moved one by one")
+                let begun = migrations::begin(state, &request, "its keys were moved one by one")?;
+                let step = Step { stage: Stage::Begun, source: present, target: next.id, slot };
+                Ok(Change { key_move: Some(step), ..begun })
             }
         },
         None => {

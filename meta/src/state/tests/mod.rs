@@ -9,6 +9,7 @@ mod in_sync;
 mod incarnations;
 mod interleavings;
 mod judgements;
+mod key_moves;
 mod late;
 mod layout_runs;
 mod layouts;
