@@ -57,6 +57,8 @@ pub struct IncarnationContext {
     /// The last version of the cluster state that changed this node's `LocalView`, which decides which
     /// commands it admits.
     pub last_view_change: Mutex<Version>,
+    /// Like `last_view_change`, but only for the changes that a heartbeat reports at once.
+    pub last_urgent_change: Mutex<Version>,
     /// This node's role in its shard, according to the cluster state that has taken effect.
     pub duty: watch::Sender<ShardRole>,
     /// The number of the last planned failover attempt for which this node began a handover, or 0 if there
@@ -117,6 +119,7 @@ impl IncarnationContext {
             watch_lagging: watch::Sender::new(()),
             in_force: watch::Sender::new(Version::default()),
             last_view_change: Mutex::default(),
+            last_urgent_change: Mutex::default(),
             duty: watch::Sender::new(ShardRole::Nothing),
             handing_over: AtomicU64::new(0),
             report: Arc::clone(&core.engine.report),

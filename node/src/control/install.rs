@@ -18,7 +18,7 @@ use crate::log::in_sync::StrictParams;
 use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
-use crate::view::local_view::LocalView;
+use crate::view::local_view::{LocalView, ViewChange};
 use crate::view::role::{self, DataOnLeave, ShardRole, Step};
 use crate::view::slot_pause::PauseUntil;
 use crate::view::{View, ViewSource};
@@ -148,9 +148,11 @@ pub(crate) async fn settle(incarnation: Arc<IncarnationContext>) {
             blocking::release_all(&core.engine, &core.blocking, ReleaseReason::SlotsLeft);
         });
         if settled.await.is_some() {
-            taken = version;
             incarnation.with_lease(|lease, _| lease.settled(version));
-            incarnation.heartbeat_now.notify_one();
+            if *incarnation.last_urgent_change.lock() > taken {
+                incarnation.heartbeat_now.notify_one();
+            }
+            taken = version;
         }
     }
 }
@@ -265,17 +267,24 @@ impl Installer {
             .set_of_strict_shard(view.shard().is_some_and(|shard| topology.is_strict(shard)));
         core.engine.log.follow_in_sync(StrictParams::of(topology, context.node, context.id));
         let (before, local_view) = (self.local_view.take(), LocalView::of(&view));
-        if local_view.is_some() && local_view == before {
-            if shown.topology().settings != topology.settings {
-                follow_settings(&core, topology);
+        let change = before.map_or(ViewChange::Other, |before| local_view.change_from(&before));
+        if change != ViewChange::Other && shown.topology().settings != topology.settings {
+            follow_settings(&core, topology);
+        }
+        match change {
+            ViewChange::Nothing => core.engine.publish_view(view),
+            ViewChange::Slots => {
+                *context.last_view_change.lock() = topology.version;
+                core.engine.install(view);
             }
-            core.engine.publish_view(view);
-        } else {
-            *context.last_view_change.lock() = topology.version;
-            context.offload.run(move || publish_view(&core, view)).await?;
+            ViewChange::Other => {
+                *context.last_view_change.lock() = topology.version;
+                *context.last_urgent_change.lock() = topology.version;
+                context.offload.run(move || publish_view(&core, view)).await?;
+            }
         }
         context.core.notices.send_if_modified(|board| board.follow(&shown, &context.core.engine.view()));
-        self.local_view = local_view;
+        self.local_view = Some(local_view);
         Some(())
     }
 

@@ -16,8 +16,8 @@ use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::finished_request::Outcome as Reported;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::slot::SlotRange;
-use capstan_proto::topology::Topology;
+use capstan_proto::slot::{Slot, SlotRange};
+use capstan_proto::topology::{ShardRow, Topology};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -65,6 +65,9 @@ impl Proposer {
         let incarnation = self.incarnation()?;
         let mut sent = Sent::Never;
         let asking = async {
+            if is_done_by_running_migration(&incarnation, &verb).await {
+                return Ok(Done::Applied);
+            }
             let wire = self.encode_verb(&incarnation, verb.clone()).await?;
             let began = incarnation.core.engine.now();
             loop {
@@ -244,6 +247,24 @@ async fn await_in_force(
         }
         Some(_) | None => Ok(Done::Applied),
     }
+}
+
+/// If `verb` is a SETSLOT NODE that a running migration already carries out, waits for that migration, and
+/// returns whether nothing is left to propose.
+///
+/// Tools send the command to the new owner and then to every other primary. One of those may not have seen
+/// the migration end yet, and a proposal would cost it a commit that changes nothing.
+async fn is_done_by_running_migration(incarnation: &IncarnationContext, verb: &MetaRequest) -> bool {
+    let MetaRequest::Ask { ask: v1::asked::Ask::Own(owned), .. } = verb else { return false };
+    let slot = u16::try_from(owned.slot).ok().and_then(Slot::new);
+    let (Some(slot), Ok(owner)) = (slot, NodeId::from_slice(&owned.owner)) else { return false };
+    let before = incarnation.core.engine.topology_snapshot();
+    let Some(target) = before.led_by(owner).map(|shard| shard.id) else { return false };
+    let is_same_move = |it: &&Migration| it.way == MigrationKind::Emptied && it.target == Some(target);
+    let Some(migration) = before.migration_of(slot).filter(is_same_move) else { return false };
+    let after = await_migration_end(incarnation, migration.id).await;
+    let is_closed = |shard: &ShardRow| !after.open.contains_key(&(slot, shard.id));
+    after.owner(slot) == Some(target) && after.led_by(incarnation.node).is_some_and(is_closed)
 }
 
 /// Returns the slots to remove if `verb` is a DELSLOTS.

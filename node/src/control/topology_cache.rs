@@ -2,7 +2,8 @@
 //! start.
 //!
 //! Nothing waits for the cache: a stalled disk blocks neither the lease nor the next state. Only the newest
-//! state is written, and less often the larger it is. Heartbeats report a stalled write.
+//! state is written, and less often the larger it is or the faster it changes. Heartbeats report a stalled
+//! write.
 
 use super::backoff::jittered;
 use super::incarnation::IncarnationContext;
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// In a cluster of up to this many nodes, each new cluster state is cached on disk without delay.
+/// In a cluster of up to this many nodes, the size of the cluster state does not delay its caching.
 const SMALL_CLUSTER_NODES: usize = 32;
 /// Extra delay before the cache is written, for each node beyond `SMALL_CLUSTER_NODES`. Each node adds about
 /// 250 bytes to the file, so the write rate stays at a few KB per second for any cluster size and change
@@ -22,6 +23,26 @@ const WAIT_PER_NODE: Duration = Duration::from_millis(100);
 /// When the delay before the cluster state is cached is computed, this many open slots count as one node.
 /// Importing Redis files can open thousands of slots, and closing each one creates new versions.
 const OPEN_SLOTS_PER_NODE: usize = 20;
+/// The interval between writes while the cluster state keeps changing. A reshard makes hundreds of versions
+/// a second, and the fsyncs of all nodes would slow down those of the meta servers on the same disks.
+const SUSTAINED_INTERVAL: Duration = Duration::from_millis(100);
+/// This many writes in a row are not delayed after a quiet period. A failover or a new node needs fewer.
+const BURST_WRITES: u32 = 16;
+
+/// Limits the rate of writes to one per `SUSTAINED_INTERVAL`, after a burst of `BURST_WRITES`.
+#[derive(Debug)]
+struct WritePace {
+    /// When the writes so far would have ended if each had taken `SUSTAINED_INTERVAL`.
+    busy_until: BootInstant,
+}
+
+impl WritePace {
+    /// Counts a write that is wanted at `now`, and returns how long it must wait.
+    fn delay(&mut self, now: BootInstant) -> Duration {
+        self.busy_until = self.busy_until.max(now).after(SUSTAINED_INTERVAL);
+        self.busy_until.since(now).saturating_sub(SUSTAINED_INTERVAL * BURST_WRITES)
+    }
+}
 
 /// When the current write of the cached cluster state began, or 0 if none is running.
 #[derive(Debug, Default)]
@@ -40,12 +61,16 @@ impl WriteTimer {
 
 /// Writes the newest state in `states` to disk after each change, until the channel closes.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
+    let mut pace = WritePace { busy_until: BootInstant(0) };
     while states.changed().await.is_ok() {
         let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_SLOTS_PER_NODE;
         let further = size(&states.borrow()).saturating_sub(SMALL_CLUSTER_NODES) as u32;
+        let mut delay = pace.delay(incarnation.core.engine.now());
         if further > 0 {
-            tokio::time::sleep(jittered(WAIT_PER_NODE * further, incarnation.core.engine.env.random.u64()))
-                .await;
+            delay = delay.max(jittered(WAIT_PER_NODE * further, incarnation.core.engine.env.random.u64()));
+        }
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
         let topology = Arc::clone(&states.borrow_and_update());
         let dir = incarnation.dir.clone();
@@ -56,6 +81,24 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             // The cache is only for the next start, so the node continues and tries again with the next
             // state.
             tracing::error!(%error, "cannot write the cluster state to disk");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_is_written_at_once_and_further_changes_at_the_sustained_rate() {
+        let (mut pace, mut now) = (WritePace { busy_until: BootInstant(0) }, BootInstant(1));
+        for _ in 0..2 {
+            assert!((0..BURST_WRITES).all(|_| pace.delay(now).is_zero()));
+            for _ in 0..100 {
+                assert_eq!(pace.delay(now), SUSTAINED_INTERVAL);
+                now = now.after(SUSTAINED_INTERVAL);
+            }
+            now = now.after(SUSTAINED_INTERVAL * BURST_WRITES);
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use super::effect::{Change, Effect, KeyChange};
 use super::lane::{Access, Lane};
-use capstan_base::slot::Slot;
+use capstan_base::slot::{Slot, SlotRange};
 use capstan_base::slot_version::{ShardVersions, SlotVersion};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -34,14 +34,28 @@ impl AccessTable {
         Self { lanes, access: Mutex::default(), behind, wanted: AtomicBool::new(false) }
     }
 
-    /// Sets the access of every slot, and the slot versions.
+    /// Sets the access of every slot, and the slot versions. Only the lanes of the slots for which either has
+    /// changed will copy their part again.
     pub(super) fn put(&self, access: impl Fn(Slot) -> Access, versions: Option<ShardVersions>) {
-        let fresh = (Slot::all().map(access).collect(), versions);
+        let access: Arc<[Access]> = Slot::all().map(access).collect();
         let mut known = self.access.lock();
-        if *known != fresh {
-            *known = fresh;
-            self.behind.iter().for_each(|behind| behind.store(true, SeqCst));
+        let (old_access, old_versions) = &*known;
+        if old_access.len() == access.len() && old_versions.is_some() == versions.is_some() {
+            changed_access(old_access, &access).for_each(|index| self.mark_behind(index));
+            if let Some((old, new)) = old_versions.as_ref().zip(versions.as_ref()) {
+                let slots = changed_versions(old, new).flat_map(|range| range.slots().take(self.lanes));
+                slots.for_each(|slot| self.mark_behind(slot.index()));
+            }
+        } else {
+            (0..self.lanes).for_each(|index| self.mark_behind(index));
         }
+        // A lane that sees its mark early still reads the new table, because it waits for this lock.
+        *known = (access, versions);
+    }
+
+    /// Marks the lane that holds the slot with this `index`.
+    fn mark_behind(&self, index: usize) {
+        self.behind[index % self.lanes].store(true, SeqCst);
     }
 
     /// Sets whether effects are logged.
@@ -78,6 +92,26 @@ impl AccessTable {
     }
 }
 
+/// Iterates over the indexes at which two tables of equal length differ.
+fn changed_access<'a>(old: &'a [Access], new: &'a [Access]) -> impl Iterator<Item = usize> {
+    old.iter().zip(new).enumerate().filter(|(_, (old, new))| old != new).map(|(index, _)| index)
+}
+
+/// Iterates over ranges that together hold exactly the slots whose versions differ.
+fn changed_versions<'a>(old: &'a ShardVersions, new: &'a ShardVersions) -> impl Iterator<Item = SlotRange> {
+    // Every range that differs begins where a run of either table begins or has just ended, and ends before
+    // the next such place.
+    let runs = old.runs().iter().chain(new.runs());
+    let mut bounds: Vec<u16> =
+        runs.flat_map(|(run, _)| [run.first.number(), run.last.number() + 1]).collect();
+    bounds.sort();
+    bounds.dedup();
+    let ranges = (1..bounds.len()).filter_map(move |next| {
+        Some(SlotRange { first: Slot::new(bounds[next - 1])?, last: Slot::new(bounds[next] - 1)? })
+    });
+    ranges.filter(|range| old.of(range.first) != new.of(range.first))
+}
+
 impl Lane {
     /// Brings a slot to the `SlotVersion` `current`. If that records a release since the slot's stored
     /// version, its keys are freed first. Both changes are logged together.
@@ -102,7 +136,26 @@ impl Lane {
 mod tests {
     use super::*;
     use crate::Lanes;
-    use capstan_base::slot::SlotRange;
+
+    #[test]
+    fn only_the_lanes_of_changed_slots_fall_behind() {
+        let (table, slot) = (AccessTable::new(8), |number| Slot::new(number).expect("a slot"));
+        let released = |first, last| {
+            let range = SlotRange { first: slot(first), last: slot(last) };
+            Some([(range, SlotVersion { released: 1, acquired: 0 })].into_iter().collect())
+        };
+        let behind_after = |open: u16, versions| {
+            table.put(|it| if it == slot(open) { Access::Migrating } else { Access::Mine }, versions);
+            (0..8).filter(|lane| table.behind[*lane].swap(false, SeqCst)).collect::<Vec<usize>>()
+        };
+        assert_eq!(behind_after(9, None).len(), 8, "the first table");
+        assert!(behind_after(9, None).is_empty());
+        assert_eq!(behind_after(10, None), [1, 2]);
+        assert_eq!(behind_after(10, released(0, 99)).len(), 8, "a promotion");
+        assert_eq!(behind_after(10, released(0, 100)), [4]);
+        assert_eq!(behind_after(10, released(2, 100)), [0, 1]);
+        assert_eq!(behind_after(10, released(2, 16383)).len(), 8);
+    }
 
     #[test]
     fn released_slot_in_a_held_lane_is_emptied_once_by_the_next_holder() {

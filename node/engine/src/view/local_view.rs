@@ -6,7 +6,9 @@
 
 use super::View;
 use crate::store::Access;
+use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
+use capstan_proto::migration::MigrationKind;
 use capstan_proto::settings::{HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE};
 use capstan_proto::topology::{NodeRow, ShardRow, ShardVersions, SlotRun};
 use std::collections::BTreeMap;
@@ -14,32 +16,56 @@ use std::collections::BTreeMap;
 /// Settings that only control durations and rates, and do not affect which commands are admitted.
 const PACING_SETTINGS: [&str; 3] = [HOLD_LIMIT, MIGRATION_RATE, MIGRATIONS_PER_NODE];
 
-/// The part of a view that affects commands on this node. Two views with equal `LocalView`s admit the same
-/// commands.
-#[derive(Debug, PartialEq, Eq)]
+/// How a version of the cluster state affects this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ViewChange {
+    /// The node admits the same commands as before.
+    Nothing,
+    /// Only the access to slots may have changed, as in each step of a key-by-key migration. The lanes must
+    /// follow, but the meta leader waits for no heartbeat except the one that reports stopped slots.
+    Slots,
+    /// The node's row, its shard or a setting has changed, or its shard is copying slots.
+    Other,
+}
+
+/// The part of a view that affects commands on this node.
+#[derive(Debug)]
 pub struct LocalView {
-    node: Option<NodeRow>,
-    shard: Option<ShardRow>,
-    /// All cluster settings except [`PACING_SETTINGS`].
-    settings: BTreeMap<String, String>,
-    level: Level,
-    is_up: bool,
+    standing: Standing,
     /// What this node may do with each range of assigned slots. Adjacent ranges with the same access are
     /// merged, even if different shards own them.
     access: Vec<(SlotRun, Access)>,
     /// The `SlotVersion`s of this node's shard, which record which slots have left the shard.
     versions: Option<ShardVersions>,
+    /// Whether a migration copies slots to or from this node's shard. Any change of the cluster state may
+    /// matter then.
+    is_copying: bool,
+    /// Whether this node is the primary of a shard that has open slots, or takes part in a migration. Replicas
+    /// do not act on either.
+    is_moving_slots: bool,
+}
+
+/// The part of a [`LocalView`] that is not about particular slots.
+#[derive(Debug, PartialEq, Eq)]
+struct Standing {
+    node: Option<NodeRow>,
+    /// The shard's row without its `last_attempt`, which only numbers migrations and failovers.
+    shard: Option<ShardRow>,
+    /// All cluster settings except [`PACING_SETTINGS`].
+    settings: BTreeMap<String, String>,
+    level: Level,
+    is_up: bool,
 }
 
 impl LocalView {
-    /// Extracts the part of `view` that affects this node. Returns `None` while slots are moving to or from
-    /// this node's shard, because any change of the cluster state may matter then.
-    pub fn of(view: &View) -> Option<Self> {
+    /// Extracts the part of `view` that affects this node.
+    pub fn of(view: &View) -> Self {
         let (topology, own) = (view.topology(), view.shard().map(|shard| shard.id));
-        let moves = topology.migrations.values().any(|it| Some(it.id.source) == own || it.target == own);
-        if moves || topology.open.keys().any(|(_, shard)| Some(*shard) == own) {
-            return None;
-        }
+        let migrations =
+            || topology.migrations.values().filter(|it| Some(it.id.source) == own || it.target == own);
+        let is_copying = migrations().any(|it| it.way == MigrationKind::Copied);
+        let is_moving_slots = view.shard().is_some_and(|shard| shard.primary == view.me())
+            && (migrations().next().is_some() || topology.open.keys().any(|(_, shard)| Some(*shard) == own));
         let mut access: Vec<(SlotRun, Access)> = Vec::new();
         for run in view.runs() {
             let next = if run.owner == own { view.access(run.first) } else { Access::Elsewhere };
@@ -50,11 +76,26 @@ impl LocalView {
                 Some(_) | None => access.push((SlotRun { owner: None, ..*run }, next)),
             }
         }
-        let (node, shard) = (view.node(view.me()).cloned(), view.shard().cloned());
+        let node = view.node(view.me()).cloned();
+        let shard = view.shard().map(|shard| ShardRow { last_attempt: AttemptId(0), ..shard.clone() });
         let mut settings = topology.settings.clone();
         settings.retain(|name, _| !PACING_SETTINGS.contains(&name.as_str()));
+        let standing = Standing { node, shard, settings, level: topology.level, is_up: view.is_up() };
         let versions = own.map(|shard| topology.slot_versions.of(shard));
-        Some(Self { node, shard, settings, level: topology.level, is_up: view.is_up(), access, versions })
+        Self { standing, access, versions, is_copying, is_moving_slots }
+    }
+
+    /// Returns how this view differs from the one `before` it.
+    #[must_use]
+    pub fn change_from(&self, before: &Self) -> ViewChange {
+        let has_same_slots = self.access == before.access && self.versions == before.versions;
+        if self.standing != before.standing || self.is_copying || before.is_copying {
+            ViewChange::Other
+        } else if !has_same_slots || self.is_moving_slots || before.is_moving_slots {
+            ViewChange::Slots
+        } else {
+            ViewChange::Nothing
+        }
     }
 }
 
@@ -64,23 +105,51 @@ mod tests {
     use crate::view::samples::{cluster, node, slot};
     use crate::view::{ViewSource, access_table};
     use capstan_proto::env::UnixMs;
-    use capstan_proto::ids::{AttemptId, ShardId};
-    use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
+    use capstan_proto::ids::ShardId;
+    use capstan_proto::migration::{Mark, Migration, MigrationId};
     use capstan_proto::topology::Row;
     use std::sync::Arc;
 
-    /// Returns whether `rows` leave the local view of node 1 unchanged. If so, its access to every slot must
-    /// be unchanged too.
+    /// Returns whether `rows` leave the local view of node 1 unchanged.
     fn stay(rows: &[Row]) -> bool {
+        change(1, rows) == ViewChange::Nothing
+    }
+
+    /// Returns how `rows` affect the node whose id is built from `byte`. If they do not, its access to every
+    /// slot must be unchanged.
+    fn change(byte: u8, rows: &[Row]) -> ViewChange {
         let [before, after] = [&[], rows].map(|rows| {
             let mut topology = cluster();
             rows.iter().for_each(|row| topology.set(row.clone()));
-            let incarnation = topology.nodes[&node(1)].incarnation;
-            View::new(Arc::new(topology), node(1), Some(incarnation), ViewSource::Live, UnixMs(0))
+            let incarnation = topology.nodes[&node(byte)].incarnation;
+            View::new(Arc::new(topology), node(byte), Some(incarnation), ViewSource::Live, UnixMs(0))
         });
-        let stay = LocalView::of(&before) == LocalView::of(&after);
-        assert!(!stay || access_table(&before) == access_table(&after));
-        stay
+        let [forth, back] = [[&after, &before], [&before, &after]]
+            .map(|[new, old]| LocalView::of(new).change_from(&LocalView::of(old)));
+        assert_eq!(forth, back);
+        assert!(forth != ViewChange::Nothing || access_table(&before) == access_table(&after));
+        forth
+    }
+
+    #[test]
+    fn a_key_by_key_move_changes_only_slots_and_reaches_replicas_with_the_new_owner() {
+        let topology = cluster();
+        let [own, other] = [1, 2].map(|byte| topology.led_by(node(byte)).expect("it leads").clone());
+        let moved = topology.runs_of(own.id)[0].first;
+        let id = MigrationId { source: own.id, attempt: own.last_attempt.next() };
+        let migration =
+            |way| Row::Migration(Migration { id, target: Some(other.id), slots: Vec::new(), way });
+        // The source's primary and replica, and the target's primary.
+        let changes = |rows: &[Row]| [1, 4, 2].map(|byte| change(byte, rows));
+        let (nothing, slots) = (ViewChange::Nothing, ViewChange::Slots);
+
+        let opened = Row::Open { slot: moved, shard: own.id, mark: Some(Mark::Migrating { to: other.id }) };
+        assert_eq!(changes(&[opened]), [slots, nothing, nothing]);
+        let numbered = Row::Shard(ShardRow { last_attempt: id.attempt, ..own.clone() });
+        assert_eq!(changes(&[numbered, migration(MigrationKind::Emptied)]), [slots, nothing, slots]);
+        let assigned = Row::Slots(SlotRun { first: moved, last: moved, owner: Some(other.id) });
+        assert_eq!(changes(&[assigned]), [slots; 3]);
+        assert_eq!(changes(&[migration(MigrationKind::Copied)]), [ViewChange::Other; 3]);
     }
 
     #[test]

@@ -153,7 +153,8 @@ impl Report {
     /// immediate heartbeat.
     pub fn set_stopped_serving(&self, let_go: Option<StoppedServing>) {
         let before = std::mem::replace(&mut *self.stopped_serving.lock(), let_go.clone());
-        if before != let_go {
+        // Nothing waits for the news that no slots are stopped any more.
+        if let_go.is_some() && before != let_go {
             self.urgent.notify_one();
         }
     }
