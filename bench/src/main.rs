@@ -28,8 +28,8 @@ use pairs::Pair;
 use report::{Report, Row};
 use scenarios::tails::Phase;
 use scenarios::{
-    applications, collections, disk, failovers, held, import, kills, memory, moves, ratios, replica, resync,
-    security, strict, tails, thousand, types,
+    applications, collections, control, disk, failovers, held, import, kills, memory, moves, ratios, replica,
+    resync, security, strict, tails, thousand, types,
 };
 use servers::{Configuration, Kind};
 use std::io;
@@ -53,8 +53,8 @@ struct Args {
     /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
     #[arg(long, global = true)]
     redis: Option<PathBuf>,
-    /// For `types`, `applications`, `security` and `strict`: Valkey's binary (default: Valkey 9.1 as
-    /// `.ci/setup` installs it). Each figure is then compared with the better of Redis and Valkey.
+    /// For `types`, `applications`, `security`, `strict` and `control`: Valkey's binary (default: Valkey 9.1
+    /// as `.ci/setup` installs it). Each figure is then compared with Valkey too.
     #[arg(long, global = true)]
     valkey: Option<PathBuf>,
     /// Use a standalone node, which checks no lease, instead of a cluster node.
@@ -180,6 +180,8 @@ enum Scenario {
     Moves(moves::Plan),
     /// `capstan import` compared with `redis-cli --cluster import`, and the pause of its cutover.
     Import(import::Plan),
+    /// The control plane: a committed change, a key-by-key reshard, and a lost host.
+    Control { part: control::Part },
     /// Consumes CPU time, as the baseline for `held`.
     #[command(hide = true)]
     Burn {
@@ -222,6 +224,9 @@ fn run(args: &Args) -> io::Result<bool> {
     }
     if let Scenario::Import(plan) = args.scenario {
         return live_import(args, plan);
+    }
+    if let Scenario::Control { part } = args.scenario {
+        return control::run(args, part);
     }
     if let Scenario::Crowd(members) = args.scenario {
         return thousand::crowd::live(members).map(|()| true);
@@ -327,6 +332,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Held { seconds, rate } => held_lane(args, kinds[0], seconds, rate),
         Scenario::Import(plan) => live_import(args, plan),
         Scenario::Failovers => failover_times(args),
+        Scenario::Control { part } => control::run(args, part),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
         Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Crowd(_) | Scenario::Smoke | Scenario::All => {

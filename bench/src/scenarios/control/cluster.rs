@@ -1,0 +1,119 @@
+//! The tutorial's cluster, of Capstan, Redis or Valkey: three shards with one replica each.
+
+use crate::admin::Admin;
+use crate::process::Process;
+use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Server};
+use capstan_proto::slot::Slot;
+use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::ports::local;
+use capstan_tests::wait::try_until;
+use capstan_tests::wire::Value;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::process::Command;
+
+const SHARDS: u16 = 3;
+
+/// A primary and the one range of slots that it has in a new cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Primary {
+    pub(super) id: String,
+    pub(super) address: SocketAddr,
+    pub(super) slots: RangeInclusive<i64>,
+}
+
+impl Primary {
+    /// Returns the primaries that the node at `admin` knows, ordered by their slots.
+    pub(super) fn all(admin: &mut Admin) -> io::Result<Vec<Self>> {
+        let reply = admin.call(&["CLUSTER", "SLOTS"])?;
+        let all: Option<Vec<Self>> = reply.items().and_then(|ranges| ranges.iter().map(Self::read).collect());
+        let mut all = all.filter(|all| all.len() == usize::from(SHARDS)).ok_or_else(|| {
+            io::Error::other(format!("CLUSTER SLOTS does not show {SHARDS} shards: {reply:?}"))
+        })?;
+        all.sort_by_key(|primary| *primary.slots.start());
+        Ok(all)
+    }
+
+    fn read(range: &Value) -> Option<Self> {
+        let [first, last, primary, ..] = range.items()? else { return None };
+        let [ip, port, id, ..] = primary.items()? else { return None };
+        let address = SocketAddr::new(ip.text()?.parse().ok()?, port.integer()?.try_into().ok()?);
+        Some(Self { id: id.text()?, address, slots: first.integer()?..=last.integer()? })
+    }
+
+    pub(super) fn owns(&self, key: &str) -> bool {
+        self.slots.contains(&Slot::of_key(key.as_bytes()).number().into())
+    }
+}
+
+/// A running cluster in which every replica follows its primary.
+pub(super) struct Cluster {
+    pub(super) primaries: Vec<Primary>,
+    pub(super) configuration: Configuration,
+    _capstan: Option<DevCluster>,
+    _redis: Vec<(Process, tempfile::TempDir)>,
+}
+
+impl Cluster {
+    /// Starts Capstan with its default settings, or Redis or Valkey without persistence.
+    pub(super) fn start(kind: &Kind) -> io::Result<Self> {
+        let (mut capstan, mut redis, mut nodes) = (None, Vec::new(), Vec::new());
+        let command = match kind {
+            Kind::CapstanCluster { binary, meta } => {
+                let shape = Shape { shards: SHARDS, replicas: 1, meta: *meta };
+                nodes = capstan.insert(DevCluster::start_program(binary.clone(), shape, &[])?).nodes();
+                format!("{} dev --meta {meta}", binary.display())
+            }
+            Kind::Redis { binary } => {
+                for _ in 0..2 * SHARDS {
+                    let (dir, port) = (tempfile::tempdir()?, kind.free_base()?);
+                    let mut process = Process::start(kind.command(port, dir.path(), 0), dir.path())?;
+                    process
+                        .await_ready(READY_TIMEOUT, || Admin::patient(local(port), POLL_TIMEOUT)?.pid())?;
+                    nodes.push(local(port));
+                    redis.push((process, dir));
+                }
+                let addresses = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(" ");
+                let cli = binary.with_file_name(format!("{}-cli", kind.name()));
+                cluster_tool(&cli, &format!("create {addresses} --cluster-replicas 1"))?;
+                redis[0].0.line()
+            }
+            Kind::CapstanEmulated { .. } => return Err(io::Error::other("a standalone node has no cluster")),
+        };
+        for node in &nodes {
+            try_until(READY_TIMEOUT, "a complete cluster", || check_ready(*node))?;
+        }
+        let mut admin = Admin::connect(nodes[0])?;
+        let server = Server { name: kind.name(), address: nodes[0], pid: admin.pid()?, command };
+        let (primaries, configuration) = (Primary::all(&mut admin)?, server.configuration()?);
+        Ok(Self { primaries, configuration, _capstan: capstan, _redis: redis })
+    }
+}
+
+/// Fails unless `node` sees the whole cluster and, if it is a replica, follows its primary.
+fn check_ready(node: SocketAddr) -> io::Result<()> {
+    let mut admin = Admin::patient(node, POLL_TIMEOUT)?;
+    let (info, nodes) = (admin.text(&["CLUSTER", "INFO"])?, admin.text(&["CLUSTER", "NODES"])?);
+    let replication = admin.replication()?;
+    let is_complete =
+        info.contains("cluster_state:ok") && nodes.matches("slave").count() == usize::from(SHARDS);
+    match is_complete && (replication.primary || replication.link_up) {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("{node} has {replication:?}, and sees\n{nodes}"))),
+    }
+}
+
+/// Runs `CLI --cluster LINE` without questions. A failure carries the end of the tool's output.
+pub(super) fn cluster_tool(cli: &Path, line: &str) -> io::Result<()> {
+    let output = Command::new(cli).arg("--cluster").args(line.split(' ')).arg("--cluster-yes").output();
+    let output = output.map_err(|why| io::Error::other(format!("cannot run {}: {why}", cli.display())))?;
+    let printed = [&output.stdout[output.stdout.len().saturating_sub(1000)..], &output.stderr].concat();
+    match output.status.success() {
+        true => Ok(()),
+        false => {
+            Err(io::Error::other(format!("--cluster {line} failed: {}", String::from_utf8_lossy(&printed))))
+        }
+    }
+}

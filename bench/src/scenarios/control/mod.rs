@@ -1,0 +1,48 @@
+//! The control plane: the time of one committed change, of a key-by-key reshard, and of replacing a lost host.
+
+mod cluster;
+mod commits;
+mod etcd;
+mod lost_host;
+mod reshard;
+
+use crate::report::Row;
+use crate::servers::{Configuration, Kind};
+use crate::{Args, finish, valkey};
+use capstan_tests::process::capstan_binary;
+use std::io;
+
+/// A part of the `control` scenario.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Part {
+    /// The time of one change of the cluster state, compared with one put in etcd.
+    Commits,
+    /// The time of `redis-cli --cluster reshard` for 1,000 slots, compared with Redis and Valkey.
+    Reshard,
+    /// How long slots are silent after their primary's host is lost, with a lease of 1,000 ms (Capstan only).
+    LostHost,
+}
+
+/// The servers of a part, and its results.
+type Measured = (Vec<Configuration>, Vec<Row>);
+
+/// Runs `part` and prints its report. Returns whether every target is reached.
+pub(crate) fn run(args: &Args, part: Part) -> io::Result<bool> {
+    let binary = std::fs::canonicalize(args.capstan.clone().map_or_else(capstan_binary, Ok)?)?;
+    let capstan = Kind::CapstanCluster { binary: binary.clone(), meta: args.meta.unwrap_or(3) };
+    let (name, (servers, rows)) = match part {
+        Part::Commits => ("control-commits", commits::run(&capstan, args.rounds, args.scale)?),
+        Part::Reshard => {
+            let peers = Vec::from_iter([Kind::redis(args.redis.clone())?].into_iter().chain(valkey(args)));
+            ("control-reshard", reshard::run(&capstan, &peers, args.rounds, args.scale)?)
+        }
+        Part::LostHost if !capstan_jepsen::hosts::is_isolated() => return lost_host::run_again_isolated(),
+        Part::LostHost => ("control-lost-host", (Vec::new(), lost_host::run(&binary, args.rounds)?)),
+    };
+    finish(args, name, servers, rows)
+}
+
+/// Returns `count` times `scale`, and at least 1.
+fn scaled(count: u32, scale: f64) -> u32 {
+    ((f64::from(count) * scale) as u32).max(1)
+}
