@@ -20,3 +20,4 @@ mod past;
 mod planned;
 mod replicas;
 mod restores;
+mod witnesses;
