@@ -1,13 +1,11 @@
 //! The history: a bounded list of changes, each with its time, author, reason and evidence. The oldest events
 //! are dropped first.
-//!
-//! Events are reference-counted, so copying the state costs one pointer per event.
 
+use super::key_moves::KeyMove;
+use super::shared_queue::SharedQueue;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{NodeId, ShardId, Version};
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// The maximum length in bytes of an event's `what` and `why`.
 pub(super) const WHY_MAX: usize = 512;
@@ -19,7 +17,7 @@ pub(super) const EVIDENCE_MAX: usize = 2048;
 /// long as an election takes. Ten thousand typical events take half of this size.
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
-/// An entry of the history: one accepted change of the cluster state.
+/// An entry of the history: one accepted change of the cluster state, or a run of key-by-key slot moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The generation and log index of the event's command. The commands of a `Body::Batch` share one
@@ -36,6 +34,10 @@ pub struct Event {
     /// The evidence on which the decision was based.
     pub evidence: String,
     pub subject: Subject,
+    /// Set if the event is about key-by-key slot moves. Snapshot format 1 predates the feature level that
+    /// sets it.
+    #[serde(skip)]
+    pub(super) key_move: Option<KeyMove>,
 }
 
 impl Event {
@@ -43,7 +45,13 @@ impl Event {
     fn bytes(&self) -> usize {
         const NUMBERS: usize = 32;
         let texts = self.who.len() + self.what.len() + self.why.len() + self.evidence.len();
-        NUMBERS + texts + size_of::<ShardId>() + self.subject.nodes.len() * size_of::<NodeId>()
+        let subject = size_of::<ShardId>() + self.subject.nodes.len() * size_of::<NodeId>();
+        NUMBERS + texts + subject + self.key_move.as_ref().map_or(0, KeyMove::bytes)
+    }
+
+    /// Returns the version of the first commit that the event stands for.
+    pub(super) fn first_version(&self) -> Version {
+        self.key_move.as_ref().map_or(self.version, |moves| moves.first_version)
     }
 }
 
@@ -85,7 +93,7 @@ impl std::fmt::Display for Subject {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Event>", into = "Vec<Event>")]
 pub struct History {
-    events: VecDeque<Arc<Event>>,
+    events: SharedQueue<Event>,
     bytes: usize,
 }
 
@@ -99,14 +107,19 @@ impl From<Vec<Event>> for History {
 
 impl From<History> for Vec<Event> {
     fn from(history: History) -> Self {
-        history.events.iter().map(|event| Event::clone(event)).collect()
+        history.events.iter().cloned().collect()
     }
 }
 
 impl History {
     pub(super) fn push(&mut self, event: Event) {
         self.bytes += event.bytes();
-        self.events.push_back(Arc::new(event));
+        self.events.push_back(event);
+    }
+
+    /// Removes the event at `index`, counted from the oldest. This is cheap only for a recent event.
+    pub(super) fn remove(&mut self, index: usize) {
+        self.bytes -= self.events.remove(index).map_or(0, |event| event.bytes());
     }
 
     /// Drops the oldest events until at most `length` events and `bytes` bytes remain.
@@ -124,18 +137,18 @@ impl History {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.events.is_empty()
+        self.events.len() == 0
     }
 
     /// Iterates over all events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Event> + ExactSizeIterator {
-        self.events.iter().map(AsRef::as_ref)
+        self.events.iter()
     }
 
     /// Iterates over the events of log entries after `index`, oldest first.
     pub fn after(&self, index: u64) -> impl Iterator<Item = &Event> {
         let from = self.events.partition_point(|event| event.version.index <= index);
-        self.events.range(from..).map(AsRef::as_ref)
+        self.events.iter_from(from)
     }
 }
 
@@ -166,6 +179,7 @@ mod tests {
             why: String::new(),
             evidence: String::new(),
             subject: Subject::default(),
+            key_move: None,
         }
     }
 

@@ -9,6 +9,7 @@
 use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
+use super::key_moves::{Stage, Step};
 use super::outcome::Done;
 use super::rejection::Rejection;
 use capstan_proto::ids::{AttemptId, LeaderId, Position, ShardEpoch, ShardId};
@@ -79,10 +80,10 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
             false => Ok(()),
         }
     })?;
-    let moving = state.topology.migrations.values();
-    let clash =
-        moving.flat_map(|other| other.slots.iter().flat_map(SlotRange::slots).map(|slot| (slot, other.id)));
-    if let Some((slot, migration)) = clash.into_iter().find(|(slot, _)| named.contains(slot)) {
+    let first_named =
+        |run: &SlotRange| named.range(run.first..).next().copied().filter(|slot| run.has(*slot));
+    let clash = |other: &Migration| Some((other.slots.iter().find_map(first_named)?, other.id));
+    if let Some((slot, migration)) = state.topology.migrations.values().find_map(clash) {
         return Err(Rejection::SlotMoving { slot, migration });
     }
     if state.topology.migrations.len() >= MIGRATIONS_MAX {
@@ -91,8 +92,11 @@ pub(super) fn begin(state: &State, request: &MigrationRequest, why: &str) -> Res
     let attempt = row.last_attempt.next();
     let id = MigrationId { source: *source, attempt };
     let migration = Migration { id, target: *target, slots: SlotRange::of(&named), way: *way };
-    let what =
-        format!("began migration {attempt} of shard {}: {}", row.number, describe_slots(&migration, to));
+    let what = format!(
+        "began migration {attempt} of shard {}: {}",
+        row.number,
+        describe_slots(&migration.slots, to)
+    );
     let told = EventText { what, why: why.to_owned(), evidence: String::new(), subject: subject(row, to) };
     let rows = vec![Row::Shard(ShardRow { last_attempt: attempt, ..row.clone() }), Row::Migration(migration)];
     Ok(Change::with_event(Done::MigrationBegun { migration: id }, rows, told))
@@ -110,8 +114,8 @@ fn subject(source: &ShardRow, target: Option<&ShardRow>) -> Subject {
 }
 
 /// Describes the slots and their destination, for the history.
-fn describe_slots(migration: &Migration, target: Option<&ShardRow>) -> String {
-    let slots: Vec<String> = migration.slots.iter().map(ToString::to_string).collect();
+pub(super) fn describe_slots(slots: &[SlotRange], target: Option<&ShardRow>) -> String {
+    let slots: Vec<String> = slots.iter().map(ToString::to_string).collect();
     match target {
         Some(target) => format!("slots {} to shard {}", slots.join(","), target.number),
         None => format!("slots {} to nobody", slots.join(",")),
@@ -131,7 +135,7 @@ pub(super) fn end(
     };
     let source = state.shard(id.source)?;
     let target = migration.target.map(|target| state.shard(target)).transpose()?;
-    let (number, attempt, course) = (source.number, id.attempt, describe_slots(migration, target));
+    let (number, attempt, course) = (source.number, id.attempt, describe_slots(&migration.slots, target));
     let mut rows = vec![Row::MigrationGone(id)];
     let told = match end {
         MigrationOutcome::Aborted { why } => EventText {
@@ -162,7 +166,21 @@ pub(super) fn end(
     if state.topology.level >= Level::SIXTH {
         rows.extend(versions(&state.topology.slot_versions, migration, end));
     }
-    Ok(Change::with_event(Done::MigrationEnded, rows, told))
+    Ok(Change { key_move: last_step(migration, end), ..Change::with_event(Done::MigrationEnded, rows, told) })
+}
+
+/// Returns the last step of a key-by-key slot move, if `end` completes one.
+fn last_step(migration: &Migration, end: &MigrationOutcome) -> Option<Step> {
+    let [SlotRange { first: slot, last }] = migration.slots[..] else { return None };
+    let is_completed = matches!(end, MigrationOutcome::Completed { .. });
+    let (stage, source, target) =
+        (Stage::Ended(migration.id.attempt), migration.id.source, migration.target?);
+    (is_completed && migration.way == MigrationKind::Emptied && slot == last).then_some(Step {
+        stage,
+        source,
+        target,
+        slot,
+    })
 }
 
 /// Returns the rows that record which shard releases the slots and which acquires them. Only a release allows
@@ -220,8 +238,11 @@ fn arrived(
     // older releases do.
     let closes =
         |shard| state.topology.level < Level::SIXTH || shard == migration.id.source || Some(shard) == owner;
-    let marks =
-        state.topology.open.keys().copied().filter(|(slot, shard)| migration.has(*slot) && closes(*shard));
+    let marks_in = |run: &SlotRange| {
+        let (from_first, last) = (state.topology.open.range((run.first, ShardId([0; 20]))..), run.last);
+        from_first.map(|(key, _)| *key).take_while(move |(slot, _)| *slot <= last)
+    };
+    let marks = migration.slots.iter().flat_map(marks_in).filter(|(_, shard)| closes(*shard));
     rows.extend(marks.map(|(slot, shard)| Row::Open { slot, shard, mark: None }));
     if let (Some(target), Some(floor)) = (target, floor) {
         let floor = Some(target.floor.map_or(floor, |before| before.max(floor)));
