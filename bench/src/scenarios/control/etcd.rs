@@ -49,8 +49,9 @@ impl Etcd {
         for port in &ports {
             let (dir, client, peer) = (tempfile::tempdir()?, format!("http://{}", local(*port)), peer(port));
             let flags = format!(
-                "--name {port} --data-dir data --listen-client-urls {client} --advertise-client-urls {client} \
-                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {all}"
+                "--name {port} --data-dir data --initial-cluster {all} \
+                 --listen-client-urls {client} --advertise-client-urls {client} \
+                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
             );
             let command =
                 [binary.display().to_string()].into_iter().chain(flags.split(' ').map(str::to_owned));

@@ -1,4 +1,4 @@
-//! The control plane: the time of one committed change, of a key-by-key reshard, and of replacing a lost host.
+//! The control plane: how long a committed change, a reshard and the replacement of a lost host take.
 
 mod cluster;
 mod commits;

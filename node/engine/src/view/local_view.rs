@@ -40,8 +40,8 @@ pub struct LocalView {
     /// Whether a migration copies slots to or from this node's shard. Any change of the cluster state may
     /// matter then.
     is_copying: bool,
-    /// Whether this node is the primary of a shard that has open slots, or takes part in a migration. Replicas
-    /// do not act on either.
+    /// Whether this node is the primary of a shard that has open slots, or takes part in a migration.
+    /// Replicas do not act on either.
     is_moving_slots: bool,
 }
 
