@@ -52,8 +52,10 @@ fn a_lost_host_is_replaced_on_the_word_of_a_witness_also_with_the_meta_leader_on
     );
 
     assert!(history_cites(&cluster, "has seen the fence"), "{:#?}", cluster.history());
-    let has_waited = history_cites(&cluster, "the meta leader has not heard from the primary");
-    assert!(!has_waited, "a fence waited for the failure timeout: {:#?}", cluster.history());
+    let fences =
+        Vec::from_iter(cluster.history().into_iter().filter(|it| it.what.starts_with("told the witnesses")));
+    let is_prompt = fences.iter().all(|fence| fence.evidence.contains("has not heard from the primary"));
+    assert!(fences.len() >= 4 && is_prompt, "a fence waited for the failure timeout: {fences:#?}");
     cluster.nobody_served_twice();
 }
 
