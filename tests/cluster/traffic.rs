@@ -1,6 +1,6 @@
 //! Tests what clients see when the meta group fails. With default settings, losing the leader has no effect.
-//! With `cluster-serve-without-meta no`, losing the quorum stops every shard at the end of its grant, until the
-//! quorum is back.
+//! With `cluster-serve-without-meta no`, losing the quorum stops every shard at the end of its grant, until
+//! the quorum is back.
 
 use crate::nodes::ask;
 use crate::operator::{LIMIT, Operator};

@@ -73,7 +73,8 @@ impl Wired {
         Self::formed(disks, &vec![replicas; shards], links, STEADY_LEASE_MS)
     }
 
-    /// Starts a cluster at the newest feature level, with one shard for each number of replicas in `replicas`.
+    /// Starts a cluster at the newest feature level, with one shard for each number of replicas in
+    /// `replicas`.
     pub(crate) fn formed(disks: Disks, replicas: &[usize], links: Links, lease_ms: u64) -> Self {
         let mut cluster = Self {
             fleet: Fleet::with_secret(),
@@ -361,7 +362,8 @@ impl Wired {
         self.reboot();
     }
 
-    /// Gives the servers that start from now on another boot id. The test must run in [`crate::device::apart`].
+    /// Gives the servers that start from now on another boot id. The test must run in
+    /// [`crate::device::apart`].
     pub(crate) fn reboot(&self) {
         reboot(self.fleet.root());
     }

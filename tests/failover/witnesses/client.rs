@@ -99,8 +99,8 @@ impl Client {
         reply.parse().unwrap_or_default()
     }
 
-    /// Waits until the client is turned away, and asserts that the node with this port has all its acknowledged
-    /// increments. One more may have been executed without a reply.
+    /// Waits until the client is turned away, and asserts that the node with this port has all its
+    /// acknowledged increments. One more may have been executed without a reply.
     #[track_caller]
     pub(super) fn assert_nothing_lost_at(&self, port: u16) {
         let (found, acknowledged) = (self.count_at(port), self.wait_until_turned_away().count);

@@ -1,5 +1,5 @@
-//! Tests of a lost host and of short stalls. A lost host drops packets: its data nodes are cut off, and its meta
-//! server is paused.
+//! Tests of a lost host and of short stalls. A lost host drops packets: its data nodes are cut off, and its
+//! meta server is paused.
 
 use super::client::Client;
 use super::{

@@ -40,8 +40,8 @@ fn start(replicas: &[usize], links: Links) -> (Wired, Vec<Shard>) {
     (cluster, shards)
 }
 
-/// Waits until every shard has all its replicas as witnesses and, if it is strict, in its in-sync set. Returns
-/// the shards.
+/// Waits until every shard has all its replicas as witnesses and, if it is strict, in its in-sync set.
+/// Returns the shards.
 fn settle(cluster: &Wired) -> Vec<Shard> {
     cluster.wait_until_whole();
     let shards = cluster.shards();
@@ -66,8 +66,8 @@ fn topology(cluster: &Wired) -> Option<Topology> {
     Some(topology)
 }
 
-/// Waits until no shard is fenced, and each has the witnesses that its primary should choose: its replicas, or
-/// else one other node if there is one.
+/// Waits until no shard is fenced, and each has the witnesses that its primary should choose: its replicas,
+/// or else one other node if there is one.
 pub(crate) fn wait_for_witnesses(cluster: &Wired) {
     let is_complete = |topology: &Topology, shard: &ShardRow| {
         let Some(witnesses) = &shard.witness_set.witnesses else { return false };

@@ -18,8 +18,8 @@ use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use capstan_tests::proxy::Link;
 use rustix::process::Signal;
 
-/// Kills all meta servers under clients that have logged in as an ACL user. Returns those clients at the end of
-/// the outage, of which they have noticed nothing.
+/// Kills all meta servers under clients that have logged in as an ACL user. Returns those clients at the end
+/// of the outage, of which they have noticed nothing.
 fn survive_an_outage(cluster: &mut Wired, shards: &[Shard]) -> Vec<Client> {
     let seconds = std::env::var("CAPSTAN_OUTAGE_SECONDS").map_or(0, |text| text.parse().expect("a number"));
     create_user(cluster, shards[0].primary);
@@ -153,7 +153,8 @@ fn during_an_outage_a_restarted_primary_stops_only_its_shard_and_loses_nothing()
     cluster.nobody_served_twice();
 }
 
-/// The `hold-limit` of the tests that kill the meta group during a pause. It must not run out before the kill.
+/// The `hold-limit` of the tests that kill the meta group during a pause. It must not run out before the
+/// kill.
 const HOLD_LIMIT_MS: u64 = FAILURE_TIMEOUT_MS;
 
 /// Asserts that the node with this port refuses a write of `key`, at once or after it has held the command.

@@ -42,8 +42,8 @@ fn the_only_node_needs_no_operator_after_its_host_has_rebooted() {
     recovers_from_a_reboot(&[0]);
 }
 
-/// Loses the meta group of two shards with a replica each, and adopts their nodes while they serve on promises.
-/// `without` is the index of a shard whose primary is left out.
+/// Loses the meta group of two shards with a replica each, and adopts their nodes while they serve on
+/// promises. `without` is the index of a shard whose primary is left out.
 fn adopt_serving_shards(without: Option<usize>) {
     let (mut cluster, shards) = start(&[1, 1], Links::Direct);
     let clients = connect(&shards);
