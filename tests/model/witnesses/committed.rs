@@ -33,6 +33,14 @@ pub(super) enum Node {
     P,
 }
 
+/// Where a node is started a second time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Elsewhere {
+    CopiedDirectory,
+    /// The machine id and the lock file's inode are the same, so this looks like a reboot.
+    ClonedMachine,
+}
+
 impl Node {
     pub(super) const fn id(self) -> NodeId {
         NodeId([self as u8 + 1; 20])
@@ -64,11 +72,13 @@ impl Node {
     }
 
     /// Returns the registration of the second incarnation on another host, after the first one's grant has
-    /// expired. A copy of the directory has another `inode`, and a block-level clone has the same.
-    pub(super) fn registration_elsewhere(self, inode: Option<u64>) -> Body {
+    /// expired.
+    pub(super) fn registration_elsewhere(self, elsewhere: Elsewhere) -> Body {
         let mut register = self.registration(2);
-        register.place.machine = "elsewhere".into();
-        register.place.folder.1 = inode.unwrap_or(register.place.folder.1);
+        register.place.boot = "another boot".into();
+        if elsewhere == Elsewhere::CopiedDirectory {
+            (register.place.machine, register.place.folder) = ("another machine".into(), (1, 99));
+        }
         register.lease_over =
             Some(LeaseOver { incarnation: self.member().incarnation, evidence: String::new() });
         Body::Register(register)

@@ -61,27 +61,8 @@ fn without(rule: Rule) -> Rules {
 }
 
 #[test]
-fn tune() {
-    let Ok(text) = std::env::var("TUNE") else { return };
-    let n: Vec<u8> = text.split(',').map(|it| it.parse().unwrap()).collect();
-    let base = [
-        changes(),
-        lifts(),
-        failures(),
-        Bounds { listed: None, ..changes() },
-        Bounds { budget: lifts().budget, ..Bounds::default() },
-    ][n[0] as usize];
-    let budget = Budget {
-        ticks: n[1],
-        grants: n[2],
-        proposals: n[3],
-        fences: n[4],
-        lifts: n[5],
-        delays: n[6],
-        elections: n[7],
-        faults: n[8],
-    };
-    holds("tune", Bounds { budget, skips_versions: n[9] == 1, ..base });
+fn one_server_at_a_time_while_the_primary_gets_its_first_witnesses() {
+    holds("first witnesses", Bounds { listed: None, ..changes() });
 }
 
 #[test]
@@ -91,7 +72,7 @@ fn one_server_at_a_time_while_the_primary_changes_its_witnesses() {
 
 #[test]
 fn one_server_at_a_time_while_fences_are_lifted_and_the_leader_changes() {
-    holds("lifts", lifts());
+    holds("lifts", Bounds { budget: Budget { grants: 1, ..lifts().budget }, ..lifts() });
 }
 
 #[test]

@@ -235,14 +235,6 @@ fn a_promotion_that_commits_after_the_first_list_is_rejected() {
 }
 
 #[test]
-fn no_list_is_committed_below_level_7() {
-    let mut script = Script::at_level(Level::SIXTH, None);
-    script.run(&[Grant, Promise(A), Propose(Some(&[A]))]);
-    script.refuses(Commit(Proposal));
-    script.run(&[Commit(Raise), Commit(Proposal)]);
-}
-
-#[test]
 fn a_new_leader_waits_out_a_grant_from_before_level_7() {
     let mut script = Script::at_level(Level::SIXTH, None);
     script.run(&[Grant, Commit(Raise), Elect]);

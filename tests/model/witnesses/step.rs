@@ -1,7 +1,7 @@
 //! The model's steps and their effects. Every decision is a call into the product.
 
 use super::committed::{
-    Author, BodyId, Committed, EPOCH, GROUP, LEADER, List, Node, SHARD, StateId, members,
+    Author, BodyId, Committed, EPOCH, Elsewhere, GROUP, LEADER, List, Node, SHARD, StateId, members,
 };
 use super::world::{Bounds, Fault, Leader, Part, Pending, Replacement, Witness, World};
 use crate::failover::nothing_new;
@@ -24,8 +24,6 @@ const PRIMARY: Member = Node::P.member();
 const LEAD: Lead = Lead { shard: SHARD, epoch: EPOCH };
 const HOLDER: LeaseHolder =
     LeaseHolder { node: PRIMARY.node, incarnation: PRIMARY.incarnation, shard: SHARD, epoch: EPOCH };
-/// The inode of the lock file in a copied directory.
-const COPY_INODE: u64 = 99;
 
 /// A command of the meta leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -253,9 +251,9 @@ impl Witnesses {
             Fault::Exit => (node.death(), Author::Nobody),
             Fault::Restart => (Body::Register(node.registration(2)), Author::Nobody),
             Fault::Copied | Fault::CopyPoweredOff => {
-                (node.registration_elsewhere(Some(COPY_INODE)), Author::Leader)
+                (node.registration_elsewhere(Elsewhere::CopiedDirectory), Author::Leader)
             }
-            Fault::Cloned => (node.registration_elsewhere(None), Author::Leader),
+            Fault::Cloned => (node.registration_elsewhere(Elsewhere::ClonedMachine), Author::Leader),
             Fault::Lost => (node.death(), Author::Leader),
         };
         if matches!(fault, Fault::Exit | Fault::Restart) {
@@ -347,7 +345,7 @@ impl Witnesses {
         world.leader.update(stop).ok()?;
         let body = match replacement {
             Replacement::Promotion(node) => node.promotion(),
-            Replacement::Registration => Node::P.registration_elsewhere(Some(COPY_INODE)),
+            Replacement::Registration => Node::P.registration_elsewhere(Elsewhere::CopiedDirectory),
             Replacement::Lost => Node::P.death(),
         };
         Some(Pending { body: self.committed.intern(body), replacement: Some(replacement) })

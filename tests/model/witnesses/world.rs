@@ -25,7 +25,7 @@ pub(super) enum Fault {
     Restart,
     /// The process keeps running, and a copy of its directory registers on another host.
     Copied,
-    /// Like `Copied`, but the copy's lock file has the same inode, as after a reboot.
+    /// Like `Copied`, but the whole machine is cloned, which looks like a reboot.
     Cloned,
     /// Like `Copied`. The copy's host is then powered off, and an operator states that.
     CopyPoweredOff,
