@@ -307,8 +307,8 @@ impl World {
         }
     }
 
-    /// Copies a node's directory from machine `from` to machine `to` and starts it there, while the old process
-    /// keeps running unaware.
+    /// Copies a node's directory from machine `from` to machine `to` and starts it there, while the old
+    /// process keeps running unaware.
     pub(crate) fn start_spare(&mut self, node: usize, from: &str, to: &str) {
         if self.home(node) != from {
             return;

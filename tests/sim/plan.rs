@@ -1,7 +1,8 @@
 //! Generates a run's faults and their times from the seed. Pure.
 //!
-//! This is swarm testing: each seed chooses its layout and settings, which kinds of fault occur and how often,
-//! so that runs differ in character. In the last part of each run, everything is restarted and reconnected.
+//! This is swarm testing: each seed chooses its layout and settings, which kinds of fault occur and how
+//! often, so that runs differ in character. In the last part of each run, everything is restarted and
+//! reconnected.
 
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use rand::rngs::SmallRng;
@@ -169,7 +170,8 @@ pub(crate) enum Fault {
         how: Outage,
         for_ms: u64,
     },
-    /// A data node is cut off from the meta group, and an operator declares it lost although it keeps running.
+    /// A data node is cut off from the meta group, and an operator declares it lost although it keeps
+    /// running.
     Lost {
         who: NodeSelector,
         for_ms: u64,

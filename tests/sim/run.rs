@@ -89,8 +89,8 @@ impl World {
         self.ms.saturating_sub(stable_ms)
     }
 
-    /// Returns whether the primary of `shard` and all its witnesses have vanished, and the directory of one of
-    /// them has been copied.
+    /// Returns whether the primary of `shard` and all its witnesses have vanished, and the directory of one
+    /// of them has been copied.
     fn needs_operator(&self, shard: usize) -> bool {
         let shared = self.stage.shared.lock();
         let Some(row) = shared.shard_of(shard).filter(|row| row.witness_set.may_serve()) else {

@@ -69,7 +69,8 @@ impl Undisturbed {
     }
 
     /// Records a fault of a meta server. If it outlasts the outage, it may keep a primary from finding the
-    /// leader for the failure timeout, which rightly causes a failover. So the check then ends with the outage.
+    /// leader for the failure timeout, which rightly causes a failover. So the check then ends with the
+    /// outage.
     pub(crate) fn meta_fault(&mut self, now_ms: u64, for_ms: u64) {
         self.meta_calm_from_ms = self.meta_calm_from_ms.max(now_ms + for_ms);
     }

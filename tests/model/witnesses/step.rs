@@ -58,8 +58,8 @@ pub(super) enum Step {
     Delay(Command),
     /// The command in flight is applied.
     Settle,
-    /// A new leader is elected. It writes the command in flight to its log, and the witnesses' last heartbeats
-    /// reach it late.
+    /// A new leader is elected. It writes the command in flight to its log, and the witnesses' last
+    /// heartbeats reach it late.
     Elect,
 }
 
