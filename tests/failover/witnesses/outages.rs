@@ -235,3 +235,34 @@ fn promises_do_not_release_the_clients_of_a_paused_slot_when_the_meta_group_dies
     }
     cluster.nobody_served_twice();
 }
+
+#[test]
+fn a_migration_that_catches_up_during_an_outage_pauses_no_slot() {
+    let (mut cluster, shards) = start(&[1, 1], Links::Relayed);
+    let (source, target) = (&shards[0], &shards[1]);
+    let (slot, key) = (source.slots[0][0].to_string(), key_in(source.slots[0][0]));
+    cluster.cuts.cut(Link::OneWay { from: source.primary, to: target.primary });
+    cluster.wait("the move begins", || cluster.succeeds(&["move-slots", "1", "2", &slot, "--no-wait"]));
+    cluster.kill_metas();
+    wait_for_source(&cluster, &shards, "promises");
+    cluster.cuts.mend();
+    let mut count = 0;
+    let mut increment = || {
+        count += 1;
+        assert_eq!(answer(source.primary, &key), format!(":{count}"));
+    };
+    increment();
+    cluster.wait("the target has a copy", || {
+        ask(target.primary, &format!("CLUSTER COUNTKEYSINSLOT {slot}")) == ":1"
+    });
+    for _ in 0..10 {
+        pass_time(now(), 100);
+        increment();
+    }
+
+    cluster.start_metas();
+    let write = |shard: &Shard| answer(shard.primary, &key);
+    let served = || [source, target].into_iter().map(write).find(|reply| reply.starts_with(':'));
+    assert_eq!(cluster.wait_for("the slot is served", served), ":12");
+    cluster.nobody_served_twice();
+}

@@ -22,7 +22,7 @@ use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
 use crate::store::Access;
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::StreamCursor;
-use crate::view::lease::Lead;
+use crate::view::lease::{Lead, LeaseSource};
 use capstan_proto::env::Stream;
 use capstan_proto::ids::Position;
 use capstan_proto::level::Level;
@@ -41,6 +41,8 @@ use tokio::sync::Notify;
 /// have learned of the migration first.
 const ADMISSION_WAIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How often a source without a grant relays new writes, and checks whether it has one again.
+const GRANT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often clients' new writes are relayed to the target while the copy sleeps to obey `migration-rate`.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 /// The source disconnects a target that confirms no data for this long, because the connection counts against
@@ -376,15 +378,17 @@ impl Session<'_> {
     }
 
     /// Relays new writes in rounds, each waiting for the target's confirmation, until a round is short
-    /// enough. Then pauses the slots.
+    /// enough. Then pauses the slots. Only a commit ends that pause, so it does not begin without a grant.
     async fn catch_up_and_pause(&self, course: &mut SendProgress) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
+        let has_grant = || self.core.engine.serving.source(clock.boot()) == Some(LeaseSource::Grant);
         loop {
             let (began, sent) = (clock.boot(), course.sent);
             self.catch_up(course).await?;
             self.until_confirmed(course, course.sent).await?;
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
+                Verdict::CaughtUp if !has_grant() => tokio::time::sleep(GRANT_POLL_INTERVAL).await,
                 Verdict::CaughtUp if self.core.engine.pause_for_migration(&self.migration, self.lead) => {
                     return Ok(());
                 }

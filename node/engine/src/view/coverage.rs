@@ -33,10 +33,12 @@ impl FailedShards {
         Self(doubtful.filter(|shard| has_failed(now, *shard)).collect())
     }
 
-    /// Counts the slots in `runs`, and how many of them belong to a failed shard.
-    pub(super) fn coverage(&self, runs: &[SlotRun]) -> Coverage {
+    /// Counts the slots in `runs`, and how many of them belong to a failed shard other than `own`.
+    pub(super) fn coverage(&self, runs: &[SlotRun], own: Option<ShardId>) -> Coverage {
         let len = |run: &SlotRun| run.last.number() - run.first.number() + 1;
-        let failed = runs.iter().filter(|run| run.owner.is_some_and(|owner| self.0.contains(&owner)));
+        let failed = runs
+            .iter()
+            .filter(|run| run.owner != own && run.owner.is_some_and(|owner| self.0.contains(&owner)));
         Coverage { assigned: runs.iter().map(len).sum(), failed: failed.map(len).sum() }
     }
 }
@@ -72,5 +74,14 @@ mod tests {
             assert_eq!(failed.0.len(), count);
             before = now.clone();
         }
+    }
+
+    #[test]
+    fn a_primary_does_not_count_its_own_shard_as_failed() {
+        let mut topology = cluster();
+        topology.nodes.get_mut(&node(2)).expect("there").reach.unreachable = true;
+        let failed = FailedShards::default().after(&Topology::default(), &topology);
+        assert_ne!(failed.coverage(topology.owned(), None).failed, 0);
+        assert_eq!(failed.coverage(topology.owned(), topology.nodes[&node(2)].shard).failed, 0);
     }
 }

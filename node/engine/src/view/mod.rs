@@ -105,7 +105,9 @@ impl View {
         installed: UnixMs,
     ) -> Self {
         let failed = self.failed.after(&self.topology, &topology);
-        let coverage = failed.coverage(shown_runs(&topology, me));
+        // A primary may serve on promises while it is marked as unreachable, and knows better than that mark.
+        let own = incarnation.and_then(|incarnation| lease::Lead::of(&topology, me, incarnation));
+        let coverage = failed.coverage(shown_runs(&topology, me), own.map(|lead| lead.shard));
         let (offsets, cached) = (Arc::clone(&self.offsets), Cached::default());
         Self { topology, me, incarnation, source, installed, failed, coverage, offsets, cached }
     }

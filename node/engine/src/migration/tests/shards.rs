@@ -196,6 +196,7 @@ impl Shards {
                     core.engine.log.begin(wanted);
                     core.engine.install(view);
                     core.engine.serving.set_lease(lead.epoch, BootInstant(u64::MAX - 1), core.engine.now());
+                    core.engine.serving.set_grant(Some(BootInstant(u64::MAX - 1)), core.engine.now());
                 }
                 ShardRole::Primary { wanted, .. } => {
                     core.engine.install(view);
