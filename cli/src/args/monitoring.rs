@@ -1,8 +1,7 @@
 //! Arguments of the subcommands that only read the cluster state.
 
-use super::options::AdminOptions;
+use super::options::{AdminOptions, host_and_port};
 use super::scaling::Password;
-use crate::admin::client::host_and_port;
 use crate::time;
 use capstan_proto::rpc::v1::{self, past_request::At};
 use clap::{Args, Subcommand};

@@ -77,3 +77,13 @@ pub(crate) struct WithKeys {
     #[arg(long)]
     pub(crate) with_keys: bool,
 }
+
+/// Checks that `address` has the form `HOST:PORT`.
+pub(crate) fn host_and_port(address: &str) -> Result<(), String> {
+    let bad = || format!("'{address}' is not a HOST:PORT address");
+    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
+    match port.parse::<u16>() {
+        Ok(port) if port > 0 && !host.is_empty() && !host.contains([' ', '/', '@', ',']) => Ok(()),
+        Ok(_) | Err(_) => Err(bad()),
+    }
+}

@@ -4,6 +4,7 @@ use crate::past::formed;
 use crate::servers::Servers;
 use crate::{addresses, list, text};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Starts one shard, and waits until its replica is its witness. Returns the addresses of the primary and the
 /// replica too.
@@ -73,4 +74,31 @@ fn primary_that_vanishes_with_its_witness_is_lost_only_if_it_is_powered_off() {
     assert!(list(&check["wrong"]).iter().any(|found| found["kind"] == "may-be-serving"), "{check}");
     servers.json(&["lost", &primary, "--powered-off"]);
     assert_eq!(servers.json(&["shards"])[0]["may_be_serving"], false);
+}
+
+#[test]
+fn adoption_leaves_out_a_primary_and_its_witness_only_if_they_are_powered_off() {
+    let (mut servers, primary, replica) = witnessed_shard(1);
+    let spare = servers.node("127.0.0.1");
+    servers.wait("the spare knows the cluster", |all| {
+        let version = |node: &Value| text(&node["version"]).to_owned();
+        let versions = BTreeSet::from_iter(list(&all.json(&["nodes"])).iter().map(version));
+        addresses(all).contains(&spare) && versions.len() == 1
+    });
+    servers.lose_metas();
+    servers.found(1);
+    let without = format!("{primary},{replica}");
+    let adopt = ["adopt", &spare, "--without", &without, "--yes"];
+    let stated = [&adopt[..], &["--powered-off"]].concat();
+    servers.wait("the statement is required", |all| {
+        let (code, _, err) = all.verb(&adopt);
+        assert_eq!(code, 1, "{err}");
+        err.contains("add --powered-off")
+    });
+    let (code, _, err) = servers.verb(&stated);
+    assert!(code == 1 && err.contains("is not powered off"), "{err}");
+
+    servers.lose_host(&replica);
+    servers.lose_host(&primary);
+    assert_eq!(servers.json(&stated)["adopted"][0], spare);
 }

@@ -7,7 +7,7 @@
 mod lag;
 
 use super::login::{self, Bearer, Login};
-use crate::args::options::AdminOptions;
+use crate::args::options::{AdminOptions, host_and_port};
 use crate::keeper::META_OFFSET;
 use crate::logging;
 use crate::output::{Code, Ended};
@@ -411,16 +411,6 @@ fn dev_addresses() -> Vec<String> {
         |name: &str, default| layout[name].as_u64().and_then(|it| it.try_into().ok()).unwrap_or(default);
     let first: u16 = number("port", 7000u16).saturating_add(META_OFFSET);
     (first..first.saturating_add(number("meta", 3))).map(|port| format!("127.0.0.1:{port}")).collect()
-}
-
-/// Checks that `address` has the form `HOST:PORT`.
-pub(crate) fn host_and_port(address: &str) -> Result<(), String> {
-    let bad = || format!("'{address}' is not a HOST:PORT address");
-    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
-    match port.parse::<u16>() {
-        Ok(port) if port > 0 && !host.is_empty() && !host.contains([' ', '/', '@', ',']) => Ok(()),
-        Ok(_) | Err(_) => Err(bad()),
-    }
 }
 
 /// Formats the errors in `tried`: each distinct reason once, after the servers that it applies to.

@@ -1,9 +1,10 @@
 //! `capstan meta ...`: lists, adds, removes, replaces and moves meta servers, and transfers leadership.
 
 use crate::admin::change::{author, print_dry_run, request_id};
-use crate::admin::client::{connect, host_and_port};
+use crate::admin::client::connect;
 use crate::admin::view::DISK_STALL_MS;
 use crate::args::maintenance::{MembersArgs, MembersChange, MoveArgs, TransferArgs};
+use crate::args::options::host_and_port;
 use crate::output::{self, Ended};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::change_members_request::Change;
