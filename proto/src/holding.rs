@@ -32,8 +32,8 @@ impl DiskLog {
 pub struct Holding {
     /// Whether the member keeps a WAL, so that its copy outlives its process.
     pub log: DiskLog,
-    /// The primary has had no contact with this replica for a node timeout, and has accepted writes that the
-    /// replica lacks.
+    /// The primary has had no contact with this replica for the failure timeout, and has accepted writes that
+    /// the replica lacks.
     pub missed_writes: bool,
     /// The node has restarted with a different data directory, which may contain an older copy. Cleared by a
     /// promotion or a sync.

@@ -9,7 +9,7 @@ use crate::rpc::v1;
 /// The flags by which clients see one incarnation of a node as failed or replaced, in CLUSTER replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Reach {
-    /// No heartbeat has arrived for a node timeout. Cleared by the next heartbeat.
+    /// No heartbeat has arrived for the failure timeout. Cleared by the next heartbeat.
     pub unreachable: bool,
     /// The node was replaced as primary by a failover that was neither planned nor forced, such as an
     /// automatic one, and has not synced with its successor since. Not set if the node had already restarted

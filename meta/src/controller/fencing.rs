@@ -6,8 +6,8 @@
 //! proposal with an unknown outcome is repeated until the outcome is known, or until a new leader id makes it
 //! void (rule `decision-names-leader`).
 //!
-//! A primary with witnesses must also have lost its promises (rule `fence-ends-promises`). Each request tells
-//! `planner::witnesses` that something waits for that.
+//! A primary with witnesses must also have lost its promises (rule `fence-ends-promises`). Each request is
+//! recorded for `planner::witnesses`, which then fences the shard.
 
 use super::Controller;
 use super::leader_state::LeaderState;

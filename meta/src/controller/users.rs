@@ -3,11 +3,11 @@
 //!
 //! The reply to a heartbeat carries the version of the cluster state that the leader read after the heartbeat
 //! arrived. A node trusts the ACL users of that version for the failure timeout, from when it sent the
-//! heartbeat. A node that does not confirm a change has therefore stopped trusting the older users one failure
-//! timeout after its last heartbeat before the change.
+//! heartbeat. A node that does not confirm a change has therefore stopped trusting the older users one
+//! failure timeout after its last heartbeat before the change.
 //!
-//! On a primary, promises extend that trust until one of its witnesses has newer users. So a silent primary is
-//! also waited for until the last promise that such a witness gave before the change has expired.
+//! On a primary, promises extend that trust until one of its witnesses has newer users. So a silent primary
+//! is also waited for until the last promise that such a witness gave before the change has expired.
 
 use super::Controller;
 use super::leader_state::LeaderState;
@@ -88,7 +88,8 @@ impl UserLeases {
     }
 }
 
-/// Tracks, during the wait for one change of users, which primaries promises may keep on the older users.
+/// Tracks, during the wait for one change of ACL users, the primaries that may still trust the older users
+/// because of promises.
 #[derive(Debug, Default)]
 struct PromisedUsers {
     /// The primaries that have the change, or can no longer trust older users on promises.

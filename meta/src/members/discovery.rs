@@ -48,8 +48,8 @@ pub(crate) async fn run(raft: MetaRaft) {
     }
 }
 
-/// Finds out where one member answers, if it has a detour, a new connection, or an unreachable address.
-/// `origin` is the origin of its newest message since the last pass.
+/// Finds out where one member answers, if it has a learned address or a new connection, or its recorded
+/// address is unreachable. `origin` is the origin of its newest message since the last pass.
 async fn check(links: Links, row: MemberRow, origin: Option<SocketAddr>, mut trace: Trace) -> (u64, Trace) {
     let (id, recorded) = (row.id.0, &row.node.address);
     let key = (id, recorded.clone());

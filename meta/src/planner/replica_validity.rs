@@ -32,7 +32,8 @@ pub(super) fn is_too_stale(view: &View<'_>, shard: &ShardRow, best: CandidatePos
         && primary.is_some_and(|row| !disks::is_declared_lost(view.topology, row))
 }
 
-/// Describes for the history what may be lost, if `best` was disconnected for longer than the failure timeout.
+/// Describes for the history what may be lost, if `best` was disconnected for longer than the failure
+/// timeout.
 pub(super) fn loss(view: &View<'_>, shard: &ShardRow, best: CandidatePosition) -> Option<String> {
     let missed = missed_writes_for(view, shard, best);
     (missed > view.failure_timeout()).then(|| {

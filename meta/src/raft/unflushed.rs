@@ -4,10 +4,10 @@
 //! leader's flush and a follower's in series. So the leader's log store reports at once, and the two overlap
 //! (section 10.2.1 of the Raft dissertation).
 //!
-//! openraft may then count an entry as committed that is not on the disks of a quorum yet. That belief has
-//! two ways out, and both wait here: applying the entry, and the commit index in a message to a follower. A
-//! leader that steps down first writes its new vote, which flushes all earlier writes, so as a follower it
-//! never acknowledges an unflushed entry.
+//! openraft may then count an entry as committed that is not on the disks of a quorum yet. Only two actions
+//! depend on that, and both first wait for the flush: applying the entry, and sending the commit index to a
+//! follower. A leader that steps down first writes its new vote, which flushes all earlier writes, so as a
+//! follower it never acknowledges an unflushed entry.
 
 use super::journal::Done;
 use parking_lot::Mutex;

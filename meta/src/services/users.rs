@@ -53,8 +53,8 @@ impl Propagation {
         }
     }
 
-    /// Waits for the nodes, and returns the outcome to reply with: `outcome`, or an error if a change of users
-    /// may not be in force everywhere.
+    /// Waits for the nodes, and returns the outcome to reply with: `outcome`, or an error if a change of
+    /// users may not be in force everywhere.
     pub(super) async fn wait(self, member: &GroupMember, outcome: Outcome) -> Result<Outcome, Status> {
         let Outcome::Done { version, .. } = outcome else { return Ok(outcome) };
         let applied = match self {

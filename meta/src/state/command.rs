@@ -304,7 +304,7 @@ pub enum NodeUpdate {
         epoch: ShardEpoch,
         missed: bool,
     },
-    /// `false` if the meta leader has had no heartbeat from the node for a node timeout, `true` when
+    /// `false` if the meta leader has had no heartbeat from the node for the failure timeout, `true` when
     /// heartbeats resume.
     #[serde(skip)]
     Reachable(bool),

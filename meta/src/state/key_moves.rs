@@ -156,8 +156,8 @@ fn union(one: &[SlotRange], other: &[SlotRange]) -> Vec<SlotRange> {
     ranges
 }
 
-/// Words `event` as the end of a migration of all the slots of `run`, which is the form that `capstan why`
-/// reads. `attempt` is the number of the run's last migration.
+/// Rewrites the texts of `event` as the end of a migration of all the slots of `run`, which is the form that
+/// `capstan why` reads. `attempt` is the number of the run's last migration.
 fn describe(topology: &Topology, attempt: AttemptId, run: &KeyMove, event: &mut Event) {
     let Some(source) = topology.shards.get(&run.shards.0) else { return };
     let moved = migrations::describe_slots(&run.slots, topology.shards.get(&run.shards.1));

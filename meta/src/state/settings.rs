@@ -100,9 +100,9 @@ pub(super) fn init_setting(
     Ok(change)
 }
 
-/// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl_ms` is not lower (rule
-/// `delay-shorter-lease`). Nodes trust their ACL users for the failure timeout, which can fall when the lease
-/// duration rises. The old failure timeout then takes the place of the old duration.
+/// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl_ms` is not lower
+/// (rule `delay-shorter-lease`). Nodes trust their ACL users for the failure timeout, which can fall when the
+/// lease duration rises. The old failure timeout then takes the place of the old duration.
 ///
 /// If the duration was lowered before and that older duration is still in force, the result has the longer
 /// duration and the later end of the two.

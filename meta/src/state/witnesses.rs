@@ -1,8 +1,9 @@
 //! Validates changes to witness sets, and the commands that rely on a primary having stopped (rule
 //! `fence-ends-promises`, docs/internals/witnesses.md).
 //!
-//! Every change names the revision that it replaces and raises it. So a late proposal, fence, confirmation or
-//! lift is rejected. The leader judges the evidence for a confirmation, in `planner::witnesses`.
+//! Every [`WitnessChange`] names the revision that it replaces and raises it. So a late proposal, fence,
+//! confirmation or lift is rejected. The leader judges the evidence for a confirmation, in
+//! `planner::witnesses`.
 
 use super::change::{Change, EventText};
 use super::history::Subject;
@@ -65,7 +66,8 @@ pub(super) fn judge(
     let (before, number) = (&shard.witness_set, shard.number);
     let is_current = change.revision == before.revision
         || change.step == WitnessStep::Confirm && !rules.on(Rule::EvidenceFromWitness);
-    // Once the primary's exit or successor is recorded, that record may rest on the fence.
+    // A recorded death or restart of the primary may have relied on the confirmed fence, so no step is
+    // accepted afterwards.
     let is_running = state.live_node(shard.primary).is_ok_and(|row| row.incarnation == shard.incarnation);
     let (stage, what) = match (&change.step, before.stage) {
         _ if !is_current || !is_running => return Err(stale(shard)),
@@ -140,14 +142,16 @@ pub(super) fn check_node_stopped(topology: &Topology, node: &NodeRow, rules: Rul
     served_by(topology, node).map_or(Ok(()), |shard| check_promises_ended(shard, rules))
 }
 
-/// Returns the shard whose promoted primary is the current incarnation of `node`, unless its exit is recorded.
+/// Returns the shard in which the current incarnation of `node` was promoted, or `None` if there is none or
+/// the node is recorded as dead.
 #[must_use]
 pub fn served_by<'a>(topology: &'a Topology, node: &NodeRow) -> Option<&'a ShardRow> {
     topology.led_by(node.id).filter(|shard| shard.incarnation == node.incarnation && !node.dead)
 }
 
-/// Adds to `rows` the changes that give `status` to the witnesses for which `is_meant` holds. A status never
-/// goes back. A shard that already has a row in `rows` is changed there.
+/// Adds to `rows` the changes that give `status` to the witnesses for which `is_meant` holds. A status only
+/// advances, from `Running` through `Rebooted` to `Exited`, and the revision does not change. A shard that
+/// already has a row in `rows` is changed there.
 pub(super) fn mark(
     topology: &Topology,
     rows: &mut Vec<Row>,

@@ -31,8 +31,8 @@ use tonic::{Status, Streaming};
 /// Once heartbeats have been unanswered for this long, the node looks for a new leader among the other
 /// servers, and keeps its stream meanwhile. No election ends sooner after a leader's loss.
 const SEARCH_AFTER: Duration = Duration::from_millis(ELECTION_BASE_MS);
-/// The node closes a stream whose heartbeats have been unanswered for this many tenths of the failure
-/// timeout, or this many of the longest heartbeat intervals if that is shorter.
+/// The node closes a stream whose heartbeats have been unanswered for this many intervals. The interval here
+/// is a tenth of the failure timeout, and at most 500 ms.
 const UNANSWERED_MAX: u32 = 3;
 
 /// Sends heartbeats until the incarnation ends. `seen` gives the newest cluster state that this node has

@@ -88,7 +88,7 @@ pub const fn default_lease_ttl_ms(level: Level) -> u64 {
 }
 
 /// Returns the failure timeout for a `cluster-node-timeout` of `ttl_ms`. It is the time after which a silent
-/// node, link or disk counts as failed. Only fences use the lease itself, which may be much shorter.
+/// node, link or disk counts as failed. A grant may be much shorter.
 #[must_use]
 pub const fn failure_timeout_ms(ttl_ms: u64) -> u64 {
     if ttl_ms < FAILURE_TIMEOUT_FLOOR_MS { FAILURE_TIMEOUT_DEFAULT_MS } else { ttl_ms }

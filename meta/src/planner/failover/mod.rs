@@ -173,8 +173,8 @@ pub(super) fn promises_ended(view: &View<'_>, shard: &ShardRow) -> bool {
     !shard.witness_set.may_serve() || !view.rules.on(Rule::FenceEndsPromises)
 }
 
-/// Returns whether the primary of `shard` has exited, or has lost its grant and asks for no other. Unless
-/// [`fence`] says otherwise, it may still be serving on promises.
+/// Returns whether the primary of `shard` has exited, or its grant has expired and it has stopped sending
+/// heartbeats as the primary. It may still be serving on promises: only [`fence`] shows that it has stopped.
 #[must_use]
 pub fn is_away(view: &View<'_>, shard: &ShardRow) -> bool {
     // A newly promoted primary has no lease until it learns of its promotion, so it is given the failure

@@ -1,5 +1,5 @@
-//! Replica migration: finds a primary that has had no reachable replica for a node timeout (an orphan), and
-//! picks a replica to move to it. It does no I/O.
+//! Replica migration: finds a primary that has had no reachable replica for the failure timeout (an orphan),
+//! and picks a replica to move to it. It does no I/O.
 //!
 //! Both shards must have been unchanged for that long, so a replica that merely restarts is not replaced, and
 //! an operator who is between two steps is not disturbed. Replicas do not move back and forth, because the

@@ -17,7 +17,7 @@ use capstan_proto::witness::{FenceStage, Witness, WitnessReport, WitnessStatus};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long the leader counts a promise.
+/// The duration of a promise as the meta leader counts it, including the margin for clock drift.
 pub(crate) const PROMISE: Duration = counted_by_leader(Duration::from_millis(PROMISE_MS));
 
 /// Why a request needs an incarnation to have stopped.
@@ -37,7 +37,7 @@ pub enum FenceReason {
 pub struct Fences {
     /// When each request was last made. Its sender repeats it while it waits.
     requests: BTreeMap<(Member, FenceReason), BootInstant>,
-    /// The shards whose primary something waits for, with since when it does.
+    /// The shards for which [`Self::waiter`] returns a reason, each with the time at which that began.
     awaited: BTreeMap<ShardId, BootInstant>,
     /// Each unconfirmed fence, with when this leader first saw it.
     fenced: BTreeMap<(ShardId, ShardEpoch, u64), BootInstant>,
@@ -124,7 +124,8 @@ impl Fences {
         self.requests.contains_key(&(member, reason))
     }
 
-    /// Describes what waits for the primary of `shard` to stop, if anything does.
+    /// Returns why the primary of `shard` must stop: a forced failover, a registration, `capstan lost`, or a
+    /// replica that can take over. Returns `None` if there is no such reason.
     fn waiter(&self, view: &View<'_>, shard: &ShardRow) -> Option<&'static str> {
         let is_requested = |reason| self.is_requested(primary(shard), reason);
         let can_succeed = |row: &&NodeRow| {
@@ -144,9 +145,10 @@ impl Fences {
         }
     }
 
-    /// Returns why the fence should wait no longer for the primary, whose grant has expired. A primary that
-    /// its witnesses still hear may only be slow to find this leader, so it gets the failure timeout. That
-    /// counts from when something began to wait: until then, this leader may have been unreachable itself.
+    /// Returns the reason to fence the primary now, or `None` to keep waiting. Its grant has expired. A
+    /// primary that its witnesses still hear may only be slow to find this leader, so it gets the failure
+    /// timeout. The timeout counts from the time in `awaited`, because this leader may have been unreachable
+    /// itself until then.
     fn why_now(&self, view: &View<'_>, shard: &ShardRow) -> Option<String> {
         if let Some((witness, _)) = fresh_reports(view, shard).find(|(_, report)| report.silent) {
             return Some(format!(
@@ -247,7 +249,8 @@ fn fresh_reports<'a>(
     })
 }
 
-/// Returns whether some witness of `shard` is reachable, and all that are still get requests from the primary.
+/// Returns whether at least one witness of `shard` is reachable, and every reachable witness still gets
+/// requests from the primary.
 pub(super) fn witnesses_hear_primary(view: &View<'_>, shard: &ShardRow) -> bool {
     let mut reports = fresh_reports(view, shard).peekable();
     reports.peek().is_some() && reports.all(|(_, report)| !report.silent)

@@ -136,8 +136,8 @@ fn holding_after_restart(state: &State, register: &Register) -> Holding {
     Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 
-/// Builds the change that stores the new incarnation's row. If the previous incarnation was the candidate of a
-/// planned failover, that is aborted. If it was a witness, the change records what is known of its end.
+/// Builds the change that stores the new incarnation's row. If the previous incarnation was the candidate of
+/// a planned failover, that is aborted. If it was a witness, the change records what is known of its end.
 fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     let (node, incarnation) = (row.id, row.incarnation);
     let subject = Subject { shard: row.shard, nodes: vec![node] };

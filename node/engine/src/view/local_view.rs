@@ -22,7 +22,8 @@ pub enum ViewChange {
     /// The node admits the same commands as before.
     Nothing,
     /// Only the access to slots may have changed, as in each step of a key-by-key migration. The lanes must
-    /// follow, but the meta leader waits for no heartbeat except the one that reports stopped slots.
+    /// be updated, but the change needs no immediate heartbeat, except to report slots that this node has
+    /// stopped serving.
     Slots,
     /// The node's row, its shard or a setting has changed, or its shard is copying slots.
     Other,

@@ -1,7 +1,7 @@
 //! The lease as connections see it: whether this node may serve right now (docs/internals/leases.md).
 //!
-//! This module makes no decisions. The control path stores the end of the lease that `view/lease/` computes,
-//! and connections check it. A standalone node has a lease that never ends.
+//! This module does not decide when the lease ends. The control path stores the end of the lease that
+//! `view/lease/` computes, and connections check it. A standalone node has a lease that never ends.
 //!
 //! A *gap* is a time without a lease. Commands and finished replies wait through a gap that is shorter than
 //! the failure timeout. If the lease returns in the same epoch, no other node has served the shard meanwhile,

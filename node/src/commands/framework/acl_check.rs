@@ -171,8 +171,9 @@ pub(crate) fn untrusted(trust: Trust) -> Error {
     })
 }
 
-/// Returns the refusal for a command that was not admitted, with `error`. The promises that confirm a
-/// primary's ACL users lapse together with its lease, so the command waits through that gap like any other.
+/// Decides whether a command that was not admitted fails with `error`, or waits for the lease. The promises
+/// that confirm a primary's ACL users expire together with its lease, so a command that was refused for
+/// unconfirmed users waits through that gap like any other.
 #[cold]
 pub(crate) fn wait_or_refuse(
     core: &NodeCore,

@@ -143,8 +143,8 @@ impl Outbox {
         true
     }
 
-    /// Sends a push message to a RESP3 client ahead of its replies that wait, if there are any. They may wait
-    /// for the lease, for longer than the client may keep its cache.
+    /// Sends a push message to a RESP3 client ahead of its waiting replies. Does nothing if no reply waits.
+    /// Replies can wait through a gap in the lease, but an invalidation of the client's cache must not.
     pub fn push_ahead(&self, core: &Engine, bytes: &[u8]) {
         let mut inner = self.inner.lock();
         if inner.marks.is_empty() || inner.pushes.is_closed || inner.pushes.resp != Resp::Three {

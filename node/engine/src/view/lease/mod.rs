@@ -33,8 +33,8 @@ mod promise_tests;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of unanswered heartbeats to remember. A lease lasts few heartbeat intervals, so the grant
-/// for a heartbeat that has been forgotten would have expired anyway.
+/// Maximum number of unanswered heartbeats to remember. A lease lasts only a few heartbeat intervals, so the
+/// grant for a heartbeat that has been forgotten would have expired anyway.
 pub const PENDING_MAX: usize = 32;
 /// Maximum number of grants that are kept until this node has applied the version of the cluster state that
 /// they name. A grant is kept for at most the length of a lease.
