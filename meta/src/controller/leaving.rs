@@ -50,7 +50,7 @@ fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
     // exits or its lease expires. For any other replica, the primary's heartbeats must also be arriving.
     let is_in_sync = row.whole && !row.dead && view.current_heartbeat(row.id).is_some();
     let is_unserved =
-        failover::is_away(view, shard) || !is_in_sync && !failover::is_primary_reachable(view, shard);
+        failover::is_primary_away(view, shard) || !is_in_sync && !failover::is_primary_reachable(view, shard);
     match is_unserved && shard.primary != row.id && view.rules.on(Rule::HoldersAreAwaited) {
         true => holders::may_leave_unserved(view.topology, shard, row, |other| {
             candidates::why_ineligible(view, shard, other).is_none()

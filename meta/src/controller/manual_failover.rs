@@ -116,7 +116,7 @@ fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Resul
             fit(shard, named, candidates::why_ineligible(view, shard, row))?
         }
     };
-    if failover::is_away(view, shard) {
+    if failover::is_primary_away(view, shard) {
         return Err(Rejection::PrimaryAway { shard: shard.id, primary: shard.primary });
     }
     if let Some(lasting) = plans::long_command(view, shard) {

@@ -11,7 +11,7 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::planner::witnesses::PROMISE;
+use crate::planner::witnesses::COUNTED_PROMISE;
 use crate::state::Rejection;
 use crate::state::witnesses::served_by;
 use capstan_proto::env::BootInstant;
@@ -120,7 +120,7 @@ impl PromisedUsers {
             let is_settled = leases.has(primary, version)
                 || informed.any(|witness| {
                     now.since(*self.informed.entry((shard.primary, witness.member())).or_insert(now))
-                        >= PROMISE
+                        >= COUNTED_PROMISE
                 });
             if is_settled {
                 self.settled.insert(primary);
@@ -157,7 +157,7 @@ impl Controller {
             nodes
         };
         // Only promises can keep a node on older users for longer than this.
-        let limit = counted_by_leader(self.users_ttl_max(&self.raft.state())) + PROMISE;
+        let limit = counted_by_leader(self.users_ttl_max(&self.raft.state())) + COUNTED_PROMISE;
         let Some(node) = self.until_none(limit, awaited).await? else { return Ok(Ok(())) };
         let state = self.raft.state();
         let name = state.topology().node_name(node);

@@ -84,7 +84,8 @@ impl Judge {
         followers: &[(u64, u64)],
         now: BootInstant,
     ) -> Option<u64> {
-        let stranded = followers.iter().fold(0_u64, |sum, (_, count)| sum.saturating_add(*count));
+        // A node that has no leader calls all servers, so the followers count the same nodes.
+        let stranded = followers.iter().map(|(_, count)| *count).max().unwrap_or_default();
         let since = self.outnumbered.filter(|(under, _)| *under == leader).map_or(now, |(_, since)| since);
         self.outnumbered = (stranded > own).then_some((leader, since));
         let is_held_off = self.held_off.is_some_and(|(last, wait)| now.since(last) < wait);
@@ -158,13 +159,13 @@ mod tests {
     #[test]
     fn the_follower_with_most_nodes_takes_over() {
         assert_eq!(hand_overs(10, |_| (1, [0, 4, 2])), [(3, 2)]);
-        assert_eq!(hand_overs(10, |_| (1, [2, 1, 2])), [(3, 3)]);
+        assert_eq!(hand_overs(10, |_| (1, [1, 1, 2])), [(3, 3)]);
     }
 
     #[test]
     fn a_leader_stays_unless_the_followers_have_more_nodes() {
         assert_eq!(hand_overs(100, |_| (1, [0, 0, 0])), [], "no node is running");
-        assert_eq!(hand_overs(100, |_| (1, [3, 2, 1])), []);
+        assert_eq!(hand_overs(100, |_| (1, [3, 3, 3])), []);
     }
 
     #[test]
@@ -175,7 +176,7 @@ mod tests {
 
     #[test]
     fn hand_overs_that_do_not_help_become_rare() {
-        let seconds: Vec<u64> = hand_overs(2000, |_| (1, [2, 2, 2])).into_iter().map(|it| it.0).collect();
+        let seconds: Vec<u64> = hand_overs(2000, |_| (1, [2, 4, 4])).into_iter().map(|it| it.0).collect();
         assert_eq!(seconds, [3, 13, 33, 73, 153, 313, 633, 1233, 1833]);
     }
 }

@@ -105,7 +105,7 @@ impl LayoutPass<'_> {
 
     /// Succeeds if `shard` is being served and has no failover or slot migration in progress.
     fn require_idle(&self, shard: &ShardRow) -> Result<(), Wait> {
-        if failover::is_away(self.view, shard) || !failover::is_primary_reachable(self.view, shard) {
+        if failover::is_primary_away(self.view, shard) || !failover::is_primary_reachable(self.view, shard) {
             return Err(Wait::Trouble(format!("shard {} is not being served", shard.number)));
         }
         replicas::is_stable(self.view.topology, shard).then_some(()).ok_or(Wait::Turn)

@@ -47,11 +47,14 @@ pub(super) struct Elections {
 impl Elections {
     /// Starts an election whenever one is due. Fails when openraft has stopped.
     pub(super) async fn run(self) -> Result<Infallible, Fatal<u64>> {
-        let mut timeout = self.draw_timeout();
+        let (mut timeout, mut elections) = (self.draw_timeout(), 0);
         loop {
             let standing = self.standing().await?;
+            if standing.contact.vote.committed {
+                elections = 0;
+            }
             self.lead.set_silent(standing.contact.silent_leader());
-            let wait = self.until_election(&standing, timeout);
+            let wait = self.until_election(&standing, timeout + pre_vote::backoff(elections));
             if !wait.is_zero() {
                 // Also wake when the leader turns silent, so that no node is redirected to it afterwards.
                 let until_silent = QUORUM_WINDOW.checked_sub(standing.contact.silence).unwrap_or(wait);
@@ -62,7 +65,7 @@ impl Elections {
             // A leader or another candidate may have been heard during the round.
             if granted.await == Ok(true) && self.standing().await?.vote_touched == standing.vote_touched {
                 self.raft.trigger().elect().await?;
-                timeout = self.draw_timeout();
+                (timeout, elections) = (self.draw_timeout(), elections.saturating_add(1));
             }
             tokio::time::sleep(TIMER_TICK).await;
         }

@@ -13,7 +13,7 @@ use super::types::{LogId, Vote};
 use super::wire::Addressing;
 use capstan_proto::ids::{LeaderId, MetaId};
 use capstan_proto::rpc::v1;
-use capstan_proto::timing::LEADER_GRACE_MS;
+use capstan_proto::timing::{ELECTION_MAX_MS, LEADER_GRACE_MS};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -58,6 +58,15 @@ pub(super) fn older_server_grants(status: &v1::ServerStatus, ends: Addressing) -
     status.store[..] == ends.to.store.0[..] && !(has_leader && is_voter(ends.to.id) && is_voter(ends.from.id))
 }
 
+/// Returns how much longer than its election timeout a server waits after it has started this many elections
+/// without seeing a leader.
+///
+/// A server of release 0.2.0 may grant the pre-vote and refuse the vote, because its log is newer. It then
+/// needs a pause to win an election of its own. The pause also lets an election complete on slow disks.
+pub(super) fn backoff(elections: u32) -> Duration {
+    Duration::from_millis(2 * ELECTION_MAX_MS) * elections.saturating_sub(1).min(2)
+}
+
 /// Returns whether `granted` holds a majority of each set of voters. There are two sets during a change of
 /// the membership.
 pub(super) fn is_quorum(voter_sets: &[BTreeSet<u64>], granted: &BTreeSet<u64>) -> bool {
@@ -69,7 +78,7 @@ mod tests {
     use super::*;
     use crate::raft::StoreToken;
     use crate::raft::wire::MemberIdentity;
-    use capstan_proto::timing::{ELECTION_BASE_MS, ELECTION_MAX_MS};
+    use capstan_proto::timing::ELECTION_BASE_MS;
     use openraft::CommittedLeaderId;
 
     fn following(silence_ms: u64) -> Contact {
@@ -102,6 +111,12 @@ mod tests {
         );
         let voted = Contact { vote: Vote::new(5, 3), ..following(ELECTION_BASE_MS) };
         assert_eq!((voted.until_election(timeout), voted.silent_leader()), (Duration::ZERO, None));
+    }
+
+    #[test]
+    fn a_candidate_that_keeps_losing_leaves_the_others_two_election_timeouts() {
+        let timeouts = |elections| backoff(elections).as_millis() / u128::from(ELECTION_MAX_MS);
+        assert_eq!([0, 1, 2, 3, u32::MAX].map(timeouts), [0, 0, 2, 4, 4]);
     }
 
     #[test]

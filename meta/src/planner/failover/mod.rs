@@ -165,7 +165,7 @@ pub fn fence(view: &View<'_>, shard: &ShardRow) -> Option<Fence> {
     if primary_exited(view, shard) {
         return Some(Fence::ProvenDead);
     }
-    (is_away(view, shard) && promises_ended(view, shard)).then_some(Fence::LeaseOver)
+    (is_primary_away(view, shard) && promises_ended(view, shard)).then_some(Fence::LeaseOver)
 }
 
 /// Returns whether the primary of `shard` cannot be serving on promises (rule `fence-ends-promises`).
@@ -176,7 +176,7 @@ pub(super) fn promises_ended(view: &View<'_>, shard: &ShardRow) -> bool {
 /// Returns whether the primary of `shard` has exited, or its grant has expired and it has stopped sending
 /// heartbeats as the primary. It may still be serving on promises: only [`fence`] shows that it has stopped.
 #[must_use]
-pub fn is_away(view: &View<'_>, shard: &ShardRow) -> bool {
+pub fn is_primary_away(view: &View<'_>, shard: &ShardRow) -> bool {
     // A newly promoted primary has no lease until it learns of its promotion, so it is given the failure
     // timeout. One that has proposed witnesses has learnt of it.
     let is_starting = view.newly_promoted.contains(&shard.id) && shard.witness_set.witnesses.is_none();

@@ -55,7 +55,7 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     }
     // A primary that is unreachable after its lease expired cannot hand over, even if its last heartbeat
     // asked to.
-    if failover::is_away(view, shard) && !failover::is_primary_reachable(view, shard) {
+    if failover::is_primary_away(view, shard) && !failover::is_primary_reachable(view, shard) {
         return None;
     }
     let wants = view.current_heartbeat(shard.primary).is_some_and(|heartbeat| heartbeat.wants_handover);

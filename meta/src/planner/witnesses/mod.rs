@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The duration of a promise as the meta leader counts it, including the margin for clock drift.
-pub(crate) const PROMISE: Duration = counted_by_leader(Duration::from_millis(PROMISE_MS));
+pub(crate) const COUNTED_PROMISE: Duration = counted_by_leader(Duration::from_millis(PROMISE_MS));
 
 /// Why a request needs an incarnation to have stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,11 +79,11 @@ impl Fences {
     /// Starts the timers for what the cluster state shows, and drops those that are obsolete.
     fn observe(&mut self, view: &View<'_>) {
         let (shards, now) = (&view.topology.shards, view.now);
-        if self.last_pass.replace(now).is_none_or(|last| now.since(last) > PROMISE) {
+        if self.last_pass.replace(now).is_none_or(|last| now.since(last) > COUNTED_PROMISE) {
             self.listening_since = now;
         }
         self.requests.retain(|_, asked| now.since(*asked) < view.failure_timeout());
-        let awaited = shards.values().filter(|shard| self.waiter(view, shard).is_some());
+        let awaited = shards.values().filter(|shard| self.what_waits(view, shard).is_some());
         self.awaited = first_seen(&self.awaited, awaited.map(|shard| shard.id), now);
         let fenced = shards.values().filter(|shard| shard.witness_set.stage == FenceStage::Fenced);
         let fenced = fenced.map(|shard| (shard.id, shard.epoch, shard.witness_set.revision));
@@ -101,10 +101,10 @@ impl Fences {
         {
             return None;
         }
-        let waiter = self.waiter(view, shard);
+        let waiter = self.what_waits(view, shard);
         match (stage, waiter) {
             (FenceStage::Open, Some(waiter)) => {
-                let why = self.why_now(view, shard)?;
+                let why = self.why_fence_now(view, shard)?;
                 Some((WitnessStep::Fence, format!("{waiter}, and {why}")))
             }
             (FenceStage::Open, None) => None,
@@ -126,10 +126,12 @@ impl Fences {
 
     /// Returns why the primary of `shard` must stop: a forced failover, a registration, `capstan lost`, or a
     /// replica that can take over. Returns `None` if there is no such reason.
-    fn waiter(&self, view: &View<'_>, shard: &ShardRow) -> Option<&'static str> {
+    fn what_waits(&self, view: &View<'_>, shard: &ShardRow) -> Option<&'static str> {
         let is_requested = |reason| self.is_requested(primary(shard), reason);
         let can_succeed = |row: &&NodeRow| {
-            !candidates::is_unreachable(view, row.id)
+            // A failover to an outdated copy waits for the primary, so it is no reason to stop one that serves.
+            (row.whole && !row.holding.missed_writes || !witnesses_hear_primary(view, shard))
+                && !candidates::is_unreachable(view, row.id)
                 && in_sync::may_succeed(view.topology, shard, row.id, view.rules)
         };
         if matches!(shard.phase, ShardPhase::Forced { .. }) {
@@ -149,7 +151,7 @@ impl Fences {
     /// primary that its witnesses still hear may only be slow to find this leader, so it gets the failure
     /// timeout. The timeout counts from the time in `awaited`, because this leader may have been unreachable
     /// itself until then.
-    fn why_now(&self, view: &View<'_>, shard: &ShardRow) -> Option<String> {
+    fn why_fence_now(&self, view: &View<'_>, shard: &ShardRow) -> Option<String> {
         if let Some((witness, _)) = fresh_reports(view, shard).find(|(_, report)| report.silent) {
             return Some(format!(
                 "witness {} has not heard from the primary for {PROMISE_MS} ms",
@@ -185,18 +187,19 @@ impl Fences {
                 "the primary and all its witnesses have restarted from their directories".to_owned(),
             );
         }
-        self.is_requested(primary(shard), FenceReason::PoweredOff)
-            .then(|| "no witness is reachable; an operator stated that the primary is powered off".to_owned())
+        self.is_requested(primary(shard), FenceReason::PoweredOff).then(|| {
+            "no witness has confirmed; an operator stated that the primary is powered off".to_owned()
+        })
     }
 
     /// Returns the evidence that `witness` gives no more promises, and that its last one has expired.
     fn has_stopped(&self, view: &View<'_>, shard: &ShardRow, witness: &Witness) -> Option<String> {
-        let (node, is_strict) = (witness.node, view.rules.on(Rule::EvidenceFromWitness));
-        let is_current = |report: &WitnessReport| report.revision == shard.witness_set.revision || !is_strict;
+        let (node, has_rule) = (witness.node, view.rules.on(Rule::EvidenceFromWitness));
+        let is_current = |report: &WitnessReport| report.revision == shard.witness_set.revision || !has_rule;
         if report(view, shard, witness).is_some_and(|(_, report)| report.stopped && is_current(report)) {
             return Some(format!("witness {node} has seen the fence, and its last promise has expired"));
         }
-        let wait = if view.rules.on(Rule::ReportAfterPromise) { PROMISE } else { Duration::ZERO };
+        let wait = if view.rules.on(Rule::ReportAfterPromise) { COUNTED_PROMISE } else { Duration::ZERO };
         let has_exited = self.exits.get(&witness.member()).is_some_and(|seen| view.now.since(*seen) >= wait);
         let looks_ended = || {
             view.topology
@@ -204,7 +207,7 @@ impl Fences {
                 .get(&node)
                 .is_some_and(|row| row.dead || row.incarnation != witness.incarnation)
         };
-        (has_exited || !is_strict && looks_ended())
+        (has_exited || !has_rule && looks_ended())
             .then(|| format!("witness {node} has exited, and its last promise has expired"))
     }
 }

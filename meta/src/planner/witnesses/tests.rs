@@ -112,6 +112,15 @@ fn a_primary_that_nothing_waits_for_is_not_fenced() {
 }
 
 #[test]
+fn a_serving_primary_is_not_fenced_for_a_replica_that_has_missed_writes() {
+    let mut shard = Shard::new(FenceStage::Open);
+    shard.scene.node(REPLICA).holding.missed_writes = true;
+    assert_eq!(shard.first_step(|it| _ = it.report()), None);
+    shard.report().silent = true;
+    assert_eq!(shard.step(), Some(WitnessStep::Fence));
+}
+
+#[test]
 fn a_forced_failover_fences_a_primary_that_still_sends_heartbeats() {
     let mut shard = Shard::new(FenceStage::Open);
     shard.scene.heartbeat(PRIMARY);
@@ -190,7 +199,8 @@ fn only_a_proposal_for_the_current_open_revision_is_committed() {
         let mut shard = Shard::new(stage);
         let proposal = WitnessProposal { epoch: ShardEpoch(4), revision, witnesses: None };
         shard.scene.heartbeat(PRIMARY).witness_proposal = Some(proposal);
-        shard.scene.plan().len()
+        let is_change = |it: &&Decision| matches!(it, Decision::Record { body: Body::Witnesses(_), .. });
+        shard.scene.plan().iter().filter(is_change).count()
     };
     assert_eq!(count(FenceStage::Open, REVISION), 1);
     assert_eq!(count(FenceStage::Open, REVISION - 1) + count(FenceStage::Fenced, REVISION), 0);

@@ -183,8 +183,9 @@ pub(crate) fn wait_or_refuse(
     error: Error,
 ) -> Refused {
     let serving = &core.engine.serving;
+    let is_admitted_anyway = |it: Command| session.login.trust == Trust::CutOff && is_diagnostic(it.spec);
     let waits = matches!(session.login.trust, Trust::Lapsed | Trust::CutOff)
-        && command.is_some_and(|it| !it.spec.flags.contains(Flags::NO_AUTH) && !is_diagnostic(it.spec))
+        && command.is_some_and(|it| !it.spec.flags.contains(Flags::NO_AUTH) && !is_admitted_anyway(it))
         && serving.is_worth_waiting(now)
         && (!serving.covers(now) || core.acl.trust(now) == Trust::Confirmed);
     if waits { WaitReason::Lease.into() } else { error.into() }
