@@ -215,7 +215,7 @@ impl Nemesis<'_> {
             Kind::MetaOutage => (Duration::ZERO, self.meta_outage(victim, &replicas, rng).await),
             Kind::SplitWitnesses => (Duration::ZERO, self.split_witnesses(victim, &replicas, rng).await),
             Kind::CutShard => (Duration::ZERO, self.cut_shard(victim, &replicas, rng).await),
-            Kind::BorrowedWitness => (Duration::ZERO, self.borrowed_witness(victim, &replicas).await),
+            Kind::BorrowedWitness => (Duration::ZERO, self.borrowed_witness(victim, &replicas, rng).await),
             Kind::Delay => (time, site.delay(victim, Duration::from_millis(rng.gen_range(20..300)))),
             Kind::Loss => (time, done(site.lose_packets(victim), "one in eight of its packets is dropped")),
             Kind::Clock => (Duration::ZERO, self.step_clock(victim, rng).await),

@@ -1,7 +1,9 @@
 //! Faults in which a primary has no grant, and depends on the promises of its witnesses
 //! (docs/internals/witnesses.md). Each lasts as long as it needs to. The caller then heals it.
 
+use super::cluster::eventually;
 use super::nemesis::{Nemesis, both_ways};
+use crate::facts;
 use capstan_jepsen::resp::info_field;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -9,7 +11,7 @@ use rand::seq::SliceRandom;
 use rustix::process::Signal;
 use std::io;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How long a partition goes on after a promotion, so that an old primary that still serves leaves a trace.
 const OVERLAP_TIME: Duration = Duration::from_secs(2);
@@ -187,20 +189,36 @@ impl Nemesis<'_> {
     }
 
     /// The primary loses its replicas, and borrows a witness from another shard. Then it loses the meta group
-    /// too, so that only the borrowed witness can keep it serving, or stop it.
+    /// too, so that the borrowed witness keeps it serving.
+    ///
+    /// A replica that has missed writes is not promoted. So in half of the rounds the replicas return for a
+    /// moment in between, and the second cut strikes while the primary makes them its witnesses again.
     pub(super) async fn borrowed_witness(
         &mut self,
         primary: usize,
         replicas: &[usize],
+        rng: &mut SmallRng,
     ) -> io::Result<String> {
         self.site.cut(both_ways(&[primary], replicas))?;
         sleep(self.timing.past_failure_timeout()).await;
-        self.site.cut_also(both_ways(&[primary], &self.metas()))?;
+        let mut first = "cut off from its replicas";
+        if rng.r#gen() {
+            first = "cut off from its replicas, which returned for a moment";
+            self.site.cut(Vec::new())?;
+            let has_replica = eventually(async || {
+                let info = self.cluster.text(&self.cluster.nodes[primary], &["INFO", "replication"]).await?;
+                facts::following(&info).filter(|count| *count > 0).ok_or_else(String::new)
+            });
+            // The fault goes on even if no replica has returned in time.
+            let _ = timeout(self.timing.past_lease(), has_replica).await;
+            sleep(Duration::from_millis(rng.gen_range(0..600))).await;
+        }
+        self.site.cut(both_ways(&[primary], &[replicas, &self.metas()].concat()))?;
         let lease = async {
             sleep(self.timing.past_lease()).await;
             self.describe_lease(primary).await
         };
         let (lease, result) = tokio::join!(lease, self.await_successor(replicas));
-        Ok(format!("cut off from its replicas, and later from the meta servers; {lease}, and {result}"))
+        Ok(format!("{first}; then from them and the meta servers: {lease}, and {result}"))
     }
 }
