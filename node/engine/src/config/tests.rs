@@ -54,7 +54,7 @@ fn get_takes_patterns_and_shows_old_names_beside_new_ones() {
 fn node_timeout_below_the_minimum_is_raised() {
     let config = Config::default();
     set(&config, &[("cluster-node-timeout", "100")]);
-    assert_eq!(config.shown(Key::ClusterNodeTimeout), "3000");
+    assert_eq!(config.shown(Key::ClusterNodeTimeout), "1000");
 }
 
 #[test]

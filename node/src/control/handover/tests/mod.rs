@@ -280,8 +280,10 @@ async fn clients_of_a_new_primary_wait_for_its_first_lease() {
     assert!(!scene.serves() && matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
     scene.grant();
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
-    // Clients do not wait after a lease has expired, because the next grant may take arbitrarily long.
+    // Clients also wait through a later gap, but not once the lease can no longer return.
     scene.incarnation.with_lease(|lease, _| lease.give_up());
+    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
+    scene.incarnation.stop();
     let down = run_command(&core, &format!("GET {KEY}\n")).expect("an answer");
     assert_eq!(down, "-CLUSTERDOWN The cluster is down\r\n");
     scene.tasks.shutdown().await;
