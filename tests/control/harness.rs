@@ -298,6 +298,8 @@ impl Node {
     /// A node that also serves its peer port, so that it can be a witness.
     pub(crate) async fn with_peer_port(metas: &Metas, dir: PathBuf) -> Self {
         let core = Self::core(Env::real(), metas, dir);
+        // No peer port belongs to this client port, so the system picks a free one.
+        core.engine.set_port(u16::MAX);
         for listener in peer_port::bind(&core.control.services, &Secret::NONE).await.expect("a free port") {
             tokio::spawn(peer_port::run(Arc::clone(&core.control.services), listener, Secret::NONE));
         }

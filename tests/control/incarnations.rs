@@ -42,6 +42,8 @@ async fn late_registration_of_an_older_incarnation_changes_nothing() {
     until("the level is raised", || second.core.engine.topology().level == Level::NEWEST).await;
     let is_recorded = || second.core.engine.topology().nodes[&id].holding != Default::default();
     until("the state says whether it keeps a log", is_recorded).await;
+    let has_list = || second.core.engine.topology().led_by(id).is_some_and(|it| it.witness_set.may_serve());
+    until("the empty witness list is committed", has_list).await;
     let before = second.core.engine.topology().clone();
     assert!(before.nodes[&id].incarnation.counter > old.incarnation.counter);
     let decided = metas.history().await.len();
