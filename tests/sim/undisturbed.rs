@@ -75,12 +75,17 @@ impl Undisturbed {
         self.meta_calm_from_ms = self.meta_calm_from_ms.max(now_ms + for_ms);
     }
 
+    /// Stops watching, and counts the shards that have passed the check.
+    pub(crate) fn finish(&mut self, stage: &Stage) {
+        self.watched.drain(..).for_each(|_| stage.count(SERVED_THROUGHOUT));
+    }
+
     /// Checks the watched shards in this step.
     pub(crate) fn check(&mut self, stage: &Stage) {
         let now_ms = stage.now.millis();
         let grace_ms = if self.meta_calm_from_ms > self.outage_until_ms { 0 } else { RETURN_MS };
         if now_ms >= self.outage_until_ms + grace_ms {
-            self.watched.drain(..).for_each(|_| stage.count(SERVED_THROUGHOUT));
+            self.finish(stage);
         }
         self.watched.retain(|watched| {
             stage
