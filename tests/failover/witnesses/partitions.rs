@@ -21,6 +21,8 @@ fn a_primary_that_reaches_one_of_two_witnesses_stops_before_the_other_is_promote
         [Link::Meta(shard.primary), Link::Meta(near), Link::Peers(far)]
     };
     cluster.cuts.cut_only(&Vec::from_iter(shards.iter().flat_map(partition)));
+    // The strict successor must drop the replica that it cannot reach. The old primaries do not hear of this.
+    cluster.done(&["settings", "set", "stalled-member-timeout", "1000"]);
     for client in &clients {
         let far = client.shard.replicas[1];
         client.count_at(far);
@@ -66,7 +68,8 @@ fn a_shard_that_is_cut_off_as_a_whole_serves_on_until_one_witness_reaches_the_me
     for client in &clients {
         let successor = client.shard.replicas[0];
         client.count_at(successor);
-        assert_eq!(lease_source(client.shard.primary), "none", "I4");
+        let promoted = now();
+        assert!(client.wait_until_turned_away().served_sent_at < promoted, "I4");
         assert!(ask(successor, &format!("AUTH {LOGIN}")).starts_with("-WRONGPASS"));
     }
     // The replicas were connected until their primaries stopped.
