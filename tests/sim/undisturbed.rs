@@ -95,7 +95,9 @@ impl Undisturbed {
                 .is_some_and(|row| row.last_attempt == watched.last_attempt)
         });
         for watched in &mut self.watched {
-            if let Err(what) = watched.check(now_ms) {
+            let mut others = (0..NODES).filter(|node| !watched.nodes.contains(node));
+            let may_be_down = others.any(|node| self.calm_from_ms[node] > 0);
+            if let Err(what) = watched.check(now_ms, may_be_down) {
                 stage.broken(format!(
                     "outage: the primary of the undisturbed shard {} {what}",
                     watched.shard + 1
@@ -127,11 +129,18 @@ impl Watched {
         })
     }
 
-    fn check(&mut self, now_ms: u64) -> Result<(), String> {
-        if !is_able(&self.primary, self.slot) {
+    /// `may_be_down` is set if a fault may have made another shard fail. The primary must then keep its
+    /// lease, although `cluster-require-full-coverage` may make it refuse clients.
+    fn check(&mut self, now_ms: u64, may_be_down: bool) -> Result<(), String> {
+        let engine = &self.primary.engine;
+        if !engine.serving.covers(engine.env.clock.boot()) {
+            return Err("has no lease".to_owned());
+        }
+        let is_excused = may_be_down && !engine.view().is_up();
+        if !is_excused && !is_able(&self.primary, self.slot) {
             return Err("does not serve".to_owned());
         }
-        let (log, (batch, due_ms)) = (&self.primary.engine.log, self.awaited);
+        let (log, (batch, due_ms)) = (&engine.log, self.awaited);
         if log.reply_gate() >= batch {
             self.awaited = (log.last().batch.0, now_ms + RELEASE_MS);
         } else if now_ms >= due_ms {
