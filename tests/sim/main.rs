@@ -36,6 +36,7 @@ mod undisturbed;
 mod world;
 
 use capstan_proto::rules::{Rule, Rules};
+use plan::{Fault, Plan, SHARDS};
 use seeds::Scenario;
 
 const FAILOVERS: Scenario = Scenario("one_seed");
@@ -128,9 +129,17 @@ fn is_found_and_replays(rule: Rule, likely: u64, signs: &[&str]) {
 
 #[test]
 fn a_new_meta_leader_that_does_not_wait_is_found_and_replays_from_its_seed() {
-    // Where a primary has witnesses, fencing it mostly takes longer than its grant lasts.
-    let seeds = (1..).filter(|seed| !plan::plan(*seed).setup.has_witnesses).take(BUDGET as usize);
-    FAILOVERS.finds(Rule::NewLeaderWaits, std::iter::once(13).chain(seeds), &["I4"]);
+    // A fence takes longer than a grant lasts, so the bug shows only without witnesses. A copy of a primary
+    // must ask a new leader to register while the original still has a long grant.
+    let could_show_it = |seed: &u64| {
+        let Plan { setup, faults, .. } = plan::plan(*seed);
+        let begins_so = matches!(
+            faults.first(),
+            Some((_, Fault::MoveNode { node: 0..SHARDS, kill_leader_ms: Some(_), .. }))
+        );
+        begins_so && !setup.has_witnesses && setup.lease_ms >= Some(3_000)
+    };
+    FAILOVERS.finds(Rule::NewLeaderWaits, (1..).filter(could_show_it).take(BUDGET as usize), &["I4"]);
 }
 
 #[test]
