@@ -21,6 +21,8 @@ const STEP_MS: u64 = 10;
 const FIRST_MS: u64 = 6_000;
 /// One in this many seeds has an outage of ten minutes. The others last 12 to 40 s.
 const TEN_MINUTES_ONE_IN: u64 = 100;
+/// One in this many seeds has no fault before the outage, so that all its shards begin undisturbed.
+const CALM_ONE_IN: u64 = 3;
 /// The maximum number of other faults during the outage, so that some shard is usually spared.
 const FAULTS_IN_OUTAGE_MAX: usize = 2;
 /// With at least this many seeds, every event in [`COVERED`] must have occurred.
@@ -46,6 +48,9 @@ fn plan(seed: u64) -> Plan {
     let heal_ms = end_ms + rng.gen_range(6_000..14_000);
 
     let mut faults = swarm.faults(FIRST_MS..begin_ms, rng);
+    if seed.is_multiple_of(CALM_ONE_IN) {
+        faults.clear();
+    }
     faults.push((begin_ms, Fault::Outage { how: Outage::draw(rng), for_ms }));
     let count = rng.gen_range(0..=FAULTS_IN_OUTAGE_MAX);
     faults.extend(swarm.faults(begin_ms..end_ms, rng).into_iter().choose_multiple(rng, count));
