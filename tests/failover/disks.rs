@@ -59,7 +59,8 @@ fn hangs(cluster: &Wired, load: &Load, server: &str, named: &str, setting: &str)
 fn no_client_waits_for_a_disk_that_hangs_and_status_names_whose_it_is() {
     let cluster = Wired::on(Disks::Hanging, 2, 1, Links::Direct);
     cluster.short_lease();
-    let (shards, leader) = (cluster.shards(), cluster.meta_leader());
+    let serving = || Some(cluster.shards()).filter(|all| all.len() == 2 && all.iter().all(|it| it.serving));
+    let (shards, leader) = (cluster.wait_for("both shards serve", serving), cluster.meta_leader());
     let primary = cluster.shard(1).primary;
     if !cluster.log(primary).contains("hangs while this file is there") {
         return capstan_tests::skip::skip("needs a debug build, whose disk can be made to hang");
