@@ -75,12 +75,17 @@ impl Undisturbed {
         self.meta_calm_from_ms = self.meta_calm_from_ms.max(now_ms + for_ms);
     }
 
+    /// Stops watching, and counts the shards that have passed the check.
+    pub(crate) fn finish(&mut self, stage: &Stage) {
+        self.watched.drain(..).for_each(|_| stage.count(SERVED_THROUGHOUT));
+    }
+
     /// Checks the watched shards in this step.
     pub(crate) fn check(&mut self, stage: &Stage) {
         let now_ms = stage.now.millis();
         let grace_ms = if self.meta_calm_from_ms > self.outage_until_ms { 0 } else { RETURN_MS };
         if now_ms >= self.outage_until_ms + grace_ms {
-            self.watched.drain(..).for_each(|_| stage.count(SERVED_THROUGHOUT));
+            self.finish(stage);
         }
         self.watched.retain(|watched| {
             stage
@@ -90,7 +95,9 @@ impl Undisturbed {
                 .is_some_and(|row| row.last_attempt == watched.last_attempt)
         });
         for watched in &mut self.watched {
-            if let Err(what) = watched.check(now_ms) {
+            let mut others = (0..NODES).filter(|node| !watched.nodes.contains(node));
+            let may_be_down = others.any(|node| self.calm_from_ms[node] > 0);
+            if let Err(what) = watched.check(now_ms, may_be_down) {
                 stage.broken(format!(
                     "outage: the primary of the undisturbed shard {} {what}",
                     watched.shard + 1
@@ -122,11 +129,18 @@ impl Watched {
         })
     }
 
-    fn check(&mut self, now_ms: u64) -> Result<(), String> {
-        if !is_able(&self.primary, self.slot) {
+    /// `may_be_down` is set if a fault may have made another shard fail. The primary must then keep its
+    /// lease, although `cluster-require-full-coverage` may make it refuse clients.
+    fn check(&mut self, now_ms: u64, may_be_down: bool) -> Result<(), String> {
+        let engine = &self.primary.engine;
+        if !engine.serving.covers(engine.env.clock.boot()) {
+            return Err("has no lease".to_owned());
+        }
+        let is_excused = may_be_down && !engine.view().is_up();
+        if !is_excused && !is_able(&self.primary, self.slot) {
             return Err("does not serve".to_owned());
         }
-        let (log, (batch, due_ms)) = (&self.primary.engine.log, self.awaited);
+        let (log, (batch, due_ms)) = (&engine.log, self.awaited);
         if log.reply_gate() >= batch {
             self.awaited = (log.last().batch.0, now_ms + RELEASE_MS);
         } else if now_ms >= due_ms {
