@@ -5,7 +5,9 @@
 //! each worst time with its target.
 
 use crate::report::Row;
-use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, LEASE_TTL_FLOOR_MS};
+use capstan_proto::timing::{
+    FAILURE_TIMEOUT_DEFAULT_MS, FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_FLOOR_MS, PROMISE_MS,
+};
 use std::io;
 use std::path::Path;
 use std::process::Command;
@@ -14,8 +16,13 @@ use std::process::Command;
 const REPLACED_MS: u64 = LEASE_TTL_FLOOR_MS + LEASE_TTL_FLOOR_MS / 100 + 1000;
 /// Target as seen by clients, which add their own timeout of one second.
 const CLIENTS_MS: u64 = REPLACED_MS + 1000;
-/// The default lease duration plus one second.
-const DEFAULT_LEASE_MS: u64 = LEASE_TTL_DEFAULT_MS + 1000;
+/// Target for replacing a primary that its witnesses still hear, which first gets the failure timeout and
+/// then has one more promise.
+const FENCED_MS: u64 = FAILURE_TIMEOUT_DEFAULT_MS + PROMISE_MS + REPLACED_MS;
+/// Target for the tests without witnesses, whose lease is at most the default failure timeout.
+const LONG_LEASE_MS: u64 = FAILURE_TIMEOUT_DEFAULT_MS + 1000;
+/// Target for refusing clients without witnesses: a lease of 3 s, as long a wait in the gap, and one second.
+const REFUSED_MS: u64 = 2 * FAILURE_TIMEOUT_FLOOR_MS + 1000;
 /// The test that needs a debug build, because only that can inject disk hangs.
 const NEEDS_DEBUG_BUILD: &str = "no_client_waits_for_a_disk_that_hangs";
 
@@ -37,7 +44,7 @@ const SCENARIOS: &[Scenario] = &[
     (
         "failover",
         "cut_from_the_meta_group",
-        &[("cut-from-meta:replaced", REPLACED_MS), ("cut-from-meta", CLIENTS_MS)],
+        &[("cut-from-meta:replaced", FENCED_MS), ("cut-from-meta", FENCED_MS + 1000)],
     ),
     (
         "failover",
@@ -50,12 +57,12 @@ const SCENARIOS: &[Scenario] = &[
         &[("hung-disk-of-meta-leader:later", 200), ("hung-disk-of-primary:later", 200)],
     ),
     ("cluster", "clients_notice_nothing_while_the_leader", &[("meta-leader-lost", 1000)]),
-    ("cluster", "without_a_quorum_clients_are_served", &[("no-quorum:refused", DEFAULT_LEASE_MS)]),
+    ("cluster", "without_a_quorum_clients_are_served", &[("no-quorum:refused", REFUSED_MS)]),
     ("control", "a_node_gets_its_lease", &[("first-lease", 1000)]),
-    ("control", "primary_restarted_in_place_serves", &[("restart-in-place", LEASE_TTL_FLOOR_MS)]),
+    ("control", "primary_restarted_in_place_serves", &[("restart-in-place", FAILURE_TIMEOUT_FLOOR_MS)]),
     ("control", "a_proof_of_death_promotes", &[("grant-after-proof", 1000)]),
-    ("control", "without_a_proof_the_lease", &[("grant-without-proof", DEFAULT_LEASE_MS)]),
-    ("control", "a_forced_failover_waits", &[("grant-after-force", DEFAULT_LEASE_MS)]),
+    ("control", "without_a_proof_the_lease", &[("grant-without-proof", LONG_LEASE_MS)]),
+    ("control", "a_forced_failover_waits", &[("grant-after-force", LONG_LEASE_MS)]),
     ("control", "the_meta_leaders_disk_hangs", &[("write-while-meta-disk-hangs", 200)]),
     ("control", "goes_on_writing_while_the_meta_group", &[("write-while-meta-elects", 200)]),
     // A follower waits at least 850 ms before it campaigns by itself.

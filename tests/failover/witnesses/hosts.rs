@@ -76,7 +76,8 @@ fn stall_goes_unnoticed(cluster: &Wired, choose: impl Fn(&Shard) -> u32) -> bool
 #[test]
 fn a_stall_of_half_a_second_of_a_primary_a_witness_or_the_meta_leader_changes_nothing() {
     let (cluster, _) = start(&[1, 1], Links::Direct);
-    let stalled: [(&str, &dyn Fn(&Shard) -> u32); 3] = [
+    type ChooseProcess<'a> = &'a dyn Fn(&Shard) -> u32;
+    let stalled: [(&str, ChooseProcess<'_>); 3] = [
         ("primaries", &|shard| cluster.worker(shard.primary)),
         ("witnesses", &|shard| cluster.worker(shard.replicas[0])),
         ("meta leader", &|_| cluster.meta_pid(cluster.meta_leader())),
