@@ -39,7 +39,6 @@ pub(crate) fn run(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Outcome 
         healed::not_level(&world.stage).is_none() && healed::is_history_read(&world.stage)
     });
     if !world.stage.is_broken() {
-        world.undisturbed.finish(&world.stage);
         healed::check(&world.stage, served_since_ms);
     }
     world.stage.count_more("virtual seconds", world.ms / 1000);

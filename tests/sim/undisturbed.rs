@@ -16,7 +16,7 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::ShardPhase;
 use std::sync::Arc;
 
-/// The name under which a shard that has passed the check is counted.
+/// The name under which a shard is counted if it is still undisturbed when the outage ends.
 pub(crate) const SERVED_THROUGHOUT: &str = "outage: a shard served throughout";
 /// How long the check goes on after the outage. By then, a meta group that wrongly fences a primary has done
 /// so.
@@ -75,17 +75,15 @@ impl Undisturbed {
         self.meta_calm_from_ms = self.meta_calm_from_ms.max(now_ms + for_ms);
     }
 
-    /// Stops watching, and counts the shards that have passed the check.
-    pub(crate) fn finish(&mut self, stage: &Stage) {
-        self.watched.drain(..).for_each(|_| stage.count(SERVED_THROUGHOUT));
-    }
-
     /// Checks the watched shards in this step.
     pub(crate) fn check(&mut self, stage: &Stage) {
         let now_ms = stage.now.millis();
         let grace_ms = if self.meta_calm_from_ms > self.outage_until_ms { 0 } else { RETURN_MS };
+        if (self.outage_until_ms..self.outage_until_ms + stage.setup.step_ms).contains(&now_ms) {
+            self.watched.iter().for_each(|_| stage.count(SERVED_THROUGHOUT));
+        }
         if now_ms >= self.outage_until_ms + grace_ms {
-            self.finish(stage);
+            self.watched.clear();
         }
         self.watched.retain(|watched| {
             stage
