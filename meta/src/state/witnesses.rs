@@ -175,9 +175,12 @@ pub(super) fn mark(
 /// Returns what a registration from `place` shows about the incarnation that it replaces, which is `old`.
 #[must_use]
 pub fn status_after_restart(old: &NodeRow, place: &ProcessPlace) -> WitnessStatus {
-    // The directory of a node that was declared lost is no longer recorded.
+    // The directory of a node that was declared lost is no longer recorded, so only its machine id can
+    // tell a reboot from a copy.
     let is_same_dir = match old.place.folder {
-        DIR_LOST => place.boot != old.place.boot,
+        DIR_LOST => {
+            !place.machine.is_empty() && place.machine == old.place.machine && place.boot != old.place.boot
+        }
         _ => place.has_same_dir(&old.place),
     };
     if place.proves_end_of(&old.place) {

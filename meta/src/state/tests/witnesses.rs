@@ -142,11 +142,15 @@ fn only_a_proof_or_the_word_of_an_operator_marks_a_witness_as_exited() {
 }
 
 #[test]
-fn a_witness_that_was_declared_lost_and_returns_in_another_boot_has_rebooted() {
-    let mut cluster = witnessed_by(&[2]);
-    cluster.done(cluster.lost(2));
-    cluster.done(cluster.returns_from(2, ProcessPlace { boot: "boot-2".into(), ..place(2) }));
-    assert_eq!(cluster.statuses(), [WitnessStatus::Rebooted]);
+fn a_witness_that_was_declared_lost_has_rebooted_only_if_it_returns_with_its_machine_id() {
+    // A process without a machine id reports its boot id instead.
+    for (machine, status) in [("machine-2", WitnessStatus::Rebooted), ("boot-2", WitnessStatus::Running)] {
+        let mut cluster = witnessed_by(&[2]);
+        cluster.done(cluster.lost(2));
+        let place = ProcessPlace { machine: machine.into(), boot: "boot-2".into(), ..place(2) };
+        cluster.done(cluster.returns_from(2, place));
+        assert_eq!(cluster.statuses(), [status]);
+    }
 }
 
 #[test]
