@@ -126,7 +126,7 @@ fn config_errors_are_those_of_redis() {
     }
     assert_eq!(client.ask("CONFIG GET timeout").texts(), ["timeout", "0"], "nothing was changed");
     client.ok("CONFIG SET cluster-node-timeout 100");
-    assert_eq!(client.ask("CONFIG GET cluster-node-timeout").texts(), ["cluster-node-timeout", "3000"]);
+    assert_eq!(client.ask("CONFIG GET cluster-node-timeout").texts(), ["cluster-node-timeout", "1000"]);
 }
 
 #[test]

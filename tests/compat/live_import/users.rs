@@ -77,9 +77,10 @@ fn a_cluster_gets_on_every_node_the_users_on_which_the_source_agrees() {
     );
     run(&second, "ACL SETUSER same on >b >a ~* +get; ACL SETUSER differs on >a ~* +@all");
     let target = DevCluster::start(Shape { shards: 2, replicas: 0, meta: 1 }, &[]).expect("a cluster");
+    let newest_level = format!("\"level\": {}", capstan_proto::level::Level::NEWEST);
     until("both clusters are ready", || {
         [&first, &second].iter().all(|node| ask(node.address(), "CLUSTER INFO").contains("cluster_state:ok"))
-            && target.admin.run(&["status", "--json"]).1.contains("\"level\": 6")
+            && target.admin.run(&["status", "--json"]).1.contains(&newest_level)
     });
     let output = Job::new(first.address(), target.nodes()[0]).start(&["--once"]).exits_with(0);
     for name in ["differs", "lone"] {
