@@ -37,7 +37,7 @@ pub enum FenceReason {
 pub struct Fences {
     /// When each request was last made. Its sender repeats it while it waits.
     requests: BTreeMap<(Member, FenceReason), BootInstant>,
-    /// The shards for which [`Self::waiter`] returns a reason, each with the time at which that began.
+    /// The shards for which [`Self::what_waits`] returns a reason, each with the time at which that began.
     awaited: BTreeMap<ShardId, BootInstant>,
     /// Each unconfirmed fence, with when this leader first saw it.
     fenced: BTreeMap<(ShardId, ShardEpoch, u64), BootInstant>,
