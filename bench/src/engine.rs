@@ -113,6 +113,14 @@ pub(crate) fn now() -> u64 {
     RealClock.boot().0
 }
 
+/// Blocks for all of `duration`. `park_timeout` alone returns at once after a scoped thread has ended.
+pub(crate) fn pause(duration: std::time::Duration) {
+    let end = RealClock.boot().after(duration);
+    while RealClock.boot() < end {
+        std::thread::park_timeout(end.since(RealClock.boot()));
+    }
+}
+
 /// A histogram of nanoseconds up to ten minutes, three digits.
 pub(crate) fn histogram() -> Histogram<u64> {
     // The bounds are constants and valid, so this cannot fail; a default histogram would resize itself.

@@ -6,7 +6,7 @@
 
 use super::cluster::Primary;
 use crate::admin::Admin;
-use crate::engine::now;
+use crate::engine::{now, pause};
 use crate::report::Row;
 use crate::say;
 use crate::servers::{POLL_TIMEOUT, READY_TIMEOUT};
@@ -28,7 +28,8 @@ const META: &str = "one:7050,two:7050,three:7050";
 const SECRET_FILE: &str = "/run/secret";
 const PASSWORD: &str = "benchmark";
 const LEASE_MS: &str = "1000";
-/// How long the clients write before the loss. By then every lease of the default length has expired.
+/// How long the clients write before the loss. By then the replicas are in sync, and the longer leases
+/// from before feature level 7 have expired.
 const BEFORE_LOSS: Duration = Duration::from_secs(7);
 /// How long the clients write after the loss. A longer silence is reported as this long.
 const AFTER_LOSS: Duration = Duration::from_secs(8);
@@ -95,9 +96,9 @@ fn lose_a_host(bed: &mut TestBed, binary: &Path, lost: Lost) -> io::Result<f64> 
     let stop = AtomicBool::new(false);
     let (victim, silence_ns) = std::thread::scope(|scope| {
         let clients = Vec::from_iter(primaries.iter().map(|primary| scope.spawn(|| write(primary, &stop))));
-        park_timeout(BEFORE_LOSS);
+        pause(BEFORE_LOSS);
         let victim = choose_host(binary, lost).and_then(|host| bed.kill(host).map(|()| host));
-        park_timeout(AFTER_LOSS);
+        pause(AFTER_LOSS);
         stop.store(true, Relaxed);
         (victim, clients.into_iter().map(|client| client.join().unwrap_or(u64::MAX)).max())
     });

@@ -3,7 +3,7 @@
 
 use super::{Run, rewrite, row};
 use crate::commands::{CommandKind, Commands, Keys};
-use crate::engine::{Engine, now};
+use crate::engine::{Engine, now, pause};
 use crate::paced::{self, Source, StopCondition, Stream};
 use crate::proc::{Cpu, family_bytes};
 use crate::report::Row;
@@ -38,14 +38,14 @@ pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
     let mut rounds = Vec::new();
     for round in 1..=run.rounds {
         let quiet = during(run, ours, || {
-            std::thread::park_timeout(QUIET);
+            pause(QUIET);
             Ok(())
         })?;
         let own = during(run, ours, || rewrite(ours))?;
         let taken = (own.cpu_seconds - quiet.cpu_seconds * own.seconds / quiet.seconds).max(0.0);
         let burnt = during(run, ours, || {
             let lasted = burn_elsewhere(Duration::from_secs_f64(taken))?;
-            std::thread::park_timeout(Duration::from_secs_f64(own.seconds).saturating_sub(lasted));
+            pause(Duration::from_secs_f64(own.seconds).saturating_sub(lasted));
             Ok(())
         })?;
         let forked = during(run, theirs, || rewrite(theirs))?;
