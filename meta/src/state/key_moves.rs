@@ -117,7 +117,7 @@ fn absorb_steps(history: &mut History, own: &mut KeyMove, event: &mut Event) {
         }
         match step.stage {
             Stage::Opened => {}
-            // The planner ends a migration. The author of the move is whoever began it.
+            // Keep the author of the command that began the migration, in place of `planner`.
             Stage::Begun => event.who.clone_from(&earlier.who),
             Stage::Ended(_) => break,
         }

@@ -17,7 +17,7 @@ const ERROR_TEXT_BYTES_MAX: usize = 512;
 /// of it. This keeps two nodes that stall in turn from passing their shard back and forth.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
 /// A replica's heartbeat sets `astray` once its link to the primary has been down for this many failure
-/// timeouts. A failover cannot explain so long a gap, even with the primary's lease, a meta election and the
+/// timeouts. That is longer than a failover takes, including the primary's lease, a meta election and the
 /// new leader's grace period.
 const ASTRAY_AFTER_TIMEOUTS: u32 = 3;
 /// The approximate number of samples that cover the last `failover-max-loss` bytes of the log.

@@ -54,8 +54,8 @@ impl Fences {
         self.requests.insert((Member { node, incarnation }, reason), now);
     }
 
-    /// Returns whether the fence of `shard` has stayed unconfirmed for so long that no witness is expected to
-    /// confirm it.
+    /// Returns whether the fence of `shard` is still unconfirmed one failure timeout after this leader saw
+    /// it. A stall of the leader restarts that timeout.
     #[must_use]
     pub fn is_overdue(&self, topology: &Topology, shard: &ShardRow, now: BootInstant) -> bool {
         let since = self.fenced.get(&(shard.id, shard.epoch, shard.witness_set.revision));
