@@ -41,8 +41,10 @@ impl Level {
     pub const SIXTH: Self = Self(6);
     /// Adds witnesses, leases shorter than 3 s, and one history event for a run of slot moves.
     pub const SEVENTH: Self = Self(7);
+    /// Adds the birth time of a data directory, and statements that listed incarnations have ended.
+    pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::SEVENTH;
+    pub const NEWEST: Self = Self::EIGHTH;
 
     /// Converts the level field of a message. The first release does not set the field, so 0 means the first
     /// level.
