@@ -60,8 +60,9 @@ pub const HEARTBEATS_PER_TTL: u64 = 10;
 /// leadership and then answers all waiting heartbeats.
 pub const GRANT_ROUND_MIN_MS: u64 = 5;
 /// How much faster the meta leader's clock may run than a node's: the leader counts a lease this many percent
-/// longer (rule `leader-counts-longer`).
-pub const CLOCK_RATE_PERCENT: u64 = 1;
+/// longer (rule `leader-counts-longer`), and so does a witness with a promise. chrony corrects an offset by
+/// changing a clock's rate by up to 8.3% in either direction, so two hosts can differ by 18.2%.
+pub const CLOCK_RATE_PERCENT: u64 = 20;
 
 /// Returns the range `(min, max)` from which a meta server draws its Raft election timeout.
 #[must_use]
@@ -127,8 +128,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_counts_one_percent_more_than_the_node() {
-        assert_eq!(counted_by_leader(Duration::from_secs(5)), Duration::from_millis(5050));
+    fn leader_counts_longer_than_a_node_whose_clock_chrony_slows() {
+        // By default, chrony runs a clock at 11/12 to 13/12 of its true rate.
+        let lease = Duration::from_secs(5);
+        assert!(counted_by_leader(lease) > lease * 13 / 11);
+        assert_eq!(counted_by_leader(lease), Duration::from_secs(6));
         assert!(counted_by_leader(Duration::from_nanos(1)) > Duration::from_nanos(1));
     }
 
