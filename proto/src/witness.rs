@@ -20,13 +20,34 @@ pub const WITNESSES_MAX: usize = 32;
 pub enum WitnessStatus {
     /// The process may be running, and giving promises.
     #[default]
-    Running,
+    Running = 0,
     /// The node has registered again from the same data directory, without proof that this process has
     /// exited. That is what a reboot looks like.
-    Rebooted,
+    Rebooted = 1,
     /// The exit of the process is proved (rule `death-needs-proof`), or an operator has stated that its host
     /// is powered off.
-    Exited,
+    Exited = 2,
+    /// The node has registered again from the same data directory, but on another machine. Its disk may have
+    /// been detached from a host that still runs. Stored from feature level 8 on.
+    Moved = 3,
+}
+
+impl WitnessStatus {
+    /// Returns whether this status says more about the end of the process than `other`. A recorded status is
+    /// only ever replaced by such a one.
+    #[must_use]
+    pub const fn outranks(self, other: Self) -> bool {
+        self.rank() > other.rank()
+    }
+
+    const fn rank(self) -> u8 {
+        match self {
+            Self::Running => 0,
+            Self::Moved => 1,
+            Self::Rebooted => 2,
+            Self::Exited => 3,
+        }
+    }
 }
 
 /// One incarnation of a node that is a witness of a shard.
@@ -200,6 +221,7 @@ fn list_from_wire(list: v1::WitnessList) -> Result<Vec<Witness>, BadMessage> {
             0 => WitnessStatus::Running,
             1 => WitnessStatus::Rebooted,
             2 => WitnessStatus::Exited,
+            3 => WitnessStatus::Moved,
             other => return Err(unknown("witness status", other)),
         };
         let incarnation = wire.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?;
@@ -234,7 +256,11 @@ mod tests {
     #[test]
     fn an_absent_an_empty_and_a_full_set_stay_distinct_on_the_wire() {
         assert_eq!(WitnessSet::default().to_wire(), None);
-        let full = vec![witness(1, WitnessStatus::Rebooted), witness(2, WitnessStatus::Exited)];
+        let full = vec![
+            witness(1, WitnessStatus::Rebooted),
+            witness(2, WitnessStatus::Exited),
+            witness(3, WitnessStatus::Moved),
+        ];
         for (witnesses, stage) in [
             (None, FenceStage::Open),
             (Some(Vec::new()), FenceStage::Fenced),

@@ -20,6 +20,7 @@ fn registration(row: &NodeRow, token: SpawnToken, last: Option<&Incarnation>) ->
         last: last.map(Into::into),
         level: Level::NEWEST.0,
         adopted: false,
+        predecessor: 0,
     }
 }
 

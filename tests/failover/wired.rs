@@ -330,6 +330,11 @@ impl Wired {
         self.wait("its end is on record", || self.node(port).dead);
     }
 
+    /// Stops a data node as Ctrl-C does, so that a primary's exit is not reported.
+    pub(crate) fn interrupt(&mut self, port: u16) {
+        self.fleet.take_node(port).stop(Signal::INT);
+    }
+
     /// Kills a data node's supervisor and worker; nobody starts them again.
     pub(crate) fn kill_node(&mut self, port: u16) {
         self.kill_at_once(&[port], &[]);

@@ -104,6 +104,9 @@ pub(super) fn has_no_copy(view: &View, shard: &ShardRow) -> bool {
 
 /// Returns advice for a shard without a primary: which nodes it waits for, and how to end the wait.
 fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
+    if let Some(advice) = witnesses::fence_advice(view, shard) {
+        return Some(advice);
+    }
     if has_no_copy(view, shard) {
         return Some(
             "every copy is lost: `capstan repair` brings its slots back into service, empty".to_owned(),
@@ -271,6 +274,9 @@ fn why_no_lease(view: &View, shard: &ShardRow) -> String {
     }
     if primary.dead {
         return "its process has exited".to_owned();
+    }
+    if let Some(process) = view.waiting.get(&primary.id) {
+        return format!("it {}, and waits to register", process.restart.describe());
     }
     if let Some(silent) = view.unreachable_for(primary.id) {
         return format!("unreachable {silent}");

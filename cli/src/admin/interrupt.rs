@@ -51,6 +51,9 @@ pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ende
         AdminCommand::Maintenance(Maintenance::Lost(_)) => {
             "the node is not declared lost unless `capstan history` shows it; run the same command again to resume"
         }
+        AdminCommand::Maintenance(Maintenance::ConfirmStopped(_)) => {
+            "the statement has no effect unless `capstan history` shows it; run the same command again to resume"
+        }
         AdminCommand::Recovery(Recovery::Backup(args)) => match args.command {
             BackupCommand::Create(_) => "no backup was made",
             BackupCommand::Restore(_) => {

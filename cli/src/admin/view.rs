@@ -5,6 +5,7 @@ use super::client::{AskError, Client};
 
 use crate::output;
 use capstan_meta::monitor::promises;
+use capstan_meta::planner::witnesses::WaitingProcess;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
@@ -49,6 +50,8 @@ pub(crate) struct Report {
 pub(crate) struct View {
     pub(crate) topology: Topology,
     pub(crate) reports: BTreeMap<NodeId, Report>,
+    /// The processes that cannot register yet, because the previous one of their node may still be serving.
+    pub(crate) waiting: BTreeMap<NodeId, WaitingProcess>,
     /// Whether the meta leader was just elected, so that a node that has not reported yet may still be
     /// healthy.
     pub(crate) leader_is_new: bool,
@@ -108,6 +111,10 @@ impl View {
         }
         view.topology.version = reply.version.map(Version::try_from).transpose()?.unwrap_or_default();
         view.leader_is_new = reply.leader != 0 && reply.leader_since_ms < LEADER_NEW_MS;
+        for process in reply.waiting {
+            let process = WaitingProcess::try_from(process)?;
+            view.waiting.insert(process.node, process);
+        }
         for report in reply.reports {
             let id = NodeId::from_slice(&report.node)?;
             let last = report.last.unwrap_or_default();

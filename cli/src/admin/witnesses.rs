@@ -4,6 +4,8 @@ use super::finding::Finding;
 use super::view::View;
 use crate::output;
 use capstan_meta::monitor::promises;
+use capstan_meta::planner::witnesses::{Explanation, explain};
+use capstan_proto::in_sync::Member;
 use capstan_proto::settings::SERVE_WITHOUT_META;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use capstan_proto::witness::Witness;
@@ -59,17 +61,31 @@ pub(super) fn fenced(view: &View, shard: &ShardRow) -> Option<Finding> {
         return None;
     }
     let (number, primary) = (shard.number, view.address(shard.primary));
-    let (waits, remedy) = match set.listed() {
-        [] => ("has no witness to".to_owned(), "start the primary"),
-        listed => (
-            format!("waits for one of its witnesses ({}) to", addresses(view, listed)),
-            "let the primary or a witness reach the meta group",
-        ),
+    let waits = match set.listed() {
+        [] => "has no witness to".to_owned(),
+        listed => format!("waits for one of its witnesses ({}) to", addresses(view, listed)),
     };
-    let what = format!("shard {number} is fenced, and {waits} confirm that {primary} has stopped");
-    let advice =
-        format!("{remedy}; if the primary's host is off, run `capstan lost --powered-off {primary}`");
+    let Explanation { cause, advice } = explanation(view, shard);
+    let what = format!("shard {number} is fenced, and {waits} confirm that {primary} has stopped: {cause}");
     Some(Finding::new("fenced", number, what).advise(advice))
+}
+
+fn explanation(view: &View, shard: &ShardRow) -> Explanation {
+    let waiting = |old: Member| view.waiting.get(&old.node).map(|process| process.restart);
+    explain(&view.topology, shard, waiting, |node| view.address(node))
+}
+
+/// Returns the advice for a shard that waits for its primary's old process to stop, and not for a disk. It is
+/// empty if the finding [`fenced`] gives it.
+pub(super) fn fence_advice(view: &View, shard: &ShardRow) -> Option<String> {
+    if promises::awaits_witness(&view.topology, shard) {
+        return Some(String::new());
+    }
+    let has_restarted = view.waiting.contains_key(&shard.primary);
+    has_restarted.then(|| match view.may_be_serving(shard) {
+        true => explanation(view, shard).advice,
+        false => "it registers once its old lease has ended".to_owned(),
+    })
 }
 
 /// Returns whether the shard has slots and a running primary that could have witnesses, but would stop
@@ -115,6 +131,7 @@ pub(super) fn shards_without(view: &View) -> Option<Vec<u32>> {
 mod tests {
     use super::*;
     use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, incarnation, node, witness_set, witnessed};
+    use capstan_meta::planner::witnesses::{Restart, WaitingProcess};
     use capstan_proto::rpc::v1;
     use capstan_proto::topology::Row;
     use capstan_proto::witness::{FenceStage, WitnessStatus};
@@ -177,6 +194,31 @@ mod tests {
         assert!(said.contains("(127.0.0.1:7002)") && said.contains("--powered-off 127.0.0.1:7001"), "{said}");
         witness_set(&mut view).stage = FenceStage::Confirmed;
         assert_eq!(line(&view), None);
+    }
+
+    #[test]
+    fn fenced_shard_whose_primary_is_back_is_never_advised_to_give_up_a_disk() {
+        let found = |restart, witness: Option<WitnessStatus>| {
+            let mut view = cut_off();
+            witness_set(&mut view).stage = FenceStage::Fenced;
+            view.waiting
+                .insert(PRIMARY, WaitingProcess { node: PRIMARY, addresses: Default::default(), restart });
+            if let Some(status) = witness {
+                node(&mut view, REPLICA).incarnation = incarnation(2);
+                witness_set(&mut view).witnesses.iter_mut().flatten().for_each(|it| it.status = status);
+            }
+            fenced(&view, &view.topology.shards[&SHARD]).expect("it is fenced").line()
+        };
+        for (line, cause) in [
+            (found(Restart::Rebooted, None), "7002 is unreachable; start 127.0.0.1:7002"),
+            (found(Restart::Rebooted, Some(WitnessStatus::Moved)), "7002 has restarted on another machine"),
+            (found(Restart::Copied, Some(WitnessStatus::Rebooted)), "7001 has restarted from a copy"),
+        ] {
+            assert!(line.contains(cause) && line.contains("`capstan confirm-stopped 1`"), "{line}");
+            assert!(!line.contains("capstan lost"), "{line}");
+        }
+        let rebooted = found(Restart::Rebooted, Some(WitnessStatus::Rebooted));
+        assert!(!rebooted.contains("capstan"), "it recovers by itself: {rebooted}");
     }
 
     #[test]

@@ -23,6 +23,11 @@ pub(crate) enum MaintenanceCommand {
     Access(super::access::AccessArgs),
     /// Declare a node permanently lost, and give up the data that only it had
     Lost(LostArgs),
+    /// State that the old processes of a shard are gone, when no witness can confirm it
+    ///
+    /// No disk is given up, and new processes may already be running. The statement covers the shard's primary
+    /// and its witnesses. If they are only cut off, the shard can get two primaries.
+    ConfirmStopped(ConfirmStoppedArgs),
     /// Look up the result of a request that ended with exit code 3
     Outcome(OutcomeArgs),
     /// Parsed as a subcommand of `capstan meta`.
@@ -126,6 +131,18 @@ pub(crate) struct LostArgs {
     /// If the host is only cut off, its shard can get two primaries
     #[arg(long)]
     pub(crate) powered_off: bool,
+    #[command(flatten)]
+    pub(crate) password: Password,
+    #[command(flatten)]
+    pub(crate) step: DryRunOptions,
+    #[command(flatten)]
+    pub(crate) request: Request,
+}
+
+#[derive(Args)]
+pub(crate) struct ConfirmStoppedArgs {
+    /// Shard: number, id or id prefix
+    pub(crate) shard: String,
     #[command(flatten)]
     pub(crate) password: Password,
     #[command(flatten)]

@@ -11,12 +11,14 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::planner::witnesses::{FenceReason, describe_unconfirmed};
+use crate::planner::witnesses::{FenceReason, WaitingProcess, explain};
 use crate::raft::ProposeError;
 use crate::state::witnesses::served_by;
 use crate::state::{Body, Command, Outcome, Promote, WitnessChange, WitnessStep};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId};
+use capstan_proto::in_sync::Member;
+use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::Topology;
 use std::time::Duration;
@@ -61,7 +63,8 @@ fn wait(left: Duration, why: String) -> FenceResult {
 
 impl Controller {
     /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
-    /// [`Controller::propose_fenced`].
+    /// [`Controller::propose_fenced`]. With [`FenceReason::PoweredOff`], an overdue fence is no obstacle, and
+    /// the caller's proposal must confirm it.
     pub(crate) fn try_fence(
         &self,
         node: NodeId,
@@ -73,9 +76,45 @@ impl Controller {
         judged.unwrap_or_else(|| wait(RETRY_DELAY, "the meta group has no leader".to_owned()))
     }
 
+    /// Records that a request waits for `process` to stop, so that the planner fences its shard.
+    pub(crate) fn request_fence(&self, Member { node, incarnation }: Member, reason: FenceReason) {
+        if let Some(mine) = self.raft.leads() {
+            self.with_leader(mine, |leader, now| leader.fences.request(node, incarnation, reason, now));
+        }
+    }
+
     /// Returns the time since this leader received the incarnation's last heartbeat.
     pub(crate) fn heartbeat_age(&self, node: NodeId, incarnation: Incarnation) -> Option<Duration> {
         self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, (node, incarnation), now))?
+    }
+
+    /// Returns whether the incarnation has only just replaced one that a request was waiting for, and has sent
+    /// no heartbeat yet.
+    pub(crate) fn has_just_registered(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let is_new = |leader: &mut LeaderState, now| {
+            heartbeat_age(leader, (node, incarnation), now).is_none()
+                && leader.fences.has_awaited_predecessor(Member { node, incarnation })
+        };
+        self.raft.leads().and_then(|mine| self.with_leader(mine, is_new)).unwrap_or(false)
+    }
+
+    /// Records that `process` waits to replace `incarnation` of its node.
+    pub(crate) fn note_successor(&self, incarnation: Incarnation, process: WaitingProcess) {
+        let old = Member { node: process.node, incarnation };
+        if let Some(mine) = self.raft.leads() {
+            self.with_leader(mine, |leader, now| leader.fences.note_successor(old, process, now));
+        }
+    }
+
+    /// Returns the processes that wait to register, or none if this server is not the leader.
+    pub(crate) fn waiting_processes(&self) -> Vec<v1::WaitingProcess> {
+        let list = |leader: &mut LeaderState, _| {
+            let state = self.raft.state();
+            let running = state.topology().nodes.values().filter(|row| !row.dead);
+            let members = running.map(|row| Member { node: row.id, incarnation: row.incarnation });
+            members.filter_map(|old| leader.fences.successor(old)).map(Into::into).collect()
+        };
+        self.raft.leads().and_then(|mine| self.with_leader(mine, list)).unwrap_or_default()
     }
 
     fn try_fence_under(
@@ -93,7 +132,7 @@ impl Controller {
             }
             let state = self.raft.state();
             leader_state.fences.request(node, incarnation, reason, now);
-            if let Some(result) = wait_for_witnesses(leader_state, state.topology(), node, now) {
+            if let Some(result) = wait_for_witnesses(leader_state, state.topology(), (node, reason), now) {
                 return result;
             }
             let ttl_max = self.ttl_max(&state);
@@ -117,7 +156,7 @@ impl Controller {
     }
 
     /// Logs the committed command `body` if it is a step of a fence.
-    pub(super) fn log_fence(&self, body: &Body) {
+    pub(crate) fn log_fence(&self, body: &Body) {
         let Body::Witnesses(WitnessChange { shard, step, why, .. }) = body else { return };
         let done = match step {
             WitnessStep::Replace(_) => return,
@@ -172,7 +211,7 @@ impl Controller {
 fn wait_for_witnesses(
     leader: &LeaderState,
     topology: &Topology,
-    node: NodeId,
+    (node, reason): (NodeId, FenceReason),
     now: BootInstant,
 ) -> Option<FenceResult> {
     let shard = served_by(topology, topology.nodes.get(&node)?)?;
@@ -180,7 +219,9 @@ fn wait_for_witnesses(
         return None;
     }
     if leader.fences.is_overdue(topology, shard, now) {
-        return Some(FenceResult::NoWitness { why: describe_unconfirmed(topology, shard) });
+        let waiting = |old| leader.fences.successor(old).map(|process| process.restart);
+        let why = explain(topology, shard, waiting, |node| topology.node_name(node)).message(shard);
+        return (reason != FenceReason::PoweredOff).then_some(FenceResult::NoWitness { why });
     }
     let why = format!(
         "incarnation {} may hold a lease until a witness of shard {} confirms that it has stopped",

@@ -100,6 +100,7 @@ fn planner_input(
         received: BootInstant(0),
         number: 0,
         addresses,
+        dir_birth_ns: last.dir_birth_ns,
         claim,
         position,
         handed_over: last.handed_over.as_ref().map(handed_over).transpose()?,

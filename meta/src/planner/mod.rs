@@ -56,6 +56,8 @@ pub struct LastHeartbeat {
     /// the heartbeat arrived after the candidates were asked for their positions.
     pub number: u64,
     pub addresses: Addresses,
+    /// The birth time of the lock file in the node's data directory, if its file system records one.
+    pub dir_birth_ns: Option<u64>,
     /// The shard and epoch of which the node is the primary, according to its own copy of the cluster state.
     pub claim: Option<(ShardId, ShardEpoch)>,
     /// The position of the newest batch in the node's log.

@@ -21,6 +21,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
         }
         let bodies = [
             address_update(row, heartbeat),
+            birth_update(view, row, heartbeat),
             wal_update(view, row, heartbeat),
             sync_update(view, row, heartbeat),
             super::in_sync::proposal(view, row, heartbeat),
@@ -41,6 +42,12 @@ fn update(row: &NodeRow, what: NodeUpdate) -> Body {
 fn address_update(row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
     (row.addresses != heartbeat.addresses)
         .then(|| update(row, NodeUpdate::Addresses(heartbeat.addresses.clone())))
+}
+
+/// Returns the update that adds the birth time of the data directory to a row that was stored without it.
+fn birth_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+    let is_missing = row.place.birth_ns.is_none() && view.topology.level >= Level::EIGHTH;
+    Some(update(row, NodeUpdate::DirBirth { birth_ns: heartbeat.dir_birth_ns.filter(|_| is_missing)? }))
 }
 
 /// Returns the update that records whether a member keeps a WAL, if that has changed. It is proposed before
@@ -105,6 +112,20 @@ mod tests {
         assert_eq!(scene.plan(), [Decision::Record { node: PRIMARY, body }]);
         scene.heartbeat(PRIMARY).incarnation = nth_incarnation(2);
         assert_eq!(scene.plan(), []);
+    }
+
+    #[test]
+    fn birth_time_is_added_to_a_row_once_and_only_from_level_8() {
+        let mut scene = Scene::new(&[]);
+        scene.heartbeat(PRIMARY).dir_birth_ns = Some(9);
+        let body = update(scene.node(PRIMARY), NodeUpdate::DirBirth { birth_ns: 9 });
+        let proposal = Decision::Record { node: PRIMARY, body };
+        scene.topology.level = Level::SEVENTH;
+        assert!(!scene.plan().contains(&proposal));
+        scene.topology.level = Level::EIGHTH;
+        assert!(scene.plan().contains(&proposal));
+        scene.node(PRIMARY).place.birth_ns = Some(9);
+        assert!(!scene.plan().contains(&proposal));
     }
 
     #[test]

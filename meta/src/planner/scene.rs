@@ -109,6 +109,7 @@ impl Scene {
             received: self.now,
             number: self.beats,
             addresses: row.addresses.clone(),
+            dir_birth_ns: None,
             claim: leads.map(|shard| (shard.id, shard.epoch)),
             position: None,
             handed_over: None,

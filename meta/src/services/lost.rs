@@ -1,28 +1,89 @@
-//! Handles `capstan lost`: an operator declares a node's host permanently gone, in place of a proof of death
-//! that can no longer be obtained.
+//! Handles the two statements by which an operator replaces a proof of death that can no longer be obtained:
+//! `capstan lost` and `capstan confirm-stopped`.
 //!
-//! This does not waive I4. A node that still sends heartbeats is refused, and an unreachable node's lease
-//! must expire first. The incarnation is then recorded as dead, so that the planner no longer waits for it.
-//! The node is also drained, so that it does not become a primary if it returns after all.
+//! Neither waives I4. A process that still sends heartbeats is refused, and an unreachable one's lease must
+//! expire first. `lost` then records the incarnation as dead, so that the planner no longer waits for its
+//! disk. The node is also drained, so that it does not become a primary if it returns after all.
 //!
-//! If the node is a primary with witnesses, one of them must confirm that it has stopped. Only when none does
-//! is the operator's statement that its host is powered off accepted instead.
+//! If a primary has witnesses, one of them must confirm that it has stopped. Only when none does within the
+//! failure timeout is the operator's word accepted instead. The command then confirms the fence in its own log
+//! entry, so a command that is refused or abandoned confirms nothing (rule `statement-confirms-one-fence`).
 
 use super::admin::{own_outcome, reply};
 use super::{propose_status, read_status};
 use crate::controller::FenceResult;
 use crate::host::GroupMember;
-use crate::planner::witnesses::FenceReason;
-use crate::state::{Body, Command, Draining, Outcome, Rejection};
-use capstan_proto::ids::{LeaderId, NodeId, RequestId};
+use crate::planner::witnesses::{FenceReason, listed};
+use crate::state::witnesses::served_by;
+use crate::state::{Body, Command, Done, Draining, Outcome, Rejection, WitnessChange, WitnessStep};
+use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
+use capstan_proto::in_sync::Member;
 use capstan_proto::level::Level;
+use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
+use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::witness::FenceStage;
 use std::time::Duration;
 use tonic::Status;
 
-/// `capstan lost` is refused for a node whose last heartbeat is newer than this. It spans several heartbeat
+/// A statement about a process is refused if its last heartbeat is newer than this. It spans several heartbeat
 /// intervals.
 const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
+
+/// Returns the reply that refuses a request without a proposal.
+fn refusal(member: &GroupMember, code: &str, text: String) -> v1::ProposeReply {
+    let why = Rejection::InWords { code: code.to_owned(), text, redis: None };
+    reply(&Outcome::Rejected(why), false, member.raft.state().version())
+}
+
+/// Returns the refusal of a statement about `process`, if that still sends heartbeats.
+fn refuse_if_alive(member: &GroupMember, process: Member, remedy: &str) -> Option<v1::ProposeReply> {
+    let Member { node, incarnation } = process;
+    let ago =
+        member.controller.heartbeat_age(node, incarnation).filter(|ago| *ago < ALIVE_WINDOW)?.as_millis();
+    Some(refusal(
+        member,
+        "ALIVE",
+        format!("node {node} still sends heartbeats (the last {ago} ms ago): {remedy}"),
+    ))
+}
+
+/// Stops the grants of `process` and returns the leader that did so, or returns the refusal. Success must be
+/// followed by `Controller::propose_fenced`.
+fn fence(
+    member: &GroupMember,
+    process: Member,
+    reason: FenceReason,
+) -> Result<LeaderId, Box<v1::ProposeReply>> {
+    let Member { node, incarnation } = process;
+    let (code, text) = match member.controller.try_fence(node, incarnation, reason) {
+        FenceResult::Fenced { leader, .. } => return Ok(leader),
+        FenceResult::Wait { why, .. } => ("MUSTWAIT", format!("node {node}: {why}")),
+        FenceResult::NoWitness { why } => ("NOWITNESS", why),
+    };
+    Err(Box::new(refusal(member, code, text)))
+}
+
+/// Returns the confirmation of the fence of `shard` on an operator's word, or `None` if no fence waits for one.
+/// `shard` must have been read before [`fence`] succeeded: a revision that was not overdue then is stale.
+fn confirmation(shard: &ShardRow, statement: &str) -> Option<Body> {
+    let why = format!("no witness has confirmed; an operator stated that {statement}");
+    (shard.witness_set.stage == FenceStage::Fenced)
+        .then(|| Body::Witnesses(WitnessChange::of(shard, WitnessStep::Confirm, why)))
+}
+
+/// Returns the commands that declare the node in `row` lost: those that come first, and the one whose outcome
+/// is the reply.
+fn loss(row: &NodeRow, verb: &v1::LostVerb, level: Level) -> (Vec<Body>, Body) {
+    let (node, incarnation, powered_off) = (row.id, row.incarnation, verb.powered_off);
+    if level >= Level::EIGHTH {
+        return (Vec::new(), Body::Lost { node, incarnation, powered_off });
+    }
+    let statement =
+        (powered_off && level >= Level::SEVENTH).then_some(Body::PoweredOff { node, incarnation });
+    let first = statement.into_iter().chain([Body::Drain { node, what: Draining::Begins }]);
+    (first.collect(), Body::Dead { node, token: incarnation.token })
+}
 
 /// Declares a node lost, or returns a rejection that explains why that is not possible yet. `fresh` returns
 /// request ids for the commands that accompany the one with the id `request`.
@@ -36,31 +97,18 @@ pub(super) async fn declare(
     let (raft, controller) = (&member.raft, &member.controller);
     raft.read_index().await.map_err(read_status)?;
     let state = raft.state();
-    let no = |code: &str, text: String| {
-        let why = Rejection::InWords { code: code.to_owned(), text, redis: None };
-        Ok(reply(&Outcome::Rejected(why), false, state.version()))
-    };
     let Some(row) = state.topology().nodes.get(&node) else {
         return Ok(reply(&Outcome::Rejected(Rejection::UnknownNode { node }), false, state.version()));
     };
-    let incarnation = row.incarnation;
-    let heard = controller.heartbeat_age(node, incarnation).filter(|ago| *ago < ALIVE_WINDOW);
-    if let Some(ago) = heard.filter(|_| !row.dead) {
-        let ago = ago.as_millis();
-        return no(
-            "ALIVE",
-            format!(
-                "node {node} still sends heartbeats (the last {ago} ms ago): stop it first, or use `capstan remove-node`"
-            ),
-        );
-    }
+    let process = Member { node, incarnation: row.incarnation };
     // Use one log entry, so that the node is never seen as dead but not drained.
     let entry = |leader| {
-        let powered_off = (verb.powered_off && state.topology().level >= Level::SEVENTH)
-            .then(|| command(fresh(), None, Body::PoweredOff { node, incarnation }));
-        let drain = command(fresh(), None, Body::Drain { node, what: Draining::Begins });
-        let dead = command(request, Some(leader), Body::Dead { node, token: incarnation.token });
-        command(fresh(), Some(leader), Body::Batch(powered_off.into_iter().chain([drain, dead]).collect()))
+        let served = served_by(state.topology(), row).filter(|_| verb.powered_off);
+        let confirm = served.and_then(|shard| confirmation(shard, "the primary is powered off"));
+        let (first, last) = loss(row, verb, state.topology().level);
+        let first = confirm.into_iter().chain(first).map(|body| command(fresh(), Some(leader), body));
+        let all = first.chain([command(request, Some(leader), last)]).collect();
+        command(fresh(), Some(leader), Body::Batch(all))
     };
     let outcome = if row.dead {
         // The node is already recorded as dead, but a promotion may still be waiting for the copy on its
@@ -69,19 +117,81 @@ pub(super) async fn declare(
             raft.leads().ok_or_else(|| Status::unavailable("this server is no longer the meta leader"))?;
         raft.propose(entry(leader)).await
     } else {
+        if let Some(refusal) = refuse_if_alive(member, process, "stop it first, or use `capstan remove-node`")
+        {
+            return Ok(refusal);
+        }
+        // A request that has waited for one incarnation must not hit the next before its first heartbeat.
+        if controller.has_just_registered(node, row.incarnation) {
+            return Ok(refusal(member, "MUSTWAIT", format!("node {node} has just registered again")));
+        }
         let reason = if verb.powered_off { FenceReason::PoweredOff } else { FenceReason::Replacement };
-        match controller.try_fence(node, incarnation, reason) {
-            FenceResult::Wait { why, .. } => return no("MUSTWAIT", format!("node {node}: {why}")),
-            // The planner is about to confirm the fence on the operator's word.
-            FenceResult::NoWitness { .. } if verb.powered_off => {
-                return no("MUSTWAIT", format!("node {node}: its fence is about to be confirmed"));
-            }
-            FenceResult::NoWitness { why } => return no("NOWITNESS", why),
-            FenceResult::Fenced { leader, .. } => {
-                controller.propose_fenced((node, incarnation), leader, entry(leader)).await
-            }
+        match fence(member, process, reason) {
+            Ok(leader) => controller.propose_fenced((node, row.incarnation), leader, entry(leader)).await,
+            Err(refusal) => return Ok(*refusal),
         }
     };
     let outcome = outcome.map_err(|error| propose_status(&error))?;
     Ok(reply(&own_outcome(raft, outcome)?, false, raft.state().version()))
+}
+
+fn read_statement(verb: &v1::StoppedVerb) -> Result<(ShardId, Vec<Member>), BadMessage> {
+    let read = |wire: &v1::InSyncMember| {
+        let incarnation = wire.incarnation.clone().ok_or(BadMessage::Missing("incarnation"))?.try_into()?;
+        Ok(Member { node: NodeId::from_slice(&wire.node)?, incarnation })
+    };
+    let stated = verb.incarnations.iter().map(read).collect::<Result<_, BadMessage>>()?;
+    Ok((ShardId::from_slice(&verb.shard)?, stated))
+}
+
+/// Confirms a shard's fence on an operator's word that the processes of its primary and witnesses are gone, or
+/// returns a rejection that explains why that is not possible yet. No node is marked, so no disk is given up,
+/// and the other shards of the witnesses are unaffected.
+pub(super) async fn confirm_stopped(
+    member: &GroupMember,
+    verb: &v1::StoppedVerb,
+    request: RequestId,
+    command: impl Fn(RequestId, Option<LeaderId>, Body) -> Command,
+) -> Result<v1::ProposeReply, Status> {
+    let (id, stated) = read_statement(verb).map_err(|why| Status::invalid_argument(why.to_string()))?;
+    let (raft, controller) = (&member.raft, &member.controller);
+    raft.read_index().await.map_err(read_status)?;
+    let state = raft.state();
+    let Some(shard) = state.topology().shards.get(&id) else {
+        return Ok(reply(&Outcome::Rejected(Rejection::UnknownShard { shard: id }), false, state.version()));
+    };
+    if let Some(Member { node, incarnation }) = listed(shard).find(|process| !stated.contains(process)) {
+        let text = format!(
+            "shard {} lists incarnation {incarnation} of node {node}, which the statement does not cover: see \
+             `capstan check`",
+            shard.number
+        );
+        return Ok(refusal(member, "STALESET", text));
+    }
+    let remedy = "while it does, the shard needs no statement";
+    if let Some(refusal) = listed(shard).find_map(|process| refuse_if_alive(member, process, remedy)) {
+        return Ok(refusal);
+    }
+    let row = state.topology().nodes.get(&shard.primary);
+    if row.and_then(|row| served_by(state.topology(), row)).is_none() || !shard.witness_set.may_serve() {
+        let done = Outcome::Done { version: state.version(), done: Done::Updated };
+        let note = "nothing has changed, because the shard does not wait for a witness".to_owned();
+        return Ok(v1::ProposeReply { note, ..reply(&done, false, state.version()) });
+    }
+    let primary = Member { node: shard.primary, incarnation: shard.incarnation };
+    let Some(confirm) = confirmation(shard, "the processes of the primary and its witnesses are gone") else {
+        controller.request_fence(primary, FenceReason::PoweredOff);
+        return Ok(refusal(member, "MUSTWAIT", format!("shard {} is not fenced yet", shard.number)));
+    };
+    let leader = match fence(member, primary, FenceReason::PoweredOff) {
+        Ok(leader) => leader,
+        Err(refusal) => return Ok(*refusal),
+    };
+    let proposal = command(request, Some(leader), confirm.clone());
+    let outcome = controller.propose_fenced((primary.node, primary.incarnation), leader, proposal).await;
+    let outcome = own_outcome(raft, outcome.map_err(|error| propose_status(&error))?)?;
+    if matches!(outcome, Outcome::Done { .. }) {
+        controller.log_fence(&confirm);
+    }
+    Ok(reply(&outcome, false, raft.state().version()))
 }

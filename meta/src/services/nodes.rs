@@ -2,23 +2,23 @@
 //!
 //! It decides whether a registration must wait (rule `death-needs-proof`). A registration goes straight to
 //! the state machine, which validates it again, if it is the node's first, if the predecessor is known to be
-//! dead, or if it holds the lock on the predecessor's data directory. Any other registration waits until the
-//! lease table shows that the old incarnation's lease has expired, and any witnesses have confirmed that.
+//! dead or has recorded its own end, or if it holds the lock on the predecessor's data directory. Any other
+//! registration waits until the lease table shows that the old incarnation's lease has expired, and any
+//! witnesses have confirmed that.
 
 use super::{propose_status, read_status};
 use crate::controller::FenceResult;
 use crate::controller::streams::HeartbeatReplies;
 use crate::group_fencing;
 use crate::host::{GroupMember, Host};
-use crate::planner::witnesses::FenceReason;
+use crate::planner::witnesses::{FenceReason, Restart, WaitingProcess};
 use crate::raft::MetaRaft;
-use crate::state::witnesses::status_after_restart;
 use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
 use capstan_proto::rules::Rule;
-use capstan_proto::topology::NodeRow;
+use capstan_proto::topology::{NodeRow, Predecessor};
 use capstan_proto::witness::WitnessStatus;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +57,7 @@ fn read(request: v1::RegisterRequest) -> Result<ParsedRegistration, Status> {
             .map_err(|why| bad(&why))?,
         software: request.software,
         lease_over: None,
+        predecessor: Predecessor::from_wire(request.predecessor),
     };
     Ok(ParsedRegistration { register, reads, group, adopted: request.adopted })
 }
@@ -70,7 +71,16 @@ fn to_wait_for<'a>(
     version: Version,
 ) -> Option<&'a NodeRow> {
     let present = present.filter(|row| register.follows(row, version) && !row.dead)?;
-    (!register.place.proves_end_of(&present.place)).then_some(present)
+    (register.status_of(present) != WitnessStatus::Exited).then_some(present)
+}
+
+/// Tries to fence the incarnation in `present`, which `register` is to replace without proof of its end.
+fn fence_predecessor(member: &GroupMember, register: &Register, present: &NodeRow) -> FenceResult {
+    let (node, restart) = (register.node, Restart::of(register.status_of(present)));
+    let process = WaitingProcess { node, addresses: register.addresses.clone(), restart };
+    member.controller.note_successor(present.incarnation, process);
+    let reason = if restart == Restart::Rebooted { FenceReason::Reboot } else { FenceReason::Replacement };
+    member.controller.try_fence(node, present.incarnation, reason)
 }
 
 fn wait(raft: &MetaRaft, at_least: Duration, why: String) -> v1::RegisterReply {
@@ -108,14 +118,13 @@ impl NodesService {
         if let Some(why) = state.topology().level.refuses(reads) {
             return Err(Status::failed_precondition(why));
         }
+        register.limit_to(state.topology().level);
         let present = state.topology().nodes.get(&register.node);
         let mut waited_for: Option<(Incarnation, LeaderId)> = None;
         let waits = self.0.env.rules.on(Rule::DeathNeedsProof);
         if let Some(present) = to_wait_for(&register, present, state.version()).filter(|_| waits) {
             let incarnation = present.incarnation;
-            let is_reboot = status_after_restart(present, &register.place) == WitnessStatus::Rebooted;
-            let reason = if is_reboot { FenceReason::Reboot } else { FenceReason::Replacement };
-            match member.controller.try_fence(register.node, incarnation, reason) {
+            match fence_predecessor(member, &register, present) {
                 FenceResult::NoWitness { why } => return Ok(wait(raft, RETRY_DELAY, why)),
                 FenceResult::Wait { at_least, why } => return Ok(wait(raft, at_least, why)),
                 FenceResult::Fenced { leader, evidence } => {
@@ -268,6 +277,7 @@ mod tests {
             addresses,
             software,
             lease_over: None,
+            predecessor: Predecessor::Unknown,
         };
         assert_eq!(to_wait_for(&register, Some(&present), Version::default()), Some(&present));
         for last in [None, Some(incarnation(1)), Some(incarnation(3))] {

@@ -23,7 +23,7 @@ use capstan_proto::library::LibraryChange;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::v1::Exit;
 use capstan_proto::slot::SlotRange;
-use capstan_proto::topology::{Addresses, ProcessPlace};
+use capstan_proto::topology::{Addresses, Predecessor, ProcessPlace};
 use serde::{Deserialize, Serialize};
 
 /// One request to change the cluster state.
@@ -229,6 +229,16 @@ pub enum Body {
         /// The node's current incarnation. The command is rejected if the node has restarted since.
         incarnation: Incarnation,
     },
+    /// Declares a node lost: it is dead and drained, or else nothing changes. Below feature level 8, a batch
+    /// of `PoweredOff`, `Drain` and `Dead` takes its place.
+    #[serde(skip)]
+    Lost {
+        node: NodeId,
+        /// The node's current incarnation. The command is rejected if the node has restarted since.
+        incarnation: Incarnation,
+        /// Whether the operator also states that the node's host is powered off.
+        powered_off: bool,
+    },
 }
 
 /// Whether a drain begins or ends.
@@ -270,6 +280,9 @@ pub struct Register {
     /// The meta leader's statement that the lease of the node's previous incarnation has expired and will not
     /// be renewed. Valid only in a command that names that leader (rule `decision-names-leader`).
     pub lease_over: Option<LeaseOver>,
+    /// What the data directory shows about `last`. Always `Unknown` below feature level 8.
+    #[serde(skip)]
+    pub predecessor: Predecessor,
 }
 
 /// A leader's statement that an incarnation holds no lease and will not be granted one (rule
@@ -317,6 +330,9 @@ pub enum NodeUpdate {
         /// The new members, and the revision of the set that they replace.
         set: capstan_proto::in_sync::InSyncSet,
     },
+    /// Records the birth time of the data directory of an incarnation that registered below feature level 8.
+    #[serde(skip)]
+    DirBirth { birth_ns: u64 },
 }
 
 /// The role in which a node joins the cluster.

@@ -10,6 +10,7 @@ use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, deed::Deed};
+use capstan_proto::topology::Predecessor;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +71,9 @@ impl Message {
                 let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
                 read_update(&node, incarnation, NodeUpdate::MissedWrites { shard, epoch, missed })?
             }
+            Deed::DirBirth(v1::DirBirth { node, incarnation, birth_ns }) => {
+                read_update(&node, incarnation, NodeUpdate::DirBirth { birth_ns })?
+            }
             Deed::InSync(change) => in_sync(change)?,
             Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => {
                 read_update(&node, incarnation, NodeUpdate::Reachable(reachable))?
@@ -97,10 +101,8 @@ impl Message {
             Deed::Libraries(change) => Body::Libraries(change.try_into()?),
             Deed::Users(change) => Body::Users(change.try_into()?),
             Deed::Witnesses(change) => Body::Witnesses(change.try_into()?),
-            Deed::PoweredOff(v1::PoweredOff { node, incarnation }) => Body::PoweredOff {
-                node: NodeId::from_slice(&node)?,
-                incarnation: read_incarnation(incarnation)?,
-            },
+            Deed::PoweredOff(statement) => powered_off(statement)?,
+            Deed::Lost(declaration) => lost(declaration)?,
             Deed::Asked(asked) => {
                 let (node, ask) = asked::read(asked)?;
                 Body::Asked { node, ask }
@@ -115,6 +117,18 @@ impl Message {
             }
         })
     }
+}
+
+fn powered_off(v1::PoweredOff { node, incarnation }: v1::PoweredOff) -> Result<Body, BadMessage> {
+    Ok(Body::PoweredOff { node: NodeId::from_slice(&node)?, incarnation: read_incarnation(incarnation)? })
+}
+
+fn lost(v1::LostNode { node, incarnation, powered_off }: v1::LostNode) -> Result<Body, BadMessage> {
+    Ok(Body::Lost {
+        node: NodeId::from_slice(&node)?,
+        incarnation: read_incarnation(incarnation)?,
+        powered_off,
+    })
 }
 
 fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
@@ -140,7 +154,7 @@ fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation,
 fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
     let id = |node: &NodeId| node.0.to_vec().into();
     Some(match body {
-        Body::Register(register) => (Level::SECOND, Deed::Register(register.into())),
+        Body::Register(register) => (register.level(), Deed::Register(register.into())),
         Body::Update { node, incarnation, what } => return update(node, incarnation, what),
         Body::Raise { level, evidence } => {
             (*level, Deed::Raise(v1::Raise { level: level.0, evidence: evidence.clone() }))
@@ -167,6 +181,10 @@ fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
         Body::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))
+        }
+        Body::Lost { node, incarnation, powered_off } => {
+            let (node, incarnation) = (id(node), Some(incarnation.into()));
+            (Level::EIGHTH, Deed::Lost(v1::LostNode { node, incarnation, powered_off: *powered_off }))
         }
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
         Body::BeginMigration { request, why } => {
@@ -223,14 +241,34 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
             };
             (Level::SIXTH, Deed::InSync(change))
         }
+        NodeUpdate::DirBirth { birth_ns } => {
+            (Level::EIGHTH, Deed::DirBirth(v1::DirBirth { node, incarnation, birth_ns: *birth_ns }))
+        }
         // This update uses the first release's format.
         NodeUpdate::Whole { .. } => return None,
     })
 }
 
+impl Register {
+    /// Returns the feature level that is needed to read this registration as a message.
+    fn level(&self) -> Level {
+        match self.place.birth_ns.is_some() || self.predecessor != Predecessor::Unknown {
+            true => Level::EIGHTH,
+            false => Level::SECOND,
+        }
+    }
+
+    /// Removes the fields that cannot be stored at feature level `level`.
+    pub(crate) fn limit_to(&mut self, level: Level) {
+        if level < Level::EIGHTH {
+            (self.place.birth_ns, self.predecessor) = (None, Predecessor::Unknown);
+        }
+    }
+}
+
 impl From<&Register> for v1::Registration {
     fn from(register: &Register) -> Self {
-        let Register { node, token, last, place, addresses, software, lease_over } = register;
+        let Register { node, token, last, place, addresses, software, lease_over, predecessor } = register;
         Self {
             node: node.0.to_vec().into(),
             token: token.0.to_vec().into(),
@@ -242,6 +280,7 @@ impl From<&Register> for v1::Registration {
                 incarnation: Some((&over.incarnation).into()),
                 evidence: over.evidence.clone(),
             }),
+            predecessor: *predecessor as u32,
         }
     }
 }
@@ -264,6 +303,7 @@ impl TryFrom<v1::Registration> for Register {
             addresses: read.addresses.unwrap_or_default().try_into()?,
             software: read.software,
             lease_over: read.lease_over.map(lease_over).transpose()?,
+            predecessor: Predecessor::from_wire(read.predecessor),
         })
     }
 }

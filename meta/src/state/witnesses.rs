@@ -150,7 +150,7 @@ pub fn served_by<'a>(topology: &'a Topology, node: &NodeRow) -> Option<&'a Shard
 }
 
 /// Adds to `rows` the changes that give `status` to the witnesses for which `is_meant` holds. A status only
-/// advances, from `Running` through `Rebooted` to `Exited`, and the revision does not change. A shard that
+/// advances towards `Exited`, and the revision does not change. A shard that
 /// already has a row in `rows` is changed there.
 pub(super) fn mark(
     topology: &Topology,
@@ -158,7 +158,7 @@ pub(super) fn mark(
     status: WitnessStatus,
     is_meant: impl Fn(&Witness) -> bool,
 ) {
-    let changes = |witness: &Witness| witness.status < status && is_meant(witness);
+    let changes = |witness: &Witness| status.outranks(witness.status) && is_meant(witness);
     for shard in topology.shards.values().filter(|shard| shard.witness_set.listed().iter().any(changes)) {
         let earlier = rows.iter().position(|row| matches!(row, Row::Shard(it) if it.id == shard.id));
         let mut marked = match earlier.map(|index| rows.remove(index)) {
@@ -173,13 +173,16 @@ pub(super) fn mark(
 }
 
 /// Returns what a registration from `place` shows about the incarnation that it replaces, which is `old`.
-#[must_use]
-pub fn status_after_restart(old: &NodeRow, place: &ProcessPlace) -> WitnessStatus {
-    // The directory of a node that was declared lost is no longer recorded, so only its machine id can
-    // tell a reboot from a copy.
+pub(super) fn status_after_restart(old: &NodeRow, place: &ProcessPlace) -> WitnessStatus {
+    let has_same_birth = place.has_same_birth(&old.place);
+    // The inode of a node that was declared lost is no longer recorded, so only the birth time or the machine
+    // id can tell a reboot from a copy.
     let is_same_dir = match old.place.folder {
         DIR_LOST => {
-            !place.machine.is_empty() && place.machine == old.place.machine && place.boot != old.place.boot
+            has_same_birth
+                || !place.machine.is_empty()
+                    && place.machine == old.place.machine
+                    && place.boot != old.place.boot
         }
         _ => place.has_same_dir(&old.place),
     };
@@ -187,14 +190,25 @@ pub fn status_after_restart(old: &NodeRow, place: &ProcessPlace) -> WitnessStatu
         WitnessStatus::Exited
     } else if is_same_dir && !place.is_other_machine(&old.place) {
         WitnessStatus::Rebooted
+    } else if is_same_dir && has_same_birth {
+        // The inode number alone would not do: a copy on a fresh file system often gets the same one.
+        WitnessStatus::Moved
     } else {
         WitnessStatus::Running
     }
 }
 
-/// Records an operator's statement that the host of `node` is powered off. Wherever the node is a witness, it
-/// then counts as exited. An earlier incarnation does so only if it ran in the same directory, because the
-/// current one may be a copy on another host.
+/// Returns whether the statement that the host of the node in `row` is powered off covers `witness`. It covers
+/// an earlier incarnation only if that ran in the same directory, because the current one may be a copy on
+/// another host.
+#[must_use]
+pub fn is_covered_by_power_off(row: &NodeRow, witness: &Witness) -> bool {
+    witness.node == row.id
+        && (witness.incarnation == row.incarnation || witness.status != WitnessStatus::Running)
+}
+
+/// Records an operator's statement that the host of `node` is powered off. Wherever the node is a witness that
+/// the statement [covers](is_covered_by_power_off), it then counts as exited.
 pub(super) fn powered_off(
     state: &State,
     node: NodeId,
@@ -206,8 +220,7 @@ pub(super) fn powered_off(
         return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
     }
     let mut rows = Vec::new();
-    let ran_there = |it: &Witness| it.incarnation == incarnation || it.status == WitnessStatus::Rebooted;
-    mark(&state.topology, &mut rows, WitnessStatus::Exited, |it| it.node == node && ran_there(it));
+    mark(&state.topology, &mut rows, WitnessStatus::Exited, |it| is_covered_by_power_off(row, it));
     let what = format!("stated that the host of node {node} is powered off");
     let event = EventText::plain(what, Subject { shard: row.shard, nodes: vec![node] });
     Ok(Change::with_event(Done::Updated, rows, event))

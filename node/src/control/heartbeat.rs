@@ -351,6 +351,7 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::H
         taken_in: report.imports(claim).into_iter().map(taken_in).collect(),
         in_sync: super::in_sync::current_proposal(incarnation),
         unexplained: report.unexplained(claim),
+        dir_birth_ns: incarnation.dir.birth_ns(),
         users: Some((&*incarnation.users_persisted.lock()).into()),
         ..v1::HeartbeatRequest::default()
     }

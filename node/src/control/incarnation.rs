@@ -176,7 +176,7 @@ impl IncarnationContext {
             // The previous role may have had the same epoch number in another shard.
             self.core.engine.serving.set_lease(ShardEpoch::default(), BootInstant::default(), now);
         }
-        self.publish(&lease, now);
+        self.core.ending.unless_ended(|| self.publish(&lease, now));
         done
     }
 

@@ -22,6 +22,7 @@ pub mod adoption;
 mod backoff;
 pub mod client;
 mod disconnected;
+pub mod ending;
 pub(crate) mod graceful_shutdown;
 pub mod handover;
 pub(crate) mod heartbeat;
@@ -210,6 +211,7 @@ async fn run_incarnation(
     let node = identity.node;
     let supervisor = config.supervisor.as_deref();
     let token = supervisor.map_or_else(|| random_token(&core), Supervised::token);
+    core.ending.begin(token);
     let tell = |word| supervisor.into_iter().for_each(|supervisor| supervisor.send(word));
     // Send the node id to the supervisor before the first registration request. From then on the registration
     // may be committed even if this process exits, and the supervisor must be able to report that exit.
@@ -429,6 +431,7 @@ pub struct Control {
     pub busy: Busy,
     /// Whether this node's promotion to primary is being applied, which has to lock every lane.
     pub(crate) promoting: AtomicBool,
+    pub(crate) ending: ending::Ending,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
     pub(crate) acl: Arc<crate::acl::Acl>,

@@ -19,7 +19,7 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::topology::ProcessPlace;
+use capstan_proto::topology::{Predecessor, ProcessPlace};
 use std::time::Duration;
 use tonic::Code;
 
@@ -86,14 +86,32 @@ pub(crate) struct Registration<'a> {
     pub offload: Offload,
 }
 
-/// A registration that is still incomplete after this long is logged, and again at every [`LOG_EVERY`].
+/// A registration that is still incomplete after this long is logged. It is logged again at every
+/// [`LOG_EVERY`], or after this long if the reason has changed.
 const LOG_AFTER: Duration = Duration::from_secs(3);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// When the node started to register, and when it last logged that it is still waiting.
+/// What a registration remembers between its requests.
 struct Waiting {
-    since: BootInstant,
-    logged: Option<BootInstant>,
+    /// When the wait was last logged, or else when it began.
+    logged_at: BootInstant,
+    /// The reason that was last logged, without its digits, which change with every countdown.
+    logged_reason: Option<String>,
+    /// The tokens of the processes that have recorded their end in this directory.
+    ended: Vec<SpawnToken>,
+    /// Whether the meta group has shown that this directory is a copy from an earlier incarnation.
+    is_older_copy: bool,
+}
+
+impl Waiting {
+    /// Returns what the directory shows about the incarnation `last`.
+    fn predecessor(&self, last: Option<Incarnation>) -> Predecessor {
+        match last {
+            _ if self.is_older_copy => Predecessor::Newer,
+            Some(last) if self.ended.contains(&last.token) => Predecessor::Ended,
+            Some(_) | None => Predecessor::Unknown,
+        }
+    }
 }
 
 enum Next {
@@ -107,11 +125,14 @@ impl Registration<'_> {
     pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
         identity.attempt(self.token);
         self.save_identity(identity).await?;
-        let mut said = Waiting { since: self.core.engine.now(), logged: None };
+        let dir = self.dir.clone();
+        let ended = self.offload.run(move || dir.ended()).await.ok_or(RegisterError::Stopped)?;
+        let logged_at = self.core.engine.now();
+        let mut waiting = Waiting { logged_at, logged_reason: None, ended, is_older_copy: false };
         loop {
             let next = tokio::select! {
                 biased;
-                next = self.ask(identity, &mut said) => next?,
+                next = self.ask(identity, &mut waiting) => next?,
                 () = self.core.engine.stopping.requested() => return Err(RegisterError::Stopped),
             };
             match next {
@@ -136,7 +157,7 @@ impl Registration<'_> {
         };
         addresses::discover_route(&self.core.engine, &address).await;
         identity.group = self.core.engine.group_binding.adopter().or(identity.group);
-        let request = self.request(identity);
+        let request = self.request(identity, waiting.predecessor(identity.last));
         let mut client = NodesClient::new(channel);
         let answer = tokio::time::timeout(REPLY_TIMEOUT, client.register(request)).await;
         let reply = match answer {
@@ -167,7 +188,7 @@ impl Registration<'_> {
         }
     }
 
-    fn request(&self, identity: &Identity) -> v1::RegisterRequest {
+    fn request(&self, identity: &Identity, predecessor: Predecessor) -> v1::RegisterRequest {
         v1::RegisterRequest {
             node: Bytes::copy_from_slice(&identity.node.0),
             token: Bytes::copy_from_slice(&self.token.0),
@@ -178,6 +199,7 @@ impl Registration<'_> {
             last: identity.last.as_ref().map(Into::into),
             level: Level::NEWEST.0,
             adopted: self.core.engine.group_binding.adopter().is_some(),
+            predecessor: predecessor as u32,
         }
     }
 
@@ -214,7 +236,7 @@ impl Registration<'_> {
                         incarnation = current.counter,
                         "this directory is an older copy: the node has run elsewhere since, and what it wrote there is not here"
                     );
-                    identity.last = Some(current);
+                    (identity.last, waiting.is_older_copy) = (Some(current), true);
                     Ok(Next::Again(Duration::ZERO))
                 }
                 _ => Err(RegisterError::RunsElsewhere { node: identity.node, current }),
@@ -231,10 +253,11 @@ impl Registration<'_> {
     /// Returns a retry after a jittered delay. Logs `why` if the registration is taking long.
     fn retry_later(&self, waiting: &mut Waiting, why: &str) -> Next {
         let now = self.core.engine.now();
-        if now.since(waiting.since) >= LOG_AFTER && waiting.logged.is_none_or(|at| now.since(at) >= LOG_EVERY)
-        {
+        let reason = Some(why.replace(|letter: char| letter.is_ascii_digit(), ""));
+        let pause = if reason == waiting.logged_reason { LOG_EVERY } else { LOG_AFTER };
+        if now.since(waiting.logged_at) >= pause {
             tracing::info!(why, "cannot register with the meta group yet: retrying");
-            waiting.logged = Some(now);
+            (waiting.logged_at, waiting.logged_reason) = (now, reason);
         } else {
             tracing::debug!(why, "not registered yet");
         }

@@ -47,6 +47,7 @@ impl NodeCore {
                 notices,
                 busy,
                 promoting,
+                ending: Default::default(),
                 clients,
                 blocking,
                 acl,

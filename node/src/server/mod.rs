@@ -242,13 +242,10 @@ impl Server {
         batcher.abort();
         peers.shutdown().await;
         let closed = crate::persistence::close(&core.disk).await;
-        if closed.is_busy {
-            // A disk operation may still change the directory, so it stays locked until the process exits.
-            std::mem::forget((self.dir.clone(), cluster_dir.clone()));
-        }
         let saved = save_on_shutdown(&core).await;
-        if let Some(script) = long::kill_all(&core) {
-            tracing::warn!(script, "a script is still running: none of its writes are kept");
+        if !end_incarnation(&core, cluster_dir.get(), closed.is_busy).await {
+            // A disk operation or a script may still change something, so the directory stays locked until the
+            // process exits.
             std::mem::forget((self.dir.clone(), cluster_dir.clone()));
         }
         // Unlock the directory last: a free lock proves that this node executes nothing any more (rule
@@ -257,6 +254,19 @@ impl Server {
         tracing::info!("stopped");
         ended.and(saved.and(closed.result()).map_err(NodeError::Ended))
     }
+}
+
+/// Records the end of a cluster node's incarnation in `dir`, if nothing is left running. Returns `false` if a
+/// disk operation or a script is.
+async fn end_incarnation(core: &NodeCore, dir: Option<&DataDir>, is_disk_busy: bool) -> bool {
+    if let Some(script) = long::kill_all(core) {
+        tracing::warn!(script, "a script is still running: none of its writes are kept");
+        return false;
+    }
+    if let Some(dir) = dir.filter(|_| !is_disk_busy && core.clients.count() == 0) {
+        control::ending::record_end(&core.control, dir).await;
+    }
+    !is_disk_busy
 }
 
 /// Returns `env` with the node's certificates added, if it uses TLS.

@@ -114,12 +114,14 @@ both_ways!(
         pid_namespace: d.pid_namespace,
         folder_device: d.folder.0,
         folder_inode: d.folder.1,
+        folder_birth_ns: d.birth_ns,
     },
     |w| Ok(Self {
         machine: w.machine,
         boot: w.boot,
         pid_namespace: w.pid_namespace,
         folder: (w.folder_device, w.folder_inode),
+        birth_ns: w.folder_birth_ns,
     })
 );
 both_ways!(
@@ -379,7 +381,13 @@ mod tests {
         NodeRow {
             id: NodeId([2; 20]),
             incarnation,
-            place: ProcessPlace { machine: "m".into(), boot: "b".into(), pid_namespace: 4, folder: (5, 6) },
+            place: ProcessPlace {
+                machine: "m".into(),
+                boot: "b".into(),
+                pid_namespace: 4,
+                folder: (5, 6),
+                birth_ns: Some(7),
+            },
             addresses: Addresses {
                 ip: "127.0.0.1".into(),
                 port: 7000,

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod owners;
+mod place;
 mod row_key;
 mod table;
 mod versions;
@@ -17,6 +18,7 @@ mod versions;
 pub use addresses::{Addresses, EndpointType};
 pub use capstan_base::slot_version::{ShardVersions, SlotVersion};
 pub use owners::SlotRun;
+pub use place::{Predecessor, ProcessPlace};
 pub use row_key::RowKey;
 pub use table::{Key, Table};
 pub use versions::SlotVersions;
@@ -38,46 +40,6 @@ use owners::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// Where a process runs. It shows whether two incarnations ran on the same machine and in the same directory
-/// (rule `death-needs-proof`).
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub struct ProcessPlace {
-    /// The contents of `/etc/machine-id`, or the boot id if that file is missing. If it is empty, it never
-    /// counts as the same machine as another.
-    pub machine: String,
-    /// `/proc/sys/kernel/random/boot_id`.
-    pub boot: String,
-    /// The inode of the PID namespace.
-    pub pid_namespace: u64,
-    /// The device and inode of the lock file that the process holds in its data directory.
-    pub folder: (u64, u64),
-}
-
-impl ProcessPlace {
-    /// Returns whether the process described by `earlier` must have exited, given that the process described
-    /// by `self` holds its data directory's lock. That is so if both locked the same file, on the same
-    /// machine, in the same boot and PID namespace.
-    #[must_use]
-    pub fn proves_end_of(&self, earlier: &Self) -> bool {
-        !self.machine.is_empty() && !self.boot.is_empty() && self == earlier
-    }
-
-    /// Returns whether both processes seem to have run in the same data directory, and not in a copy of it. A
-    /// directory is identified by the inode of its lock file. The device is ignored, because a reboot can
-    /// renumber devices.
-    #[must_use]
-    pub const fn has_same_dir(&self, earlier: &Self) -> bool {
-        self.folder.1 == earlier.folder.1
-    }
-
-    /// Returns whether both processes have a machine id, and the ids differ. Many containers have none.
-    #[must_use]
-    pub fn is_other_machine(&self, earlier: &Self) -> bool {
-        let has_id = |place: &Self| !place.machine.is_empty() && place.machine != place.boot;
-        has_id(self) && has_id(earlier) && self.machine != earlier.machine
-    }
-}
 
 /// A data node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

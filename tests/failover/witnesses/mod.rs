@@ -5,6 +5,7 @@
 //! number are strict.
 
 mod client;
+mod copies;
 mod evidence;
 mod hosts;
 mod outages;

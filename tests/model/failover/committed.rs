@@ -45,6 +45,7 @@ pub(super) fn place(node: NodeId, copied: bool) -> ProcessPlace {
         boot: "boot".into(),
         pid_namespace: 1,
         folder: (1, u64::from(node.0[0])),
+        birth_ns: None,
     }
 }
 
@@ -57,6 +58,7 @@ pub(super) fn registration(node: NodeId, counter: u64, copied: bool) -> Register
         addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
         software: String::new(),
         lease_over: None,
+        predecessor: Default::default(),
     }
 }
 

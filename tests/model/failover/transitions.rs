@@ -368,6 +368,7 @@ pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> La
         received,
         number: 0,
         addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
+        dir_birth_ns: None,
         claim: None,
         position: None,
         handed_over: None,

@@ -125,10 +125,17 @@ fn registration(incarnation: Member) -> Register {
         node: incarnation.node,
         token: incarnation.incarnation.token,
         last: (counter > 1).then(|| member(at, counter - 1).incarnation),
-        place: ProcessPlace { machine: "one".into(), boot: "boot".into(), pid_namespace: 1, folder: dir },
+        place: ProcessPlace {
+            machine: "one".into(),
+            boot: "boot".into(),
+            pid_namespace: 1,
+            folder: dir,
+            birth_ns: None,
+        },
         addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
         software: String::new(),
         lease_over: None,
+        predecessor: Default::default(),
     }
 }
 

@@ -71,6 +71,7 @@ impl Committed {
                     addresses: Addresses { port: 7000, ..Addresses::default() },
                     software: String::new(),
                     lease_over: None,
+                    predecessor: Default::default(),
                 })
             }));
             let [primary, replica] = members;

@@ -112,6 +112,7 @@ impl Process {
             received: BootInstant(0),
             number: 0,
             addresses: Addresses { port: 7000, ..Addresses::default() },
+            dir_birth_ns: None,
             claim,
             position: Some(at),
             handed_over: None,

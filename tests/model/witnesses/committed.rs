@@ -64,10 +64,11 @@ impl Node {
             node: self.id(),
             token: self.incarnation(counter).incarnation.token,
             last: (counter > 1).then_some(self.member().incarnation),
-            place: ProcessPlace { machine, boot: "boot".into(), pid_namespace: 1, folder },
+            place: ProcessPlace { machine, boot: "boot".into(), pid_namespace: 1, folder, birth_ns: None },
             addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
             software: String::new(),
             lease_over: None,
+            predecessor: Default::default(),
         }
     }
 

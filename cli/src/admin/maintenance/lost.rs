@@ -3,15 +3,19 @@
 //! The operator thereby discards any data that only this node had. The meta group refuses the request while
 //! the node still sends heartbeats. For a primary with witnesses it also needs the word of one of them, or
 //! the operator's statement that the host is powered off.
+//!
+//! `capstan confirm-stopped` makes such a statement about the processes of one shard, and discards nothing.
 
 use crate::admin::change::{author, print_dry_run, print_reply, request_id, with_readable_names};
-use crate::admin::client::connect;
+use crate::admin::client::{Client, connect};
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::view::View;
 use crate::admin::{names, powered_off};
-use crate::args::maintenance::LostArgs;
+use crate::args::maintenance::{ConfirmStoppedArgs, LostArgs};
 use crate::output::{self, Code, Ended};
+use capstan_meta::planner::witnesses::{listed, statement};
 use capstan_proto::env::Env;
+use capstan_proto::ids::RequestId;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use std::time::Duration;
@@ -35,6 +39,7 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
     let said = format!("{} is declared lost", view.address(node));
     if args.powered_off {
         let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+        powered_off::refuse_needless_loss(&args.request.ask, &view, node).await?;
         powered_off::require_silence(&args.request.ask, &credentials, &view, node).await?;
     }
     if args.step.dry_run {
@@ -47,16 +52,42 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
             ))),
         };
     }
-    let request = request_id(args.request.request_id);
+    let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: args.powered_off });
+    propose_after_lease(&mut client, &view, (request_id(args.request.request_id), verb), &said, json).await
+}
+
+pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, Ended> {
+    let json = args.request.ask.json;
+    let mut client = connect(&args.request.ask)?;
+    let view = View::fetch(&mut client).await?;
+    let shard = &view.topology.shards[&names::shard(&view, &args.shard).map_err(Ended::refused)?];
+    let nodes = Vec::from_iter(listed(shard).map(|process| view.address(process.node))).join(", ");
+    let said = format!("the old processes of shard {} ({nodes}) count as stopped", shard.number);
+    let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
+    powered_off::require_listed_silence(&args.request.ask, &credentials, &view, shard).await?;
+    if args.step.dry_run {
+        return Ok(print_dry_run(&said, json));
+    }
+    let request = (request_id(args.request.request_id), Verb::Stopped(statement(shard)));
+    propose_after_lease(&mut client, &view, request, &said, json).await
+}
+
+/// Proposes `verb`, and repeats that while the meta group waits for a lease to end. Prints `said` on success.
+async fn propose_after_lease(
+    client: &mut Client,
+    view: &View,
+    (request, verb): (RequestId, Verb),
+    said: &str,
+    json: bool,
+) -> Result<Ended, Ended> {
     let clock = Env::real().clock;
     let until = clock.boot().after(wait_at_most(view.topology.failure_timeout_ms()));
     let mut is_wait_reported = false;
     loop {
-        let verb = Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: args.powered_off });
-        let reply = client.propose(request, &author(), verb).await?;
-        let reply = with_readable_names(&mut client, reply).await;
+        let reply = client.propose(request, &author(), verb.clone()).await?;
+        let reply = with_readable_names(client, reply).await;
         if reply.done || reply.rejected_code != MUST_WAIT {
-            return print_reply(request, &reply, &said, json);
+            return print_reply(request, &reply, said, json);
         }
         if clock.boot() >= until {
             let message = format!("not done yet: {}; try again", reply.rejected_why);

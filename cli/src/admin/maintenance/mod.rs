@@ -20,6 +20,7 @@ pub(super) async fn run(command: MaintenanceCommand) -> Result<Ended, Ended> {
         MaintenanceCommand::Settings(args) => settings::run(args).await,
         MaintenanceCommand::Access(args) => access::run(args).await,
         MaintenanceCommand::Lost(args) => lost::run(args).await,
+        MaintenanceCommand::ConfirmStopped(args) => lost::confirm_stopped(args).await,
         MaintenanceCommand::Outcome(args) => outcome::run(args).await,
         MaintenanceCommand::Meta(MetaCommand::Members(args)) => members::run(args).await,
         MaintenanceCommand::Meta(MetaCommand::Transfer(args)) => members::transfer(args).await,

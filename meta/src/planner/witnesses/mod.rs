@@ -5,6 +5,12 @@
 //! fence is a matter of availability: a fence stops a primary that may be serving well, so it is committed
 //! only while something waits for that primary to stop.
 
+mod unconfirmed;
+
+pub use unconfirmed::{
+    Explanation, Restart, WaitingProcess, describe_unconfirmed, explain, listed, statement,
+};
+
 use super::{Decision, LastHeartbeat, View, candidates, failover};
 use crate::state::{Body, WitnessChange, WitnessStep, in_sync};
 use capstan_proto::env::BootInstant;
@@ -27,7 +33,7 @@ pub enum FenceReason {
     Replacement,
     /// The node asks to register from the same data directory, without proof that the incarnation has exited.
     Reboot,
-    /// The node is to be declared lost, and the operator states that its host is powered off.
+    /// An operator states that the incarnation's host is powered off, or that its process is gone.
     PoweredOff,
 }
 
@@ -37,6 +43,9 @@ pub enum FenceReason {
 pub struct Fences {
     /// When each request was last made. Its sender repeats it while it waits.
     requests: BTreeMap<(Member, FenceReason), BootInstant>,
+    /// For each incarnation, the process that waits to replace it, and when that last asked. Only explanations
+    /// rely on this.
+    successors: BTreeMap<Member, (WaitingProcess, BootInstant)>,
     /// The shards for which [`Self::what_waits`] returns a reason, each with the time at which that began.
     awaited: BTreeMap<ShardId, BootInstant>,
     /// Each unconfirmed fence, with when this leader first saw it.
@@ -52,6 +61,24 @@ impl Fences {
     /// Records that a request waits for this incarnation to stop. It counts for one failure timeout.
     pub fn request(&mut self, node: NodeId, incarnation: Incarnation, reason: FenceReason, now: BootInstant) {
         self.requests.insert((Member { node, incarnation }, reason), now);
+    }
+
+    /// Records that `process` waits to register in place of the incarnation `old`. It counts for one failure
+    /// timeout.
+    pub fn note_successor(&mut self, old: Member, process: WaitingProcess, now: BootInstant) {
+        self.successors.insert(old, (process, now));
+    }
+
+    /// Returns the process that has lately asked to replace the incarnation `old`.
+    #[must_use]
+    pub fn successor(&self, old: Member) -> Option<&WaitingProcess> {
+        self.successors.get(&old).map(|(process, _)| process)
+    }
+
+    /// Returns whether a request has lately waited for another incarnation of the node than `current`.
+    #[must_use]
+    pub fn has_awaited_predecessor(&self, current: Member) -> bool {
+        self.requests.keys().any(|(old, _)| old.node == current.node && *old != current)
     }
 
     /// Returns whether the fence of `shard` is still unconfirmed one failure timeout after this leader saw
@@ -83,6 +110,7 @@ impl Fences {
             self.listening_since = now;
         }
         self.requests.retain(|_, asked| now.since(*asked) < view.failure_timeout());
+        self.successors.retain(|_, (_, asked)| now.since(*asked) < view.failure_timeout());
         let awaited = shards.values().filter(|shard| self.what_waits(view, shard).is_some());
         self.awaited = first_seen(&self.awaited, awaited.map(|shard| shard.id), now);
         let fenced = shards.values().filter(|shard| shard.witness_set.stage == FenceStage::Fenced);
@@ -169,7 +197,9 @@ impl Fences {
             .then(|| format!("the primary has not asked for a grant for {} ms", waited.as_millis()))
     }
 
-    /// Returns the evidence that the primary of the fenced `shard` no longer serves on promises.
+    /// Returns the evidence that the primary of the fenced `shard` no longer serves on promises. An
+    /// operator's statement is not among it: the operator's own command confirms the fence, so that a command
+    /// that is refused or abandoned confirms nothing.
     fn evidence(&self, view: &View<'_>, shard: &ShardRow) -> Option<String> {
         let witnesses = shard.witness_set.listed();
         if let Some(why) = witnesses.iter().find_map(|witness| self.has_stopped(view, shard, witness)) {
@@ -182,14 +212,8 @@ impl Fences {
             witness.status == WitnessStatus::Rebooted
                 || self.is_requested(witness.member(), FenceReason::Reboot)
         };
-        if self.is_requested(primary(shard), FenceReason::Reboot) && witnesses.iter().all(has_rebooted) {
-            return Some(
-                "the primary and all its witnesses have restarted from their directories".to_owned(),
-            );
-        }
-        self.is_requested(primary(shard), FenceReason::PoweredOff).then(|| {
-            "no witness has confirmed; an operator stated that the primary is powered off".to_owned()
-        })
+        (self.is_requested(primary(shard), FenceReason::Reboot) && witnesses.iter().all(has_rebooted))
+            .then(|| "the primary and all its witnesses have restarted from their directories".to_owned())
     }
 
     /// Returns the evidence that `witness` gives no more promises, and that its last one has expired.
@@ -269,23 +293,6 @@ pub(super) fn proposal(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat
         (proposal.epoch, proposal.revision, FenceStage::Open) == (shard.epoch, set.revision, set.stage);
     let step = WitnessStep::Replace(proposal.witnesses.clone());
     fits.then(|| Body::Witnesses(WitnessChange::of(shard, step, String::new())))
-}
-
-/// Explains to an operator that no witness confirms the fence of `shard`, and what can be done about it.
-#[must_use]
-pub fn describe_unconfirmed(topology: &Topology, shard: &ShardRow) -> String {
-    let primary = topology.node_name(shard.primary);
-    let witnesses: Vec<String> =
-        shard.witness_set.listed().iter().map(|witness| topology.node_name(witness.node)).collect();
-    let why = match witnesses.is_empty() {
-        true => "it was the only node of the cluster, and needs no witness".to_owned(),
-        false => format!("none of its witnesses ({}) confirms that it has stopped", witnesses.join(", ")),
-    };
-    format!(
-        "the primary {primary} of shard {} may still be serving: {why}. Bring one of these nodes back or, if \
-         the primary's host is powered off, run `capstan lost --powered-off {primary}`",
-        shard.number
-    )
 }
 
 #[cfg(test)]

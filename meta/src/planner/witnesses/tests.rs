@@ -172,10 +172,33 @@ fn a_reboot_confirms_only_if_the_primary_and_every_witness_have_rebooted() {
 }
 
 #[test]
-fn the_word_of_an_operator_confirms_only_after_the_witnesses_had_the_failure_timeout() {
+fn request_of_an_operator_fences_at_once_and_confirms_nothing() {
+    let mut shard = Shard::new(FenceStage::Open);
+    let fenced = shard.first_step(|it| it.request(PRIMARY, FenceReason::PoweredOff));
+    assert_eq!(fenced, Some((WitnessStep::Fence, 0)));
     let mut shard = Shard::new(FenceStage::Fenced);
-    let confirmed = shard.first_step(|it| it.request(PRIMARY, FenceReason::PoweredOff));
-    assert_eq!(confirmed, Some((WitnessStep::Confirm, FAILURE_TIMEOUT)));
+    assert_eq!(shard.first_step(|it| it.request(PRIMARY, FenceReason::PoweredOff)), None);
+}
+
+#[test]
+fn fence_is_overdue_only_after_the_witnesses_had_the_failure_timeout() {
+    let mut shard = Shard::new(FenceStage::Fenced);
+    let overdue_at = (0..600).map(|pass| pass * 100).find(|_| {
+        assert_eq!(shard.step(), None);
+        let Scene { topology, now, .. } = &shard.scene;
+        let is_overdue = shard.fences.is_overdue(topology, &topology.shards[&SHARD], *now);
+        shard.scene.advance(100);
+        is_overdue
+    });
+    assert_eq!(overdue_at, Some(FAILURE_TIMEOUT));
+}
+
+#[test]
+fn witness_on_another_machine_does_not_count_as_rebooted() {
+    let mut shard = Shard::new(FenceStage::Fenced);
+    shard.set_status(0, WitnessStatus::Rebooted);
+    shard.set_status(1, WitnessStatus::Moved);
+    assert_eq!(shard.first_step(|it| it.request(PRIMARY, FenceReason::Reboot)), None);
 }
 
 #[test]

@@ -106,6 +106,7 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
         }
         Verb::SetSetting(_) => (Owner, "changing this setting"),
         Verb::Lost(_) => (Owner, "declaring a node lost"),
+        Verb::Stopped(_) => (Owner, "stating that a shard's processes are gone"),
         Verb::Layout(_) => (Owner, "declaring a layout"),
         Verb::Restore(_) => (Owner, "restoring a cluster state"),
         Verb::Libraries(_) => (Owner, "changing function libraries"),

@@ -126,10 +126,11 @@ async fn cached_reply(
     id: &RequestId,
 ) -> Result<Option<v1::ProposeReply>, Status> {
     let raft = &member.raft;
-    // The log rejects a known request id that comes with a different body. A failover or a declaration of
-    // loss is decided afresh on each try, so its body can differ. A retry of one is therefore answered here,
-    // from the remembered outcome. Retries of all other commands go through the log.
-    let decided_anew = matches!(verb.verb, Some(v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_)));
+    // The log rejects a known request id that comes with a different body. A failover or an operator's
+    // statement is decided afresh on each try, so its body can differ. A retry of one is therefore answered
+    // here, from the remembered outcome. Retries of all other commands go through the log.
+    use v1::verb::Verb::{Failover, Lost, Stopped};
+    let decided_anew = matches!(verb.verb, Some(Failover(_) | Lost(_) | Stopped(_)));
     if let Some(known) = raft.state().outcome_of(id).filter(|_| decided_anew) {
         let ours = raft.leads().ok_or_else(|| redirect::not_leader(raft.leader_address().as_deref()));
         ours?;
@@ -238,6 +239,7 @@ fn state(member: &GroupMember) -> v1::StateReply {
         version: Some((&state.version()).into()),
         rows: state.topology().rows().iter().map(Into::into).collect(),
         reports: member.controller.reports(),
+        waiting: member.controller.waiting_processes(),
         leader: leader.map_or(0, |leader| leader.node.0),
         term: leader.map_or(0, |leader| leader.term),
         leader_since_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
@@ -276,10 +278,13 @@ impl v1::admin_server::Admin for AdminService {
             self.host.env.random.fill(&mut id);
             RequestId(id)
         };
-        if let Some(v1::verb::Verb::Lost(verb)) = &verb.verb {
-            return lost::declare(member, verb, (id, fresh), command).await.map(Response::new);
-        }
         let judged = match verb.verb {
+            Some(v1::verb::Verb::Lost(verb)) => {
+                return lost::declare(member, &verb, (id, fresh), command).await.map(Response::new);
+            }
+            Some(v1::verb::Verb::Stopped(verb)) => {
+                return lost::confirm_stopped(member, &verb, id, command).await.map(Response::new);
+            }
             Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
             Some(_) | None => prepare_proposal(member, verb, &author).await?,
         };

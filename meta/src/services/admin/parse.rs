@@ -17,7 +17,7 @@ pub(super) fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
     RequestId::from_slice(bytes).map_err(invalid_argument)
 }
 
-/// Converts an admin command to a Raft log command. Fails for failover, `lost` and restore.
+/// Converts an admin command to a Raft log command. Fails for those that the meta leader decides.
 pub(super) fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
     let verb =
         verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
@@ -77,7 +77,10 @@ pub(super) fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
         v1::verb::Verb::Access(change) => Body::Access(change.try_into().map_err(invalid_argument)?),
         v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(invalid_argument)?),
         v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(invalid_argument)?),
-        v1::verb::Verb::Failover(_) | v1::verb::Verb::Lost(_) | v1::verb::Verb::Restore(_) => {
+        v1::verb::Verb::Failover(_)
+        | v1::verb::Verb::Lost(_)
+        | v1::verb::Verb::Stopped(_)
+        | v1::verb::Verb::Restore(_) => {
             return Err(invalid_argument("only the meta leader can decide this request"));
         }
     })

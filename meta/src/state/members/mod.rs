@@ -19,7 +19,7 @@ use capstan_proto::level::Level;
 use capstan_proto::reach::Reach;
 use capstan_proto::rpc::v1::Exit;
 use capstan_proto::rules::{Rule, Rules};
-use capstan_proto::topology::{Addresses, NodeRow, ProcessPlace, Row, ShardRow};
+use capstan_proto::topology::{Addresses, NodeRow, Predecessor, ProcessPlace, Row, ShardRow};
 use capstan_proto::witness::{Witness, WitnessStatus};
 
 const HOST_MAX: usize = 255;
@@ -65,6 +65,20 @@ impl Register {
     pub(crate) fn follows(&self, row: &NodeRow, version: Version) -> bool {
         let is_unseen = |last: Incarnation| version.generation > 0 && last.counter > row.incarnation.counter;
         self.last.is_some_and(|last| last == row.incarnation || is_unseen(last))
+    }
+
+    /// Returns whether the data directory has the record that the incarnation in `row` has ended. The record
+    /// of any other incarnation proves nothing about that one (rule `record-ends-one-incarnation`).
+    fn has_record_of(&self, row: &NodeRow) -> bool {
+        self.predecessor == Predecessor::Ended && self.last == Some(row.incarnation)
+    }
+
+    /// Returns what this registration shows about the process of the incarnation in `row`.
+    pub(crate) fn status_of(&self, row: &NodeRow) -> WitnessStatus {
+        match self.has_record_of(row) {
+            true => WitnessStatus::Exited,
+            false => witnesses::status_after_restart(row, &self.place),
+        }
     }
 }
 
@@ -121,24 +135,27 @@ pub(super) fn register(
         holding: holding_after_restart(state, register),
         reach: Reach::default(),
     };
-    Ok(registered(state, row, evidence))
+    Ok(registered(state, register, row, evidence))
 }
 
 /// Returns what is recorded about a member's copy on disk after its restart. It remains a holder (rule
 /// `wait-for-holders`), but is marked if its data directory was replaced, because the WAL there may be an
-/// older copy that looks intact.
+/// older copy that looks intact. The record of an orderly stop does not change that: it does not show when the
+/// other files were copied.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
     let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
         return Holding::default();
     };
-    let directory_replaced = row.holding.directory_replaced || !register.place.has_same_dir(&row.place);
+    let directory_replaced = row.holding.directory_replaced
+        || !register.place.has_same_dir(&row.place)
+        || register.predecessor == Predecessor::Newer;
     Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 
 /// Builds the change that stores the new incarnation's row. If the previous incarnation was the candidate of
 /// a planned failover, that is aborted. If it was a witness, the change records what is known of its end.
-fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
+fn registered(state: &State, register: &Register, row: NodeRow, evidence: String) -> Change {
     let (node, incarnation) = (row.id, row.incarnation);
     let subject = Subject { shard: row.shard, nodes: vec![node] };
     let mut told = EventText {
@@ -149,7 +166,7 @@ fn registered(state: &State, row: NodeRow, evidence: String) -> Change {
     };
     let ended = super::planned::end_of_candidate(state, &row);
     let previous = state.topology.nodes.get(&node);
-    let previous = previous.map(|old| (old.incarnation, witnesses::status_after_restart(old, &row.place)));
+    let previous = previous.map(|old| (old.incarnation, register.status_of(old)));
     let mut rows = vec![Row::Node(row)];
     if let Some((attempt, shard)) = ended {
         let number = shard.number;
@@ -181,6 +198,9 @@ fn proof_of_end(
     }
     if register.place.proves_end_of(&row.place) {
         return Ok(format!("it holds the directory lock that incarnation {last} held, in the same boot"));
+    }
+    if register.has_record_of(row) {
+        return Ok(format!("incarnation {last} has recorded in its directory that it stopped in order"));
     }
     let has_stopped = witnesses::check_node_stopped(&state.topology, row, rules).is_ok();
     match (&register.lease_over, leader) {
@@ -249,6 +269,34 @@ pub(super) fn dead(
         subject: Subject { shard: row.shard, nodes: vec![node] },
     };
     Ok(Change::with_event(done, rows, told))
+}
+
+/// Declares a node lost, after `leader` saw its lease expire. The node is dead and drained in one change, so a
+/// rejection leaves no part of it behind.
+pub(super) fn lost(
+    state: &State,
+    (node, incarnation): (NodeId, Incarnation),
+    powered_off: bool,
+    leader: Option<LeaderId>,
+    rules: Rules,
+) -> Result<Change, Rejection> {
+    leader.ok_or_else(|| Rejection::LeaderUnnamed { what: "declaration of a loss".to_owned() })?;
+    let mut change = dead(state, (node, incarnation.token), None, leader, rules)?;
+    let row = state.node(node)?;
+    if row.incarnation != incarnation {
+        let given = incarnation.to_string();
+        return Err(Rejection::StaleIncarnation { node, given, current: row.incarnation });
+    }
+    change.rows.push(Row::Drain { node, on: true });
+    if powered_off {
+        let statement = witnesses::powered_off(state, node, incarnation)?;
+        change.rows.extend(statement.rows);
+        match &mut change.event {
+            Some(event) => event.why = "an operator stated that its host is powered off".to_owned(),
+            None => change.event = statement.event,
+        }
+    }
+    Ok(change)
 }
 
 /// Removes a node from the cluster state, provided that it has no shard and is still in `incarnation`. The
@@ -326,6 +374,7 @@ pub(super) fn update(
         NodeUpdate::InSync { shard, epoch, set } => {
             return super::in_sync::propose(state, row, (*shard, *epoch), set);
         }
+        NodeUpdate::DirBirth { birth_ns } => return Ok(add_birth_time(row, *birth_ns)),
         NodeUpdate::KeptLog { shard, kept } => return holders::set_keeps_wal(row, *shard, *kept),
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
             return holders::missed_writes(state, row, (*shard, *epoch), *missed);
@@ -336,6 +385,13 @@ pub(super) fn update(
     }
     let subject = Subject { shard: row.shard, nodes: vec![node] };
     Ok(Change::with_event(Done::Updated, vec![Row::Node(fresh)], EventText::plain(told, subject)))
+}
+
+/// Returns the change that adds the birth time of the data directory to `row`, if the row has none.
+fn add_birth_time(row: &NodeRow, birth_ns: u64) -> Change {
+    let mut fresh = row.clone();
+    fresh.place.birth_ns.get_or_insert(birth_ns);
+    Change { rows: vec![Row::Node(fresh)], ..Change::nothing(Done::Updated) }
 }
 
 fn check_place(place: &ProcessPlace) -> Result<(), Rejection> {

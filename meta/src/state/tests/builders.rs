@@ -40,6 +40,7 @@ pub(super) fn place(machine: u8) -> ProcessPlace {
         boot: "boot-1".into(),
         pid_namespace: 4,
         folder: (1, u64::from(machine)),
+        birth_ns: None,
     }
 }
 
@@ -61,6 +62,7 @@ pub(super) fn register(n: u8, incarnation: u32, last: Option<Incarnation>) -> Re
         addresses: addresses(7000 + u16::from(n)),
         software: "0.1.0".into(),
         lease_over: None,
+        predecessor: Default::default(),
     }
 }
 

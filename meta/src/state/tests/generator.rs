@@ -186,6 +186,7 @@ impl Generator {
             addresses: addresses(7000 + u16::from(n)),
             software: "0.1.0".into(),
             lease_over,
+            predecessor: Default::default(),
         })
     }
 

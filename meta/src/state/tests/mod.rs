@@ -20,4 +20,5 @@ mod past;
 mod planned;
 mod replicas;
 mod restores;
+mod returns;
 mod witnesses;

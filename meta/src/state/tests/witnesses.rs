@@ -13,7 +13,7 @@ impl Fixture {
         &self.state.topology().shards[&shard(1)].witness_set
     }
 
-    fn statuses(&self) -> Vec<WitnessStatus> {
+    pub(super) fn statuses(&self) -> Vec<WitnessStatus> {
         self.witness_set().listed().iter().map(|witness| witness.status).collect()
     }
 
@@ -34,13 +34,13 @@ impl Fixture {
     }
 
     /// Returns a registration of node `n` from `place`, after the leader has seen its grant expire.
-    fn returns_from(&self, n: u8, place: ProcessPlace) -> Body {
+    pub(super) fn returns_from(&self, n: u8, place: ProcessPlace) -> Body {
         let incarnation = self.incarnation(n);
         let lease_over = Some(LeaseOver { incarnation, evidence: "expired".into() });
         Body::Register(Register { place, lease_over, ..register(n, 100 + u32::from(n), Some(incarnation)) })
     }
 
-    fn lost(&self, n: u8) -> Body {
+    pub(super) fn lost(&self, n: u8) -> Body {
         Body::Dead { node: node(n), token: self.incarnation(n).token }
     }
 
@@ -52,7 +52,7 @@ impl Fixture {
 }
 
 /// Returns the cluster at level 7, with `witnesses` for shard 1.
-fn witnessed_by(witnesses: &[u8]) -> Fixture {
+pub(super) fn witnessed_by(witnesses: &[u8]) -> Fixture {
     let mut cluster = Fixture::cluster();
     cluster.raise_level();
     cluster.take(cluster.members(witnesses));

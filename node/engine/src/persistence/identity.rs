@@ -1,5 +1,5 @@
-//! The state that a node keeps across incarnations: its id, its meta group, its last incarnation, and the
-//! last cluster state.
+//! The state that a node keeps across incarnations: its id, its meta group, its last incarnation, the
+//! processes that have stopped in order, and the last cluster state.
 //!
 //! Each file in the data directory holds a version byte, the value, and a checksum of both, and is replaced
 //! atomically. A damaged identity is an error that names the file; the node never guesses (I11). The cluster
@@ -17,12 +17,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The format version of the files `identity` and `adoption`.
+/// The format version of the files `identity`, `adoption` and `ended`.
 const FORMAT: u8 = 1;
 /// Maximum number of unconfirmed registration attempts that are remembered. The oldest are dropped first.
 const ATTEMPTS_MAX: usize = 64;
 const IDENTITY: &str = "identity";
 const ADOPTION: &str = "adoption";
+const ENDED: &str = "ended";
 const CLUSTER_STATE: &str = "cluster-state";
 
 /// A node's persistent identity.
@@ -163,6 +164,25 @@ impl DataDir {
         self.write(IDENTITY, || codec::encode(FORMAT, identity))
     }
 
+    /// Returns the tokens of the processes that have recorded their own end. An unreadable record only means
+    /// that this proof is missing. Blocking.
+    #[must_use]
+    pub fn ended(&self) -> Vec<SpawnToken> {
+        let read = self.read(ENDED, "the next orderly stop replaces it");
+        let warn = |error: &DataDirError| tracing::warn!(%error, "cannot use the record of the last stop");
+        read.inspect_err(warn).ok().flatten().unwrap_or_default()
+    }
+
+    /// Records durably that the process with `token` will never serve or promise again. Earlier records are
+    /// kept as long as a later process may name theirs as its predecessor. Blocking.
+    pub fn record_end(&self, token: SpawnToken) -> Result<(), DataDirError> {
+        let Some(Identity { last, attempts, .. }) = self.load_identity()? else { return Ok(()) };
+        let mut ended = self.ended();
+        ended.retain(|earlier| last.is_some_and(|last| last.token == *earlier) || attempts.contains(earlier));
+        ended.push(token);
+        self.write(ENDED, || codec::encode(FORMAT, &ended))
+    }
+
     /// Reads the adoption record, or returns `None` if the node was never adopted. Blocking.
     pub fn adoption(&self) -> Result<Option<Adoption>, DataDirError> {
         self.read(
@@ -219,7 +239,14 @@ impl DataDir {
             boot,
             pid_namespace: std::fs::metadata("/proc/self/ns/pid").map(|meta| meta.ino()).unwrap_or_default(),
             folder: self.lock.as_ref().map(|lock| lock.inode()).unwrap_or_default(),
+            birth_ns: self.birth_ns(),
         }
+    }
+
+    /// Returns the birth time of the directory's lock file, if it is locked and the file system records one.
+    #[must_use]
+    pub fn birth_ns(&self) -> Option<u64> {
+        self.lock.as_ref()?.birth_ns()
     }
 
     fn read<T: for<'de> Deserialize<'de>>(
@@ -350,6 +377,28 @@ mod tests {
         assert_eq!(identity.last, Some(incarnation(2)));
         (10..200).for_each(|n| identity.attempt(SpawnToken([n; 16])));
         assert_eq!(identity.attempts.len(), ATTEMPTS_MAX);
+    }
+
+    #[test]
+    fn record_of_an_end_is_kept_until_a_later_incarnation_has_registered() {
+        let env = env();
+        let dir = DataDir::open(&env, "/data").expect("free");
+        let mut identity = dir.identity().expect("fresh");
+        let token = |byte| SpawnToken([byte; 16]);
+        let mut run_and_stop = |byte: u8, counter: Option<u64>| {
+            identity.attempt(token(byte));
+            if let Some(counter) = counter {
+                identity.registered(GroupId([1; 16]), Incarnation { counter, token: token(byte) });
+            }
+            dir.save_identity(&identity).expect("written");
+            dir.record_end(token(byte)).expect("written");
+            dir.ended()
+        };
+        assert_eq!(run_and_stop(1, Some(1)), [token(1)]);
+        assert_eq!(run_and_stop(2, None), [token(1), token(2)], "the second may or may not be registered");
+        assert_eq!(run_and_stop(3, Some(2)), [token(3)]);
+        env.disk.replace(Path::new("/data/ended"), b"damaged").expect("written");
+        assert_eq!(dir.ended(), []);
     }
 
     #[test]

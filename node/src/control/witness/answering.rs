@@ -34,7 +34,8 @@ impl Witnessing {
 }
 
 /// Brings the witness's state up to date, and calls `act` with it, the newest cluster state and the time.
-/// Returns `None` if that cluster state is from a meta group that this node has left.
+/// Returns `None` if that cluster state is from a meta group that this node has left, or if the
+/// incarnation has ended.
 fn with_state<T>(
     incarnation: &IncarnationContext,
     states: &States,
@@ -48,7 +49,7 @@ fn with_state<T>(
         state.follow(&newest, copy, now);
         *copy = newest;
     }
-    incarnation.obeys(copy).then(|| act(state, copy, now))
+    incarnation.obeys(copy).then(|| incarnation.core.ending.unless_ended(|| act(state, copy, now)))?
 }
 
 /// Returns a report for each shard that lists this incarnation as a witness.

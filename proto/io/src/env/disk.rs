@@ -54,6 +54,11 @@ pub trait DirLock: Send + Sync + 'static {
     /// Returns the device and inode of the lock file. A new process that holds the lock on the same file
     /// proves that the previous one has exited (rule `death-needs-proof`).
     fn inode(&self) -> (u64, u64);
+    /// Returns when the lock file was created, in nanoseconds since 1970, if the file system records that. It
+    /// tells the file from a later one that has got the same inode number.
+    fn birth_ns(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Access to directories and small files.
@@ -107,11 +112,16 @@ pub struct RealDisk;
 struct RealLock {
     file: File,
     inode: (u64, u64),
+    birth_ns: Option<u64>,
 }
 
 impl DirLock for RealLock {
     fn inode(&self) -> (u64, u64) {
         self.inode
+    }
+
+    fn birth_ns(&self) -> Option<u64> {
+        self.birth_ns
     }
 }
 
@@ -201,7 +211,7 @@ impl Disk for RealDisk {
             // Retry if the file was removed meanwhile: the next process would create a new file and lock that
             // one.
             if std::fs::metadata(&path).is_ok_and(|there| lock_file_id(&there) == locked) {
-                return Ok(Arc::new(RealLock { file, inode: locked }));
+                return Ok(Arc::new(RealLock { birth_ns: birth_ns(&file), file, inode: locked }));
             }
         }
     }
@@ -219,6 +229,15 @@ fn lock_file_id(meta: &std::fs::Metadata) -> (u64, u64) {
     use std::os::unix::fs::MetadataExt;
     const LOCK_FILE_FLAG: u64 = 1 << 63;
     (meta.dev() | LOCK_FILE_FLAG, meta.ino())
+}
+
+/// Returns when `file` was created, in nanoseconds since 1970. Some file systems report 0 in place of none.
+fn birth_ns(file: &File) -> Option<u64> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    let status = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+    let birth = (status.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(status.stx_btime)?;
+    let seconds = u64::try_from(birth.tv_sec).ok().filter(|seconds| *seconds > 0)?;
+    seconds.checked_mul(1_000_000_000)?.checked_add(birth.tv_nsec.into())
 }
 
 #[cfg(test)]
@@ -251,10 +270,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let first = RealDisk.lock_dir(dir.path()).expect("free");
         assert!(RealDisk.lock_dir(dir.path()).is_err(), "it is held");
-        let held = first.inode();
+        let (held, born) = (first.inode(), first.birth_ns());
         drop(first);
         let second = RealDisk.lock_dir(dir.path()).expect("free again");
         assert_eq!(second.inode(), held, "it proves that the first has ended");
+        assert_eq!(second.birth_ns(), born);
         // The holder is still running, and someone removes the lock file to force a start.
         std::fs::remove_file(dir.path().join("lock")).expect("there");
         let third = RealDisk.lock_dir(dir.path()).expect("nobody holds the fresh one");

@@ -113,6 +113,8 @@ struct DiskContents {
     locked: BTreeMap<PathBuf, u64>,
     last_lock_serial: u64,
     inodes: BTreeMap<PathBuf, u64>,
+    /// The birth time of each directory's lock file. It is the serial number of the file's first lock.
+    births: BTreeMap<PathBuf, u64>,
 }
 
 /// The in-memory disk of one machine. Clones share the same contents, so a test can keep one to inspect the
@@ -144,6 +146,13 @@ impl MemDisk {
         dirs.stores.retain(|path, _| !path.starts_with(dir));
         dirs.locked.retain(|path, _| !path.starts_with(dir));
         dirs.inodes.retain(|path, _| !path.starts_with(dir));
+        dirs.births.retain(|path, _| !path.starts_with(dir));
+    }
+
+    /// Gives the lock file of `dir` a new birth time, and keeps its inode number. That is how a directory looks
+    /// after it was deleted and restored from a copy, on a file system that reuses inode numbers.
+    pub fn recreate_lock_file(&self, dir: &Path) {
+        self.contents.lock().births.remove(dir);
     }
 
     /// The former name of [`Self::lose_dir`].
@@ -158,11 +167,16 @@ struct MemLock {
     dir: PathBuf,
     serial: u64,
     inode: (u64, u64),
+    birth_ns: u64,
 }
 
 impl DirLock for MemLock {
     fn inode(&self) -> (u64, u64) {
         self.inode
+    }
+
+    fn birth_ns(&self) -> Option<u64> {
+        Some(self.birth_ns)
     }
 }
 
@@ -207,12 +221,14 @@ impl Disk for MemDisk {
         dirs.locked.insert(dir.to_owned(), taking);
         let next = dirs.inodes.len() as u64 + 1;
         let inode = (0, *dirs.inodes.entry(dir.to_owned()).or_insert(next));
+        let birth_ns = *dirs.births.entry(dir.to_owned()).or_insert(taking);
         drop(dirs);
         Ok(Arc::new(MemLock {
             contents: Arc::clone(&self.contents),
             dir: dir.to_owned(),
             serial: taking,
             inode,
+            birth_ns,
         }))
     }
 }
@@ -254,5 +270,16 @@ mod tests {
         let inode = lock.inode();
         drop(lock);
         assert_eq!(disk.lock_dir(dir).expect("free again").inode(), inode);
+    }
+
+    #[test]
+    fn recreated_lock_file_has_the_same_inode_and_another_birth_time() {
+        let (disk, dir) = (MemDisk::default(), Path::new("/node"));
+        let identify = || disk.lock_dir(dir).map(|lock| (lock.inode(), lock.birth_ns())).expect("free");
+        let (inode, birth) = identify();
+        assert_eq!(identify(), (inode, birth));
+        disk.recreate_lock_file(dir);
+        assert_eq!(identify().0, inode);
+        assert_ne!(identify().1, birth);
     }
 }

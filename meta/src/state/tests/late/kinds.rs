@@ -2,7 +2,7 @@
 
 use crate::state::Body;
 
-pub(super) const KINDS: [&str; 29] = [
+pub(super) const KINDS: [&str; 30] = [
     "Found",
     "Register",
     "Dead",
@@ -32,6 +32,7 @@ pub(super) const KINDS: [&str; 29] = [
     "Users",
     "Witnesses",
     "PoweredOff",
+    "Lost",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -66,6 +67,7 @@ pub(super) fn kind(body: &Body) -> &'static str {
         Body::Users(_) => "Users",
         Body::Witnesses(_) => "Witnesses",
         Body::PoweredOff { .. } => "PoweredOff",
+        Body::Lost { .. } => "Lost",
         // Another encoding of one of the other kinds.
         Body::Message(_) => "Message",
     }

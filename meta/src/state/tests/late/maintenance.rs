@@ -58,6 +58,12 @@ pub(super) fn cases() -> Vec<Case> {
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
+            "a declaration of a loss, after its node has come back",
+            |bench| Body::Lost { node: node(2), incarnation: bench.incarnation(2), powered_off: true },
+            |bench| next_incarnation(bench, 2),
+            Expected::Refused("STALEINCARNATION"),
+        ),
+        case(
             "a migration of a replica, after it has its new copy",
             migrates,
             |bench| bench.mark_synced(3),
