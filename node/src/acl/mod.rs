@@ -36,6 +36,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use table::{Table, UserMap};
+use tokio::sync::Notify;
 use user::{RuleParser, User};
 
 /// After this many 100 ms ticks in which the meta leader has not confirmed the ACL users, the node counts as
@@ -73,6 +74,8 @@ pub struct Acl {
     /// it is maintained even while the cluster has no users.
     confirmed_until: AtomicU64,
     unconfirmed_ticks: AtomicU32,
+    /// Notified when the ACL users are confirmed for longer, and at every tick.
+    trust_may_have_changed: Notify,
     table: ArcSwap<Table>,
     changing: Mutex<()>,
     saving: Mutex<()>,
@@ -100,6 +103,7 @@ impl Acl {
             fence: AtomicU64::new(u64::MAX),
             confirmed_until: AtomicU64::new(if engine.mode == Mode::Cluster { 0 } else { u64::MAX }),
             unconfirmed_ticks: AtomicU32::new(0),
+            trust_may_have_changed: Notify::new(),
             table: ArcSwap::from_pointee(table),
             changing: Mutex::default(),
             saving: Mutex::default(),
@@ -142,6 +146,29 @@ impl Acl {
             Stage::Unused => Trust::Assumed,
             _ if self.unconfirmed_ticks.load(Relaxed) >= CUT_OFF_TICKS => Trust::CutOff,
             Stage::Announced | Stage::InUse => Trust::Lapsed,
+        }
+    }
+
+    /// Returns how much longer clients wait for the ACL users to be confirmed, or `None` if they do not wait.
+    /// A primary's trust in its users lapses during a gap in the lease, and may return later than the lease.
+    /// Its clients wait for both, for as long as they wait through any gap.
+    pub(crate) fn remaining_wait(&self, now: BootInstant) -> Option<Duration> {
+        match self.trust(now) {
+            Trust::Lapsed | Trust::CutOff => self.engine.serving.remaining_wait_of_newest_gap(now),
+            Trust::Confirmed | Trust::Assumed | Trust::Unknown => None,
+        }
+    }
+
+    /// Waits until [`Self::trust`] changes, or clients no longer wait for a confirmation.
+    pub(crate) async fn until_trust_changes(&self) {
+        let before = self.trust(self.engine.now());
+        loop {
+            let (changed, now) = (self.trust_may_have_changed.notified(), self.engine.now());
+            let Some(remaining) = self.remaining_wait(now).filter(|_| self.trust(now) == before) else {
+                return;
+            };
+            // After a timeout the loop checks the time again.
+            let _ = tokio::time::timeout(remaining, changed).await;
         }
     }
 
@@ -236,9 +263,11 @@ impl Acl {
             return;
         }
         if self.differs_from(users) {
-            let was_confirmed = self.trust(self.engine.now()) == Trust::Confirmed;
+            // During a gap nobody could subscribe, and no message was delivered, under the outdated users.
+            let now = self.engine.now();
+            let were_checked = self.trust(now) == Trust::Confirmed || self.remaining_wait(now).is_some();
             self.change(|table| table.with_cluster(users, &self.catalog));
-            if !was_confirmed {
+            if !were_checked {
                 self.disconnect_listeners();
             }
         }
@@ -270,19 +299,31 @@ impl Acl {
         let until = lease.until.max(lease.promised_until).0;
         if self.confirmed_until.swap(until, Release) < until {
             self.unconfirmed_ticks.store(0, Relaxed);
+            self.trust_may_have_changed.notify_waiters();
         }
         let is_fenced = self.table.load().cluster.stage() != Stage::Unused;
-        self.fence.store(if is_fenced { until } else { u64::MAX }, Release);
+        let fence = if is_fenced { until } else { u64::MAX };
+        if self.fence.swap(fence, Release) != fence {
+            self.pubsub.gate.open_until(BootInstant(fence));
+        }
     }
 
     /// Counts the time since the meta leader last confirmed the ACL users, and disconnects subscribers and
-    /// monitors once the node is `Trust::CutOff`. Must be called every 100 ms.
+    /// monitors once the node is `Trust::CutOff` and its clients no longer wait through a gap in the lease.
+    /// Must be called every 100 ms.
     pub(crate) fn tick(&self, now: BootInstant) {
         if self.unconfirmed_ticks.load(Relaxed) < CUT_OFF_TICKS {
             self.unconfirmed_ticks.fetch_add(1, Relaxed);
-        } else if self.trust(now) == Trust::CutOff {
+        } else if self.trust(now) == Trust::CutOff && self.remaining_wait(now).is_none() {
             self.disconnect_listeners();
+            // Nobody subscribes until the next confirmation, so other nodes' messages need not wait. The lock
+            // keeps this from undoing a concurrent confirmation.
+            let _lease = self.lease.lock();
+            if self.trust(now) == Trust::CutOff {
+                self.pubsub.gate.open_until(BootInstant(u64::MAX));
+            }
         }
+        self.trust_may_have_changed.notify_waiters();
     }
 
     /// Disconnects the clients that have not logged in within `auth-timeout`, and logs a summary of failed

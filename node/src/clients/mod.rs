@@ -13,6 +13,7 @@ pub(crate) mod memory;
 pub mod monitors;
 pub(crate) mod outgoing;
 pub mod pause;
+pub(crate) mod peer;
 mod pushes;
 pub(crate) mod scripts;
 pub(crate) mod sweep;
@@ -125,9 +126,15 @@ impl Client {
         self.multi.store(activity.multi, Relaxed);
         self.queued.store(activity.queued, Relaxed);
         self.readonly.store(activity.readonly, Relaxed);
-        self.query.store(activity.query.0, Relaxed);
-        self.query_free.store(activity.query.1, Relaxed);
+        self.note_query_buffer(activity.query);
         self.waiting.store(activity.waiting, Relaxed);
+    }
+
+    /// Records the pending and the free bytes in the read buffer.
+    #[inline]
+    pub(crate) fn note_query_buffer(&self, (pending, free): (usize, usize)) {
+        self.query.store(pending, Relaxed);
+        self.query_free.store(free, Relaxed);
     }
 
     /// Records the current session state, so that a client that inspects itself in the middle of a pipeline

@@ -42,6 +42,10 @@ pub(crate) fn judge(
         Verdict::AboveSoftLimit(since) => client.above_since.store(since.0, Relaxed),
         Verdict::WithinLimits => client.above_since.store(u64::MAX, Relaxed),
     }
+    if !idle_max.is_zero() && client.outbox().is_some_and(|outbox| outbox.waiting() > 0) {
+        // A reply is withheld, as during a gap in the lease. The idle time starts when it is sent.
+        client.used.store(now.0, Relaxed);
+    }
     // A client that is waiting for a reply or for messages is not idle.
     let listens = client.is_subscriber() || client.monitor.load(Relaxed);
     let owed = waiting > 0 || client.awaits_reply.load(Relaxed) || listens;

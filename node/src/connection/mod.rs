@@ -9,27 +9,26 @@
 
 pub mod accept;
 mod paused;
+mod socket;
 
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
-use crate::clients::{Activity, Client, ClientGuard};
+use crate::clients::{Activity, ClientGuard};
 use crate::commands::framework::session::Session;
 use crate::commands::framework::session::sync::RdbTransfer;
-use crate::config::{Key, Verdict};
+use crate::config::Key;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
 use crate::dispatch::{self, LongCall, RunSummary, Scratch, Step, prefetch};
 use crate::engine::outbox::{Outbox, OutboxError, PENDING_BYTES_MAX, ReplyConditions};
 use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
-use capstan_io::tls;
 use capstan_proto::env::BootInstant;
-use rustix::net::RecvFlags;
+use socket::{read_once, wait_for_socket};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 /// A connection yields to the other tasks of its worker thread after this many consecutive reads that found
@@ -77,6 +76,8 @@ struct Connection {
     input: Input,
     /// All output to the client goes through this outbox.
     outbox: Arc<Outbox>,
+    /// The number of tenures (uninterrupted leases) when the client was last known to be connected.
+    connected_in_tenure: u64,
 }
 
 /// Serves a client until its connection ends.
@@ -88,7 +89,8 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGua
     if let Some(tls) = outbox.tls() {
         crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }
-    let mut connection = Connection { core, stream, place, session, input: Input::default(), outbox };
+    let (input, connected_in_tenure) = (Input::default(), core.engine.serving.tenure_count());
+    let mut connection = Connection { core, stream, place, session, input, outbox, connected_in_tenure };
     match connection.run().await {
         Ok(()) | Err(End::Closed | End::Killed) => {}
         Err(End::LeaseLost) => {
@@ -137,6 +139,11 @@ impl Connection {
         let mut turns = 0;
         loop {
             self.drain_output_to(PENDING_BYTES_MAX).await?;
+            if self.has_waited_through_gap() {
+                // Check now, so that input that the client sends after the gap is not taken for abandoned.
+                self.run_input().await?;
+                continue;
+            }
             let read = if self.session.active_notices().is_some() {
                 self.read_or_notify().await
             } else {
@@ -145,6 +152,9 @@ impl Connection {
             let Some(read) = read? else { continue };
             if read.len == 0 {
                 return Ok(());
+            }
+            if read.waited {
+                self.note_fresh_input();
             }
             if !read.waited || self.input.pending().len() > LONG_INPUT_BYTES {
                 // Send the buffered replies of other clients, so that a client that sends continuously does
@@ -159,15 +169,26 @@ impl Connection {
                 let_others_read().await;
                 prefetch::prefetch(self.core.lanes());
             }
-            while !self.turn().await? {
-                // There is more input to execute. First wait until the pending output is small enough.
-                self.drain_output_to(PENDING_BYTES_MAX).await?;
-            }
+            self.run_input().await?;
             turns = if read.waited { 0 } else { turns + 1 };
             if turns >= CONSECUTIVE_TURNS_MAX {
                 turns = 0;
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// Executes all complete commands in the input, unless their client has left during a gap in the lease.
+    async fn run_input(&mut self) -> Result<(), End> {
+        loop {
+            if self.has_waited_through_gap() {
+                Box::pin(self.check_still_connected()).await?;
+            }
+            if self.turn().await? {
+                return Ok(());
+            }
+            // There is more input to execute. First wait until the pending output is small enough.
+            self.drain_output_to(PENDING_BYTES_MAX).await?;
         }
     }
 
@@ -349,17 +370,12 @@ impl Connection {
         let mut answer = poll_fn(|context| outbox.poll_answer(answer.as_mut(), context));
         let answer = loop {
             if self.input.pending().len() as u64 > most {
-                self.core.gauges.query_limit_disconnects.fetch_add(1, Ordering::Relaxed);
-                return Err(End::Killed);
+                return Err(self.exceeded_query_limit());
             }
             tokio::select! {
                 biased;
                 answer = &mut answer => break answer,
-                read = self.read(), if if_left == OnDisconnect::Cancel => match read? {
-                    Some(Read { len: 0, .. }) => return Err(End::Closed),
-                    Some(_) => {}
-                    None => self.drain_output_to(PENDING_BYTES_MAX).await?,
-                },
+                read = self.read(), if if_left == OnDisconnect::Cancel => self.handle_read_ahead(read?).await?,
             }
         };
         self.place.client().note_blocked(false);
@@ -442,46 +458,4 @@ async fn let_others_read() {
         }
     })
     .await;
-}
-
-/// Waits until the socket is writable. Fails if the pending output exceeds the client's output buffer limit.
-async fn wait_for_socket(
-    core: &NodeCore,
-    stream: &TcpStream,
-    client: &Client,
-    outbox: &Outbox,
-) -> Result<(), End> {
-    let (limits, waiting) = (core.config().output_limits(), outbox.waiting());
-    let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
-    let now = core.now();
-    if let Verdict::Disconnect = limit.check(waiting as u64, None, now) {
-        core.gauges.output_limit_disconnects.fetch_add(1, Ordering::Relaxed);
-        return Err(End::Killed);
-    }
-    client.note_waiting(waiting);
-    tokio::select! {
-        biased;
-        () = poll_fn(|context| outbox.poll_unblocked(context)) => Ok(()),
-        writable = stream.writable() => Ok(writable?),
-    }
-}
-
-/// Reads once with recv(2), which is cheaper than read(2) on a socket. After a short read, it marks the
-/// socket as not ready in tokio, which saves a read that would return `WouldBlock`.
-fn read_once(stream: &TcpStream, tls: Option<&tls::Session>, buffer: &mut [u8]) -> io::Result<usize> {
-    if let Some(tls) = tls {
-        return tls.read(stream, buffer);
-    }
-    let capacity = buffer.len();
-    let mut read = None;
-    let outcome = stream.try_io(Interest::READABLE, || {
-        let (len, _) =
-            rustix::io::retry_on_intr(|| rustix::net::recv(stream, &mut *buffer, RecvFlags::empty()))?;
-        read = Some(len);
-        if len > 0 && len < capacity { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
-    });
-    match read {
-        Some(len) => Ok(len),
-        None => outcome.map(|()| 0),
-    }
 }

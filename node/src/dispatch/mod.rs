@@ -59,8 +59,8 @@ pub enum Step {
     Yield,
     /// A long command holds the lane of the next command: wait for the lane, then run again.
     Busy(Busy),
-    /// A failover, a migration or CLIENT PAUSE has paused the next command: wait until the pause ends, then
-    /// run again.
+    /// A failover, a migration, a gap in the lease or CLIENT PAUSE has paused the next command: wait until
+    /// the pause ends, then run again if the client is still connected.
     Paused,
     /// The next command would change a key that MIGRATE is transferring: wait until the transfer ends, then
     /// run again.

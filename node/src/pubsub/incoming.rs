@@ -220,9 +220,14 @@ impl<'p> RegisteredLink<'p> {
     }
 
     async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<Infallible> {
+        let (gate, clock) = (&self.pubsub.gate, &*self.pubsub.core.engine.env.clock);
         loop {
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {
+                if matches!(record, Record::Message { .. }) && !gate.is_open(clock) {
+                    flush::flush_gathered();
+                    gate.wait_until_open(clock).await;
+                }
                 deliveries += flush::gathering_pushes(|| self.handle_record(record))?;
                 if deliveries >= DELIVERIES_PER_YIELD {
                     deliveries = 0;

@@ -5,6 +5,7 @@
 //! order is lane, registry, then link or outbox. This module never locks a lane, and a publisher never waits
 //! for a client or a node.
 
+mod gate;
 pub(crate) mod held;
 mod incoming;
 mod outgoing;
@@ -18,6 +19,7 @@ use crate::engine::output;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Reply, Resp};
 use crate::services::Services;
+use gate::DeliveryGate;
 use incoming::Incoming;
 use outgoing::Outgoing;
 use parking_lot::RwLock;
@@ -143,6 +145,7 @@ pub struct PubSub {
     outgoing: [Outgoing; 2],
     incoming: [Incoming; 2],
     traffic: Arc<Traffic>,
+    pub(crate) gate: DeliveryGate,
 }
 
 impl std::fmt::Debug for PubSub {
@@ -158,9 +161,9 @@ impl PubSub {
     pub fn new(core: Arc<Services>) -> Arc<Self> {
         Arc::new_cyclic(|me: &std::sync::Weak<Self>| {
             core.subscribers.get_or_init(|| me.clone());
-            let (registry, has_subscribers, incoming, traffic) = Default::default();
+            let (registry, has_subscribers, incoming, traffic, gate) = Default::default();
             let outgoing = [Scope::Cluster, Scope::Shard].map(Outgoing::new);
-            Self { core, registry, has_subscribers, outgoing, incoming, traffic }
+            Self { core, registry, has_subscribers, outgoing, incoming, traffic, gate }
         })
     }
 

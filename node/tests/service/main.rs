@@ -1,5 +1,6 @@
 //! Tests of a node's service features: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
 
+mod abandoned;
 mod disk;
 mod eviction;
 mod latency;

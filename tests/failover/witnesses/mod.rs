@@ -6,6 +6,7 @@
 
 mod client;
 mod evidence;
+mod gaps;
 mod hosts;
 mod outages;
 mod partitions;

@@ -42,6 +42,10 @@ struct Gaps {
     wait_max: Duration,
     /// When the current gap began, or the next one will unless the lease is renewed.
     begins: BootInstant,
+    /// When the last gap began that has ended in the current epoch.
+    last_began: Option<BootInstant>,
+    /// When the newest tenure began.
+    tenure_began: BootInstant,
     /// The number of the oldest tenure whose replies may still be sent.
     oldest_tenure: u64,
     /// When the newest grant ended or will end.
@@ -104,6 +108,8 @@ impl Serving {
             self.set_until(BootInstant(0));
             self.set_epoch(epoch);
             let number = self.number.fetch_add(1, Ordering::AcqRel) + 1;
+            gaps.tenure_began = now;
+            gaps.last_began = (!is_new_epoch).then_some(gaps.begins);
             if is_new_epoch || now >= gaps.wait_ends() {
                 gaps.oldest_tenure = number;
             }
@@ -129,6 +135,19 @@ impl Serving {
     fn newest(&self) -> Tenure {
         let number = self.number.load(Ordering::Acquire);
         Tenure { epoch: ShardEpoch(self.epoch.load(Ordering::Acquire)), number }
+    }
+
+    /// Returns the number of tenures so far. It grows whenever a gap ends or the epoch changes.
+    #[inline]
+    #[must_use]
+    pub fn tenure_count(&self) -> u64 {
+        self.number.load(Ordering::Acquire)
+    }
+
+    /// Returns the time since the newest tenure began.
+    #[must_use]
+    pub fn tenure_age(&self, now: BootInstant) -> Duration {
+        now.since(self.gaps.lock().tenure_began)
     }
 
     /// Returns the `Tenure` (uninterrupted lease) for a command that starts at `now`: the current one, or the
@@ -185,6 +204,16 @@ impl Serving {
     pub fn remaining_wait(&self, now: BootInstant) -> Option<Duration> {
         let gaps = self.gaps.lock();
         (!self.covers(now) && now < gaps.wait_ends()).then(|| gaps.wait_ends().since(now))
+    }
+
+    /// Like [`Self::remaining_wait`], but counts on after the lease has returned. This bounds the wait for
+    /// something that lapses in a gap and may return later than the lease.
+    #[must_use]
+    pub fn remaining_wait_of_newest_gap(&self, now: BootInstant) -> Option<Duration> {
+        let gaps = self.gaps.lock();
+        let began = if self.covers(now) { gaps.last_began? } else { gaps.begins };
+        let ends = began.after(gaps.wait_max);
+        (now < ends).then(|| ends.since(now))
     }
 
     /// Waits until the lease is valid, or clients no longer wait for it.
@@ -306,6 +335,16 @@ mod tests {
         assert!(serving.is_worth_waiting(BootInstant(119)) && !serving.is_worth_waiting(BootInstant(120)));
         serving.set_lease(ShardEpoch(1), BootInstant(200), BootInstant(120));
         assert_eq!(action(121), ReplyAction::Discard);
+    }
+
+    #[test]
+    fn wait_of_the_newest_gap_counts_on_after_the_lease_has_returned() {
+        let (serving, tenure) = patient();
+        let remaining = |at| serving.remaining_wait_of_newest_gap(BootInstant(at)).map(|it| it.as_nanos());
+        assert_eq!([9, 10, 59, 60].map(remaining), [None, Some(50), Some(1), None]);
+        serving.set_lease(ShardEpoch(1), BootInstant(100), BootInstant(30));
+        assert_eq!([30, 60, 100].map(remaining), [Some(30), None, Some(50)]);
+        assert_eq!(serving.tenure_count(), tenure.number + 1);
     }
 
     #[test]

@@ -123,14 +123,11 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, command: Command, args: 
 #[inline(never)]
 fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: Args<'_>) -> Outcome {
     let (flags, trust) = (command.spec.flags, session.login.trust);
-    if !session.authenticated && !flags.contains(Flags::NO_AUTH) && needs_login(core, session) {
+    if !flags.contains(Flags::NO_AUTH) && needs_login(core, session) {
         return Err(Error::NoAuth);
     }
-    match trust {
-        Trust::Confirmed | Trust::Assumed => {}
-        _ if flags.contains(Flags::NO_AUTH) => {}
-        Trust::CutOff if is_diagnostic(command.spec) => {}
-        Trust::Lapsed | Trust::CutOff | Trust::Unknown => return Err(untrusted(trust)),
+    if needs_confirmation(core, trust, command.spec) {
+        return Err(untrusted(trust));
     }
     match denied(session, command, args) {
         None => Ok(()),
@@ -140,6 +137,22 @@ fn admit_or_refuse(core: &NodeCore, session: &Session, command: Command, args: A
             record_denial(core, session.client.as_deref(), (user, denial), (command, args), context);
             Err(noperm(&denial.text(user, command.spec)))
         }
+    }
+}
+
+/// Returns whether a command may not run until this node's ACL users are confirmed.
+fn needs_confirmation(core: &NodeCore, trust: Trust, spec: &Spec) -> bool {
+    // PING and INFO do not wait through a gap in the lease, so that health checks do not fail.
+    let is_health_check_in_gap = || {
+        matches!((spec.container, spec.name), ("", "ping" | "info"))
+            && core.engine.serving.remaining_wait_of_newest_gap(core.now()).is_some()
+    };
+    match trust {
+        Trust::Confirmed | Trust::Assumed => false,
+        _ if spec.flags.contains(Flags::NO_AUTH) => false,
+        Trust::Lapsed => !is_health_check_in_gap(),
+        Trust::CutOff => !is_diagnostic(spec),
+        Trust::Unknown => true,
     }
 }
 
@@ -171,9 +184,9 @@ pub(crate) fn untrusted(trust: Trust) -> Error {
     })
 }
 
-/// Decides whether a command that was not admitted fails with `error`, or waits for the lease. The promises
-/// that confirm a primary's ACL users expire together with its lease, so a command that was refused for
-/// unconfirmed users waits through that gap like any other.
+/// Decides whether a command that was not admitted fails with `error`, or waits. The confirmation of a
+/// primary's ACL users expires during a gap in its lease, so a command that was refused for unconfirmed users
+/// waits through that gap like any other, and then for the next confirmation.
 #[cold]
 pub(crate) fn wait_or_refuse(
     core: &NodeCore,
@@ -182,12 +195,11 @@ pub(crate) fn wait_or_refuse(
     now: BootInstant,
     error: Error,
 ) -> Refused {
-    let serving = &core.engine.serving;
-    let is_admitted_anyway = |it: Command| session.login.trust == Trust::CutOff && is_diagnostic(it.spec);
-    let waits = matches!(session.login.trust, Trust::Lapsed | Trust::CutOff)
-        && command.is_some_and(|it| !it.spec.flags.contains(Flags::NO_AUTH) && !is_admitted_anyway(it))
-        && serving.is_worth_waiting(now)
-        && (!serving.covers(now) || core.acl.trust(now) == Trust::Confirmed);
+    let trust = session.login.trust;
+    let waits = matches!(trust, Trust::Lapsed | Trust::CutOff)
+        && command.is_some_and(|it| needs_confirmation(core, trust, it.spec))
+        && !needs_login(core, session)
+        && (core.acl.remaining_wait(now).is_some() || core.acl.trust(now) == Trust::Confirmed);
     if waits { WaitReason::Lease.into() } else { error.into() }
 }
 

@@ -86,7 +86,7 @@ impl<'a> DataCtx<'_, 'a> {
         if let (Some(client), Some(_)) = (&self.session.client, &self.session.tracking) {
             attempt = client.reply_before_pushes(&self.core.engine, attempt);
         }
-        let wanted = Wanted { attempt, ..wanted };
+        let wanted = Wanted { attempt: self.serve_if_connected(attempt), ..wanted };
         let id = self.session.client.as_ref().map_or(0, |client| client.id);
         let (node, client) =
             ((self.core.lanes(), &self.core.blocking), (id, self.session.resp, own_ip(self.session)));
@@ -96,7 +96,7 @@ impl<'a> DataCtx<'_, 'a> {
     /// Blocks the client until one of the command's streams can serve it. The caller must have checked that
     /// the command may block, which it may not inside a transaction.
     pub(crate) fn block_on_streams(&mut self, args: Args<'_>, wait: StreamWait) {
-        let attempt = acl_check::guarded(self, args, wait.attempt);
+        let attempt = self.serve_if_connected(acl_check::guarded(self, args, wait.attempt));
         let core = self.core.me.clone();
         let reader = Reader {
             wanted: Wanted { kind: Kind::Stream, target: None, attempt },
@@ -111,6 +111,13 @@ impl<'a> DataCtx<'_, 'a> {
         let node = (&self.core.engine, &self.core.blocking);
         let client = (id, self.session.resp, own_ip(self.session));
         self.session.later = Some(readers::wait(node, client, self.data, args.keys(), reader));
+    }
+
+    fn serve_if_connected(&self, attempt: blocking::ServeFn) -> blocking::ServeFn {
+        match &self.session.client {
+            Some(client) => client.serve_if_connected(&self.core.engine, attempt),
+            None => attempt,
+        }
     }
 }
 

@@ -1,0 +1,54 @@
+//! Tests of a gap in the lease of a primary that has ACL users, whose confirmation lapses during the gap.
+
+use super::{LOGIN, start, wait_for_source};
+use crate::cluster::{ClusterAdmin, now, pass_time, pause, signal};
+use crate::pauses::key_of;
+use crate::talk::Talk;
+use crate::wired::Links;
+use rustix::process::Signal;
+
+fn logged_in(port: u16) -> Talk {
+    let mut talk = Talk::to(port);
+    assert_eq!(talk.ask(&format!("AUTH {LOGIN}")), "+OK");
+    talk
+}
+
+#[test]
+fn gap_with_acl_users_only_delays_commands_and_messages() {
+    let (mut cluster, shards) = start(&[1, 1], Links::Direct);
+    let (shard, other) = (&shards[0], &shards[1]);
+    let mut admin = Talk::to(shard.primary);
+    cluster.wait("the user is created", || admin.ask("ACL SETUSER app on >secret ~* &* +@all") == "+OK");
+    let [mut subscriber, mut writer, mut leaver, mut checker] = [shard.primary; 4].map(logged_in);
+    let mut publisher = logged_in(other.primary);
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), "*3 subscribe news :1");
+    assert_eq!(publisher.ask("PUBLISH news before"), ":0");
+    assert_eq!(subscriber.hear(), "*3 message news before");
+    // Only promises confirm the users once the meta leader's last confirmation has expired.
+    let killed = cluster.kill_metas();
+    pass_time(killed, super::FAILURE_TIMEOUT_MS);
+    wait_for_source(&cluster, &shards, "promises");
+
+    let witness = cluster.worker(shard.replicas[0]);
+    pause(witness);
+    let paused = now();
+    cluster
+        .wait("the gap has begun", || checker.ask("INFO everything").contains("capstan_lease_source:none"));
+    let key = key_of(shard, "counter");
+    writer.say(&format!("INCR {key}"));
+    leaver.say(&format!("INCR {key}"));
+    drop(leaver);
+    assert_eq!(publisher.ask("PUBLISH news during"), ":0");
+    assert_eq!(checker.ask("PING"), "+PONG");
+    subscriber.0.stream.set_nonblocking(true).expect("an open socket");
+    // A node that is cut off disconnects its subscribers 2.5 s after the last confirmation.
+    pass_time(paused, 3200);
+    let received = subscriber.0.stream.peek(&mut [0]);
+    assert!(received.is_err(), "a message or a disconnection under unconfirmed users: {received:?}");
+    subscriber.0.stream.set_nonblocking(false).expect("an open socket");
+    signal(witness, Signal::CONT);
+
+    assert_eq!(writer.hear(), ":1");
+    assert_eq!(subscriber.hear(), "*3 message news during");
+    assert_eq!(writer.ask(&format!("GET {key}")), "1");
+}
