@@ -9,6 +9,7 @@ use crate::key::Span;
 use crate::rdb::file::{RdbFileError, RdbItem, RdbReader};
 use crate::resp::args::Args;
 use crate::resp::args::OwnedArgs;
+use crate::resp::numbers::text::parse_int;
 use crate::resp::parse::{Limits, Parsed, Parser};
 use crate::store::hash::Hasher;
 use crate::store::raw::LENGTH_MAX;
@@ -34,6 +35,11 @@ pub enum Unreadable {
         "byte {0}: malformed command, followed by more data. Put another copy in its place, or see `redis-check-aof`"
     )]
     Commands(u64),
+    /// The command at this byte offset has a line that ends in LF alone.
+    #[error(
+        "byte {0}: a line ends in LF instead of CRLF, as after a Git checkout or a transfer in text mode. Put an unconverted copy in its place"
+    )]
+    LineEnds(u64),
     /// The command at this byte offset cannot be replayed.
     #[error("byte {0}: {1}. After BGREWRITEAOF the Redis that wrote it has files that need no such command")]
     Refused(u64, String),
@@ -163,14 +169,62 @@ impl<'s, R: Read> Window<'s, R> {
             // A corrupt length can make all later commands look like one unfinished argument. So treat a
             // complete command within these bytes as a sign of corruption.
             let mut within = memchr::memmem::find_iter(self.rest(), b"\r\n*").take(TORN_END_PROBES_MAX);
-            if from(0) != Front::Incomplete || within.any(|at| matches!(from(at + 2), Front::Complete(_))) {
-                return Err(Unreadable::Commands(self.offset));
+            if from(0) != Front::Incomplete
+                || !is_well_formed_start(&self.rest()[..written])
+                || within.any(|at| matches!(from(at + 2), Front::Complete(_)))
+            {
+                return Err(self.damage());
             }
             if !self.widen()? {
                 return Ok((!self.rest().is_empty()).then_some(self.offset));
             }
         }
     }
+
+    /// Returns the error for the malformed command at the start of the unparsed bytes.
+    fn damage(&self) -> Unreadable {
+        let after_count =
+            self.rest().strip_prefix(b"*").and_then(|rest| rest.iter().find(|it| !it.is_ascii_digit()));
+        match after_count {
+            Some(b'\n') => Unreadable::LineEnds(self.offset),
+            Some(_) | None => Unreadable::Commands(self.offset),
+        }
+    }
+}
+
+/// Returns whether every byte of an incomplete command or comment is one that Redis could have written there.
+/// The request parser does not check that: it judges a header only at its CR, and skips line ends unseen.
+fn is_well_formed_start(mut bytes: &[u8]) -> bool {
+    if let Some(comment) = bytes.strip_prefix(b"#") {
+        let text = comment.strip_suffix(b"\r").unwrap_or(comment);
+        // Redis writes only timestamps. A `*` is the start of a command whose line ends are lost.
+        return !text.iter().any(|byte| byte.is_ascii_control() || *byte == b'*');
+    }
+    let skip_line_end = |bytes: &mut &[u8]| {
+        let (line_end, rest) = bytes.split_at(bytes.len().min(2));
+        *bytes = rest;
+        b"\r\n".starts_with(line_end)
+    };
+    let mut marker = b'*';
+    while let Some((first, header)) = bytes.split_first() {
+        let digits;
+        (digits, bytes) = header.split_at(header.iter().take_while(|byte| byte.is_ascii_digit()).count());
+        if *first != marker {
+            return false;
+        }
+        let Some(number) = parse_int(digits) else { return header.is_empty() };
+        if !skip_line_end(&mut bytes) {
+            return false;
+        }
+        if marker == b'$' {
+            bytes = usize::try_from(number).ok().and_then(|len| bytes.get(len..)).unwrap_or_default();
+            if !skip_line_end(&mut bytes) {
+                return false;
+            }
+        }
+        marker = b'$';
+    }
+    true
 }
 
 /// What a buffer starts with.
