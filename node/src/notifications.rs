@@ -4,9 +4,9 @@
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::engine::{Engine, flush, output};
-use crate::pubsub::held::{self, Event};
+use crate::pubsub::held;
 use crate::store::events::Class;
-use crate::store::observe::{Audience, Listener, TrackerId};
+use crate::store::observe::{Audience, Event, Listener, TrackerId};
 use crate::store::tracked::Sweep;
 use crate::view::serving::Tenure;
 use std::sync::Arc;
@@ -33,28 +33,56 @@ pub(crate) fn follow_settings(engine: &Engine) {
     }
 }
 
-fn publish(core: &NodeCore, channels: Class, db: u8, name: &'static str, key: &[u8]) {
+/// Publishes `event` on each selected channel, in the order and the formats of Redis.
+fn publish(core: &NodeCore, event: Event<'_>) {
     let (mut channel, mut digits) = (output::borrow(), itoa::Buffer::new());
-    let (db, name) = (digits.format(db).as_bytes(), name.as_bytes());
-    for (class, start, subject, message) in
-        [(Class::KEYSPACE, b"__keyspace@", key, name), (Class::KEYEVENT, b"__keyevent@", name, key)]
-    {
-        if channels.contains(class) {
+    let (db, name, key) = (digits.format(event.db).as_bytes(), event.name.as_bytes(), event.key);
+    let mut send = |class, prefix: &str, subject: &[&[u8]], message: &[u8]| {
+        if event.channels.contains(class) {
             channel.clear();
-            for part in [start.as_slice(), db, b"__:".as_slice(), subject] {
-                channel.extend_from_slice(part);
-            }
+            [prefix.as_bytes(), db, b"__:"].iter().for_each(|part| channel.extend_from_slice(part));
+            subject.iter().for_each(|part| channel.extend_from_slice(part));
             core.pubsub.publish_local(&channel, message);
         }
+    };
+    send(Class::KEYSPACE, "__keyspace@", &[key], name);
+    send(Class::KEYEVENT, "__keyevent@", &[name], key);
+    if !event.fields.is_empty() {
+        let fields = with_lengths(event.fields);
+        send(Class::SUBKEYSPACE, "__subkeyspace@", &[key], &[name, b"|", &fields].concat());
+        send(
+            Class::SUBKEYEVENT,
+            "__subkeyevent@",
+            &[name],
+            &[&with_lengths(&[key])[..], b"|", &fields].concat(),
+        );
+        // A line feed in the key would make the name of this channel ambiguous.
+        if !key.contains(&b'\n') {
+            for field in event.fields {
+                send(Class::SUBKEYSPACE_ITEM, "__subkeyspaceitem@", &[key, b"\n", field], name);
+            }
+        }
+        send(Class::SUBKEYSPACE_EVENT, "__subkeyspaceevent@", &[name, b"|", key], &fields);
     }
     output::give_back(channel);
 }
 
+/// Joins `names` with commas, each after its length and a colon: `1:a,2:bb`.
+fn with_lengths(names: &[&[u8]]) -> Vec<u8> {
+    let (mut list, mut digits) = (Vec::new(), itoa::Buffer::new());
+    for name in names {
+        for part in [digits.format(name.len()).as_bytes(), b":", name, b","] {
+            list.extend_from_slice(part);
+        }
+    }
+    list.pop();
+    list
+}
+
 impl Listener for NodeCore {
-    fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]) {
-        if self.pubsub.has_subscribers() && !self.held_events.try_defer(&self.engine, channels, db, name, key)
-        {
-            publish(self, channels, db, name, key);
+    fn event(&self, event: Event<'_>) {
+        if self.pubsub.has_subscribers() && !self.held_events.try_defer(&self.engine, event) {
+            publish(self, event);
         }
     }
 
@@ -73,7 +101,7 @@ impl Listener for NodeCore {
 
 /// Runs the background tasks for tracking and for delayed keyspace events. Never returns.
 pub(crate) async fn run(core: Arc<NodeCore>) {
-    let publish = |event: &Event| publish(&core, event.channels, event.db, event.name, &event.key);
+    let publish = |event: Event<'_>| publish(&core, event);
     tokio::join!(follow_lease(&core), tidy(&core), held::run(&core.engine, &core.held_events, publish));
 }
 

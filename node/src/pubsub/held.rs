@@ -8,6 +8,7 @@
 use crate::engine::{Engine, flush};
 use crate::replication::snapshot::with_lane;
 use crate::store::events::Class;
+use crate::store::observe::Event;
 use crate::view::serving::{ReplyAction, Tenure};
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
@@ -24,26 +25,39 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The number of events published before the task yields.
 const EVENTS_PER_YIELD: usize = 256;
 
-/// A keyspace event.
+/// A copy of an [`Event`], with the lease under which it was raised.
 #[derive(Debug)]
-pub(crate) struct Event {
-    pub(crate) channels: Class,
-    pub(crate) db: u8,
-    pub(crate) name: &'static str,
-    pub(crate) key: Box<[u8]>,
+struct HeldEvent {
+    channels: Class,
+    db: u8,
+    name: &'static str,
+    key: Box<[u8]>,
+    fields: Vec<Box<[u8]>>,
     tenure: Tenure,
 }
 
-impl Event {
+impl HeldEvent {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.key.len()
+        let fields: usize = self.fields.iter().map(|field| size_of::<Box<[u8]>>() + field.len()).sum();
+        size_of::<Self>() + self.key.len() + fields
+    }
+
+    fn publish(&self, publish: impl Fn(Event<'_>)) {
+        let fields: Vec<&[u8]> = self.fields.iter().map(|field| &**field).collect();
+        publish(Event {
+            channels: self.channels,
+            db: self.db,
+            name: self.name,
+            key: &self.key,
+            fields: &fields,
+        });
     }
 }
 
 /// The keyspace events that are waiting for the in-sync set.
 #[derive(Debug, Default)]
 pub(crate) struct HeldEvents {
-    queue: Mutex<Vec<Event>>,
+    queue: Mutex<Vec<HeldEvent>>,
     /// The size in bytes of the events in `queue`, plus those that `run` has taken from it but not yet
     /// published.
     bytes: AtomicUsize,
@@ -57,21 +71,19 @@ impl HeldEvents {
     pub(crate) fn try_defer(
         &self,
         core: &Engine,
-        channels: Class,
-        db: u8,
-        name: &'static str,
-        key: &[u8],
+        Event { channels, db, name, key, fields }: Event<'_>,
     ) -> bool {
         let waiting = self.bytes.load(SeqCst);
         if waiting == 0 && !core.log.in_sync().is_strict() {
             return false;
         }
-        if waiting + key.len() > BYTES_MAX {
+        if waiting + key.len() + fields.iter().map(|field| field.len()).sum::<usize>() > BYTES_MAX {
             self.dropped.fetch_add(1, SeqCst);
             return true;
         }
         let tenure = core.serving.tenure(core.env.clock.boot());
-        let event = Event { channels, db, name, key: key.into(), tenure };
+        let fields = fields.iter().map(|field| (*field).into()).collect();
+        let event = HeldEvent { channels, db, name, key: key.into(), fields, tenure };
         self.bytes.fetch_add(event.bytes(), SeqCst);
         self.queue.lock().push(event);
         self.added.notify_one();
@@ -80,7 +92,7 @@ impl HeldEvents {
 }
 
 /// Publishes queued events once the in-sync set has acknowledged them. Never returns.
-pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Event)) {
+pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(Event<'_>)) {
     loop {
         held.added.notified().await;
         let events = std::mem::take(&mut *held.queue.lock());
@@ -93,7 +105,7 @@ pub(crate) async fn run(core: &Engine, held: &HeldEvents, publish: impl Fn(&Even
         for events in events.chunks(EVENTS_PER_YIELD) {
             for event in events {
                 if wait_for_ack(core, batch, event.tenure).await {
-                    publish(event);
+                    event.publish(&publish);
                 }
                 held.bytes.fetch_sub(event.bytes(), SeqCst);
             }

@@ -79,7 +79,7 @@ impl Lane {
             true => self.apply_hashed(key.hash, &Effect { slot, db, key: key.bytes, change: Change::DELETE }),
             false => self.watchers.touch(db, key.bytes),
         });
-        self.notify(db, Class::HASH, "hexpired", key.bytes);
+        self.notify_fields(db, "hexpired", key.bytes, fields.iter().map(AsRef::as_ref));
         if is_empty {
             self.notify(db, Class::GENERIC, "del", key.bytes);
         }

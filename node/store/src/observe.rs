@@ -16,12 +16,23 @@ use std::sync::{OnceLock, Weak};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TrackerId(pub NonZeroU64);
 
+/// A keyspace event.
+#[derive(Debug, Clone, Copy)]
+pub struct Event<'a> {
+    /// The value of `notify-keyspace-events`, which selects the channels on which to publish.
+    pub channels: Class,
+    pub db: u8,
+    pub name: &'static str,
+    pub key: &'a [u8],
+    /// The changed fields, if the key is a hash and a selected channel shows them.
+    pub fields: &'a [&'a [u8]],
+}
+
 /// Receives events and invalidations from the lanes. It is called while lanes are locked, so it must not wait
 /// or lock a lane.
 pub trait Listener: Send + Sync {
-    /// Delivers a keyspace event of an enabled class. `channels` says where to publish it: `K` for the
-    /// keyspace channel, `E` for the keyevent channel, or both.
-    fn event(&self, channels: Class, db: u8, name: &'static str, key: &[u8]);
+    /// Delivers a keyspace event of an enabled class.
+    fn event(&self, event: Event<'_>);
 
     /// Invalidates `key` for the `readers` that tracked it. `writer` is the tracking client that changed it,
     /// if any.
@@ -45,11 +56,13 @@ pub enum Audience {
 }
 
 /// The bits of [`Observers::wanted`] that are event classes.
-const CLASSES: u32 = 0xffff;
+const CLASSES: u32 = Class::all().bits();
 /// Some client has tracking on.
-const TRACKING: u32 = 1 << 16;
+const TRACKING: u32 = 1 << 30;
 /// Some client has tracking on in broadcast mode.
-const BROADCAST: u32 = 1 << 17;
+const BROADCAST: u32 = 1 << 31;
+
+const _: () = assert!(CLASSES < TRACKING);
 
 thread_local! {
     /// The tracking client whose command runs on this thread.
@@ -93,11 +106,11 @@ impl Observers {
         self.listener.get_or_init(|| listener);
     }
 
-    /// Selects the keyspace events to raise, as `notify-keyspace-events` does. If `classes` has neither `K`
-    /// nor `E`, there is no channel to publish on, and no event is raised.
+    /// Selects the keyspace events to raise, as `notify-keyspace-events` does. If `classes` has no channel
+    /// to publish on, no event is raised.
     pub fn select(&self, classes: Class) {
-        let has_channel = classes.intersects(Class::KEYSPACE | Class::KEYEVENT);
-        self.replace(CLASSES, if has_channel { classes.bits().into() } else { 0 });
+        let has_channel = classes.intersects(Class::CHANNELS);
+        self.replace(CLASSES, if has_channel { classes.bits() } else { 0 });
     }
 
     /// Sets how many clients have tracking on, and how many of them in broadcast mode.
@@ -130,7 +143,7 @@ impl Observers {
 
     #[inline]
     pub(crate) fn classes(&self) -> Class {
-        Class::from_bits_retain((self.wanted.load(Relaxed) & CLASSES) as u16)
+        Class::from_bits_retain(self.wanted.load(Relaxed) & CLASSES)
     }
 
     pub(crate) fn broadcasts(&self) -> bool {
@@ -139,7 +152,9 @@ impl Observers {
 
     #[cold]
     pub(crate) fn raise(&self, db: u8, name: &'static str, key: &[u8]) {
-        self.with_listener(|listener| listener.event(self.classes(), db, name, key));
+        self.with_listener(|listener| {
+            listener.event(Event { channels: self.classes(), db, name, key, fields: &[] })
+        });
     }
 
     pub(crate) fn with_listener(&self, tell: impl FnOnce(&dyn Listener)) {

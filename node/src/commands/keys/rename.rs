@@ -38,10 +38,11 @@ pub(super) fn renamenx(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn rename_key(data: &mut Data<'_>, from: Key<'_>, to: Key<'_>) {
-    data.notify_replaced(to);
+    let old_kind = data.notify_replaced(to);
     data.rename(from, (data.db(), to));
     data.notify(Class::GENERIC, "rename_from", from);
     data.notify(Class::GENERIC, "rename_to", to);
+    data.notify_overwritten(to, old_kind);
 }
 
 /// `COPY source destination [DB destination-db] [REPLACE]`
@@ -74,9 +75,10 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let writes = copied.is_some();
     if let Some(copied) = copied {
         ctx.data.set_db(there);
-        ctx.data.notify_replaced(to);
+        let old_kind = ctx.data.notify_replaced(to);
         ctx.data.put(to, copied);
         ctx.data.notify(Class::GENERIC, "copy_to", to);
+        ctx.data.notify_overwritten(to, old_kind);
         ctx.data.set_db(home);
     }
     ctx.out.int(i64::from(writes));

@@ -3,17 +3,21 @@
 //! An event goes to the [`Listener`](crate::observe::Listener) at once, while the lane of its key is held. So
 //! the events of one key are published in the order of its changes.
 
+mod fields;
 pub(crate) mod replica;
 
+pub use fields::ChangedFields;
+
 use crate::key::Key;
-use crate::{Access, Change, Data, Effect, Lane, observe};
+use crate::object::Kind;
+use crate::{Access, Change, Data, Effect, Entry, Lane, observe};
 use capstan_base::slot::Slot;
 use std::fmt::{self, Write as _};
 
 bitflags::bitflags! {
     /// A set of classes of keyspace events, one for each letter of `notify-keyspace-events`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-    pub struct Class: u16 {
+    pub struct Class: u32 {
         /// `g`: commands for keys of any type.
         const GENERIC = 1;
         /// `$`: string commands.
@@ -44,6 +48,18 @@ bitflags::bitflags! {
         const KEYEVENT = 1 << 13;
         /// `a`: array commands.
         const ARRAY = 1 << 14;
+        /// `o`: the whole value of a key was replaced.
+        const OVERWRITTEN = 1 << 15;
+        /// `c`: the value of a key was replaced by one of another type.
+        const TYPE_CHANGED = 1 << 16;
+        /// `S`: publish the changed fields on `__subkeyspace@<db>__:<key>`.
+        const SUBKEYSPACE = 1 << 17;
+        /// `T`: publish the changed fields on `__subkeyevent@<db>__:<event>`.
+        const SUBKEYEVENT = 1 << 18;
+        /// `I`: publish on `__subkeyspaceitem@<db>__:<key>\n<field>` for each changed field.
+        const SUBKEYSPACE_ITEM = 1 << 19;
+        /// `V`: publish the changed fields on `__subkeyspaceevent@<db>__:<event>|<key>`.
+        const SUBKEYSPACE_EVENT = 1 << 20;
     }
 }
 
@@ -61,17 +77,34 @@ const IN_ALL: [(char, Class); 11] = [
     ('d', Class::MODULE),
     ('a', Class::ARRAY),
 ];
-const OTHERS: [(char, Class); 4] =
-    [('n', Class::NEW), ('K', Class::KEYSPACE), ('E', Class::KEYEVENT), ('m', Class::MISS)];
+const OTHERS: [(char, Class); 10] = [
+    ('n', Class::NEW),
+    ('o', Class::OVERWRITTEN),
+    ('c', Class::TYPE_CHANGED),
+    ('K', Class::KEYSPACE),
+    ('E', Class::KEYEVENT),
+    ('m', Class::MISS),
+    ('S', Class::SUBKEYSPACE),
+    ('T', Class::SUBKEYEVENT),
+    ('I', Class::SUBKEYSPACE_ITEM),
+    ('V', Class::SUBKEYSPACE_EVENT),
+];
 
 /// The value of `notify-keyspace-events` has a letter that names no class of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")]
+#[error("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.")]
 pub struct UnknownClass;
 
 impl Class {
-    /// `A`: the classes of [`IN_ALL`]. Unlike [`Self::all`], it leaves out `n`, `m`, `K` and `E`.
+    /// `A`: the classes of [`IN_ALL`]. Unlike [`Self::all`], it leaves out [`OTHERS`].
     const ALL: Self = Self::from_bits_retain((1 << 10) - 1).union(Self::ARRAY);
+    /// The channels that name the changed fields of a hash.
+    const FIELD_CHANNELS: Self = Self::SUBKEYSPACE
+        .union(Self::SUBKEYEVENT)
+        .union(Self::SUBKEYSPACE_ITEM)
+        .union(Self::SUBKEYSPACE_EVENT);
+    /// The letters that select a channel instead of a class of events.
+    pub(crate) const CHANNELS: Self = Self::KEYSPACE.union(Self::KEYEVENT).union(Self::FIELD_CHANNELS);
 
     /// Parses the value of `notify-keyspace-events`.
     pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
@@ -148,19 +181,46 @@ impl Data<'_> {
     pub fn notify_removal(&mut self, class: Class, name: &'static str, key: Key<'_>) {
         if self.raises_events() {
             self.notify(class, name, key);
-            let db = self.db;
-            if self.lane(key.slot).find(db, key).is_none() {
-                self.notify(Class::GENERIC, "del", key);
+            self.notify_if_deleted(key);
+        }
+    }
+
+    fn notify_if_deleted(&mut self, key: Key<'_>) {
+        if self.stored_kind(key).is_none() {
+            self.notify(Class::GENERIC, "del", key);
+        }
+    }
+
+    /// Returns the type of the value that is stored under `key`, even if it has expired.
+    fn stored_kind(&mut self, key: Key<'_>) -> Option<Kind> {
+        let db = self.db;
+        self.lane(key.slot).find(db, key).map(Entry::kind)
+    }
+
+    /// Returns the type of the value that a command is about to replace, for [`Self::notify_overwritten`].
+    /// Returns `None` if the key is missing or no events are selected. A key that has expired raises
+    /// `expired` now, before the events of the command.
+    #[inline]
+    pub fn kind_before_write(&mut self, key: Key<'_>) -> Option<Kind> {
+        if self.raises_events() { self.peek(key).map(Entry::kind) } else { None }
+    }
+
+    /// Raises `overwritten` if `key` had a value of the type `old` before it was written, and then
+    /// `type_changed` if the new value has another type.
+    #[inline]
+    pub fn notify_overwritten(&mut self, key: Key<'_>, old: Option<Kind>) {
+        if old.is_some() && self.raises_events() {
+            self.notify(Class::OVERWRITTEN, "overwritten", key);
+            if self.stored_kind(key) != old {
+                self.notify(Class::TYPE_CHANGED, "type_changed", key);
             }
         }
     }
 
     /// Raises the keyspace event `new` if `key` already exists. Call it before replacing the value: Redis
-    /// replaces a key by deleting and adding it, so it raises `new` too.
-    pub fn notify_replaced(&mut self, key: Key<'_>) {
-        if self.lanes.observers().classes().contains(Class::NEW) && self.peek(key).is_some() {
-            self.notify(Class::NEW, "new", key);
-        }
+    /// replaces a key by deleting and adding it, so it raises `new` too. Returns [`Self::kind_before_write`].
+    pub fn notify_replaced(&mut self, key: Key<'_>) -> Option<Kind> {
+        self.kind_before_write(key).inspect(|_| self.notify(Class::NEW, "new", key))
     }
 
     /// Runs `store`, which writes a command's result to `key`, or deletes the key if the result is empty.
@@ -174,11 +234,12 @@ impl Data<'_> {
         if !self.raises_events() {
             return store(self);
         }
-        let (db, existed) = (self.db, self.peek(key).is_some());
+        let old = self.kind_before_write(key);
         store(self);
-        if self.lane(key.slot).find(db, key).is_some() {
+        if self.stored_kind(key).is_some() {
+            self.notify_overwritten(key, old);
             self.notify(class, name, key);
-        } else if existed {
+        } else if old.is_some() {
             self.notify(Class::GENERIC, "del", key);
         }
     }
@@ -194,6 +255,7 @@ mod tests {
             ("", ""),
             ("KEA", "AKE"),
             ("Ex", "xE"),
+            ("VITScomnEKg$", "g$nocKEmSTIV"),
             ("mnadtexzhsl$gEK", "AnKEm"),
             ("mntexzhsl$gEK", "g$lshzxetnKEm"),
         ] {
@@ -202,5 +264,7 @@ mod tests {
             assert_eq!(Class::parse(shown), Ok(classes));
         }
         assert_eq!(Class::parse("KEq"), Err(UnknownClass));
+        let error = UnknownClass.to_string();
+        assert_eq!(error.split('\'').nth(1).map(Class::parse), Some(Ok(Class::all())), "{error}");
     }
 }

@@ -8,8 +8,16 @@ use crate::object::{End, array, hash, list, set, stream, zset};
 
 /// Raises the events of an effect that a replica has applied.
 pub(crate) fn raise(lane: &Lane, effect: &Effect<'_>) {
-    if let Some((class, name)) = event_of(effect.change) {
-        lane.notify(effect.db, class, name, effect.key);
+    match (event_of(effect.change), effect.change) {
+        (None, _) => {}
+        (Some((_, name)), Change::Hash(change)) => {
+            let (hash::Change::Set { field, .. }
+            | hash::Change::SetExpiring { field, .. }
+            | hash::Change::Expire { field, .. }
+            | hash::Change::Delete { field }) = change;
+            lane.notify_fields(effect.db, name, effect.key, std::iter::once(field));
+        }
+        (Some((class, name)), _) => lane.notify(effect.db, class, name, effect.key),
     }
     if let Change::Key(KeyChange::Rename { to }) = effect.change {
         lane.notify(effect.db, Class::GENERIC, "rename_to", to);

@@ -89,9 +89,10 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         } else if let Some(counter) = options.frequency {
             usage.set_frequency(&mut entry, counter);
         }
-        ctx.data.notify_replaced(key);
+        let old_kind = ctx.data.notify_replaced(key);
         ctx.data.put(key, entry);
         ctx.data.notify(Class::GENERIC, "restore", key);
+        ctx.data.notify_overwritten(key, old_kind);
     }
     ctx.out.ok();
     Ok(())

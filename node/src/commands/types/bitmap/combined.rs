@@ -36,7 +36,7 @@ pub(super) fn bitop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let target = args.key(0);
     // Look up the destination first. If it has expired, it is then removed and reported as an expired key,
     // rather than silently overwritten.
-    let existed = ctx.data.peek(target).is_some();
+    let old_kind = ctx.data.peek(target).map(|entry| entry.kind());
     if !result.is_empty() {
         ctx.data.apply(target, Change::set(&result, None));
         if result.len() <= SHORT_MAX {
@@ -44,8 +44,9 @@ pub(super) fn bitop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
             // even for a short result, as in Redis.
             ctx.data.apply(target, Change::write(0, b""));
         }
+        ctx.data.notify_overwritten(target, old_kind);
         ctx.data.notify(Class::STRING, "set", target);
-    } else if existed {
+    } else if old_kind.is_some() {
         ctx.data.apply(target, Change::DELETE);
         ctx.data.notify(Class::GENERIC, "del", target);
     }

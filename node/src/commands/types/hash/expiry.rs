@@ -6,7 +6,6 @@ use super::field_args::{self, Expiry, Options, Unit, within};
 use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
-use crate::store::events::Class;
 use crate::store::object::Done;
 use crate::store::object::hash::Change;
 use capstan_proto::level::Level;
@@ -38,12 +37,17 @@ fn deletes(ctx: &DataCtx<'_, '_>, expiry: Expiry) -> Result<bool, Error> {
     }
 }
 
-/// Raises the keyspace event that corresponds to `expiry`.
-fn notify(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, expiry: Expiry) {
+/// Raises the keyspace event that corresponds to `expiry`, for the changed `fields`.
+fn notify<'f>(
+    ctx: &mut DataCtx<'_, '_>,
+    args: Args<'_>,
+    expiry: Expiry,
+    fields: impl Iterator<Item = &'f [u8]>,
+) {
     match expiry {
-        Expiry::At(at) if at <= ctx.now => ctx.data.notify_removal(Class::HASH, "hdel", args.key(0)),
-        Expiry::At(_) => ctx.data.notify(Class::HASH, "hexpire", args.key(0)),
-        Expiry::Clear => ctx.data.notify(Class::HASH, "hpersist", args.key(0)),
+        Expiry::At(at) if at <= ctx.now => ctx.data.notify_fields_deleted(args.key(0), fields),
+        Expiry::At(_) => ctx.data.notify_fields("hexpire", args.key(0), fields),
+        Expiry::Clear => ctx.data.notify_fields("hpersist", args.key(0), fields),
         Expiry::Keep => {}
     }
 }
@@ -54,7 +58,8 @@ pub(super) fn expire(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> O
     let parsed = unit.deadline(ctx, args, 2).and_then(|at| Ok((at, field_args::conditional(args)?)));
     let (at, (condition, fields)) = type_first(ctx, args, parsed)?;
     let deletes = deletes(ctx, Expiry::At(at))?;
-    let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, &fields))?, false);
+    let mut changed = ctx.data.changed_fields();
+    let mut hash = ctx.data.edit_hash(args.key(0), within(args, &fields))?;
     ctx.out.array(fields.len());
     for field in within(args, &fields) {
         let reply = match hash.view().and_then(|hash| hash.field(field)).map(|found| found.deadline) {
@@ -70,12 +75,14 @@ pub(super) fn expire(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> O
                 CHANGED
             }
         };
-        changed |= reply >= CHANGED;
+        if reply >= CHANGED {
+            changed.add(field);
+        }
         ctx.out.int(reply);
     }
     drop(hash);
-    if changed {
-        notify(ctx, args, Expiry::At(at));
+    if changed.count() > 0 {
+        notify(ctx, args, Expiry::At(at), changed.into_names());
     }
     Ok(())
 }
@@ -100,11 +107,12 @@ pub(super) fn ttl(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, unit: Unit) -> Outc
 /// `HPERSIST key FIELDS numfields field [field ...]`
 pub(super) fn hpersist(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let fields = type_first(ctx, args, field_args::only_fields(args))?;
-    let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, &fields))?, false);
+    let mut changed = ctx.data.changed_fields();
+    let mut hash = ctx.data.edit_hash(args.key(0), within(args, &fields))?;
     ctx.out.array(fields.len());
     for field in within(args, &fields) {
         if hash.apply(Change::Expire { field, at: None }) == Done::Changed {
-            changed = true;
+            changed.add(field);
             ctx.out.int(CHANGED);
         } else {
             let exists = hash.view().is_some_and(|hash| hash.get(field).is_some());
@@ -112,8 +120,8 @@ pub(super) fn hpersist(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         }
     }
     drop(hash);
-    if changed {
-        notify(ctx, args, Expiry::Clear);
+    if changed.count() > 0 {
+        notify(ctx, args, Expiry::Clear, changed.into_names());
     }
     Ok(())
 }
@@ -133,7 +141,8 @@ pub(super) fn hgetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options) -> Outcome {
     let (deletes, fields) = (deletes(ctx, options.expiry)?, &options.fields);
-    let (mut hash, mut changed) = (ctx.data.edit_hash(args.key(0), within(args, fields))?, false);
+    let mut changed = ctx.data.changed_fields();
+    let mut hash = ctx.data.edit_hash(args.key(0), within(args, fields))?;
     ctx.out.array(fields.len());
     for field in within(args, fields) {
         let value = hash.view().and_then(|hash| hash.get(field));
@@ -141,7 +150,7 @@ fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options) -> Outcome 
         if value.is_none() {
             continue;
         }
-        changed |= match options.expiry {
+        let is_changed = match options.expiry {
             Expiry::Keep => false,
             Expiry::Clear => hash.apply(Change::Expire { field, at: None }) == Done::Changed,
             Expiry::At(at) => {
@@ -154,10 +163,13 @@ fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, options: &Options) -> Outcome 
                 true
             }
         };
+        if is_changed {
+            changed.add(field);
+        }
     }
     drop(hash);
-    if changed {
-        notify(ctx, args, options.expiry);
+    if changed.count() > 0 {
+        notify(ctx, args, options.expiry, changed.into_names());
     }
     Ok(())
 }
@@ -187,9 +199,9 @@ pub(super) fn hsetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         }
     }
     drop(hash);
-    ctx.data.notify(Class::HASH, "hset", args.key(0));
+    ctx.data.notify_fields("hset", args.key(0), names());
     if expiry != Expiry::Clear {
-        notify(ctx, args, expiry);
+        notify(ctx, args, expiry, names());
     }
     ctx.out.int(1);
     Ok(())

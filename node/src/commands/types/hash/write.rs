@@ -5,7 +5,6 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::numbers::extended::{self, Read};
 use crate::numbers::text::parse_int;
 use crate::resp::Error;
-use crate::store::events::Class;
 use crate::store::object::Done;
 use crate::store::object::hash::Change;
 use std::iter::once;
@@ -35,7 +34,7 @@ fn set_pairs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, command: &str) -> Result
         added += usize::from(done == Done::Added);
     }
     drop(hash);
-    ctx.data.notify(Class::HASH, "hset", args.key(0));
+    ctx.data.notify_fields("hset", args.key(0), args.from(2).step_by(2));
     Ok(added)
 }
 
@@ -46,7 +45,7 @@ pub(super) fn hsetnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if missing {
         hash.apply(Change::Set { field, value: args.at(3) });
         drop(hash);
-        ctx.data.notify(Class::HASH, "hset", args.key(0));
+        ctx.data.notify_fields("hset", args.key(0), once(field));
     }
     ctx.out.int(i64::from(missing));
     Ok(())
@@ -54,13 +53,18 @@ pub(super) fn hsetnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// `HDEL key field [field ...]`
 pub(super) fn hdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
+    let mut deleted = ctx.data.changed_fields();
     let mut hash = ctx.data.edit_hash(args.key(0), args.from(2))?;
-    let deleted = args.from(2).filter(|field| hash.apply(Change::Delete { field }) == Done::Removed).count();
-    drop(hash);
-    if deleted > 0 {
-        ctx.data.notify_removal(Class::HASH, "hdel", args.key(0));
+    for field in args.from(2) {
+        if hash.apply(Change::Delete { field }) == Done::Removed {
+            deleted.add(field);
+        }
     }
-    ctx.out.count(deleted);
+    drop(hash);
+    ctx.out.count(deleted.count());
+    if deleted.count() > 0 {
+        ctx.data.notify_fields_deleted(args.key(0), deleted.into_names());
+    }
     Ok(())
 }
 
@@ -78,7 +82,7 @@ pub(super) fn hincrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut digits = itoa::Buffer::new();
     hash.apply(Change::set(field, digits.format(new).as_bytes(), deadline));
     drop(hash);
-    ctx.data.notify(Class::HASH, "hincrby", args.key(0));
+    ctx.data.notify_fields("hincrby", args.key(0), once(field));
     ctx.out.int(new);
     Ok(())
 }
@@ -102,7 +106,7 @@ pub(super) fn hincrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome
     let text = sum.ok_or(Error::NanOrInfinity)?.text();
     hash.apply(Change::set(field, &text, deadline));
     drop(hash);
-    ctx.data.notify(Class::HASH, "hincrbyfloat", args.key(0));
+    ctx.data.notify_fields("hincrbyfloat", args.key(0), once(field));
     ctx.out.bulk(&text);
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::events::Class;
-use crate::store::{Change, Data};
+use crate::store::{Change, Data, Entry};
 use capstan_proto::env::UnixMs;
 
 /// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms |
@@ -27,18 +27,19 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let mut place = ctx.data.look_up(key);
     let entry = place.entry();
-    let (found, old_expiry) = (entry.is_some(), entry.and_then(|entry| entry.expires()));
+    let (old_kind, old_expiry) = (entry.map(Entry::kind), entry.and_then(|entry| entry.expires()));
     if options.get {
         ctx.out.bulk_or_null(typed::text(entry)?);
     }
     let writes = match options.condition {
         Condition::Always => true,
-        Condition::Missing => !found,
-        Condition::Present => found,
+        Condition::Missing => old_kind.is_none(),
+        Condition::Present => old_kind.is_some(),
         Condition::Compares(comparison, at) => comparison.holds(typed::text(entry)?, args.at(at))?,
     };
     if writes {
         place.set(value, if options.expiry == Expiry::Keep { old_expiry } else { deadline });
+        ctx.data.notify_overwritten(key, old_kind);
         notify_set(ctx.data, key, deadline);
     }
     match (options.get, writes) {
@@ -52,14 +53,10 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Sets a key without reading its old value.
 #[inline(always)]
 fn overwrite(data: &mut Data<'_>, key: Key<'_>, value: &[u8], expires: Option<UnixMs>) {
-    let raises_events = data.raises_events();
-    if raises_events {
-        // Look the key up, so that an old value that has expired raises its `expired` event before the `set`
-        // event.
-        data.peek(key);
-    }
+    let old_kind = data.kind_before_write(key);
     data.apply(key, Change::set(value, expires));
-    if raises_events {
+    if data.raises_events() {
+        data.notify_overwritten(key, old_kind);
         notify_set(data, key, expires);
     }
 }
@@ -104,8 +101,7 @@ fn set_expiring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, stated: ExpiryFormat)
 pub(super) fn getset(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.key(0);
     ctx.out.bulk_or_null(typed::text(ctx.data.read(key))?);
-    ctx.data.apply(key, Change::set(args.at(2), None));
-    ctx.data.notify(Class::STRING, "set", key);
+    overwrite(ctx.data, key, args.at(2), None);
     Ok(())
 }
 
@@ -184,8 +180,10 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         || args.keys().all(|key| ctx.data.peek(key).is_some() == (options.condition == Condition::Present));
     for (n, key) in args.keys().enumerate().take_while(|_| writes) {
         let mut place = ctx.data.look_up(key);
-        let old_expiry = place.entry().and_then(|entry| entry.expires());
+        let entry = place.entry();
+        let (old_kind, old_expiry) = (entry.map(Entry::kind), entry.and_then(|entry| entry.expires()));
         place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
+        ctx.data.notify_overwritten(key, old_kind);
         // In Redis, MSETEX raises `expire` before `set`, which is the opposite of SET's order.
         if deadline.is_some() {
             ctx.data.notify(Class::GENERIC, "expire", key);

@@ -1,0 +1,95 @@
+//! Keyspace events about the fields of a hash, which Redis calls subkeys. They name the changed fields on the
+//! channels `S`, `T`, `I` and `V`, and are ordinary events of the class `h` on `K` and `E`.
+
+use super::Class;
+use crate::key::Key;
+use crate::observe::{Event, Observers};
+use crate::{Data, Lane};
+
+/// The fields that a command has changed. Their names are kept only if a selected channel shows them.
+#[derive(Debug)]
+pub struct ChangedFields<'f> {
+    count: usize,
+    names: Option<Vec<&'f [u8]>>,
+}
+
+impl<'f> ChangedFields<'f> {
+    /// Records that `field` was changed.
+    #[inline]
+    pub fn add(&mut self, field: &'f [u8]) {
+        self.count += 1;
+        if let Some(names) = &mut self.names {
+            names.push(field);
+        }
+    }
+
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Returns the names that were kept, in the order of the changes.
+    pub fn into_names(self) -> impl Iterator<Item = &'f [u8]> {
+        self.names.into_iter().flatten()
+    }
+}
+
+impl Observers {
+    #[inline]
+    fn notify_fields<'f>(
+        &self,
+        db: u8,
+        name: &'static str,
+        key: &[u8],
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) {
+        let channels = self.classes();
+        if channels.contains(Class::HASH) {
+            let fields =
+                if channels.intersects(Class::FIELD_CHANNELS) { fields.collect() } else { Vec::new() };
+            self.with_listener(|listener| listener.event(Event { channels, db, name, key, fields: &fields }));
+        }
+    }
+}
+
+impl Lane {
+    /// Raises a keyspace event about `fields` of a hash in this lane, if the class `h` is selected.
+    pub(crate) fn notify_fields<'f>(
+        &self,
+        db: u8,
+        name: &'static str,
+        key: &[u8],
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) {
+        self.watchers.observers().notify_fields(db, name, key, fields);
+    }
+}
+
+impl Data<'_> {
+    /// Returns an empty list for the fields that a command is about to change.
+    #[inline]
+    #[must_use]
+    pub fn changed_fields<'f>(&self) -> ChangedFields<'f> {
+        let shows_names = self.lanes.observers().classes().intersects(Class::FIELD_CHANNELS);
+        ChangedFields { count: 0, names: shows_names.then(Vec::new) }
+    }
+
+    /// Raises a keyspace event about `fields` of a hash, if the class `h` is selected.
+    #[inline]
+    pub fn notify_fields<'f>(
+        &self,
+        name: &'static str,
+        key: Key<'_>,
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) {
+        self.lanes.observers().notify_fields(self.db, name, key.bytes, fields);
+    }
+
+    /// Raises `hdel` for `fields`, and then `del` if they were the last ones.
+    pub fn notify_fields_deleted<'f>(&mut self, key: Key<'_>, fields: impl Iterator<Item = &'f [u8]>) {
+        if self.raises_events() {
+            self.notify_fields("hdel", key, fields);
+            self.notify_if_deleted(key);
+        }
+    }
+}
