@@ -16,7 +16,7 @@ struct Patch {
     new: &'static str,
 }
 
-const PATCHES: [Patch; 4] = [
+const PATCHES: [Patch; 5] = [
     // Hash every byte of a string. Lua samples at most 31 bytes, so interning many long, similar strings
     // takes quadratic time.
     Patch { file: "lstring.c", old: "size_t step = (l>>5)+1;", new: "size_t step = 1;" },
@@ -36,6 +36,8 @@ const PATCHES: [Patch; 4] = [
     // mlua needs stack slots beside a function's arguments and results. The limit must stay below Lua's
     // pseudo-indices.
     Patch { file: "luaconf.h", old: "#define LUAI_MAXCSTACK\t8000", new: "#define LUAI_MAXCSTACK\t9900" },
+    // Allow `[[` inside a long string or comment, as Redis 8 does. Lua 5.1 refuses it as a remnant of nesting.
+    Patch { file: "luaconf.h", old: "#define LUA_COMPAT_LSTR\t\t1", new: "" },
 ];
 
 /// The argument with which this program runs itself to compile the unchanged Lua.

@@ -25,7 +25,17 @@ pub(crate) const EXCEPTIONS: &[Exception] = &[
     Exception { command: "BLPOP l 1e300", capstan: "-ERR timeout is out of range\r\n", reason: LONG_WAITS },
     Exception { command: r#""EXEC""#, capstan: "*-1\r\n", reason: FAILED_BITFIELD_GROWS },
     Exception { command: r#""EXEC""#, capstan: "_\r\n", reason: FAILED_BITFIELD_GROWS },
+    Exception { command: "SCAN -1", capstan: "-ERR invalid cursor\r\n", reason: STRICT_NUMBERS },
+    Exception { command: r#"SCAN """#, capstan: "-ERR invalid cursor\r\n", reason: STRICT_NUMBERS },
+    Exception {
+        command: "SORT e",
+        capstan: "-ERR One or more scores can't be converted into double\r\n",
+        reason: STRICT_NUMBERS,
+    },
 ];
+
+/// Empty strings, leading blanks in SORT, and negative cursors.
+const STRICT_NUMBERS: &str = "Redis 8 refuses these numbers, which 7.0 reads with strtod and strtoul";
 
 /// Redis does not check whether the result of INCRBYFLOAT is an integer.
 const ONE_STRING: &str = "OBJECT ENCODING names what SET would give this value, whichever command has";

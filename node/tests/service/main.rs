@@ -2,11 +2,13 @@
 
 mod abandoned;
 mod disk;
+mod events;
 mod eviction;
 mod latency;
 mod monitor;
 mod patterns;
 mod pause;
+mod redis_8;
 #[path = "../wire/mod.rs"]
 mod wire;
 

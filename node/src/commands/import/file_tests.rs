@@ -51,6 +51,45 @@ fn truncated_or_zero_padded_file_yields_only_complete_transactions() {
 }
 
 #[test]
+fn file_with_converted_line_ends_is_refused() {
+    let mut node = TestNode::new();
+    let text = String::from_utf8(commands("SET a 1; SET b 2")).unwrap();
+    let with_lf = text.replace("\r\n", "\n");
+    assert!(matches!(read(&mut node, with_lf.as_bytes()), Err(Unreadable::LineEnds(0))));
+    let appended = read(&mut node, format!("{text}{with_lf}").as_bytes());
+    assert!(matches!(appended, Err(Unreadable::LineEnds(at)) if at == text.len() as u64));
+    for line_end in ["\n", "\r", "\r\r\n", " ", ""] {
+        for file in [text.clone(), format!("#TS:1\r\n{text}")] {
+            let converted = file.replace("\r\n", line_end);
+            assert!(read(&mut node, converted.as_bytes()).is_err(), "{converted:?}");
+        }
+    }
+}
+
+#[test]
+fn end_that_no_crash_can_leave_is_refused() {
+    let (mut node, first) = (TestNode::new(), commands("SET a 1"));
+    for end in
+        ["*text", "*-", "*2\r\n$3\nDEL\n", "*2\r\n$x", "*2\r\n$3\r\nDELxx$1", "*2\rx$3", "*2\0\0$3", "#a\rb"]
+    {
+        let result = read(&mut node, &[&first[..], end.as_bytes()].concat());
+        assert!(matches!(result, Err(Unreadable::Commands(at)) if at == first.len() as u64), "{end:?}");
+    }
+    for end in ["#TS:1", "#TS:1\r", "*2\r\n$3\r\nDEL\r\n$9\r\n*1\n$1\n"] {
+        let (_, torn) = read(&mut node, &[&first[..], end.as_bytes()].concat()).expect(end);
+        assert_eq!(torn, Some(first.len() as u64), "{end:?}");
+    }
+}
+
+#[test]
+fn sort_in_a_file_accepts_the_numbers_of_older_servers() {
+    let mut node = TestNode::new();
+    let empty_element = b"*4\r\n$5\r\nRPUSH\r\n$1\r\nl\r\n$2\r\n 1\r\n$0\r\n\r\n";
+    read(&mut node, &[&empty_element[..], &commands("SORT l STORE sorted")].concat()).unwrap();
+    assert_eq!(node.run_line("LINDEX sorted 1"), "$2\\r\\n 1\\r\\n");
+}
+
+#[test]
 fn unsupported_keys_are_reported_by_their_final_names() {
     let lines = "JSON.SET gone $ 1; DEL gone; JSON.SET s $ 1; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
     let (filled, _) = read(&mut TestNode::new(), &commands(lines)).unwrap();

@@ -131,7 +131,8 @@ pub(super) fn fill<T, E>(
     read: impl FnOnce(&Hasher, Visitor<'_>) -> Result<T, E>,
 ) -> Result<(ImportResult, T), E> {
     let hasher = core.lanes().lock(0).hasher().clone();
-    let (session, out, now) = (&mut Session::default(), &mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
+    let session = &mut Session { is_import: true, ..Session::default() };
+    let (out, now) = (&mut Reply::over(Vec::new(), Resp::Two), UnixMs(0));
     let data = Data::new(core.lanes(), Locked::Many(core.lanes().lock_several(|_| true)), 0, now);
     let ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Exec };
     let mut importer = Importer {

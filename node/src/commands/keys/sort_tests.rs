@@ -1,6 +1,23 @@
-//! The limit on what the patterns of SORT look up.
+//! Tests of the numbers that SORT accepts, and of the limit on what its patterns look up.
 
 use crate::commands::test_harness::TestNode;
+
+#[test]
+fn weights_are_parsed_as_in_redis_8() {
+    let mut node = TestNode::new();
+    node.run_line("RPUSH list a");
+    assert_eq!(node.run_line("SORT list BY weight:*"), "*1\\r\\n$1\\r\\na\\r\\n", "a missing weight is 0");
+    let mut is_accepted = |weight: &str| {
+        node.run(&[b"SET", b"weight:a", weight.as_bytes()]);
+        node.run_line("SORT list BY weight:*").starts_with('*')
+    };
+    for weight in ["+1", "0x10", "-inf", "4e-320", ".5", "-0.0e5", "0x0p3"] {
+        assert!(is_accepted(weight), "{weight:?}");
+    }
+    for weight in ["", " ", " 1", "\t1", "1 ", "nan", "1e999", "1e-999"] {
+        assert!(!is_accepted(weight), "{weight:?}");
+    }
+}
 
 #[test]
 fn patterns_cannot_multiply_a_value_beyond_the_limit() {

@@ -16,6 +16,7 @@
 //! which is never a bucket in the old format, and sets no bit above 46. Given a cursor in the other format,
 //! either release restarts from an earlier point and skips nothing.
 
+use crate::numbers::text::parse_int;
 use capstan_proto::slot::{SLOTS, Slot};
 
 /// How often the scan of a hash table may restart because its entries have moved. At this count the table is
@@ -126,15 +127,18 @@ impl Cursor {
         Self { restarts: if has_restarted { RESTARTS_MAX } else { 0 }, ..Self::at(place) }
     }
 
-    /// Parses a cursor as Redis does, with the rules of C's `strtoul`: an optional sign and digits, and no
-    /// other characters. An empty string is 0, and a negative number wraps around.
+    /// Parses a cursor as Redis 8 does. It refuses a negative 64-bit integer in its usual form, and otherwise
+    /// follows C's `strtoull`: optional blanks, an optional sign, and at least one digit.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
-        let (negative, digits) = match text {
+        if let Some(number) = parse_int(text) {
+            return u64::try_from(number).ok().map(Self::decode);
+        }
+        let (negative, digits) = match text.trim_ascii_start() {
             [b'-', digits @ ..] => (true, digits),
             [b'+', digits @ ..] => (false, digits),
             digits => (false, digits),
         };
-        if digits.is_empty() && !text.is_empty() {
+        if digits.is_empty() {
             return None;
         }
         let number = digits.iter().try_fold(0u64, |number, digit| {
@@ -172,11 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_read_as_strtoul_reads_them() {
-        assert_eq!(Cursor::parse(b""), Some(Cursor::default()));
-        assert_eq!(Cursor::parse(b"+0"), Some(Cursor::default()));
-        assert!(Cursor::parse(b"-1").is_some());
-        for text in [" 1", "1 ", "a", "1.5", "-", "18446744073709551616"] {
+    fn cursors_are_parsed_as_in_redis_8() {
+        for text in ["0", "+0", "-0", "00", " 0"] {
+            assert_eq!(Cursor::parse(text.as_bytes()), Some(Cursor::default()), "{text}");
+        }
+        assert!(Cursor::parse(b"18446744073709551615").is_some());
+        for text in ["", " ", "-1", "1 ", "a", "1.5", "-", "18446744073709551616"] {
             assert_eq!(Cursor::parse(text.as_bytes()), None, "{text}");
         }
     }

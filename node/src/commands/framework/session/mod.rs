@@ -23,6 +23,8 @@ use sync::RdbTransfer;
 pub struct Session {
     /// The connection's entry in the client registry. `None` for a session without a connection, as in tests.
     pub client: Option<Arc<Client>>,
+    /// Whether the commands come from an append-only file, which an older Redis may have written.
+    pub is_import: bool,
     /// The selected database.
     pub db: u8,
     /// The protocol version.

@@ -17,6 +17,7 @@ use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::list::Change;
 use crate::store::object::{End, List, Value};
+use capstan_proto::slot::Slot;
 use pattern::Pattern;
 use std::cmp::Ordering;
 
@@ -38,7 +39,19 @@ enum Get<'a> {
     Lookup(Pattern<'a>),
 }
 
-impl Get<'_> {
+impl<'a> Get<'a> {
+    /// Parses the argument of GET. As in Redis, it is checked like a pattern even if it names no key.
+    fn read(ctx: &Ctx<'_>, args: Args<'_>, text: &'a [u8]) -> Result<Self, Error> {
+        let own_slot = Some(args.key(0).slot);
+        let (get, slot) = match Pattern::parse(text) {
+            Some(pattern) => (Self::Lookup(pattern), pattern.slot()),
+            None if text == b"#" => (Self::Itself, own_slot),
+            None if ctx.session.is_import => (Self::Null, own_slot),
+            None => (Self::Null, pattern::slot_without_star(text)),
+        };
+        permit(ctx, args, "GET", slot).map(|()| get)
+    }
+
     fn value(self, ctx: &mut Ctx<'_>, element: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
         match self {
             Self::Itself => Ok(Some(element.into())),
@@ -114,15 +127,14 @@ impl<'a> Options<'a> {
                 i += 1;
             } else if args.is(i, "BY") && left >= 1 {
                 i += 1;
-                options.by = permitted_pattern(ctx, args, "BY", args.at(i))?;
+                options.by = Pattern::parse(args.at(i));
+                if let Some(pattern) = options.by {
+                    permit(ctx, args, "BY", pattern.slot())?;
+                }
                 options.sorts &= options.by.is_some();
             } else if args.is(i, "GET") && left >= 1 {
                 i += 1;
-                options.get.push(match permitted_pattern(ctx, args, "GET", args.at(i))? {
-                    Some(pattern) => Get::Lookup(pattern),
-                    None if args.at(i) == b"#" => Get::Itself,
-                    None => Get::Null,
-                });
+                options.get.push(Get::read(ctx, args, args.at(i))?);
             } else {
                 return Err(Error::Syntax);
             }
@@ -139,20 +151,15 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Parses the argument of `option`, and checks that the command may read every key that the pattern can name.
-fn permitted_pattern<'a>(
-    ctx: &Ctx<'_>,
-    args: Args<'_>,
-    option: &str,
-    text: &'a [u8],
-) -> Result<Option<Pattern<'a>>, Error> {
-    let Some(pattern) = Pattern::parse(text) else { return Ok(None) };
-    let reason = if ctx.core.engine.mode == Mode::Cluster && pattern.slot() != Some(args.key(0).slot) {
+/// Checks that the command may read every key that the pattern of `option` can name. `slot` is the slot of
+/// those keys, if they all have the same.
+fn permit(ctx: &Ctx<'_>, args: Args<'_>, option: &str, slot: Option<Slot>) -> Outcome {
+    let reason = if ctx.core.engine.mode == Mode::Cluster && slot != Some(args.key(0).slot) {
         "in Cluster mode when keys formed by the pattern may be in different slots"
     } else if !acl_check::may_read_any_key(ctx, args) {
         "due to insufficient ACL permissions"
     } else {
-        return Ok(Some(pattern));
+        return Ok(());
     };
     Err(Error::err(format!("{option} option of SORT denied {reason}.")))
 }
@@ -253,15 +260,11 @@ fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Opti
         elements.sort_unstable_by(|a, b| directed(a.cmp(b)));
         return Ok(());
     }
-    let number = |element: &[u8]| {
-        let text = element.trim_ascii_start();
-        // As with C's `strtod`, an empty string parses as 0.
-        if text.is_empty() { Some(0.0) } else { parse_float(text) }
-    };
+    let number = if ctx.session.is_import { parse_weight_before_redis_8 } else { parse_weight };
     let mut weighed = Vec::with_capacity(elements.len());
     for element in elements.drain(..) {
         let weight = match options.by {
-            Some(by) => number(&by.look_up(ctx, &element)?.unwrap_or_default()),
+            Some(by) => by.look_up(ctx, &element)?.map_or(Some(0.0), |value| number(&value)),
             None => number(&element),
         };
         let weight = weight.ok_or_else(|| Error::err("One or more scores can't be converted into double"))?;
@@ -271,6 +274,22 @@ fn put_in_order(ctx: &mut Ctx<'_>, elements: &mut Vec<Box<[u8]>>, options: &Opti
     weighed.sort_unstable_by(|a, b| directed(a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1))));
     elements.extend(weighed.into_iter().map(|(_, element)| element));
     Ok(())
+}
+
+/// Parses the number by which an element is sorted. A number that is too small for a double is refused.
+fn parse_weight(text: &[u8]) -> Option<f64> {
+    let is_written_as_zero = || {
+        let exponent_letter = if text.iter().any(|byte| b"xX".contains(byte)) { b'p' } else { b'e' };
+        let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&exponent_letter));
+        mantissa.all(|byte| b"+-.0xX".contains(byte))
+    };
+    parse_float(text).filter(|weight| *weight != 0.0 || is_written_as_zero())
+}
+
+/// Like [`parse_weight`], with the rules of C's `strtod`: leading blanks are skipped, and an empty string is 0.
+fn parse_weight_before_redis_8(text: &[u8]) -> Option<f64> {
+    let text = text.trim_ascii_start();
+    if text.is_empty() { Some(0.0) } else { parse_float(text) }
 }
 
 /// Stores the result as a list in the destination key, or deletes that key if the result is empty.

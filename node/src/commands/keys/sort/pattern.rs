@@ -60,6 +60,17 @@ impl<'a> Pattern<'a> {
     }
 }
 
+/// Returns the slot that Redis assigns to a pattern without `*`: that of a key with this name, unless a glob
+/// character comes before the end of the hash tag, or anywhere if there is no tag.
+pub(super) fn slot_without_star(text: &[u8]) -> Option<Slot> {
+    let has_glob = memchr::memchr3(b'?', b'[', b'\\', text).is_some();
+    if has_glob {
+        Pattern { prefix: text, suffix: b"", field: None }.slot()
+    } else {
+        Some(Slot::of_key(text))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -72,6 +83,16 @@ mod tests {
         }
         for text in ["*", "w*{a}", "{a*}", "{}{a}*", "?{a}*", "\\{a}*", "{[a]}*"] {
             assert_eq!(slot(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn pattern_without_a_star_has_the_slot_of_its_name_unless_it_is_a_glob() {
+        for text in ["a", "x{a}", "{a}?"] {
+            assert_eq!(slot_without_star(text.as_bytes()), Some(Slot::of_key(b"a")), "{text}");
+        }
+        for text in ["a?", "?{a}", "{}["] {
+            assert_eq!(slot_without_star(text.as_bytes()), None, "{text}");
         }
     }
 }
