@@ -27,7 +27,9 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts clients until the future is dropped.
 pub async fn clients(core: Arc<NodeCore>, listener: TcpListener) {
-    accept(listener, |stream, _| admit(&core, stream)).await;
+    loop {
+        admit(&core, accept(&listener).await.0);
+    }
 }
 
 /// Accepts clients on the TLS port until the future is dropped. Each handshake runs in its own task.
@@ -36,7 +38,9 @@ pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls:
     // Dropping this future aborts the handshakes in this set, so that no client is admitted after the node
     // has begun to stop.
     let mut tasks = JoinSet::new();
-    let each = |stream: TcpStream, from| {
+    loop {
+        let (stream, from) = accept(&listener).await;
+        let place = handshakes.reserve().await;
         while tasks.try_join_next().is_some() {}
         let (core, handshakes, tls) = (core.clone(), handshakes.clone(), tls.clone());
         tasks.spawn(async move {
@@ -45,22 +49,19 @@ pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls:
                 prepare(&core, &stream)?;
                 Session::accept(&tls, &stream).await.map_err(AuthError::of_tls)
             };
-            if let Some(session) = handshakes.run(from, shaking).await {
+            if let Some(session) = handshakes.run_in(place, from, shaking).await {
                 admit_tls(&core, stream, session);
             }
         });
-    };
-    accept(listener, each).await;
+    }
 }
 
-async fn accept(listener: TcpListener, mut each: impl FnMut(TcpStream, SocketAddr)) {
+/// Waits for the next connection.
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     let mut pause = BACK_OFF_FIRST;
     loop {
         match listener.accept().await {
-            Ok((stream, from)) => {
-                pause = BACK_OFF_FIRST;
-                each(stream, from);
-            }
+            Ok(accepted) => return accepted,
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
                 if pause == BACK_OFF_FIRST {

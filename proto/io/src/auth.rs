@@ -9,6 +9,7 @@
 //! Without a secret, both sides declare that they have none, and servers listen only on loopback. The
 //! handshake provides no encryption: with `tls-cluster` it runs inside mutual TLS (docs/operations/tls.md).
 
+use crate::admission;
 use crate::env::{Random, Stream};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
@@ -34,7 +35,7 @@ const NO_PROOF: [u8; PROOF_BYTES] = [0; PROOF_BYTES];
 /// The shortest cluster secret that counts as safe. An attacker who has recorded a single handshake can
 /// brute-force a shorter one.
 const SAFE_SECRET_BYTES_MIN: usize = 16;
-/// The timeout of a handshake.
+/// How long a handshake waits for the other side.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 
 /// The secret that all servers of a cluster share. Never printed.
@@ -114,7 +115,7 @@ pub enum AuthError {
     #[error("no complete handshake within {} s", HANDSHAKE_LIMIT.as_secs())]
     Slow,
     /// The handshake was cancelled to make room for a newer one.
-    #[error("too many handshakes are pending, and this one was the oldest")]
+    #[error("too many handshakes are pending, and this one had waited longest for the other side")]
     Crowded,
     #[error("connection broken during the handshake: {0}")]
     Io(#[from] io::Error),
@@ -201,10 +202,8 @@ pub async fn handshake(
     let mut mine = [0; NONCE_BYTES];
     random.fill(&mut mine);
     mine[..SERVICE_MARKER.len()].copy_from_slice(&SERVICE_MARKER);
-    match tokio::time::timeout(HANDSHAKE_LIMIT, exchange(stream, (side, service), secret, &mine)).await {
-        Ok(result) => result,
-        Err(_) => Err(AuthError::Slow),
-    }
+    let exchanged = exchange(stream, (side, service), secret, &mine);
+    admission::timeout_while_running(HANDSHAKE_LIMIT, exchanged).await.unwrap_or(Err(AuthError::Slow))
 }
 
 async fn exchange(

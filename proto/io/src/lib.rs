@@ -5,6 +5,7 @@
 //! `capstan-proto`.
 #![forbid(unsafe_code)]
 
+pub mod admission;
 pub mod auth;
 pub mod env;
 pub mod metrics;

@@ -5,18 +5,17 @@
 //! the number of rejections suppressed.
 //!
 //! Unauthenticated clients must not exhaust the file descriptors either. The number of pending handshakes is
-//! limited, and a new one evicts the oldest. A peer that has the secret finishes within two round trips, so
-//! idle sockets cannot lock it out.
+//! limited, and a new one evicts an idle one (`capstan_io::admission`). A peer that has the secret finishes
+//! within two round trips, so idle sockets cannot lock it out.
 
 use super::login::HTTP2_FIRST_BYTE;
 use crate::auth::{AuthError, HANDSHAKE_LIMIT, Secret, Service, Side, handshake};
 use crate::env::{BootInstant, Env, RealNet, Secured, Stream};
+use capstan_io::admission::{Dismissal, Place, Places};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::oneshot;
 
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent handshakes: two for each node of the largest cluster.
@@ -45,36 +44,7 @@ pub(super) enum AdmittedStream {
 pub struct Handshakes {
     env: Env,
     refusals: Mutex<Refusals>,
-    pending: Mutex<EvictionQueue>,
-}
-
-/// A bounded set of connections in arrival order. When it is full, a new connection evicts the oldest.
-pub(super) struct EvictionQueue {
-    capacity: usize,
-    last_number: u64,
-    /// The connections by number. Dropping a sender evicts its connection.
-    entries: BTreeMap<u64, oneshot::Sender<()>>,
-}
-
-impl EvictionQueue {
-    pub(super) const fn new(places: usize) -> Self {
-        Self { capacity: places, last_number: 0, entries: BTreeMap::new() }
-    }
-
-    pub(super) fn leave(&mut self, number: u64) {
-        self.entries.remove(&number);
-    }
-
-    /// Adds a connection. Returns its number, and a receiver that completes when the connection is evicted.
-    pub(super) fn join(&mut self) -> (u64, oneshot::Receiver<()>) {
-        if self.entries.len() >= self.capacity {
-            self.entries.pop_first();
-        }
-        let (stays, pushed_out) = oneshot::channel();
-        self.last_number += 1;
-        self.entries.insert(self.last_number, stays);
-        (self.last_number, pushed_out)
-    }
+    places: Places,
 }
 
 /// A rate limiter for warnings about rejected connections.
@@ -105,18 +75,33 @@ impl Authenticator {
 
     /// Authenticates a new connection. Returns the stream to use, or `None` if the handshake failed.
     pub async fn admit(&self, stream: Stream, from: SocketAddr) -> Option<Stream> {
+        self.admit_in(self.reserve().await, stream, from).await
+    }
+
+    /// Waits for a place for one more handshake. See [`Handshakes::reserve`].
+    pub async fn reserve(&self) -> Place {
+        self.handshakes.reserve().await
+    }
+
+    /// Like `admit`, in a place that has been reserved.
+    pub async fn admit_in(&self, place: Place, stream: Stream, from: SocketAddr) -> Option<Stream> {
         let env = &self.handshakes.env;
         let shaking = async {
             let mut stream = env.net.secure(stream).await.map_err(AuthError::of_tls)?;
             handshake(&mut stream, Side::Listener, self.service, &self.secret, &*env.random).await?;
             Ok(stream)
         };
-        self.handshakes.run(from, shaking).await
+        self.handshakes.run_in(place, from, shaking).await
     }
 
-    /// Like `admit`, for a meta port, which also accepts standard gRPC clients: over TLS, or in plain text
+    /// Like `admit_in`, for a meta port, which also accepts standard gRPC clients: over TLS, or in plain text
     /// from loopback.
-    pub(super) async fn admit_to_meta(&self, stream: Stream, from: SocketAddr) -> Option<AdmittedStream> {
+    pub(super) async fn admit_to_meta(
+        &self,
+        place: Place,
+        stream: Stream,
+        from: SocketAddr,
+    ) -> Option<AdmittedStream> {
         let env = &self.handshakes.env;
         let shaking = async {
             let mut stream: Stream =
@@ -135,7 +120,7 @@ impl Authenticator {
             handshake(&mut stream, Side::Listener, self.service, &self.secret, &*env.random).await?;
             Ok(AdmittedStream::Trusted(stream))
         };
-        self.handshakes.run(from, shaking).await
+        self.handshakes.run_in(place, from, shaking).await
     }
 }
 
@@ -143,27 +128,38 @@ impl Handshakes {
     #[must_use]
     pub fn new(env: &Env) -> Self {
         let places = HANDSHAKES_MAX.min(RealNet::descriptors() / FD_SHARE_DIVISOR);
-        let line = Mutex::new(EvictionQueue::new(places));
-        Self { env: env.clone(), refusals: Mutex::default(), pending: line }
+        Self { env: env.clone(), refusals: Mutex::default(), places: Places::new(places) }
     }
 
-    /// Runs a handshake until it completes, [`HANDSHAKE_LIMIT`] expires, or a newer handshake evicts it. On
-    /// failure, logs the error and returns `None`.
+    /// Waits for a place for one more handshake. A listener calls this before it accepts the next connection,
+    /// so that the excess of a storm waits in the kernel's backlog and takes no file descriptors.
+    pub async fn reserve(&self) -> Place {
+        self.places.reserve().await
+    }
+
+    /// Runs a handshake until it completes, has waited [`HANDSHAKE_LIMIT`] for the other side, or is evicted.
+    /// On failure, logs the error and returns `None`.
     pub async fn run<T>(
         &self,
         from: SocketAddr,
         shaking: impl Future<Output = Result<T, AuthError>>,
     ) -> Option<T> {
-        let (number, pushed_out) = self.pending.lock().join();
-        let shaken = tokio::select! {
-            biased;
-            shaken = tokio::time::timeout(HANDSHAKE_LIMIT, shaking) => shaken.unwrap_or(Err(AuthError::Slow)),
-            _ = pushed_out => Err(AuthError::Crowded),
-        };
-        self.pending.lock().leave(number);
-        let error = match shaken {
-            Ok(done) => return Some(done),
-            Err(error) => error,
+        self.run_in(self.reserve().await, from, shaking).await
+    }
+
+    /// Like `run`, in a place that has been reserved.
+    pub async fn run_in<T>(
+        &self,
+        place: Place,
+        from: SocketAddr,
+        shaking: impl Future<Output = Result<T, AuthError>>,
+    ) -> Option<T> {
+        // Boxing frees the handshake's large state when it ends, although the caller's task goes on.
+        let error = match place.run(HANDSHAKE_LIMIT, Box::pin(shaking)).await {
+            Ok(Ok(done)) => return Some(done),
+            Ok(Err(error)) => error,
+            Err(Dismissal::TimedOut) => AuthError::Slow,
+            Err(Dismissal::Evicted) => AuthError::Crowded,
         };
         // A peer that just disconnects deserves no warning: it may be a load balancer's health check, or a
         // node that chose another server.

@@ -5,9 +5,10 @@
 //! need. Guests that have logged in and guests that have not are kept in separate queues, each of which
 //! evicts its oldest connection when full. Unauthenticated clients therefore cannot evict an administrator.
 
-use super::authenticator::EvictionQueue;
 use crate::env::{BoxFuture, RealNet};
+use capstan_io::admission::sleep_while_running;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -54,6 +55,35 @@ pub(super) struct Guests {
     authenticated: Arc<Mutex<EvictionQueue>>,
 }
 
+/// A bounded set of connections in arrival order. When it is full, a new connection evicts the oldest.
+struct EvictionQueue {
+    capacity: usize,
+    last_number: u64,
+    /// The connections by number. Dropping a sender evicts its connection.
+    entries: BTreeMap<u64, oneshot::Sender<()>>,
+}
+
+impl EvictionQueue {
+    const fn new(places: usize) -> Self {
+        Self { capacity: places, last_number: 0, entries: BTreeMap::new() }
+    }
+
+    fn leave(&mut self, number: u64) {
+        self.entries.remove(&number);
+    }
+
+    /// Adds a connection. Returns its number, and a receiver that completes when the connection is evicted.
+    fn join(&mut self) -> (u64, oneshot::Receiver<()>) {
+        if self.entries.len() >= self.capacity {
+            self.entries.pop_first();
+        }
+        let (stays, pushed_out) = oneshot::channel();
+        self.last_number += 1;
+        self.entries.insert(self.last_number, stays);
+        (self.last_number, pushed_out)
+    }
+}
+
 /// An entry in a queue of connections. It is removed on drop.
 struct QueueEntry {
     queue: Arc<Mutex<EvictionQueue>>,
@@ -97,7 +127,7 @@ impl Guests {
                 biased;
                 () = watched.logged_in.notified() => {}
                 _ = &mut place.evicted => return,
-                () = tokio::time::sleep(LOGIN_TIMEOUT) => return,
+                () = sleep_while_running(LOGIN_TIMEOUT) => return,
             }
             place = QueueEntry::take(&known);
             let _ = (&mut place.evicted).await;

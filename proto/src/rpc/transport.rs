@@ -8,6 +8,7 @@ use super::authenticator::{AdmittedStream, Authenticator};
 use super::guests::{Guest, Guests};
 use crate::auth::{Secret, Service, Side, handshake};
 use crate::env::{BoxFuture, Env, Listener, Stream};
+use capstan_io::admission::{Place, sleep_while_running};
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -147,7 +148,7 @@ pub struct Accepted {
     /// closed.
     eviction: Option<BoxFuture<'static, ()>>,
     /// The deadline for the peer's first byte; `None` once that has arrived.
-    first_byte_deadline: Option<Pin<Box<tokio::time::Sleep>>>,
+    first_byte_deadline: Option<BoxFuture<'static, ()>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -190,6 +191,8 @@ impl AsyncRead for Accepted {
             if buf.filled().len() > before {
                 self.first_byte_deadline = None;
             } else if polled.is_pending() && limit.as_mut().poll(cx).is_ready() {
+                // A finished future must not be polled again, but every further read must fail.
+                *limit = Box::pin(std::future::poll_fn(|_| Poll::Ready(())));
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer sent nothing")));
             }
         }
@@ -242,7 +245,8 @@ pub fn incoming(
                 tracing::debug!(%from, "connection closed: {CONNECTIONS_MAX} are open");
                 continue;
             };
-            tokio::spawn(admit_connection(Arc::clone(&door), stream, from, place, taken.clone()));
+            let pending = door.0.reserve().await;
+            tokio::spawn(admit_connection(Arc::clone(&door), pending, stream, from, place, taken.clone()));
         }
     });
     tokio_stream::wrappers::ReceiverStream::new(ready)
@@ -250,26 +254,27 @@ pub fn incoming(
 
 async fn admit_connection(
     door: Arc<(Authenticator, Guests)>,
+    pending: Place,
     stream: Stream,
     from: SocketAddr,
     place: OwnedSemaphorePermit,
     taken: mpsc::Sender<io::Result<Accepted>>,
 ) {
     let (door, guests) = &*door;
-    let (stream, (guest, stay)) = match door.admit_to_meta(stream, from).await {
+    let (stream, (guest, stay)) = match door.admit_to_meta(pending, stream, from).await {
         Some(AdmittedStream::Trusted(stream)) => (stream, (None, None)),
         Some(AdmittedStream::Guest(stream, certificate)) => (stream, Some(guests.add(certificate)).unzip()),
         None => return,
     };
     let origin = Origin { from, guest };
-    let silent_until = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_TIMEOUT)));
+    let silent_until: BoxFuture<'static, ()> = Box::pin(sleep_while_running(FIRST_BYTE_TIMEOUT));
     // Sending fails only if the server has stopped, in which case the connection is not needed.
     let _ = taken
         .send(Ok(Accepted {
             stream,
             origin,
             eviction: stay,
-            first_byte_deadline: silent_until,
+            first_byte_deadline: Some(silent_until),
             _permit: place,
         }))
         .await;

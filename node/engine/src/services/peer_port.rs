@@ -107,24 +107,16 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
             }
         };
         let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else { continue };
+        let place = door.reserve().await;
         let (core, door, sessions) = (core.clone(), door.clone(), sessions.clone());
         tasks.spawn(async move {
-            authenticate_and_serve(&core, &door, stream, from, &sessions).await;
+            if let Some(stream) = door.admit_in(place, stream, from).await {
+                let ended = serve(&core, stream, from, &sessions).await;
+                tracing::debug!(%from, %ended, "a peer's connection has ended");
+            }
             drop(permit);
         });
     }
-}
-
-async fn authenticate_and_serve(
-    core: &Arc<Services>,
-    door: &Authenticator,
-    stream: Stream,
-    from: SocketAddr,
-    sessions: &Semaphore,
-) {
-    let Some(stream) = door.admit(stream, from).await else { return };
-    let ended = serve(core, stream, from, sessions).await;
-    tracing::debug!(%from, %ended, "a peer's connection has ended");
 }
 
 /// Serves one connection until it ends, dispatching on its first message. Returns why it ended.

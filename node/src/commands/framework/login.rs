@@ -112,18 +112,18 @@ pub(crate) fn log_in_by_certificate(core: &NodeCore, session: &mut Session, tls:
     if core.config().shown(Key::TlsAuthClientsUser) != "CN" {
         return;
     }
-    let Some(name) = tls.client_name() else { return };
+    let Some(name) = tls.client_user() else { return };
     let now = core.now();
     let (trust, table, client) = (core.acl.trust(now), core.acl.table(), session.client.clone());
     // A default user without a password still refuses clients that do not connect over loopback.
     let is_admitted = |user: &&Arc<User>| {
         user.is_on() && (!user.is_nopass() || core.acl.admits(user, None, client.as_deref()))
     };
-    if let Some(user) = table.get(name.as_bytes()).filter(is_admitted) {
+    if let Some(user) = table.get(&name[..]).filter(is_admitted) {
         session.authenticated = true;
         switch_user(core, session, user, (trust, Credential::Certificate), now);
     } else {
-        let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", name.as_bytes());
+        let refusal = Refusal::new(Reason::Certificate, "toplevel", b"", &name[..]);
         acl_check::record(core, client.as_deref(), None, refusal);
     }
 }

@@ -2,6 +2,7 @@
 //! time.
 
 use super::{EndpointError, Reason, Reporter};
+use crate::admission::{Places, timeout_while_running};
 use crate::env::{Env, Listener, Stream};
 use bytes::Bytes;
 use http_body_util::Full;
@@ -10,24 +11,22 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinHandle;
 
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::metrics::http";
 
-/// The maximum number of connections per listening address. A connection beyond the limit closes the oldest
+/// The maximum number of connections per listening address. A connection beyond the limit closes an idle
 /// one, so idle connections cannot lock out a health probe.
 const CONNECTIONS_MAX: usize = 32;
 /// The maximum size of a request line and its headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// The maximum lifetime of a connection.
+/// The maximum lifetime of a connection, without the time in which its TLS handshake waits for a CPU.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for producing the response to `/metrics` or `/readyz`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -132,7 +131,7 @@ async fn resolve(env: &Env, name: &str, port: u16) -> Vec<SocketAddr> {
 
 /// Accepts the connections of one address.
 async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
-    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    let places = Places::new(CONNECTIONS_MAX);
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -142,20 +141,12 @@ async fn accept(mut listener: Box<dyn Listener>, routes: Arc<Routes>) {
                 continue;
             }
         };
-        open.retain(|task| !task.is_finished());
-        if open.len() >= CONNECTIONS_MAX
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
-            // Wait until its socket is closed before accepting another connection.
-            let _ = oldest.await;
-        }
-        let served = tokio::time::timeout(CONNECTION_TIMEOUT, connection(stream, Arc::clone(&routes)));
-        open.push_back(tokio::spawn(async move {
-            if let Err(error) = served.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        let served = places.reserve().await.run(CONNECTION_TIMEOUT, connection(stream, Arc::clone(&routes)));
+        tokio::spawn(async move {
+            if let Err(error) = served.await.unwrap_or_else(|dismissal| Err(io::Error::other(dismissal))) {
                 tracing::debug!(target: LOG_TARGET, %from, %error, "a connection to the metrics port failed");
             }
-        }));
+        });
     }
 }
 
@@ -214,7 +205,7 @@ impl Routes {
             });
             task.await.ok()
         };
-        let made = tokio::time::timeout(RESPONSE_TIMEOUT, made).await.ok().flatten();
+        let made = timeout_while_running(RESPONSE_TIMEOUT, made).await.flatten();
         made.unwrap_or_else(|| {
             verdict(&[Reason::new("stalled", "the server's state could not be read in time")])
         })

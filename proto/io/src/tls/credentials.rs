@@ -1,7 +1,6 @@
 //! A server's current TLS credentials. They are replaced atomically, and only by a valid set.
 
 use super::authorities::Authorities;
-use super::certificate::Certificate;
 use super::client::{Connector, MetaProtocol, server_name};
 use super::errors::{TlsError, UNSUPPORTED_SIGNATURE, explained};
 use super::files::{self, Stamp};
@@ -9,6 +8,8 @@ use super::protocols;
 use super::resumption::Sessions;
 use super::stream::Encrypted;
 use super::trust::{Name, Verifier};
+use super::turns::Turns;
+use super::x509::Certificate;
 use crate::auth::Secret;
 use crate::env::{Clock, RealClock, Secured, Stream, UnixMs};
 use parking_lot::Mutex;
@@ -19,10 +20,12 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::BufReader;
-use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader};
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::tls::credentials";
@@ -233,6 +236,10 @@ pub struct Tls {
     /// The current settings, and a fingerprint of their files at the last try to load them. Locked while the
     /// files are read.
     source: Mutex<(Settings, Stamp)>,
+    /// Each kind of port has its own turns, so that a storm of clients delays neither servers nor probes.
+    pub(super) client_turns: Turns,
+    server_turns: Turns,
+    metrics_turns: Turns,
 }
 
 impl Tls {
@@ -240,7 +247,13 @@ impl Tls {
     pub fn load(settings: Settings) -> Result<Arc<Self>, TlsError> {
         let stamp = settings.stamp();
         let loaded = Mutex::new(Arc::new(Loaded::read_and_check(&settings)?));
-        let tls = Arc::new(Self { loaded, source: Mutex::new((settings, stamp)) });
+        let tls = Arc::new(Self {
+            loaded,
+            source: Mutex::new((settings, stamp)),
+            client_turns: Turns::new(),
+            server_turns: Turns::new(),
+            metrics_turns: Turns::new(),
+        });
         let weak = Arc::downgrade(&tls);
         let started =
             std::thread::Builder::new().name("capstan-tls".into()).spawn(move || follow_files(&weak));
@@ -298,15 +311,16 @@ impl Tls {
     /// a timeout.
     pub(crate) async fn accept_scraper(&self, stream: Stream) -> io::Result<Stream> {
         let config = self.loaded.lock().for_metrics.clone();
-        match config {
-            Some(config) => accept(config, Encrypted::buffered(stream)).await,
-            None => Ok(stream),
-        }
+        let Some(config) = config else { return Ok(stream) };
+        let mut stream = Encrypted::buffered(stream);
+        // A silent client takes no turn.
+        stream.fill_buf().await?;
+        self.metrics_turns.drive(accept(config, stream)).await
     }
 
     pub(super) async fn accept_peer(&self, stream: BufReader<Stream>) -> io::Result<Stream> {
         let config = self.loaded.lock().for_peers.clone();
-        accept(config, stream).await
+        self.server_turns.drive(accept(config, stream)).await
     }
 
     /// Runs the TLS handshake on a meta port. A client that offers HTTP/2 in ALPN becomes a `Secured::Guest`,
@@ -317,23 +331,40 @@ impl Tls {
         stream: BufReader<Stream>,
         secret: &Secret,
     ) -> io::Result<Secured> {
-        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(explained)?;
-        let [grpc, handshake] = [MetaProtocol::Grpc, MetaProtocol::Handshake]
-            .map(|spoken| begun.client_hello().alpn().into_iter().flatten().any(|it| it == spoken.alpn()));
-        let is_guest = grpc && (secret.is_set() || !handshake);
         let loaded = self.loaded.lock().clone();
-        let config = if is_guest { &loaded.for_guests } else { &loaded.for_peers };
-        let stream = begun.into_stream(config.clone()).await.map_err(explained)?;
-        let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let name = leaf.filter(|_| is_guest).and_then(|leaf| Certificate::parse(leaf)?.common_name());
-        let stream = Box::new(Encrypted::new(stream.into()));
-        Ok(if is_guest { Secured::Guest(stream, name) } else { Secured::Peer(stream) })
+        self.server_turns.drive(accept_guest_or_peer(loaded, stream, secret.clone())).await
     }
 }
 
 async fn accept(config: Arc<ServerConfig>, stream: BufReader<Stream>) -> io::Result<Stream> {
-    let stream = TlsAcceptor::from(config).accept(stream).await.map_err(explained)?;
+    let stream = read_hello(stream).await?.into_stream(config).await.map_err(explained)?;
     Ok(Box::new(Encrypted::new(stream.into())))
+}
+
+async fn accept_guest_or_peer(
+    loaded: Arc<Loaded>,
+    stream: BufReader<Stream>,
+    secret: Secret,
+) -> io::Result<Secured> {
+    let begun = read_hello(stream).await?;
+    let [grpc, handshake] = [MetaProtocol::Grpc, MetaProtocol::Handshake]
+        .map(|spoken| begun.client_hello().alpn().into_iter().flatten().any(|it| it == spoken.alpn()));
+    let is_guest = grpc && (secret.is_set() || !handshake);
+    let config = if is_guest { &loaded.for_guests } else { &loaded.for_peers };
+    let stream = begun.into_stream(config.clone()).await.map_err(explained)?;
+    let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let name = leaf.filter(|_| is_guest).and_then(|leaf| Certificate::parse(leaf)?.common_name());
+    let stream = Box::new(Encrypted::new(stream.into()));
+    Ok(if is_guest { Secured::Guest(stream, name) } else { Secured::Peer(stream) })
+}
+
+/// Reads the client's hello. Fails if the client has given up since, so that nothing is signed for it.
+async fn read_hello(stream: BufReader<Stream>) -> io::Result<StartHandshake<BufReader<Stream>>> {
+    let mut begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(explained)?;
+    match Pin::new(&mut begun.io).poll_fill_buf(&mut Context::from_waker(Waker::noop()))? {
+        Poll::Ready([]) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Poll::Ready(_) | Poll::Pending => Ok(begun),
+    }
 }
 
 /// Polls the files and reloads them on change, until the credentials are dropped.

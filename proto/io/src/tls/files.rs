@@ -1,7 +1,8 @@
 //! Reads certificates and keys from PEM files, and notices when the files change. These calls block.
 
-use super::certificate::{Certificate, Purpose};
+use super::chain::Purpose;
 use super::errors::TlsError;
+use super::x509::Certificate;
 use p256::pkcs8::DecodePrivateKey;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -10,7 +11,7 @@ use rustls::sign::CertifiedKey;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::{self, AnyRef, Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use x509_cert::der::{self, AnyRef, Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
 
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::tls::files";
@@ -30,10 +31,21 @@ pub(super) struct CaEntry {
 }
 
 impl CaEntry {
+    /// Returns whether the trust settings, if there are any, allow `purpose`.
     pub(super) fn is_trusted_for(&self, purpose: Purpose) -> bool {
-        !purpose.is_in(&self.trust.rejected)
-            && self.trust.trusted.as_ref().is_none_or(|usages| purpose.is_in(usages))
+        !includes(&self.trust.rejected, purpose)
+            && self.trust.trusted.as_ref().is_none_or(|usages| includes(usages, purpose))
     }
+
+    pub(super) fn is_explicitly_trusted_for(&self, purpose: Purpose) -> bool {
+        self.trust.trusted.is_some() && self.is_trusted_for(purpose)
+    }
+}
+
+/// Returns whether a list of trust settings includes `purpose`.
+fn includes(usages: &[ObjectIdentifier], purpose: Purpose) -> bool {
+    const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
+    usages.iter().any(|usage| *usage == ANY_PURPOSE || usage.as_bytes() == purpose.id())
 }
 
 /// The purposes that OpenSSL stores after the certificate in a `TRUSTED CERTIFICATE` block.
@@ -82,6 +94,10 @@ fn certificates(path: &Path) -> Result<Vec<(CertificateDer<'static>, TrustSettin
     let text = read(path)?
         .replace(" TRUSTED CERTIFICATE-", " CERTIFICATE-")
         .replace(" X509 CERTIFICATE-", " CERTIFICATE-");
+    // The PEM parser would skip the second block without an error.
+    if text.split(['\n', '\r']).any(|line| line.starts_with("-----END ") && line.contains("-----BEGIN ")) {
+        return Err(TlsError::file(path, "two PEM blocks share a line: add a line break before -----BEGIN"));
+    }
     let blocks = CertificateDer::pem_slice_iter(text.as_bytes()).map(|block| split_block(&block.ok()?).ok());
     match blocks.collect::<Option<Vec<_>>>() {
         Some(found) if found.is_empty() => {
@@ -118,7 +134,14 @@ pub(super) fn authorities(path: &Path) -> Result<Vec<CaEntry>, TlsError> {
     };
     let (mut found, mut ignored) = (Vec::new(), Vec::new());
     for file in files {
-        if counts(&file) { &mut found } else { &mut ignored }.extend(ca_file(&file).unwrap_or_default());
+        match (ca_file(&file), counts(&file)) {
+            (Ok(listed), true) => found.extend(listed),
+            (Ok(listed), false) => ignored.extend(listed),
+            (Err(error), true) if file.extension().is_some() => {
+                tracing::warn!(target: LOG_TARGET, %error, "this file in the CA directory is ignored");
+            }
+            (Err(_), _) => {}
+        }
     }
     ignored.retain(|it| {
         it.certificate.is_ca() && found.iter().all(|used| used.certificate.der != it.certificate.der)
@@ -179,9 +202,7 @@ pub(super) fn identity(cert: &Path, key: &Path, provider: &CryptoProvider) -> Re
         })?;
     let leaf = chain.first().and_then(|der| Certificate::parse(der));
     let leaf = leaf.ok_or_else(|| TlsError::file(cert, "the certificate cannot be parsed"))?;
-    if private.public_key().map(|public| public.to_vec())
-        != leaf.fields().subject_public_key_info.to_der().ok()
-    {
+    if private.public_key().is_none_or(|public| public[..] != leaf.key_info[..]) {
         return Err(TlsError::KeyMismatch { cert: cert.to_owned(), key: key.to_owned() });
     }
     Ok(CertifiedKey::new(chain, private))

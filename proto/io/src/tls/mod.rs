@@ -5,8 +5,9 @@
 
 mod adapter;
 mod authorities;
-mod certificate;
+mod chain;
 mod client;
+mod constraints;
 mod credentials;
 mod errors;
 mod files;
@@ -23,13 +24,15 @@ pub use self::MetaProtocol as Spoken;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod turns;
+mod x509;
 
-pub use certificate::common_name;
 pub use client::{ClientOptions, Connector, MetaProtocol};
 pub use credentials::{ClientAuth, Settings, Tls};
 pub use errors::TlsError;
 pub use net::{ClusterMode, TlsNet};
 pub use session::Session;
+pub use x509::common_name;
 
 /// The first byte of every TLS connection: the type of a handshake record.
 pub(crate) const FIRST_BYTE: u8 = 0x16;

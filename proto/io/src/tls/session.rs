@@ -2,30 +2,23 @@
 //!
 //! Pipelined requests share one `recv`. A group of replies of up to 16 KB costs one record and one `send`.
 
-use super::certificate::Certificate;
 use super::errors::failure;
+use super::x509::Certificate;
 use super::{FIRST_BYTE, Tls};
 use parking_lot::Mutex;
 use rustix::net::RecvFlags;
 use rustls::ServerConnection;
 use std::cell::RefCell;
 use std::io::{self, IoSlice, Read, Write};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 
 /// The maximum number of bytes that one system call reads or writes: four TLS records.
 const STEP_BYTES: usize = 64 << 10;
 /// The RESP error sent to a client that connects in plain text.
 const NOT_TLS: &[u8] =
     b"-ERR this port requires TLS, and the client sent plain text: connect with TLS (redis-cli --tls)\r\n";
-
-/// Limits concurrent TLS handshake computations to half of the cores. They run on blocking threads instead of
-/// worker threads, because a signature can take milliseconds.
-static HANDSHAKE_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
-});
 
 thread_local! {
     static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; STEP_BYTES]);
@@ -74,18 +67,20 @@ impl Session {
         let mut state = Box::new(State { connection, surplus: Vec::new(), unreported: 0, has_ended: false });
         // Wait for writability first, so that an alert can be sent immediately.
         socket.writable().await?;
+        let mut steps = tls.client_turns.begin();
         while state.connection.is_handshaking() {
             if state.has_ended {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             socket.readable().await?;
-            let (permit, shared) = (HANDSHAKE_PERMITS.acquire().await, socket.clone());
-            let step = tokio::task::spawn_blocking(move || {
-                let received = state.receive(&shared, &mut []);
-                drop(permit);
-                received.map(|_| state)
-            });
-            state = step.await.map_err(io::Error::other)??;
+            let turn = steps.wait_for_turn().await?;
+            // Sign nothing for a client that has given up while its hello was queued.
+            let awaits_hello = state.connection.protocol_version().is_none();
+            if awaits_hello && socket.ready(Interest::READABLE).await?.is_read_closed() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let shared = socket.clone();
+            state = turn.compute(move || state.receive(&shared, &mut []).map(|_| state)).await??;
             while let Err(error) = state.send(socket) {
                 if error.kind() != io::ErrorKind::WouldBlock {
                     return Err(error);
@@ -96,10 +91,16 @@ impl Session {
         Ok(Self(Mutex::new(*state)))
     }
 
-    /// Returns the common name in the client's verified certificate, if it has presented one.
+    /// Returns the first common name in the client's verified certificate, if it has presented one.
     #[must_use]
     pub fn client_name(&self) -> Option<String> {
         Certificate::parse(self.0.lock().connection.peer_certificates()?.first()?)?.common_name()
+    }
+
+    /// Like [`Self::client_name`], but returns the undecoded bytes. Redis logs in the user of that name.
+    #[must_use]
+    pub fn client_user(&self) -> Option<Vec<u8>> {
+        Certificate::parse(self.0.lock().connection.peer_certificates()?.first()?)?.user_name()
     }
 
     /// Reads like a non-blocking socket: returns 0 at end of stream, and `WouldBlock` if no TLS record is

@@ -1,15 +1,13 @@
 //! The signature algorithms that can be verified: those of ring, and ECDSA with SHA-512 or P-521, which ring
 //! lacks.
 
-use super::certificate::Certificate;
+use super::x509::Certificate;
 use p256::ecdsa::signature::hazmat::PrehashVerifier;
 use rustls::SignatureScheme;
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::sync::LazyLock;
-use x509_cert::der::{AnyRef, Decode, Encode};
-use x509_cert::spki::AlgorithmIdentifierOwned;
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
@@ -39,31 +37,22 @@ pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::ne
 
 /// Returns whether the key of `issuer` has signed `certificate`.
 pub(super) fn has_signed(issuer: &Certificate, certificate: &Certificate) -> bool {
-    let key = issuer.fields().subject_public_key_info.subject_public_key.raw_bytes();
-    let signature = certificate.parsed.signature.raw_bytes();
-    certificate.names_as_issuer(issuer)
+    let (message, signature) = (&certificate.signed_bytes, &certificate.signature.bits);
+    certificate.issuer == issuer.subject
         && algorithm(issuer, certificate)
-            .zip(certificate.signed_bytes())
-            .is_some_and(|(algorithm, message)| algorithm.verify_signature(key, message, signature).is_ok())
+            .is_some_and(|algorithm| algorithm.verify_signature(&issuer.key.bits, message, signature).is_ok())
 }
 
 /// Returns the algorithm that verifies the signature of `issuer` on `certificate`, if there is one.
 pub(super) fn algorithm(issuer: &Certificate, certificate: &Certificate) -> Option<Algorithm> {
-    let key = &issuer.fields().subject_public_key_info;
-    if is_identified_by(&key.algorithm, alg_id::RSA_ENCRYPTION)
-        && key.subject_public_key.raw_bytes().len() < RSA_BYTES_MIN
-    {
+    let key = &issuer.key;
+    if key.algorithm[..] == alg_id::RSA_ENCRYPTION[..] && key.bits.len() < RSA_BYTES_MIN {
         return None;
     }
     ALGORITHMS.all.iter().copied().find(|algorithm| {
-        is_identified_by(&certificate.parsed.signature_algorithm, algorithm.signature_alg_id())
-            && is_identified_by(&key.algorithm, algorithm.public_key_alg_id())
+        certificate.signature.algorithm[..] == algorithm.signature_alg_id()[..]
+            && key.algorithm[..] == algorithm.public_key_alg_id()[..]
     })
-}
-
-/// Compares algorithm identifiers. rustls stores them without the DER tag and length.
-fn is_identified_by(algorithm: &AlgorithmIdentifierOwned, identifier: AlgorithmIdentifier) -> bool {
-    algorithm.to_der().is_ok_and(|der| AnyRef::from_der(&der).is_ok_and(|it| it.value() == &identifier[..]))
 }
 
 #[derive(Debug)]

@@ -1,10 +1,11 @@
 //! The verifier that rustls calls: it checks the other side's chain, name and handshake signature.
 
 use super::adapter::{Adapter, Position};
-use super::authorities::{Authorities, Names};
-use super::certificate::{Certificate, Purpose};
+use super::authorities::Authorities;
+use super::chain::{Names, Purpose};
 use super::errors::refusal;
 use super::signatures::ALGORITHMS;
+use super::x509::Certificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
