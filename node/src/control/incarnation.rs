@@ -8,13 +8,14 @@
 use super::client::MetaGroup;
 use super::disconnected::Disconnected;
 use super::on_disk::LogGrowth;
-use super::stall::StallDetector;
+use super::stall::{StallDetector, Threads};
 use super::topology_cache::WriteTimer;
 use super::users::Stamps;
 use super::witness::Witnessing;
 use crate::control::Control;
 use crate::engine::addresses;
 use crate::engine::offload::Offload;
+use crate::metrics::threads;
 use crate::migration::release::Unrecorded;
 use crate::persistence::identity::DataDir;
 use crate::view::lease::{NodeLease, UsersStamp};
@@ -252,9 +253,17 @@ impl IncarnationContext {
     /// Releases the lease if the batcher has had work but made no progress for half the failure timeout.
     pub fn check_batcher_health(&self) {
         let timeout = self.failure_timeout();
+        let engine = &self.core.engine;
+        // A simulation has no threads of its own.
+        let threads = || match self.offload == Offload::Threads && threads::is_another_runnable() {
+            true => Threads::Busy,
+            false => Threads::Blocked,
+        };
+        let stalled_for =
+            self.stall.lock().observe(engine.write_path_progress(), threads, timeout / 5, engine.now());
         self.with_lease(|lease, now| {
-            let stuck_since = self.stall.lock().observe(self.core.engine.log.pending_work(), now);
-            lease.note_health(stuck_since, timeout, now)
+            let stuck_since = BootInstant(now.0.saturating_sub(stalled_for.as_nanos() as u64));
+            lease.note_health(Some(stuck_since), timeout, now)
         });
     }
 

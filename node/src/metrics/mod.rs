@@ -8,4 +8,5 @@ pub(crate) mod hotkeys;
 pub(crate) mod process;
 pub(crate) mod sampled;
 pub(crate) mod slow;
+pub(crate) mod threads;
 pub mod trace;

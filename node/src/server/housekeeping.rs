@@ -16,6 +16,8 @@ const SWEEP_TICKS: u32 = (sweep::SWEEP_INTERVAL.as_millis() / TICK.as_millis()) 
 /// The number of `TICK`s between two calls of `reclaim_tick`.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
+const _: () = assert!(2 * TICK.as_millis() < crate::engine::workers::LATE_AFTER.as_millis());
+
 /// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
 
@@ -26,6 +28,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
     let mut count = 0u32;
     loop {
         ticks.tick().await;
+        core.engine.workers.record_turn(core.now());
         let stats = &core.engine.stats;
         let totals = Totals {
             commands: stats.processed.load(Relaxed),

@@ -12,6 +12,7 @@ mod listen;
 mod monitor;
 mod readiness;
 mod resident;
+mod standby;
 
 pub use readiness::ServiceState;
 
@@ -192,13 +193,11 @@ impl Server {
     async fn serve_until(self, stop: Boxed<'_, ()>) -> Result<(), NodeError> {
         let core = self.core;
         crate::store::prefault::start();
+        let standby = standby::Standby::start(core.engine.clone())
+            .map_err(|error| NodeError::Ended(format!("cannot start a thread: {error}")))?;
         let mut tasks = tokio::task::JoinSet::new();
         for listener in self.listeners.into_iter().chain(self.admin) {
-            let core = core.clone();
-            tasks.spawn(async move {
-                core.disk.until_accepting_clients(core.engine.mode).await;
-                accept_clients(core, listener).await;
-            });
+            tasks.spawn(accept_clients(core.clone(), listener));
         }
         // Replicas are served until the last client has finished, so that they receive every acknowledged
         // write.
@@ -239,6 +238,7 @@ impl Server {
         tasks.shutdown().await;
         finish_clients(&core).await;
         // Replies wait for the batcher, so it stops after the last client.
+        drop(standby);
         batcher.abort();
         peers.shutdown().await;
         let closed = crate::persistence::close(&core.disk).await;
@@ -266,6 +266,7 @@ pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
 }
 
 async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
+    core.disk.until_accepting_clients(core.engine.mode).await;
     let is_tls = listener.local_addr().is_ok_and(|at| core.config().uses_tls_on(at.port()));
     match core.engine.env.net.tls().filter(|_| is_tls).cloned() {
         Some(tls) => accept::tls_clients(core, listener, tls).await,

@@ -16,6 +16,7 @@ pub mod slot_handoff;
 mod state;
 pub mod stats;
 pub mod stopping;
+pub mod workers;
 
 pub use release::run_batcher;
 
@@ -88,6 +89,8 @@ pub struct Engine {
     /// The state that heartbeats report to the meta group.
     pub report: Arc<Report>,
     pub stats: Stats,
+    /// Whether the worker threads keep up with their tasks.
+    pub workers: workers::Workers,
     /// The shutdown state.
     pub stopping: Stopping,
     /// When this incarnation started.
@@ -154,6 +157,7 @@ impl Engine {
             group_binding: GroupBinding::default(),
             report: Arc::default(),
             stats,
+            workers: Default::default(),
             stopping: Stopping::default(),
             started: env.clock.boot(),
             run_id: id.iter().map(|byte| format!("{byte:02x}")).collect(),

@@ -109,6 +109,7 @@ pub async fn run_batcher(core: Arc<Engine>) {
         // Let other ready tasks add their effects to the same batch.
         tokio::task::yield_now().await;
         tagging.unschedule();
+        core.workers.record_batcher_turn();
         core.log.drain();
         core.log.wal().flush(flush::flush_gathered);
         core.releases.release(&core, core.log.sent());

@@ -2,7 +2,8 @@
 //! publishes it.
 //!
 //! There is one task per node, woken by the first lane that records an effect. It lets the ready connections
-//! run once (`yield_now`), so that one batch holds all their writes, like Redis' `beforeSleep`. A lane's
+//! run once (`yield_now`), so that one batch holds all their writes, like Redis' `beforeSleep`. If they
+//! take long, another thread does its work meanwhile (`Engine::stand_in_for_batcher`). A lane's
 //! recorded effects are stored outside its lock, so collecting them never waits for a long command.
 //! `node/store/src/log/mod.rs` explains how each effect gets the number of the batch that will contain it.
 

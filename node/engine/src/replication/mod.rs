@@ -63,5 +63,13 @@ pub(crate) fn urge_replicas(core: &crate::engine::Engine) {
     }
 }
 
+/// Keeps the links to the replicas alive while their sessions, which normally send echoes, wait for a worker
+/// thread. Never waits.
+pub fn send_keepalives(core: &crate::engine::Engine) {
+    if let Ok(request) = wire::Message::RequestAck.to_bytes() {
+        core.log.ask_all(&request);
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests;

@@ -4,6 +4,9 @@
 //! A script starts on a worker thread, because its running time is unknown, and it cannot move to another
 //! thread once it has started. So the other tasks move instead: a new thread takes over the connections of
 //! the worker thread, and the script keeps the old thread.
+//!
+//! More threads than CPUs finish no script sooner, and take CPU time from the thread that renews the lease. So
+//! while many scripts run long already, the next one keeps its worker thread for longer.
 
 use super::run::Run;
 use crate::clients::scripts::{GATE, Kind, LongScript};
@@ -13,6 +16,7 @@ use crate::config::Key;
 use crate::core::NodeCore;
 use crate::engine::flush;
 use crate::metrics::busy::Running;
+use crate::persistence::watchdog::workers;
 use crate::resp::Error;
 use crate::store::Access;
 use capstan_node_lua::Sha;
@@ -25,6 +29,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// How long a script may block a worker thread. After that it counts as long-running, and the thread's other
 /// tasks are handed to another thread.
 pub(crate) const INLINE_MAX: Duration = Duration::from_millis(1);
+/// The number of long-running scripts, beyond one per worker thread, that may begin after `INLINE_MAX`.
+const EXTRA_LONG_SCRIPTS: usize = 2;
+/// Each long-running script beyond that number lets a new script block its worker thread this much longer.
+const CROWDED_INLINE_STEP: Duration = Duration::from_millis(100);
+/// The longest that a script blocks a worker thread, however many others run.
+const CROWDED_INLINE_MAX: Duration = Duration::from_millis(400);
 /// The longest that a script waits for another thread to take over the tasks of its worker thread.
 const HANDOFF_MAX: Duration = Duration::from_millis(10);
 /// Maximum interval at which a long-running script repeats handing its thread's tasks to another thread (see
@@ -211,8 +221,20 @@ impl Run<'_, '_> {
     pub(super) fn check_handoff(&mut self, now: BootInstant) {
         self.progress.now = now;
         if now >= self.progress.next_handoff {
-            self.hand_off_worker();
+            self.hand_off_unless_crowded(now);
         }
+    }
+
+    #[cold]
+    fn hand_off_unless_crowded(&mut self, now: BootInstant) {
+        let limit = inline_limit(self.ctx.core.running_scripts.count(), workers());
+        if self.progress.long.is_some() || now.since(self.progress.began) >= limit {
+            return self.hand_off_worker();
+        }
+        self.progress.next_handoff = now.after(INLINE_MAX);
+        // Other connections have waited for this script, so they run before the client's next command.
+        self.ctx.session.scripts.must_yield = true;
+        flush::flush_gathered();
     }
 
     /// Marks the script as long-running and hands its worker thread's other tasks to another thread, unless
@@ -251,6 +273,7 @@ impl Run<'_, '_> {
             let name = progress.sha.map_or_else(function, |sha| sha.to_string());
             let script = Arc::new(LongScript::new(kind, name, began, call, wrote));
             core.running_scripts.add(script.clone());
+            core.engine.workers.record_handoff();
             let name = if kind == Kind::Eval { "eval" } else { "fcall" };
             progress.long =
                 Some(Listed { core, script, _in_heartbeats: core.control.busy.begin(name, began) });
@@ -295,6 +318,13 @@ impl Run<'_, '_> {
             mark_locks_long_held(self.ctx);
         }
     }
+}
+
+/// Returns how long a script may block its worker thread while `long_scripts` others run on their own threads.
+fn inline_limit(long_scripts: usize, workers: usize) -> Duration {
+    let excess = (long_scripts + 1).saturating_sub(workers + EXTRA_LONG_SCRIPTS);
+    let limit = CROWDED_INLINE_STEP.saturating_mul(u32::try_from(excess).unwrap_or(u32::MAX));
+    limit.clamp(INLINE_MAX, CROWDED_INLINE_MAX)
 }
 
 /// Returns whether this node is being promoted, or has been promoted since the command locked its lanes as a
@@ -345,5 +375,19 @@ pub(super) fn hand_off_worker_thread(ctx: &mut Ctx<'_>) {
             runtime.spawn_blocking(move || runs.send(()));
             let _ = has_run.recv_timeout(HANDOFF_MAX);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn script_keeps_its_worker_longer_the_more_scripts_have_threads() {
+        let limits = [0, 3, 4, 5, 500].map(|long_scripts| inline_limit(long_scripts, 2));
+        assert_eq!(
+            limits,
+            [INLINE_MAX, INLINE_MAX, CROWDED_INLINE_STEP, 2 * CROWDED_INLINE_STEP, CROWDED_INLINE_MAX]
+        );
     }
 }

@@ -1,0 +1,47 @@
+//! Reads from `/proc` whether the threads of this process want a CPU.
+
+use std::fs;
+
+/// Returns whether any thread of this process, other than the caller, runs or waits for a CPU. That includes a
+/// thread that its cgroup has throttled. Returns `false` if `/proc` cannot be read.
+pub(crate) fn is_another_runnable() -> bool {
+    let (Ok(caller), Ok(threads)) = (fs::read_link("/proc/thread-self"), fs::read_dir("/proc/self/task"))
+    else {
+        return false;
+    };
+    let mut others = threads.flatten().filter(|thread| !caller.ends_with(thread.file_name()));
+    others.any(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| is_runnable(&stat)))
+}
+
+/// Parses a thread's `stat` file. The state follows the thread's name, which may contain any character.
+fn is_runnable(stat: &str) -> bool {
+    stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    #[test]
+    fn state_is_read_after_the_thread_name() {
+        assert!(is_runnable("17 (capstan-worker) R 1 17"));
+        assert!(!is_runnable("17 (a) R (b) D 1 17") && !is_runnable(""));
+    }
+
+    #[test]
+    fn spinning_thread_is_found() {
+        let is_done = AtomicBool::new(false);
+        let is_found = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+            let is_found = (0..100_000).any(|_| is_another_runnable());
+            is_done.store(true, Relaxed);
+            is_found
+        });
+        assert!(is_found);
+    }
+}

@@ -1,0 +1,73 @@
+//! A thread that does the batcher's work while the batcher task waits behind clients' commands.
+//!
+//! The batcher is a task of the worker threads, because waking another thread for each batch would slow every
+//! write down. Under overload that task can wait for seconds. This thread then publishes the batches, sends
+//! their replies, and keeps the links to the replicas alive. Otherwise it only reads a few counters.
+
+use crate::engine::Engine;
+use crate::replication::{ECHO_INTERVAL, send_keepalives};
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+/// The thread takes over when two consecutive checks find effects waiting for the same batch.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A handle to the thread, which ends when this is dropped.
+pub(super) struct Standby {
+    _stop: mpsc::SyncSender<()>,
+}
+
+impl Standby {
+    pub(super) fn start(engine: Arc<Engine>) -> io::Result<Self> {
+        let (_stop, stopped) = mpsc::sync_channel(0);
+        std::thread::Builder::new().name("capstan-standby".into()).spawn(move || run(&engine, &stopped))?;
+        Ok(Self { _stop })
+    }
+}
+
+fn run(engine: &Engine, stopped: &mpsc::Receiver<()>) {
+    let (mut waited_after, mut last_keepalive) = (None, engine.now());
+    while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let waits_after = engine.lanes.open_batch().has_work().then(|| engine.log.sent());
+        if std::mem::replace(&mut waited_after, waits_after) == waits_after && waits_after.is_some() {
+            engine.stand_in_for_batcher();
+        }
+        let now = engine.now();
+        if engine.workers.are_late(now) && now.since(last_keepalive) >= ECHO_INTERVAL {
+            last_keepalive = now;
+            send_keepalives(engine);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::core::NodeCore;
+    use crate::log::LogWanted;
+    use crate::store::{Change, Effect};
+    use capstan_proto::env::Env;
+    use capstan_proto::ids::ShardEpoch;
+    use capstan_proto::slot::Slot;
+
+    #[tokio::test]
+    async fn batch_is_published_although_the_batcher_task_never_runs() {
+        let core = NodeCore::new(Env::real(), Config::default());
+        let (log, lanes) = (&core.engine.log, &core.engine.lanes);
+        log.open_epoch(ShardEpoch(1));
+        log.begin(LogWanted::Yes);
+        let (_standby, batch) = (Standby::start(core.engine.clone()).expect("a thread"), log.sent() + 1);
+        let slot = Slot::of_key(b"key");
+        lanes.lock(lanes.of(slot)).apply(&Effect {
+            slot,
+            db: 0,
+            key: b"key",
+            change: Change::set(b"1", None),
+        });
+        let published = log.until(|log| log.is_sent(batch).then_some(()));
+        tokio::time::timeout(Duration::from_secs(60), published).await.expect("the thread takes over");
+    }
+}
