@@ -4,6 +4,8 @@
 use crate::clients::sweep::{self, Reason};
 use crate::config::{Key, memory};
 use crate::core::NodeCore;
+use crate::engine::awake::AwakeClock;
+use crate::engine::workers::LATE_AFTER;
 use crate::metrics::gauges::{TICK, Totals};
 use crate::store::reclaim::Reclaimer;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ const SWEEP_TICKS: u32 = (sweep::SWEEP_INTERVAL.as_millis() / TICK.as_millis()) 
 /// The number of `TICK`s between two calls of `reclaim_tick`.
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
-const _: () = assert!(2 * TICK.as_millis() < crate::engine::workers::LATE_AFTER.as_millis());
+const _: () = assert!(2 * TICK.as_millis() < LATE_AFTER.as_millis());
 
 /// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
@@ -26,9 +28,11 @@ pub(super) async fn run(core: Arc<NodeCore>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut count = 0u32;
+    let mut clock = AwakeClock::new(LATE_AFTER, core.now());
     loop {
         ticks.tick().await;
-        core.engine.workers.record_turn(core.now());
+        clock.tick(core.now());
+        core.engine.workers.record_turn(clock.now());
         let stats = &core.engine.stats;
         let totals = Totals {
             commands: stats.processed.load(Relaxed),
@@ -37,8 +41,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         };
         core.gauges.tick(core.now(), totals);
         core.gauges.memory_peak((core.lanes().memory() + core.lanes().memory_pending()) as u64);
-        let backlog = usize::try_from(core.config().size(Key::ReplBacklogSize)).unwrap_or(usize::MAX);
-        core.engine.log.set_budgets(backlog, UNREAD_LOG_BYTES);
+        limit_backlog(&core, &clock);
         evict_clients(&core);
         core.acl.tick(core.now());
         core.engine.log.follow_required(core.config());
@@ -54,6 +57,18 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             core.lanes().reclaim_tick();
         }
     }
+}
+
+/// Applies `repl-backlog-size`, and the replicas' `client-output-buffer-limit`.
+fn limit_backlog(core: &NodeCore, clock: &AwakeClock) {
+    let (log, config) = (&core.engine.log, core.config());
+    log.set_budgets(
+        usize::try_from(config.size(Key::ReplBacklogSize)).unwrap_or(usize::MAX),
+        UNREAD_LOG_BYTES,
+    );
+    log.review_holds(config.output_limits().replica, |since| clock.discount(since), clock.now());
+    let disconnected = core.replication.output_limit_disconnects.swap(0, Relaxed);
+    core.gauges.output_limit_disconnects.fetch_add(disconnected, Relaxed);
 }
 
 /// Disconnects the clients with the largest buffers while all together exceed `maxmemory-clients`.

@@ -4,6 +4,7 @@
 //! Each subsystem above the engine has its own handle, which holds the subsystem's state and the [`Engine`].
 
 pub mod addresses;
+pub mod awake;
 pub mod flush;
 pub mod gathering;
 pub mod group_binding;

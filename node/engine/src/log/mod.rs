@@ -17,6 +17,7 @@
 pub(crate) mod arena;
 pub mod batcher;
 pub(crate) mod follower;
+pub(crate) mod holds;
 pub mod in_sync;
 pub mod isolation;
 mod required;
@@ -300,6 +301,7 @@ impl Log {
         self.with_all_sealed(|drain| {
             self.lanes.set_logging(false);
             self.primary_epoch.store(0, SeqCst);
+            self.shared.lock().ring.readers.clear();
             self.set_unread(false);
             let mut shared = self.shared.lock();
             shared.followers.drain(..).for_each(|slot| slot.end());

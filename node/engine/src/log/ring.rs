@@ -1,10 +1,12 @@
-//! The backlog: the newest frames of the log within a byte budget, and the first batch of each epoch.
+//! The backlog: the newest frames of the log within a byte budget, and the first batch of each epoch. Older
+//! frames stay while a reader needs them (`holds/`).
 //!
 //! The ring decides which positions are a prefix of this log (I6), and which frame may come next (I5): it
 //! must have the next number, and no older epoch. A position identifies everything before it. So if epoch e
 //! began at batch f, the log contains position (e, n) exactly if f <= n and n is before the start of the next
 //! epoch. It does no I/O; the caller provides the locking.
 
+use super::holds::Readers;
 use crate::store::frame::Frame;
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::rules::{Rule, Rules};
@@ -61,6 +63,9 @@ pub const fn opening(epoch: ShardEpoch, next: BatchNumber, rules: Rules) -> Opti
 #[derive(Debug)]
 pub struct Ring {
     frames: VecDeque<Frame>,
+    /// For each of `frames`, the value of `total_bytes` before it was appended.
+    offsets: VecDeque<u64>,
+    pub(super) readers: Readers,
     first: u64,
     last: Position,
     starts: VecDeque<EpochStart>,
@@ -76,6 +81,8 @@ impl Ring {
     pub fn new(budget: usize) -> Self {
         Self {
             frames: VecDeque::new(),
+            offsets: VecDeque::new(),
+            readers: Readers::default(),
             first: 1,
             last: Position::default(),
             starts: VecDeque::new(),
@@ -95,6 +102,18 @@ impl Ring {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the total size of frame `number` and all later ones, or 0 if that frame is not retained.
+    pub(super) fn bytes_from(&self, number: u64) -> u64 {
+        let index = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+        index.and_then(|index| self.offsets.get(index)).map_or(0, |offset| self.total_bytes - offset)
+    }
+
+    /// Returns the bytes that would be dropped if no reader needed them.
+    pub(super) fn held_bytes(&self) -> usize {
+        let newest = self.frames.back().map_or(0, |frame| frame.bytes().len());
+        self.bytes.saturating_sub(self.budget.max(newest))
     }
 
     /// Returns the number of the oldest retained frame, or of the next frame if there is none.
@@ -166,6 +185,7 @@ impl Ring {
         }
         self.reach(got);
         self.bytes += frame.bytes().len();
+        self.offsets.push_back(self.total_bytes);
         self.total_bytes += frame.bytes().len() as u64;
         self.frames.push_back(frame);
         self.trim();
@@ -176,6 +196,7 @@ impl Ring {
     /// sync.
     pub fn skip_to(&mut self, position: Position) {
         self.frames.clear();
+        self.offsets.clear();
         self.bytes = 0;
         self.first = position.batch.0.saturating_add(1);
         self.reach(position);
@@ -185,6 +206,7 @@ impl Ring {
     /// began.
     pub fn start_over(&mut self, at: Position, epochs: Vec<EpochStart>) {
         self.frames.clear();
+        self.offsets.clear();
         self.bytes = 0;
         self.first = at.batch.0.saturating_add(1);
         self.last = at;
@@ -210,10 +232,12 @@ impl Ring {
         }
     }
 
-    /// Drops the oldest frames that exceed the budget. The newest frame stays whatever its size, because even
-    /// replicas that have caught up have not received it yet.
-    fn trim(&mut self) {
-        while self.bytes > self.budget && self.frames.len() > 1 {
+    /// Drops the oldest frames that exceed the budget, up to the first that a reader needs. The newest frame
+    /// stays whatever its size, because even replicas that have caught up have not received it yet.
+    pub(super) fn trim(&mut self) {
+        while self.bytes > self.budget && self.frames.len() > 1 && !self.readers.keep(self.first, self.bytes)
+        {
+            self.offsets.pop_front();
             if let Some(gone) = self.frames.pop_front() {
                 self.bytes -= gone.bytes().len();
                 self.first += 1;

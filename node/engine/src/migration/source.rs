@@ -12,6 +12,7 @@ use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
 use crate::config::Key;
 use crate::engine::slot_handoff;
+use crate::log::holds::Hold;
 use crate::log::{BacklogError, FollowerOut, FrameError};
 use crate::migration::Migrations;
 use crate::replication::scripts::{self, Recipient};
@@ -186,6 +187,8 @@ struct SendProgress {
     relay: Relay,
     /// The log is processed up to this position: its effects were sent, or are in `ready`.
     position: Position,
+    /// Keeps the frames after `position` in the backlog.
+    hold: Hold,
     /// Effects that are still to be sent.
     ready: Vec<u8>,
     /// Bytes that were sent.
@@ -246,15 +249,18 @@ impl Session<'_> {
         let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
             relay: Relay::new(copy, Arc::clone(&self.slots)),
+            hold: self.core.engine.log.hold(None, self.core.engine.config.output_limits().replica),
             position: self.core.engine.log.last(),
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),
             write_delay: Duration::ZERO,
         };
+        course.hold.advance(course.position.batch.0);
         self.copy(copy, &mut course).await?;
         self.catch_up_and_pause(&mut course).await?;
         self.hand_off(copy, &mut course).await?;
+        drop(course);
         std::future::pending().await
     }
 
@@ -314,6 +320,7 @@ impl Session<'_> {
     ) -> Result<(), SourceError> {
         let log = &self.core.engine.log;
         while !enough(course) {
+            course.hold.advance(course.position.batch.0);
             let frames = log.read_after(course.position, LOG_READ_BYTES)?;
             if frames.is_empty() {
                 let position = course.position;

@@ -4,7 +4,8 @@
 //! Each piece is taken and marked in the log under one hold of its lane lock (`snapshot.rs`). It is sent
 //! before any frame that can contain its marker, because only this session sends frames on the connection
 //! until the copy ends. Unapplied pieces are limited to [`COPY_WINDOW_BYTES`], so memory use on both sides is
-//! independent of the data size. A replica that is too slow falls out of the backlog and starts over.
+//! independent of the data size. The backlog keeps the frames that wait meanwhile, up to the
+//! replica's `client-output-buffer-limit`.
 
 use super::COPY_WINDOW_BYTES;
 use super::session::{Session, SessionError};
@@ -37,6 +38,7 @@ impl Session<'_> {
         let (log, lanes) = (&self.core.engine.log, &self.core.engine.lanes);
         let now = self.core.engine.now();
         let (copy, from) = (self.core.engine.env.random.u64(), log.last());
+        self.hold.advance(from.batch.0);
         let keys = lanes.by_database().iter().map(|database| database.keys).sum();
         let starts = log.epochs().iter().map(|start| -> Start { (start.epoch.0, start.first.0) }).collect();
         let answer = Message::Answer(Answer::Copy { copy, from, starts, keys });

@@ -108,6 +108,7 @@ impl Session<'_> {
     /// Sends the current values of the requested keys. Returns the position after which the log must be sent.
     pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
         let (copy, mut number) = (fork.copy, 0);
+        self.hold.advance(fork.at.batch.0);
         let mut pace = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
         for (lane, mut keys) in keys.into_iter().enumerate() {
             while !keys.is_empty() {

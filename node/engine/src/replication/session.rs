@@ -2,8 +2,8 @@
 //! then leaves new frames to the batcher (`log/follower/`) and tracks acknowledgements.
 //!
 //! Four loops run concurrently: receiving, sending, echoes and scripts. The session ends when any of them
-//! does. A replica costs at most the memory of its socket's queue (`QUEUE_BYTES_MAX`). A replica that cannot
-//! keep up is served from the backlog, and one that falls out of the backlog needs a full sync.
+//! does. A replica that cannot keep up is served from the backlog, which keeps its frames up to its
+//! `client-output-buffer-limit` (`log/holds/`). A replica that exceeds that limit needs a full sync.
 
 use super::lag::{EchoTimer, Echoes};
 use super::rewind_primary::{self, Rewind};
@@ -11,6 +11,7 @@ use super::scripts::{self, Recipient};
 use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
 use super::{LINK_TIMEOUT, admission};
+use crate::log::holds::Hold;
 use crate::log::{BacklogError, Follower, FollowerOut};
 use crate::replication::Replication;
 use crate::view::View;
@@ -36,6 +37,9 @@ const NEWER_STATE_WAIT: Duration = Duration::from_millis(500);
 /// Interval between checks for a newer cluster state, while a replica that knows a newer epoch waits to be
 /// admitted.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long the backlog keeps the frames of a replica whose link has timed out. Redis keeps such a link for as
+/// long (`repl-timeout`), so a replica that was suspended needs no full sync.
+const SILENT_REPLICA_WAIT: Duration = Duration::from_secs(60);
 /// Bytes of frames that are read from the backlog at a time while a replica catches up.
 pub(super) const CATCH_UP_BYTES: usize = 1 << 20;
 
@@ -56,7 +60,7 @@ pub(crate) enum SessionError {
     SecondHello,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("it fell out of the log: {0}")]
+    #[error("it fell out of the log: {0}. If this repeats, raise `client-output-buffer-limit replica`")]
     Gone(#[from] BacklogError),
     #[error("it cannot be rewound by keys: {0}")]
     NoRewind(&'static str),
@@ -77,6 +81,7 @@ pub(crate) async fn serve(
         (Err(refusal), _) | (Ok(_), Err(refusal)) => return refuse(&out, refusal).await,
     };
     let follower = core.engine.log.follow(hello.node, hello.incarnation, out.clone());
+    let hold = core.engine.log.hold(Some(hello.node), core.engine.config.output_limits().replica);
     let rewind = match rewind_primary::offer(core, &hello, &out, (&mut read, &mut inbox)).await {
         Ok(rewind) => rewind,
         Err(error) => return error,
@@ -87,6 +92,7 @@ pub(crate) async fn serve(
         lead,
         out,
         follower,
+        hold,
         copied: AtomicU64::new(0),
         acked: Notify::new(),
         echo_timer: EchoTimer::default(),
@@ -103,6 +109,11 @@ pub(crate) async fn serve(
     core.remove_session(who);
     let Err(ended) = ended;
     tracing::info!(replica = %session.name(), %ended, "a replica has disconnected");
+    if matches!(ended, SessionError::TimedOut) {
+        session.hold.keep_until(core.engine.now().after(SILENT_REPLICA_WAIT));
+    } else if matches!(ended, SessionError::Gone(BacklogError::TooOld(_))) {
+        core.output_limit_disconnects.fetch_add(1, Relaxed);
+    }
     ended
 }
 
@@ -140,6 +151,8 @@ pub(super) struct Session<'a> {
     lead: Lead,
     pub(super) out: FollowerOut,
     pub(super) follower: Follower,
+    /// Keeps the frames that the replica still needs in the backlog.
+    pub(super) hold: Hold,
     /// Bytes of pieces that the replica has applied.
     pub(super) copied: AtomicU64,
     /// Notified on each acknowledgement.
@@ -162,7 +175,10 @@ impl Session<'_> {
                 match received {
                     Received::Message(Message::Ack(ack)) => newest = Some(ack),
                     Received::Message(Message::Synced(number)) => self.follower.synced(number),
-                    Received::Message(Message::Applied(number)) => self.follower.applied(number),
+                    Received::Message(Message::Applied(number)) => {
+                        self.follower.applied(number);
+                        self.hold.advance(number);
+                    }
                     Received::Message(Message::EchoEvery(pause_ms)) => self.echo_timer.set(pause_ms),
                     Received::Message(_) | Received::Frame(_) => return Err(SessionError::SecondHello),
                 }
@@ -200,6 +216,8 @@ impl Session<'_> {
             self.core.engine.releases.release(&self.core.engine, log.sent());
         }
         self.follower.acked(ack.number, ack.clock_ms);
+        // A replica acknowledges no batch until its full sync has ended and is on its disk.
+        self.hold.advance(if ack.number == 0 { self.follower.sent() } else { ack.number });
         self.copied.store(ack.copied, Relaxed);
         self.acked.notify_one();
     }
@@ -215,6 +233,7 @@ impl Session<'_> {
             Err(Some(position)) => {
                 self.core.set_session_phase(self.hello.node, SessionPhase::Following);
                 self.core.partial_syncs.fetch_add(1, Relaxed);
+                self.hold.advance(position.batch.0);
                 let level = self.core.engine.log.last();
                 self.out.send(Message::Answer(Answer::Continue { level }).to_bytes()?).await?;
                 position

@@ -70,6 +70,9 @@ pub struct Replication {
     pub partial_syncs: AtomicU64,
     /// How often, as a primary, this node has refused a partial sync because of the replica's position.
     pub partial_syncs_refused: AtomicU64,
+    /// Replicas that were disconnected for lagging beyond their `client-output-buffer-limit`, and that the
+    /// node's statistics do not include yet.
+    pub output_limit_disconnects: AtomicU64,
 }
 
 impl Replication {
@@ -87,6 +90,7 @@ impl Replication {
             full_syncs: Default::default(),
             partial_syncs: Default::default(),
             partial_syncs_refused: Default::default(),
+            output_limit_disconnects: Default::default(),
         }
     }
 

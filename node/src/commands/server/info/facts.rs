@@ -63,6 +63,8 @@ pub(crate) struct MemoryFacts {
     pub limit: u64,
     /// The replication backlog, which is not included in `used`.
     pub backlog: u64,
+    /// Bytes of the log, beyond `backlog`, that are kept for lagging replicas.
+    pub replica_buffers: u64,
 }
 
 /// An allowance, in bytes, for what an idle node allocates besides its data: stacks, buffers and the
@@ -211,9 +213,10 @@ fn clients_and_memory(core: &NodeCore) -> (ClientFacts, MemoryFacts) {
     let (data, freeing) = (core.lanes().memory() as u64, core.lanes().memory_pending() as u64);
     let startup = core.engine.memory.startup_bytes() as u64;
     let used = startup + data + freeing + buffers;
-    let backlog = core.engine.log.backlog().1 as u64;
+    let replica_buffers = core.engine.log.held_bytes() as u64;
+    let backlog = (core.engine.log.backlog().1 as u64).saturating_sub(replica_buffers);
     let (transient, peak) = (data.min(core.engine.memory.transient() as u64), core.gauges.memory_peak(used));
-    (clients, MemoryFacts { data, transient, freeing, startup, used, peak, limit, backlog })
+    (clients, MemoryFacts { data, transient, freeing, startup, used, peak, limit, backlog, replica_buffers })
 }
 
 fn totals(core: &NodeCore) -> TotalFacts {

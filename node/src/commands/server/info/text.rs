@@ -130,8 +130,9 @@ fn memory(text: &mut Text, facts: &Facts) {
     text.field("mem_fragmentation_bytes", wasted);
     text.field("mem_not_counted_for_evict", memory.used - memory.data - memory.startup + memory.transient);
     text.field("mem_replication_backlog", memory.backlog);
+    text.field("mem_total_replication_buffers", memory.backlog + memory.replica_buffers);
     text.field("mem_clients_normal", facts.clients.buffers);
-    text.field("mem_clients_slaves", 0);
+    text.field("mem_clients_slaves", memory.replica_buffers);
     text.field("mem_allocator", "mimalloc");
     text.field("lazyfree_pending_bytes", memory.freeing);
     text.field("lazyfree_pending_objects", facts.objects_pending);

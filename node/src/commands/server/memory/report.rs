@@ -29,7 +29,7 @@ pub(super) fn stats(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
         ("total.allocated", memory.used),
         ("startup.allocated", memory.startup),
         ("replication.backlog", memory.backlog),
-        ("clients.slaves", 0),
+        ("clients.slaves", memory.replica_buffers),
         ("clients.normal", facts.clients.buffers),
         ("overhead.total", memory.used - memory.data),
         ("keys.count", keys),
