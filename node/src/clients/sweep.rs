@@ -2,10 +2,12 @@
 //! limit.
 //!
 //! [`judge`] decides for one client, and the caller iterates over all clients once a second. A connection
-//! that exceeds a *hard* limit detects that itself at once.
+//! that exceeds a *hard* limit detects that itself at once. Time in which the node was suspended or overloaded
+//! does not count against a client.
 
 use super::Client;
 use crate::config::{OutputLimits, Verdict};
+use crate::engine::awake::AwakeClock;
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -29,7 +31,7 @@ pub(crate) fn judge(
     client: &Client,
     limits: &OutputLimits,
     idle_max: Duration,
-    now: BootInstant,
+    clock: &AwakeClock,
 ) -> Option<Reason> {
     let waiting = client.waiting() as u64;
     let since = Some(BootInstant(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
@@ -37,15 +39,15 @@ pub(crate) fn judge(
     // MONITOR output.
     let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
     let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
-    match limit.check(waiting, since, now) {
+    match limit.check(waiting, since.map(|since| clock.discount(since)), clock.now()) {
         Verdict::Disconnect => return Some(Reason::Output),
-        Verdict::AboveSoftLimit(since) => client.above_since.store(since.0, Relaxed),
+        Verdict::AboveSoftLimit(now) => client.above_since.store(since.unwrap_or(now).0, Relaxed),
         Verdict::WithinLimits => client.above_since.store(u64::MAX, Relaxed),
     }
     // A client that is waiting for a reply or for messages is not idle.
     let listens = client.is_subscriber() || client.monitor.load(Relaxed);
     let owed = waiting > 0 || client.awaits_reply.load(Relaxed) || listens;
-    let idle = !idle_max.is_zero() && !owed && now.since(client.last_used()) > idle_max;
+    let idle = !idle_max.is_zero() && !owed && clock.elapsed(client.last_used()) > idle_max;
     idle.then_some(Reason::Idle)
 }
 
@@ -60,12 +62,33 @@ mod tests {
         BootInstant(seconds * 1_000_000_000)
     }
 
+    fn awake_until(seconds: u64) -> AwakeClock {
+        AwakeClock::new(SWEEP_INTERVAL, at(seconds))
+    }
+
+    #[test]
+    fn suspension_of_the_node_counts_neither_as_idleness_nor_against_the_soft_limit() {
+        let clients = Arc::new(Clients::default());
+        let [idle, slow] = [(); 2].map(|()| enter(&clients, 9, at(0)).expect("room"));
+        slow.client().note_waiting(11);
+        let (limits, mut clock) =
+            (OutputLimits::default().changed("normal 0 10 5").expect("valid"), awake_until(0));
+        let mut sweep = |second| {
+            clock.tick(at(second));
+            [&idle, &slow].map(|place| judge(place.client(), &limits, Duration::from_secs(5), &clock))
+        };
+        for second in [0, 1, 100, 101, 102, 103] {
+            assert_eq!(sweep(second), [None, None], "{second}");
+        }
+        assert_eq!(sweep(104), [Some(Reason::Idle), Some(Reason::Output)]);
+    }
+
     #[test]
     fn an_idle_client_is_cut_off_after_the_timeout_and_without_one_never() {
         let clients = Arc::new(Clients::default());
         let place = enter(&clients, 9, at(0)).expect("room");
         let limits = OutputLimits::default();
-        let ask = |idle, now| judge(place.client(), &limits, Duration::from_secs(idle), at(now));
+        let ask = |idle, now| judge(place.client(), &limits, Duration::from_secs(idle), &awake_until(now));
         assert_eq!(ask(0, 1_000_000), None);
         assert_eq!(ask(5, 5), None);
         assert_eq!(ask(5, 6), Some(Reason::Idle));
@@ -78,7 +101,7 @@ mod tests {
         let clients = Arc::new(Clients::default());
         let place = enter(&clients, 9, at(0)).expect("room");
         let limits = OutputLimits::default().changed("normal 0 10 5").expect("valid");
-        let ask = |now| judge(place.client(), &limits, Duration::ZERO, at(now));
+        let ask = |now| judge(place.client(), &limits, Duration::ZERO, &awake_until(now));
         place.client().note_waiting(11);
         assert_eq!((ask(1), ask(6)), (None, None));
         place.client().note_waiting(0);

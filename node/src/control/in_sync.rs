@@ -22,7 +22,10 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
             }
             continue;
         }
-        log.review_in_sync();
+        // Acknowledgements that wait for a worker thread must not count against their replicas.
+        if !incarnation.core.engine.workers.are_late(incarnation.core.engine.now()) {
+            log.review_in_sync();
+        }
         let proposal = log.in_sync().proposal();
         if proposal.is_some() && proposal != proposed {
             incarnation.heartbeat_now.notify_one();

@@ -97,7 +97,8 @@ fn disconnected(incarnation: &IncarnationContext, last: Position) -> Vec<Bytes> 
     let (topology, followers) = (incarnation.core.engine.topology(), incarnation.core.engine.log.followers());
     let last_ack = |node: &NodeId| {
         let of_node = followers.iter().filter(|follower| follower.node == *node);
-        (*node, of_node.filter_map(|it| Some((it.last_ack?, it.acked.max(it.applied)))).max())
+        let heard = |last_ack| incarnation.core.services.replication.last_heard(*node, last_ack);
+        (*node, of_node.filter_map(|it| Some((heard(it.last_ack?), it.acked.max(it.applied)))).max())
     };
     let replicas =
         topology.led_by(incarnation.node).into_iter().flat_map(|shard| &shard.replicas).map(last_ack);

@@ -7,6 +7,7 @@
 use super::outgoing::LEASE;
 use super::wire::{self, Record, Records, Scope};
 use super::{Kind, PubSub};
+use crate::engine::awake;
 use crate::engine::flush;
 use crate::services::pubsub_link::Subscribers;
 use bytes::BytesMut;
@@ -151,9 +152,7 @@ async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Res
             }
             Some(Record::Hello { .. }) => return Err(io::Error::other("the peer meant another node")),
             Some(_) => return Err(wire::malformed()),
-            None => {
-                tokio::time::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??
-            }
+            None => awake::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??,
         }
     };
     let (admitted, interests) = RegisteredLink::new(pubsub, from, scope);

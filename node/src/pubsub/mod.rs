@@ -14,6 +14,7 @@ mod wire;
 
 use crate::clients::Client;
 use crate::config::Mode;
+use crate::engine::awake;
 use crate::engine::output;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Reply, Resp};
@@ -127,11 +128,11 @@ struct Traffic {
 /// Writes `bytes` to another node. Fails if the write makes no progress for `PEER_TIMEOUT`.
 async fn write_with_timeout(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
-        if tokio::time::timeout(outgoing::PEER_TIMEOUT, write.write_buf(&mut bytes)).await?? == 0 {
+        if awake::timeout(outgoing::PEER_TIMEOUT, write.write_buf(&mut bytes)).await?? == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
     }
-    tokio::time::timeout(outgoing::PEER_TIMEOUT, write.flush()).await?
+    awake::timeout(outgoing::PEER_TIMEOUT, write.flush()).await?
 }
 
 /// The subscriptions of a node.

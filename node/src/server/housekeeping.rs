@@ -47,7 +47,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
-            sweep_clients(&core);
+            sweep_clients(&core, &clock);
             super::resident::trim(&core);
             core.acl.sweep(core.now());
             crate::persistence::saving::save_if_due(&core.disk);
@@ -83,12 +83,11 @@ fn evict_clients(core: &NodeCore) {
 }
 
 /// Disconnects idle clients, and clients over their output buffer limit.
-fn sweep_clients(core: &NodeCore) {
+fn sweep_clients(core: &NodeCore, clock: &AwakeClock) {
     let limits = core.config().output_limits();
     let idle_max = Duration::from_secs(core.config().size(Key::Timeout));
-    let now = core.now();
     for client in core.clients.list() {
-        let counter = match sweep::judge(&client, &limits, idle_max, now) {
+        let counter = match sweep::judge(&client, &limits, idle_max, clock) {
             None => continue,
             Some(Reason::Idle) => &core.gauges.idle_disconnects,
             Some(Reason::Output) => {

@@ -194,7 +194,7 @@ impl Link {
             write_block(&mut self.0, payload).await?;
             self.0.flush().await
         };
-        tokio::time::timeout(MESSAGE_TIMEOUT, sending).await?
+        crate::engine::awake::timeout(MESSAGE_TIMEOUT, sending).await?
     }
 
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<u8>)> {
@@ -203,6 +203,6 @@ impl Link {
             let (load, _) = read_block(&mut self.0, u32::MAX.into()).await?;
             Ok((codec::decode(FORMAT, &fields).map_err(io::Error::other)?, load))
         };
-        tokio::time::timeout(MESSAGE_TIMEOUT, receiving).await?
+        crate::engine::awake::timeout(MESSAGE_TIMEOUT, receiving).await?
     }
 }

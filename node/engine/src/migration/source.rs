@@ -11,6 +11,7 @@ use super::pressure::{Rounds, Verdict, WRITE_DELAY_MAX};
 use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
 use crate::config::Key;
+use crate::engine::awake::{self, AwakeClock};
 use crate::engine::slot_handoff;
 use crate::log::holds::Hold;
 use crate::log::{BacklogError, FollowerOut, FrameError};
@@ -156,7 +157,7 @@ pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
         let refused = Message::Migration(MigrationMessage::Refused(refusal)).to_bytes()?;
         Ok::<_, SourceError>(out.send(refused).await?)
     };
-    match tokio::time::timeout(LINK_TIMEOUT, told).await {
+    match awake::timeout(LINK_TIMEOUT, told).await {
         Ok(Ok(())) => refusal.into(),
         Ok(Err(error)) => error,
         Err(_) => SourceError::Timeout,
@@ -208,7 +209,7 @@ impl Session<'_> {
                 self.confirmed_bytes.fetch_max(bytes, Relaxed);
                 self.ack_received.notify_one();
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+            match awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
                 Err(_) => return Err(SourceError::Timeout),
                 Ok(Ok(0)) => return Err(SourceError::Closed),
                 Ok(Ok(_)) => {}
@@ -357,12 +358,15 @@ impl Session<'_> {
     async fn until_confirmed(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         let (mut taken, mut since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
+        // The target reports several times per `ECHO_INTERVAL`, also without progress.
+        let mut reports = AwakeClock::new(ECHO_INTERVAL, since);
         while taken < bytes {
             self.update_pressure(course);
             self.ack_received.notified().await;
+            reports.tick(clock.boot());
             if taken < self.confirmed_bytes.load(Relaxed) {
                 (taken, since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
-            } else if clock.boot().since(since) > STALL_MAX {
+            } else if reports.elapsed(since) > STALL_MAX {
                 return Err(SourceError::Stalled);
             }
         }

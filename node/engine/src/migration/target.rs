@@ -11,6 +11,7 @@
 
 use super::limits::Permit;
 use super::{release, replica_acks, yield_to_clients};
+use crate::engine::awake;
 use crate::engine::memory::Incoming;
 use crate::migration::Migrations;
 use crate::replication::snapshot::with_lane;
@@ -281,7 +282,7 @@ impl Import<'_> {
                 self.core.engine.report.set_import_progress(self.lead, self.migration.id, status.clone());
                 yield_to_clients().await;
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+            match awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
                 Err(_) => return Err(TargetError::Timeout),
                 Ok(Ok(0)) => return Err(TargetError::Closed),
                 Ok(Ok(_)) => {}

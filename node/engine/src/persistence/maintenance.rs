@@ -6,6 +6,7 @@ use super::stall_detector::{StallDetector, Verdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
 use super::{Persistence, aside, high_water_mark, watchdog};
 use crate::config::Key;
+use crate::engine::awake::AwakeClock;
 use crate::engine::offload::Offload;
 use crate::engine::stopping::SHUTDOWN_GRACE;
 use crate::log::wal::dir::WalDir;
@@ -194,40 +195,37 @@ async fn next_check(core: &Persistence, alarm: &mut watch::Receiver<()>) {
     }
 }
 
-/// Returns why the disk counts as failed, if it does: an operation has failed or has run for `limit`. `awake`
-/// is when this process last resumed from a suspension; earlier time is not the disk's fault and is not
-/// counted.
-fn disk_failure(state: &State, limit: Duration, awake: BootInstant, now: BootInstant) -> Option<String> {
+/// Returns why the disk counts as failed, if it does: an operation has failed or has run for `limit` while
+/// this process was awake.
+fn disk_failure(state: &State, limit: Duration, clock: &AwakeClock) -> Option<String> {
+    let limit = state.time_allowed(limit);
     let works: &[_] = match state.watermarks.phase {
         StreamPhase::Off | StreamPhase::Enabling => &[],
         StreamPhase::AwaitingCheckpoint => &[&state.writing, &state.syncing, &state.checkpointing],
         StreamPhase::Active => &[&state.writing, &state.syncing],
     };
-    let hangs = works.iter().filter_map(|work| work.since).any(|since| now.since(since.max(awake)) >= limit);
+    let hangs = works.iter().filter_map(|work| work.since).any(|since| clock.elapsed(since) >= limit);
     let failure = works.iter().find_map(|work| work.failure.clone());
     failure.or_else(|| hangs.then(|| format!("the disk has not answered for {} ms", limit.as_millis())))
 }
 
 /// Checks whether a primary's disk is stalled while the disks of its replicas make progress, and records
 /// those replicas.
-fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootInstant) {
+fn check_for_stall(core: &Persistence, detector: &mut StallDetector, clock: &AwakeClock) {
+    let (now, patience) = (clock.now(), Duration::from_millis(core.engine.config.size(Key::DiskPatience)));
     let (wal, sent) = (core.engine.log.wal(), core.engine.log.sent());
-    let wait = {
+    let (wait, patience) = {
         let state = wal.state.lock();
         let sync = state.syncing.since.filter(|_| state.watermarks.waits_for_syncs());
         let (gate, call) = (state.watermarks.gate(), sync.or(state.writing.since));
         let waits = core.engine.log.primary_epoch().0 != 0
             && state.watermarks.phase == StreamPhase::Active
             && gate < sent;
-        call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since })
+        let wait = call.filter(|_| waits).map(|since| Wait { batch: gate + 1, since: clock.discount(since) });
+        (wait, state.time_allowed(patience))
     };
     let ahead = wait.map(|wait| core.engine.log.have_synced(wait.batch)).unwrap_or_default();
-    let by = match detector.check(
-        wait,
-        ahead,
-        Duration::from_millis(core.engine.config.size(Key::DiskPatience)),
-        now,
-    ) {
+    let by = match detector.check(wait, ahead, patience, now) {
         Verdict::NoAction => Vec::new(),
         Verdict::RequestSync => {
             (core.urge_replicas)(&core.engine);
@@ -249,8 +247,8 @@ fn check_for_stall(core: &Persistence, detector: &mut StallDetector, now: BootIn
 /// Switches the WAL on or off according to `appendonly`, and publishes the disk's health.
 async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
     let (wal, mut alarm) = (core.engine.log.wal(), core.engine.log.wal().alarm.subscribe());
-    let (mut awake, mut looked, mut detector, mut was_shut) =
-        (BootInstant(0), BootInstant(0), StallDetector::default(), false);
+    let mut clock = AwakeClock::new(3 * TICK, core.engine.now());
+    let (mut detector, mut was_shut) = (StallDetector::default(), false);
     loop {
         if is_wal_configured(core) != wal.is_on() {
             let (of, phase) =
@@ -266,11 +264,8 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
                 .run(move || switch(&of, |ledger, last| ledger.begin(phase, last)))
                 .await;
         }
-        let (now, limit) =
-            (core.engine.now(), Duration::from_millis(core.engine.config.size(Key::DiskTimeout)));
-        if now.since(std::mem::replace(&mut looked, now)) > 10 * TICK && wal.disk_failure().is_none() {
-            awake = now;
-        }
+        clock.tick(core.engine.now());
+        let limit = Duration::from_millis(core.engine.config.size(Key::DiskTimeout));
         let (failure, fails, queued) = {
             let mut state = wal.state.lock();
             // While `worker_is_writing` is set, the batcher counts as stalled, which can cost the node its
@@ -278,12 +273,12 @@ async fn monitor_disk(core: &Arc<Persistence>) -> Infallible {
             // this task runs shows that another worker thread is free.
             state.worker_is_writing &= state.replaced_write_since != state.writing.since;
             (
-                disk_failure(&state, limit, awake, now),
+                disk_failure(&state, limit, &clock),
                 state.writing.failure.is_some(),
                 state.watermarks.current.queued,
             )
         };
-        check_for_stall(core, &mut detector, now);
+        check_for_stall(core, &mut detector, &clock);
         let is_shut = wal.gate() == 0;
         wal.health.send_if_modified(|_| std::mem::replace(&mut was_shut, is_shut) != is_shut);
         let is_stuck = fails || failure.is_some();
@@ -429,4 +424,28 @@ async fn run_checkpoint(core: &Arc<Persistence>, wal_dir: &WalDir) -> bool {
         Checkpoints { is_requested: false, under_way: None, took: Some(took), ended, ..last };
     core.engine.log.wal().alarm.send_replace(());
     !has_failed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the second, among `checks`, at which a write that began at second 0 counts as hung.
+    fn fails_at(frame_bytes: usize, mut checks: impl Iterator<Item = u64>) -> Option<u64> {
+        let (mut state, mut clock) =
+            (State::default(), AwakeClock::new(Duration::from_secs(1), BootInstant(0)));
+        state.watermarks.phase = StreamPhase::Active;
+        (state.writing.since, state.writing.largest_frame_bytes) = (Some(BootInstant(0)), frame_bytes);
+        checks.find(|second| {
+            clock.tick(BootInstant(0).after(Duration::from_secs(*second)));
+            disk_failure(&state, Duration::from_secs(5), &clock).is_some()
+        })
+    }
+
+    #[test]
+    fn disk_is_blamed_neither_for_a_suspension_nor_for_a_huge_value() {
+        assert_eq!(fails_at(100, 1..200), Some(5));
+        assert_eq!(fails_at(100, (1..3).chain(100..200)), Some(102));
+        assert_eq!(fails_at(500 << 20, 1..200), Some(80));
+    }
 }

@@ -9,6 +9,7 @@ use super::Persistence;
 use super::dump::{self, DumpConsistency};
 use super::frozen::Frozen;
 use crate::config::{Key, dumps};
+use crate::engine::awake;
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::Position;
 use parking_lot::Mutex;
@@ -234,7 +235,7 @@ pub async fn save_on_shutdown(core: &Persistence) -> Result<(), SaveError> {
     let so_far = || core.saves.state.lock().under_way.map(|progress| progress.keys);
     loop {
         let before = so_far();
-        match tokio::time::timeout(FINAL_DUMP_STALL_MAX, &mut saving).await {
+        match awake::timeout(FINAL_DUMP_STALL_MAX, &mut saving).await {
             Ok(saved) => return saved,
             Err(late) if so_far() == before => {
                 return Err(SaveError::Disk(path(core).unwrap_or_default(), late.into()));

@@ -6,10 +6,10 @@
 //! [`RECENT_BYTES_MAX`]. They become this node's log, so that other replicas can continue from it after a
 //! promotion.
 
-use super::COPY_WINDOW_BYTES;
 use super::receiver::LinkError;
 use super::status::CopyProgress;
 use super::wire::{Piece, Start};
+use super::{COPY_WINDOW_BYTES, HUGE_FRAME_BYTES};
 use crate::log::{EpochStart, Log};
 use crate::store::effect::KeyChange;
 use crate::store::frame::{Frame, Kind};
@@ -99,6 +99,12 @@ impl IncomingFullSync {
         }
         self.pieces = Some(pieces);
         Ok(())
+    }
+
+    /// Returns whether applying `frame` may take long, because it is huge or may hold the marker of a huge piece.
+    pub(super) fn is_slow_to_apply(&self, frame: &Frame) -> bool {
+        frame.bytes().len() >= HUGE_FRAME_BYTES
+            || self.waiting_bytes >= COPY_WINDOW_BYTES + HUGE_FRAME_BYTES as u64
     }
 
     /// Applies the next frame of the log to the shadow.

@@ -9,7 +9,7 @@ use super::full_sync_replica::IncomingFullSync;
 use super::receiver::{LinkError, Target};
 use super::rewind_replica::Rewinding;
 use super::wire::{Ack, Answer, Fork, Message, Received};
-use super::{apply, replaced};
+use super::{HUGE_FRAME_BYTES, apply, replaced};
 use crate::engine::offload::Offload;
 use crate::persistence::aside::{self, Loss};
 use crate::replication::Replication;
@@ -72,6 +72,12 @@ impl<'a> Intake<'a> {
     /// Takes the pending reply to a rewind offer, if there is one.
     pub(super) const fn take_reply(&mut self) -> Option<Message> {
         self.reply.take()
+    }
+
+    /// Returns whether a healthy replica may need longer than the link's timeout to process `received`.
+    pub(super) fn may_take_long(&self, received: &Received) -> bool {
+        let is_huge = matches!(received, Received::Frame(frame) if frame.bytes().len() >= HUGE_FRAME_BYTES);
+        is_huge || matches!(self.state, State::Copying(_) | State::Rewinding(_))
     }
 
     /// Processes one message or frame.
@@ -204,15 +210,29 @@ impl<'a> Intake<'a> {
                 Ok(())
             }
             State::Rewinding(_) => self.rewind(Received::Frame(frame)).await,
-            State::Copying(copying) => {
-                copying.frame(frame)?;
-                copying.log_progress(self.core.engine.now());
+            State::Copying(_) => {
+                self.apply_to_shadow(frame).await?;
+                let now = self.core.engine.now();
+                let copying = self.copying()?;
+                copying.log_progress(now);
                 let progress = copying.progress();
                 self.copied = progress.bytes;
                 self.core.with_link(|link| link.copying = Some(progress));
                 self.complete().await
             }
         }
+    }
+
+    async fn apply_to_shadow(&mut self, frame: Frame) -> Result<(), LinkError> {
+        if !self.copying()?.is_slow_to_apply(&frame) {
+            return self.copying()?.frame(frame);
+        }
+        let State::Copying(mut copying) = std::mem::replace(&mut self.state, State::AwaitingAnswer) else {
+            return Ok(());
+        };
+        let applying = Offload::of(&self.core.engine.env).run(move || copying.frame(frame).map(|()| copying));
+        self.state = State::Copying(applying.await.ok_or(LinkError::Stopping)??);
+        Ok(())
     }
 
     async fn apply(&self, frame: &Frame) -> Result<(), LinkError> {
@@ -228,7 +248,12 @@ impl<'a> Intake<'a> {
                 applied.ok_or(LinkError::Stopping)
             }
             Kind::Effects => {
-                let applied = apply::body(lanes, frame.body()).await;
+                let applied = match Offload::of(&self.core.engine.env) {
+                    Offload::Threads if frame.bytes().len() >= HUGE_FRAME_BYTES => {
+                        apply::off_workers(lanes, frame).await
+                    }
+                    Offload::Threads | Offload::Inline => apply::body(lanes, frame.body()).await,
+                };
                 applied.map_err(|unfinished| self.invalidate_position(LinkError::Unfinished(unfinished)))
             }
         }

@@ -44,6 +44,9 @@ pub const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 pub const ECHO_INTERVAL: Duration = Duration::from_millis(500);
 /// Several echoes must fit into the link timeout.
 const _: () = assert!(LINK_TIMEOUT.as_millis() > 4 * ECHO_INTERVAL.as_millis());
+/// A frame of this size may take seconds to apply. The replica applies it on a blocking thread, and keeps its
+/// link alive meanwhile.
+const HUGE_FRAME_BYTES: usize = 4 << 20;
 /// The flow-control window of a copy: the most bytes of pieces that may be sent but not yet applied by the
 /// receiver.
 pub const COPY_WINDOW_BYTES: u64 = 4 << 20;

@@ -11,11 +11,12 @@ use super::apply::ApplyError;
 use super::intake::Intake;
 use super::read_coalescing::{self, Moderation};
 use super::status::{clock_ms, log_link_error};
-use super::wire::{Hello, Inbox, Message, Refusal, Side, Start, WireError};
-use super::{LINK_TIMEOUT, status};
+use super::wire::{Ack, Hello, Inbox, Message, Received, Refusal, Side, Start, WireError};
+use super::{ECHO_INTERVAL, LINK_TIMEOUT, status};
+use crate::engine::awake;
 use crate::engine::flush;
 use crate::log::wal::Wal;
-use crate::log::{FrameError, OutOfSequence};
+use crate::log::{FollowerOut, FrameError, OutOfSequence};
 use crate::persistence::aside;
 use crate::replication::Replication;
 use crate::store::codec::DecodeError;
@@ -30,7 +31,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -50,6 +51,9 @@ const ACK_INTERVAL: Duration = Duration::from_millis(1);
 const WORK_MAX: Duration = Duration::from_millis(1);
 /// If an acknowledgement cannot be written within this time, the link sends no more acknowledgements.
 const ACK_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a replica repeats its last acknowledgement, once per `ECHO_INTERVAL`, while it processes one
+/// frame. After that the primary may take it for disconnected.
+const ACK_REPEATS_MAX: u32 = 120;
 
 /// The primary that a receiver follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -249,7 +253,9 @@ pub(super) struct Link<'a> {
     read: ReadHalf<capstan_proto::env::Stream>,
     /// The write half of the connection, for acknowledgements. `None` after a write has failed; incoming data
     /// is then still read to its end.
-    acks: Option<WriteHalf<capstan_proto::env::Stream>>,
+    acks: Option<FollowerOut>,
+    /// The last acknowledgement that was sent.
+    sent_ack: Option<Ack>,
     inbox: Inbox,
     intake: Intake<'a>,
     moderation: Moderation,
@@ -276,7 +282,8 @@ impl<'a> Link<'a> {
         Self {
             core,
             read,
-            acks: Some(write),
+            acks: Some(FollowerOut::new(write)),
+            sent_ack: None,
             inbox: Inbox::new(Side::Replica),
             intake: Intake::new(core, target),
             moderation: Moderation::default(),
@@ -291,13 +298,12 @@ impl<'a> Link<'a> {
 
     pub(super) async fn run(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
         loop {
-            let patience = if self.ack_pending { ACK_INTERVAL } else { LINK_TIMEOUT };
             let (wal, known) = (self.core.engine.log.wal(), self.on_disk);
             let heeds_disk = wal.is_on() && !self.ack_pending;
             let got = tokio::select! {
                 biased;
                 () = stop_requested(stop) => return self.drain().await,
-                got = tokio::time::timeout(patience, self.read()) => got,
+                got = self.read_in_time() => got,
                 () = wal.until(|wal| (on_disk(wal) != known).then_some(())), if heeds_disk => {
                     self.acknowledge().await?;
                     continue;
@@ -328,6 +334,37 @@ impl<'a> Link<'a> {
         }
     }
 
+    /// Reads from the socket, until an acknowledgement is due or the link counts as dead.
+    async fn read_in_time(&mut self) -> Result<io::Result<usize>, tokio::time::error::Elapsed> {
+        match self.ack_pending {
+            true => tokio::time::timeout(ACK_INTERVAL, self.read()).await,
+            false => awake::timeout(LINK_TIMEOUT, self.read()).await,
+        }
+    }
+
+    /// Processes one message or frame. If that may take long, repeats the last acknowledgement meanwhile, which
+    /// tells the primary that this replica is alive and claims nothing new.
+    async fn process(&mut self, received: Received) -> Result<(), LinkError> {
+        let (true, Some(acks), Some(ack)) = (self.intake.may_take_long(&received), &self.acks, self.sent_ack)
+        else {
+            return self.intake.process(received).await;
+        };
+        let repeating = async {
+            for _ in 0..ACK_REPEATS_MAX {
+                tokio::time::sleep(ECHO_INTERVAL).await;
+                let Ok(bytes) = Message::Ack(ack).to_bytes() else { break };
+                // The next regular acknowledgement reports an error.
+                let _ = acks.send(bytes).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            processed = self.intake.process(received) => processed,
+            never = repeating => never,
+        }
+    }
+
     /// Reads from the socket, and resets `busy_since` if it had to wait.
     async fn read(&mut self) -> io::Result<usize> {
         let mut reading = std::pin::pin!(self.read.read_buf(self.inbox.buffer_mut()));
@@ -350,7 +387,7 @@ impl<'a> Link<'a> {
         let mut now = clock.boot();
         while let Some(received) = self.inbox.pop()? {
             self.core.applying_since.store(now.0, Relaxed);
-            let taken = self.intake.process(received).await;
+            let taken = self.process(received).await;
             self.core.applying_since.store(0, Relaxed);
             taken?;
             now = clock.boot();
@@ -374,8 +411,9 @@ impl<'a> Link<'a> {
     async fn acknowledge(&mut self) -> Result<(), LinkError> {
         (self.ack_pending, self.last_ack) = (false, self.core.engine.now());
         self.on_disk = on_disk(self.core.engine.log.wal());
-        let Some(acks) = &mut self.acks else { return Ok(()) };
+        let Some(acks) = &self.acks else { return Ok(()) };
         let ack = self.intake.ack();
+        self.sent_ack = Some(ack);
         let synced = self.on_disk.1.unwrap_or(0).min(ack.number);
         let mut ack = Message::Ack(ack).to_bytes()?;
         if synced != self.reported_synced && self.core.engine.lanes.open_batch().level() > Level::FOURTH {
@@ -394,11 +432,12 @@ impl<'a> Link<'a> {
         }
         let reply = self.intake.take_reply().map(|reply| reply.to_bytes()).transpose()?;
         let sending = async {
-            acks.write_all(&reply.unwrap_or_default()).await?;
-            acks.write_all(&ack).await?;
-            acks.flush().await
+            if let Some(reply) = reply {
+                acks.send(reply).await?;
+            }
+            acks.send(ack).await
         };
-        if !matches!(tokio::time::timeout(ACK_WRITE_TIMEOUT, sending).await, Ok(Ok(()))) {
+        if !matches!(awake::timeout(ACK_WRITE_TIMEOUT, sending).await, Ok(Ok(()))) {
             // Keep reading. Closing now would discard what the primary sent before it failed.
             self.acks = None;
         }

@@ -8,6 +8,7 @@
 use super::receiver::{self, LinkError};
 use super::wire::{Answer, Hello, Inbox, Message, Received, Refusal, Side, Start};
 use super::{LINK_TIMEOUT, rewind_primary};
+use crate::engine::awake;
 use crate::log::EpochStart;
 use crate::log::ring::Ring;
 use crate::persistence::aside::entries::Reason;
@@ -132,7 +133,7 @@ async fn is_held_by_primary(core: &Replication, topology: &Topology, (shard, las
         }
         None
     };
-    tokio::time::timeout(PROBE_TIMEOUT, ask).await == Ok(Some(true))
+    awake::timeout(PROBE_TIMEOUT, ask).await == Ok(Some(true))
 }
 
 #[cfg(test)]

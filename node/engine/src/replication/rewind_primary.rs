@@ -9,6 +9,7 @@ use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
 use super::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
 use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
+use crate::engine::awake;
 use crate::engine::offload::Offload;
 use crate::key::Key;
 use crate::log::FollowerOut;
@@ -84,7 +85,7 @@ pub(super) async fn offer(
             Some(Received::Message(_) | Received::Frame(_)) => return Err(SessionError::SecondHello),
             None => {}
         }
-        let came = tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await;
+        let came = awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await;
         if came.map_err(|_| SessionError::TimedOut)?? == 0 {
             return Err(SessionError::Closed);
         }

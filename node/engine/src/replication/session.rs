@@ -10,13 +10,14 @@ use super::rewind_primary::{self, Rewind};
 use super::scripts::{self, Recipient};
 use super::status::SessionPhase;
 use super::wire::{Ack, Answer, Hello, Inbox, Message, Received, Refusal, WireError};
-use super::{LINK_TIMEOUT, admission};
+use super::{ECHO_INTERVAL, LINK_TIMEOUT, admission};
+use crate::engine::awake;
 use crate::log::holds::Hold;
 use crate::log::{BacklogError, Follower, FollowerOut};
 use crate::replication::Replication;
 use crate::view::View;
 use crate::view::lease::Lead;
-use capstan_proto::env::Stream;
+use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::Position;
 use capstan_proto::in_sync::Member;
 use std::convert::Infallible;
@@ -107,6 +108,7 @@ pub(crate) async fn serve(
         ended = scripts::send(&core.engine, &session.out, Recipient::Replica) => ended,
     };
     core.remove_session(who);
+    core.applying_replicas.lock().remove(&who);
     let Err(ended) = ended;
     tracing::info!(replica = %session.name(), %ended, "a replica has disconnected");
     if matches!(ended, SessionError::TimedOut) {
@@ -136,7 +138,7 @@ type Endless = Result<Infallible, SessionError>;
 
 async fn refuse(out: &FollowerOut, refusal: Refusal) -> SessionError {
     match Message::Answer(Answer::Refused(refusal)).to_bytes() {
-        Ok(bytes) => match tokio::time::timeout(HELLO_TIMEOUT, out.send(bytes)).await {
+        Ok(bytes) => match awake::timeout(HELLO_TIMEOUT, out.send(bytes)).await {
             Ok(Ok(())) => refusal.into(),
             Ok(Err(error)) => error.into(),
             Err(_) => SessionError::TimedOut,
@@ -169,6 +171,7 @@ impl Session<'_> {
     /// Processes the replica's acknowledgements. Fails once the view no longer shows the peer as this
     /// primary's replica in the same epoch (I5), or the connection ends.
     async fn listen(&self, mut read: ReadHalf<Stream>, mut inbox: Inbox, mut view: Arc<View>) -> Endless {
+        let mut previous: Option<(Ack, BootInstant)> = None;
         loop {
             let mut newest = None;
             while let Some(received) = inbox.pop()? {
@@ -185,9 +188,17 @@ impl Session<'_> {
             }
             if let Some(ack) = newest {
                 self.check(&mut view)?;
-                self.record_ack(ack);
+                let now = self.core.engine.now();
+                // Only a replica that is still applying a frame sends the same clock reading again after so
+                // long. That shows that it is alive, but must not make its lag look shorter.
+                if previous.is_some_and(|(before, at)| before == ack && now.since(at) >= ECHO_INTERVAL / 2) {
+                    self.core.applying_replicas.lock().insert(self.hello.node, now);
+                } else {
+                    previous = Some((ack, now));
+                    self.record_ack(ack);
+                }
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+            match awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
                 Err(_) => return Err(SessionError::TimedOut),
                 Ok(Ok(0)) => return Err(SessionError::Closed),
                 Ok(Ok(_)) => {}

@@ -53,6 +53,8 @@ pub struct Replication {
     secret: OnceLock<Secret>,
     link: Mutex<LinkStatus>,
     served: Mutex<BTreeMap<NodeId, SessionPhase>>,
+    /// When each connected replica last reported that it is still applying a huge frame.
+    pub(super) applying_replicas: Mutex<BTreeMap<NodeId, BootInstant>>,
     /// This node's log position when it last tried a rewind. A rewind is not tried twice from the same
     /// position.
     pub(super) tried_rewind: Mutex<Position>,
@@ -83,6 +85,7 @@ impl Replication {
             secret: Default::default(),
             link: Default::default(),
             served: Default::default(),
+            applying_replicas: Default::default(),
             tried_rewind: Default::default(),
             handed_over: Default::default(),
             applying_since: Default::default(),
@@ -110,6 +113,12 @@ impl Replication {
     #[must_use]
     pub fn applying_since(&self) -> Option<BootInstant> {
         Some(BootInstant(self.applying_since.load(Relaxed))).filter(|since| since.0 != 0)
+    }
+
+    /// Returns when `replica` was last known to be alive, given the time of its last acknowledgement.
+    #[must_use]
+    pub fn last_heard(&self, replica: NodeId, last_ack: BootInstant) -> BootInstant {
+        self.applying_replicas.lock().get(&replica).map_or(last_ack, |applying| last_ack.max(*applying))
     }
 
     /// Returns the cluster secret.

@@ -6,6 +6,7 @@
 
 use crate::config::{Key, PEER_PORT_OFFSET};
 use crate::engine::addresses;
+use crate::engine::awake;
 use crate::log::FollowerOut;
 use crate::migration::source;
 use crate::replication::session::{self, HELLO_TIMEOUT, SessionError};
@@ -136,7 +137,7 @@ pub(crate) async fn serve(
 ) -> Box<dyn Error + Send + Sync> {
     let (mut read, write) = tokio::io::split(stream);
     let mut inbox = Inbox::new(Side::Primary);
-    let first = match tokio::time::timeout(HELLO_TIMEOUT, read_first_message(&mut read, &mut inbox)).await {
+    let first = match awake::timeout(HELLO_TIMEOUT, read_first_message(&mut read, &mut inbox)).await {
         Ok(Ok(Some(first))) => first,
         Ok(Ok(None)) if inbox.buffer_mut().starts_with(&OPENING) => {
             let Some(subscribers) = core.subscribers.get().and_then(std::sync::Weak::upgrade) else {

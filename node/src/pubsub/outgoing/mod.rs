@@ -11,6 +11,7 @@ pub(super) use queue::LEASE;
 
 use super::Traffic;
 use super::wire::{self, Record, Records, Scope};
+use crate::engine::awake;
 use crate::services::{Services, pubsub_link};
 use arc_swap::ArcSwap;
 use capstan_proto::env::{BootInstant, Stream};
@@ -31,6 +32,8 @@ use tokio::task::AbortHandle;
 
 /// A connection is closed when the other node accepts no bytes, or does not answer a ping, for this long.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a link still waits for the answer to a ping that is older than `PEER_TIMEOUT`.
+const OVERDUE_PING_GRACE: Duration = Duration::from_secs(1);
 /// The delay between two attempts to connect to a node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// How long messages for other nodes wait for feature level 6, which pub/sub between nodes needs. A new
@@ -243,8 +246,9 @@ impl Link {
             match pinged {
                 None => self.has_output.notified().await,
                 Some(pinged) => {
-                    let left = pinged.after(PEER_TIMEOUT).since(self.now());
-                    tokio::time::timeout(left, self.has_output.notified()).await?;
+                    // A ping that is overdue already may have been answered while this node was not running.
+                    let left = pinged.after(PEER_TIMEOUT).since(self.now()).max(OVERDUE_PING_GRACE);
+                    awake::timeout(left, self.has_output.notified()).await?;
                 }
             }
             // Yield, so that the other ready clients of this worker thread can publish first, and their

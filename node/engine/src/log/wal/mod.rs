@@ -32,6 +32,8 @@ const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(10);
 const INLINE_WRITE_BACKOFF: Duration = Duration::from_secs(2);
 /// A worker thread writes to the WAL itself only if at most this many bytes are queued.
 const INLINE_BYTES_MAX: usize = 1 << 20;
+/// A disk call may take one more timeout for each this many bytes of its largest frame.
+const BYTES_PER_TIMEOUT: usize = 32 << 20;
 /// The delay before a failed write or fsync is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// When this many WAL segments have data that is not fsynced, they are fsynced whatever `appendfsync` says.
@@ -42,6 +44,8 @@ const UNSYNCED_SEGMENTS_MAX: usize = 16;
 pub(crate) struct IoStatus {
     /// The start of the call in progress, if any.
     pub(crate) since: Option<BootInstant>,
+    /// The size of the largest frame that the call in progress writes or fsyncs.
+    pub(crate) largest_frame_bytes: usize,
     /// The error of the last call, if it failed.
     pub(crate) failure: Option<String>,
 }
@@ -116,7 +120,9 @@ impl State {
     fn take_write(&mut self, now: BootInstant) -> Option<Job> {
         self.write_due().filter(|due| *due <= now)?;
         self.writing.since = Some(now);
-        Some(Job::Write(self.appender.take()?, self.watermarks.take_run()?, now))
+        let (appender, run) = (self.appender.take()?, self.watermarks.take_run()?);
+        self.writing.largest_frame_bytes = run.largest_frame_bytes();
+        Some(Job::Write(appender, run, now))
     }
 
     pub(crate) fn take(&mut self, now: BootInstant) -> Option<Job> {
@@ -124,7 +130,15 @@ impl State {
             return self.take_write(now);
         }
         self.syncing.since = Some(now);
+        self.syncing.largest_frame_bytes = self.unsynced.largest_frame_bytes;
         Some(Job::Sync(self.syncer.take()?, self.watermarks.take_round(), std::mem::take(&mut self.unsynced)))
+    }
+
+    /// Extends `limit`, the time after which a disk call counts as hung, if a huge frame is being written or
+    /// fsynced. That takes long on a healthy disk, and delays the other call too.
+    pub(crate) fn time_allowed(&self, limit: Duration) -> Duration {
+        let bytes = self.writing.largest_frame_bytes.max(self.syncing.largest_frame_bytes);
+        limit.saturating_mul(u32::try_from(1 + bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX))
     }
 
     fn back_off(&mut self, now: BootInstant) {

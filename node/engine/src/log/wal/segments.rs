@@ -75,10 +75,12 @@ impl Appender {
 pub(crate) struct Unsynced {
     pub(crate) files: Vec<Arc<dyn File>>,
     has_new_name: bool,
+    pub(super) largest_frame_bytes: usize,
 }
 
 impl Unsynced {
     pub(crate) fn add(&mut self, file: Arc<dyn File>, run: &Run) {
+        self.largest_frame_bytes = self.largest_frame_bytes.max(run.largest_frame_bytes());
         self.has_new_name |= run.begins.is_some();
         if run.begins.is_some() || self.files.is_empty() {
             self.files.push(file);

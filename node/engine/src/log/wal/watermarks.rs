@@ -64,6 +64,12 @@ pub(crate) struct Run {
     pub(super) frames: Vec<Frame>,
 }
 
+impl Run {
+    pub(super) fn largest_frame_bytes(&self) -> usize {
+        self.frames.iter().map(|frame| frame.bytes().len()).max().unwrap_or(0)
+    }
+}
+
 /// The plan for one fsync.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SyncRound {

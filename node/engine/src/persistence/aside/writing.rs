@@ -8,6 +8,7 @@ use super::content::Content;
 use super::entries::{self, Directory, Reason};
 use super::{Loss, review};
 use crate::config::Key;
+use crate::engine::awake;
 use crate::engine::offload::Offload;
 use crate::persistence::Persistence;
 use std::io::{self, IoSlice};
@@ -88,7 +89,7 @@ impl Job {
             let (job, of, began, room) =
                 (Arc::clone(self), Arc::clone(&content), core.engine.now(), self.space_state());
             let mut writing = std::pin::pin!(Offload::of(&core.engine.env).run(move || job.write(&of)));
-            let written = match tokio::time::timeout(TAIL_WRITE_TIMEOUT, &mut writing).await {
+            let written = match awake::timeout(TAIL_WRITE_TIMEOUT, &mut writing).await {
                 Ok(written) => written,
                 Err(_) => {
                     self.may_proceed.send_modify(|is_passed| *is_passed |= is_tail);

@@ -10,6 +10,7 @@ use super::snapshot::with_lane;
 use crate::store::codec::{self, DecodeError};
 use crate::store::effect::{self, KeyChange};
 use crate::store::entries::PrefetchDepth;
+use crate::store::frame::Frame;
 use crate::store::log::take_logged;
 use crate::store::object::Preallocation;
 use crate::store::{Busy, Change, Effect, Lane, LaneGuard, Lanes};
@@ -57,6 +58,13 @@ pub(crate) async fn body(lanes: &Arc<Lanes>, body: &[u8]) -> Result<(), ApplyErr
         outcome = outcome.and(done);
     }
     outcome
+}
+
+/// Applies the effects of `frame` on a blocking thread, so that the worker threads stay free.
+pub(crate) async fn off_workers(lanes: &Arc<Lanes>, frame: &Frame) -> Result<(), ApplyError> {
+    let (lanes, frame, runtime) = (Arc::clone(lanes), frame.clone(), tokio::runtime::Handle::current());
+    let applying = tokio::task::spawn_blocking(move || runtime.block_on(in_order(&lanes, frame.body())));
+    applying.await.unwrap_or(Err(ApplyError::Ended))
 }
 
 /// Returns how many worker threads should apply a body of `len` bytes.

@@ -1,6 +1,7 @@
 //! Tests of replicas that lag by more than the backlog, or take long to apply a batch.
 
 use super::pair::*;
+use crate::replication::LINK_TIMEOUT;
 use crate::services::Services;
 use capstan_proto::rules::Rules;
 use std::sync::atomic::Ordering::Relaxed;
@@ -60,5 +61,26 @@ async fn full_sync_under_writes_larger_than_the_backlog_runs_once() {
     shard.until_synced(1, 2).await;
     assert_equal(shard.core(1), shard.core(2));
     assert_eq!(full_syncs(), 2);
+    shard.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_that_applies_a_huge_batch_keeps_its_link_and_acknowledges_nothing_early() {
+    let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
+    shard.until_synced(1, 2).await;
+    let (primary, links) = (shard.core(1), shard.net.made.load(Relaxed));
+    let (slow, before) = (shard.core(2).disk.between_batches().await, primary.engine.log.sent());
+    set(primary, "huge", &vec![1; 8 << 20]);
+    until("the replica has reported for longer than the link's timeout", || {
+        let [replica] = primary.engine.log.followers()[..] else { panic!("the link has ended") };
+        let last_ack = replica.last_ack.expect("it was in sync");
+        assert_eq!(replica.acked, before);
+        primary.replication.last_heard(node(2), last_ack).since(last_ack) > LINK_TIMEOUT
+    })
+    .await;
+    drop(slow);
+    shard.until_synced(1, 2).await;
+    assert_equal(primary, shard.core(2));
+    assert_eq!(shard.net.made.load(Relaxed), links);
     shard.stop().await;
 }
