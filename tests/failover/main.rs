@@ -27,6 +27,7 @@ mod metas;
 mod modern;
 mod moves;
 mod open;
+mod overload;
 mod pauses;
 mod planned;
 mod pubsub;
