@@ -4,6 +4,7 @@
 //! Each subsystem above the engine has its own handle, which holds the subsystem's state and the [`Engine`].
 
 pub mod addresses;
+pub mod awake;
 pub mod flush;
 pub mod gathering;
 pub mod group_binding;
@@ -16,6 +17,7 @@ pub mod slot_handoff;
 mod state;
 pub mod stats;
 pub mod stopping;
+pub mod workers;
 
 pub use release::run_batcher;
 
@@ -88,6 +90,8 @@ pub struct Engine {
     /// The state that heartbeats report to the meta group.
     pub report: Arc<Report>,
     pub stats: Stats,
+    /// Whether the worker threads keep up with their tasks.
+    pub workers: workers::Workers,
     /// The shutdown state.
     pub stopping: Stopping,
     /// When this incarnation started.
@@ -154,6 +158,7 @@ impl Engine {
             group_binding: GroupBinding::default(),
             report: Arc::default(),
             stats,
+            workers: Default::default(),
             stopping: Stopping::default(),
             started: env.clock.boot(),
             run_id: id.iter().map(|byte| format!("{byte:02x}")).collect(),
