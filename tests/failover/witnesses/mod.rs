@@ -7,6 +7,7 @@
 mod client;
 mod copies;
 mod evidence;
+mod gaps;
 mod hosts;
 mod outages;
 mod partitions;
