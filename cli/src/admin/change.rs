@@ -6,12 +6,15 @@
 use super::client::Client;
 use super::names;
 use super::view::View;
-use crate::output::{self, Ended};
+use crate::output::{self, Code, Ended};
 use capstan_proto::env::Env;
 use capstan_proto::ids::{RequestId, ShardId, Version};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
 use serde::Serialize;
+
+/// The code of the reply to a change that is committed, but may not be in force on some primary.
+pub(super) const NOT_IN_FORCE: &str = "NOTINFORCE";
 
 /// The JSON output for a change that was applied.
 #[derive(Serialize)]
@@ -64,7 +67,14 @@ pub(crate) async fn ask(
     if reply.done { Ok(reply) } else { Err(refused(&reply)) }
 }
 
-fn refused(reply: &v1::ProposeReply) -> Ended {
+/// Returns the failure for a reply that is not a success.
+pub(super) fn refused(reply: &v1::ProposeReply) -> Ended {
+    if reply.rejected_code == NOT_IN_FORCE {
+        return Ended::Failure {
+            code: Code::Unknown,
+            message: format!("{} ({NOT_IN_FORCE})", reply.rejected_why),
+        };
+    }
     Ended::refused(format!("refused: {} ({})", reply.rejected_why, reply.rejected_code))
 }
 
@@ -132,7 +142,6 @@ pub(crate) fn new_shard_id() -> ShardId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::Code;
 
     #[test]
     fn output_notes_a_value_raised_to_its_minimum() {

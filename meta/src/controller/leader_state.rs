@@ -101,6 +101,8 @@ pub(super) struct LeaderState {
     pub(super) promotion_times: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
     pub(super) fences: Fences,
+    /// For each shard, the epoch and revision of the last confirmed fence that this leader has decided to lift.
+    pub(super) lifts: BTreeMap<ShardId, (ShardEpoch, u64)>,
     pub(super) drains: Drains,
     pub(super) marks: super::loss::PositionHistory,
     pub(super) restarts: Restarts,
@@ -130,6 +132,7 @@ impl LeaderState {
             promotion_times: BTreeMap::new(),
             detector: Detector::default(),
             fences: Fences::default(),
+            lifts: BTreeMap::new(),
             drains: Drains::default(),
             marks: Default::default(),
             restarts: Restarts::default(),

@@ -16,7 +16,8 @@
 //! * `drains` and `backoffs` delay retries.
 //! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
 //!   distributes replication offsets.
-//! * `propagation` and `users` wait until a change has reached the nodes.
+//! * `propagation` and `users` wait until a change is in force, and `old_config` judges the primaries that
+//!   lack it.
 
 mod backoffs;
 mod drains;
@@ -30,6 +31,7 @@ mod loss;
 mod lowered_ttl;
 mod manual_failover;
 mod offsets;
+mod old_config;
 mod orphans;
 mod propagation;
 pub mod reconcile;
@@ -40,6 +42,7 @@ mod users;
 
 pub(crate) use fencing::FenceResult;
 pub(crate) use manual_failover::{FailoverCommands, FailoverKind, ManualFailover};
+pub(crate) use propagation::ConfigChange;
 pub(crate) use restarts::{Restarts, Run};
 
 use crate::lease::LeaseTable;

@@ -50,8 +50,9 @@ impl Controller {
             for answer in &mut answers {
                 if let Verdict::Granted(grant) = &mut answer.verdict {
                     // Rule `grant-waits-for-version`: the primary must have seen the last change to its own
-                    // shard before it uses the grant, but not later changes to other shards.
-                    grant.version = state.grant_version(grant.holder.shard);
+                    // shard and its configuration before it uses the grant, but not changes to other shards.
+                    let shard = grant.holder.shard;
+                    grant.version = state.grant_version(shard).max(state.config_version(shard));
                 }
                 note_first_grant(leader, &answer.verdict, now);
                 if let Some(report) = leader.reports.get_mut(&answer.node) {

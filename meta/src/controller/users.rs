@@ -7,16 +7,19 @@
 //! failure timeout after its last heartbeat before the change.
 //!
 //! On a primary, promises extend that trust until one of its witnesses has newer users. So a silent primary
-//! is also waited for until the last promise that such a witness gave before the change has expired.
+//! is also waited for until the last promise that such a witness gave before the change has expired. A
+//! primary without slots is an exception, so that its shard can be removed without a fence.
 
 use super::Controller;
 use super::leader_state::LeaderState;
+use super::propagation::{PAUSE_MAX, PAUSE_MIN, leadership_lost, not_in_force};
 use crate::planner::witnesses::COUNTED_PROMISE;
 use crate::state::Rejection;
 use crate::state::witnesses::served_by;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
 use capstan_proto::in_sync::Member;
+use capstan_proto::level::Level;
 use capstan_proto::timing::counted_by_leader;
 use capstan_proto::topology::Topology;
 use capstan_proto::witness::WitnessStatus;
@@ -27,9 +30,6 @@ use tonic::Status;
 /// How long the first change of the `default` ACL user waits for all nodes to confirm that the cluster uses
 /// cluster-wide ACL users.
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial delay between polls. It doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Tracks which nodes may still apply outdated ACL users. For each incarnation, registered or not, it records
 /// when its last heartbeat arrived, and which version of the ACL users that heartbeat reported.
@@ -110,7 +110,9 @@ impl PromisedUsers {
         let mut trusting = Vec::new();
         for shard in topology.nodes.values().filter_map(|node| served_by(topology, node)) {
             let primary = (shard.primary, shard.incarnation);
-            if !shard.witness_set.may_serve() || self.settled.contains(&primary) {
+            // Nodes of older releases extend their trust without slots too.
+            let is_exempt = || topology.level >= Level::EIGHTH && topology.runs_of(shard.id).is_empty();
+            if !shard.witness_set.may_serve() || self.settled.contains(&primary) || is_exempt() {
                 continue;
             }
             let mut informed = shard.witness_set.listed().iter().filter(|witness| {
@@ -165,11 +167,9 @@ impl Controller {
             .topology()
             .led_by(node)
             .map_or_else(|| format!("node {name}"), |it| format!("shard {}", it.number));
-        let text = format!(
-            "the change is committed, but not yet in force on {place}: {name} and its witnesses are unreachable, and it \
-             may be serving with the old users. It applies the change when it reaches the meta group"
-        );
-        Ok(Err(Rejection::InWords { code: "NOTINFORCE".to_owned(), redis: Some(text.clone()), text }))
+        let why =
+            format!("{name} and its witnesses are unreachable, and it may be serving with the old users");
+        Ok(Err(not_in_force(&place, &why)))
     }
 
     /// Waits until every registered node has stored the ACL users of `version`, and rejects the change after
@@ -198,9 +198,9 @@ impl Controller {
     ) -> Result<Option<NodeId>, Status> {
         let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
         loop {
-            let lost = || Status::unknown("the meta leader has changed: ask for the outcome again");
-            let mine = self.raft.leads().ok_or_else(lost)?;
-            let nodes = self.with_leader(mine, |leader, now| awaited(leader, now)).ok_or_else(lost)?;
+            let mine = self.raft.leads().ok_or_else(leadership_lost)?;
+            let nodes =
+                self.with_leader(mine, |leader, now| awaited(leader, now)).ok_or_else(leadership_lost)?;
             if nodes.is_empty() || self.env.clock.boot().since(began) >= limit {
                 return Ok(nodes.first().copied());
             }

@@ -4,6 +4,7 @@
 mod access;
 mod admin;
 mod health;
+mod in_force;
 mod layout;
 mod lost;
 mod nodes;

@@ -1,6 +1,5 @@
-//! The Admin service's extra steps around a change to the ACL users or function libraries. Before the default
-//! user is first changed, it tells every node that ACL users are in use. After a change is committed, it
-//! waits for the nodes to apply it.
+//! The Admin service's extra step before the default ACL user is first changed: it tells every node that ACL
+//! users are in use.
 
 use super::admin::PreparedProposal;
 use super::propose_status;
@@ -30,38 +29,5 @@ pub(super) async fn prepare(
             Ok(member.controller.until_all_know_of_users(version).await?.and(judged))
         }
         Outcome::Rejected(rejection) => Ok(Err(rejection)),
-    }
-}
-
-/// The nodes that must apply a committed change before the reply is sent.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Propagation {
-    NoNodes,
-    LiveMembers,
-    /// Every node, except those that refuse all client commands because their ACL users may be out of date.
-    AllNodes,
-}
-
-impl Propagation {
-    pub(super) const fn of(body: &Body) -> Self {
-        if matches!(body, Body::Users(_)) {
-            Self::AllNodes
-        } else if matches!(body, Body::Libraries(_)) {
-            Self::LiveMembers
-        } else {
-            Self::NoNodes
-        }
-    }
-
-    /// Waits for the nodes, and returns the outcome to reply with: `outcome`, or an error if a change of
-    /// users may not be in force everywhere.
-    pub(super) async fn wait(self, member: &GroupMember, outcome: Outcome) -> Result<Outcome, Status> {
-        let Outcome::Done { version, .. } = outcome else { return Ok(outcome) };
-        let applied = match self {
-            Self::NoNodes => Ok(()),
-            Self::LiveMembers => Ok(member.controller.until_spread(version).await?),
-            Self::AllNodes => member.controller.until_users_apply(version).await?,
-        };
-        Ok(applied.map_or_else(Outcome::Rejected, |()| outcome))
     }
 }

@@ -168,9 +168,11 @@ impl State {
         let mut replaced = Vec::new();
         for row in change.rows {
             let concerned = shard_versions::affected_shards(&self.topology, &row);
+            let config = shard_versions::config_scope(&self.topology, &row);
             let old = past::replaced_by(&self.topology, &row);
             if self.topology.change(row.clone()) {
                 self.touched.note(&row, &concerned, version);
+                config.into_iter().for_each(|scope| self.touched.note_config(scope, version));
                 rows.push(row);
                 replaced.extend(old);
             }

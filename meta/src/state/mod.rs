@@ -69,6 +69,7 @@ pub use replicas::ReplicaMove;
 pub use requests::REQUESTS_KEPT;
 pub(crate) use restore::EPOCH_JUMP;
 pub use restore::Restore;
+pub(crate) use settings::is_applied_by_nodes;
 pub use snapshot::{BadSnapshot, SNAPSHOT_FORMAT};
 pub use witnesses::{WitnessChange, WitnessStep};
 
@@ -159,6 +160,13 @@ impl State {
     #[must_use]
     pub fn grant_version(&self, shard: ShardId) -> Version {
         self.touched.at(shard)
+    }
+
+    /// Returns the version of the last change to the configuration of `shard`: the settings that nodes act on,
+    /// the function libraries, its `write-safety` override, or the removal of one of its replicas.
+    #[must_use]
+    pub fn config_version(&self, shard: ShardId) -> Version {
+        self.touched.config(shard)
     }
 
     /// Returns the group's identity, or `None` before the group is founded.

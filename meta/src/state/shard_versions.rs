@@ -9,8 +9,9 @@
 //! * the slots that the shard gains or loses (a move affects both the old and the new owner);
 //! * the node row of its primary, which has the incarnation that the grant is for.
 //!
-//! No other change delays a grant. The lease duration is part of the grant, other settings apply whenever the
-//! node receives them, and the rows of replicas and other shards do not affect what this primary may execute.
+//! A grant also names the version of the shard's *configuration*: the settings that nodes act on, the function
+//! libraries, the shard's `write-safety` override, and the last removal of one of its replicas. Commands that
+//! change these rely on it (`controller/propagation.rs`). No other change delays a grant.
 //!
 //! The module also tracks the version at which the lease duration was last set or the feature level raised,
 //! to distinguish two changes to the same value (rule `delay-shorter-lease`).
@@ -18,6 +19,7 @@
 //! This data is derived and never stored. After a start from a snapshot, every shard gets the snapshot's
 //! version, which is merely stricter than necessary.
 
+use super::settings::is_applied_by_nodes;
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::settings::NODE_TIMEOUT;
 use capstan_proto::slot::Slot;
@@ -34,6 +36,10 @@ pub(super) struct GrantVersions {
     since: Version,
     ttl: Version,
     shards: BTreeMap<ShardId, Version>,
+    /// The last change to the configuration that all shards share.
+    shared_config: Version,
+    /// The last change to each shard's own configuration.
+    own_config: BTreeMap<ShardId, Version>,
 }
 
 /// Any two values are equal, so that comparing states ignores this table. Its contents depend on where the
@@ -49,7 +55,7 @@ impl Eq for GrantVersions {}
 impl GrantVersions {
     /// Creates the table for a state that was loaded at `version`.
     pub(super) fn since(version: Version) -> Self {
-        Self { since: version, ttl: version, shards: BTreeMap::new() }
+        Self { since: version, ttl: version, shared_config: version, ..Self::default() }
     }
 
     /// Records that `row`, which affects `shards`, was applied at `version`.
@@ -60,6 +66,18 @@ impl GrantVersions {
         }
     }
 
+    /// Records that the configuration of `scope` was changed at `version`.
+    pub(super) fn note_config(&mut self, scope: ConfigScope, version: Version) {
+        match scope {
+            ConfigScope::Cluster => self.shared_config = version,
+            ConfigScope::Shard(shard) => _ = self.own_config.insert(shard, version),
+        }
+    }
+
+    pub(super) fn config(&self, shard: ShardId) -> Version {
+        self.own_config.get(&shard).copied().unwrap_or_default().max(self.shared_config)
+    }
+
     pub(super) fn ttl(&self) -> Version {
         self.ttl
     }
@@ -67,6 +85,26 @@ impl GrantVersions {
     pub(super) fn at(&self, shard: ShardId) -> Version {
         self.shards.get(&shard).copied().unwrap_or(self.since)
     }
+}
+
+/// The shards whose configuration a row belongs to.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ConfigScope {
+    Cluster,
+    Shard(ShardId),
+}
+
+/// Returns whose configuration `row` changes, if any. `before` is the topology before the row is applied.
+pub(super) fn config_scope(before: &Topology, row: &Row) -> Option<ConfigScope> {
+    if let Row::Shard(new) = row {
+        let old = before.shards.get(&new.id)?;
+        let has_left = |node| *node != new.primary && !new.replicas.contains(node);
+        let is_changed = old.safety.own != new.safety.own || old.replicas.iter().any(has_left);
+        return is_changed.then_some(ConfigScope::Shard(new.id));
+    }
+    let is_shared = matches!(row, Row::Library(_) | Row::LibraryGone(_))
+        || matches!(row, Row::Setting { name, .. } if is_applied_by_nodes(name));
+    is_shared.then_some(ConfigScope::Cluster)
 }
 
 /// Returns the shards whose primaries are affected by `row`. `before` is the topology before the row is

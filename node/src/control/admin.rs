@@ -136,6 +136,9 @@ pub enum AdminError {
     /// The response was lost. The change may or may not take effect.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
+    /// The change is committed, but a primary may still be serving without it.
+    #[error("{0}")]
+    NotInForce(String),
 }
 
 impl AdminError {
@@ -143,7 +146,7 @@ impl AdminError {
     #[must_use]
     pub fn reply(&self, command: &str) -> Error {
         match self {
-            Self::Rejected { redis: Some(words), .. } => Error::err(words),
+            Self::Rejected { redis: Some(words), .. } | Self::NotInForce(words) => Error::err(words),
             Self::Rejected { redis: None, .. } | Self::Outdated | Self::Unreachable(_) | Self::Unknown(_) => {
                 Error::err(format!("{command} failed: {self}"))
             }

@@ -352,6 +352,7 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::H
         in_sync: super::in_sync::current_proposal(incarnation),
         unexplained: report.unexplained(claim),
         users: Some((&*incarnation.users_persisted.lock()).into()),
+        in_force: Some((&*incarnation.in_force.borrow()).into()),
         ..v1::HeartbeatRequest::default()
     }
 }

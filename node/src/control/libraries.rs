@@ -68,7 +68,7 @@ async fn propose(incarnation: &IncarnationContext, library: &Arc<Library>) -> Re
     loop {
         if let Some(admin) = incarnation.core.admin.get() {
             match admin.change(MetaRequest::Libraries(change.clone())).await {
-                Ok(_) => return Ok(()),
+                Ok(_) | Err(AdminError::NotInForce(_)) => return Ok(()),
                 Err(AdminError::Rejected { why, redis: Some(_) }) => return Err(why),
                 Err(error) => tracing::debug!(%error, "cannot add an imported function library yet"),
             }

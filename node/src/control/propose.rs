@@ -31,6 +31,8 @@ const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(5);
 const LEVEL_TOO_LOW: &str = "LEVELTOOLOW";
 /// The rejection code for a change to a slot that belongs to another shard.
 const NOT_OWNER: &str = "NOTOWNER";
+/// The code of the reply to a change that is committed, but may not be in force on some primary.
+const NOT_IN_FORCE: &str = "NOTINFORCE";
 
 /// Sends the requests of this node's clients to the meta group.
 ///
@@ -321,6 +323,9 @@ async fn await_migration_end(incarnation: &IncarnationContext, id: MigrationId) 
 fn rejected(reply: v1::ProposeReply) -> AdminError {
     if reply.rejected_code == capstan_proto::users::OUTDATED {
         return AdminError::Outdated;
+    }
+    if reply.rejected_code == NOT_IN_FORCE {
+        return AdminError::NotInForce(reply.rejected_why);
     }
     let mut redis = None;
     // A meta server of the first release sends no Redis error text, only `rejected_why`.

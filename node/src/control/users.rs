@@ -9,8 +9,9 @@ use super::incarnation::IncarnationContext;
 use crate::acl::user::User;
 use crate::view::lease::UsersStamp;
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::Version;
+use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
+use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use capstan_proto::users::{Stage, Users};
 use sha2::{Digest, Sha256};
@@ -104,10 +105,20 @@ async fn follow(
         // Pass the state on only if its ACL users were applied. The cluster state cached on disk may be older
         // than the ACL users that were loaded from disk.
         if !incarnation.core.acl.differs_from(&state.users) {
-            incarnation.set_users_in_force(Some(incarnation.users_stamp(&state)));
+            let stamp = keeps_a_slot(&state, incarnation.node).then(|| incarnation.users_stamp(&state));
+            incarnation.set_users_in_force(stamp);
             in_force.send_replace(state);
         }
     }
+}
+
+/// Returns whether `node` is the primary of a slot that is not migrating. Only then may promises extend its
+/// trust in the ACL users. Otherwise its shard may have been removed, together with the witness list by which
+/// the meta leader knows to wait for it.
+fn keeps_a_slot(state: &Topology, node: NodeId) -> bool {
+    let runs = state.led_by(node).map(|shard| state.runs_of(shard.id)).unwrap_or_default();
+    let mut slots = runs.iter().flat_map(|run| run.first.number()..=run.last.number()).filter_map(Slot::new);
+    slots.any(|slot| state.migration_of(slot).is_none())
 }
 
 /// Writes the current ACL users to disk, and only then lets heartbeats report them. A stalled disk does not
@@ -168,7 +179,7 @@ async fn offer(incarnation: &IncarnationContext, mut followed: watch::Receiver<A
             (Err(why), _) => Err(AdminError::Rejected { why: why.to_string(), redis: None }),
         };
         if let Err(error) = offered
-            && error != AdminError::Outdated
+            && !matches!(error, AdminError::Outdated | AdminError::NotInForce(_))
             && !std::mem::replace(&mut has_warned, true)
         {
             tracing::warn!(%error, "cannot give the cluster the configured ACL users yet: they apply on this node only");

@@ -7,6 +7,7 @@
 mod client;
 mod evidence;
 mod hosts;
+mod in_force;
 mod outages;
 mod partitions;
 mod recovery;

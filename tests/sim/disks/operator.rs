@@ -138,7 +138,9 @@ impl Operator {
     /// Sends a request that gives up a node's copy, and tells the judge.
     async fn give_up(&self, node: NodeId, name: &str, verb: Verb) -> v1::ProposeReply {
         self.shared.lock().judge.member(node).in_question = true;
-        let reply = self.request(name, verb).await;
+        let mut reply = self.request(name, verb).await;
+        // Such a change is committed too.
+        reply.done |= reply.rejected_code == "NOTINFORCE";
         let judge = &mut self.shared.lock().judge;
         judge.member(node).in_question = false;
         if reply.done {

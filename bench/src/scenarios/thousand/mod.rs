@@ -16,7 +16,7 @@ use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealNet, RealRan
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, verb::Verb};
-use capstan_proto::settings::HOLD_LIMIT;
+use capstan_proto::settings::RESTART_WAIT;
 use capstan_proto::slot::SLOTS;
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_tests::process::{free_port, wait_until};
@@ -200,7 +200,10 @@ fn change(pairs: &[(Bytes, Bytes)], number: usize) -> Verb {
     let slot = first_slot(at, pairs.len()) + (turn / pairs.len()) as u32;
     match number % KINDS.len() {
         0 => Verb::Drain(v1::DrainVerb { node: replica, end: false }),
-        1 => Verb::SetSetting(v1::Setting { name: HOLD_LIMIT.to_owned(), value: (2001 + turn).to_string() }),
+        1 => Verb::SetSetting(v1::Setting {
+            name: RESTART_WAIT.to_owned(),
+            value: (10_001 + turn).to_string(),
+        }),
         2 => Verb::Drain(v1::DrainVerb { node: replica, end: true }),
         _ => Verb::BeginMigration(v1::Migration {
             id: Some(v1::MigrationId { source: shard, attempt: 0 }),

@@ -187,6 +187,13 @@ impl Client {
         author: &str,
         verb: v1::verb::Verb,
     ) -> Result<v1::ProposeReply, AskError> {
+        // The remembered outcome of these does not show whether the change is in force.
+        let needs_reply = matches!(
+            verb,
+            v1::verb::Verb::Users(_)
+                | v1::verb::Verb::Libraries(_)
+                | v1::verb::Verb::Asked(v1::Asked { ask: Some(v1::asked::Ask::Forget(_)), .. })
+        );
         let message = v1::ProposeRequest {
             request_id: request.0.to_vec().into(),
             author: author.to_owned(),
@@ -198,7 +205,7 @@ impl Client {
             Box::pin(async move { admin.propose(message).await })
         };
         match self.change(request, &call).await {
-            Err(AskError::Unknown { request, why }) => {
+            Err(AskError::Unknown { request, why }) if !needs_reply => {
                 // The leader may have failed after it committed the request, so look up the outcome.
                 let found = self.outcome(request).await.ok().filter(|reply| reply.found);
                 found.and_then(|reply| reply.outcome).ok_or(AskError::Unknown { request, why })

@@ -9,6 +9,7 @@ mod parse;
 
 use self::parse::{body, change, invalid_argument, parse_failover, request_id};
 use super::access::{self, Caller};
+use super::in_force::{self, Awaited};
 use super::settled::settled;
 use super::{layout, lost, past, propose_status, read_status, restart, users};
 use crate::controller::FailoverCommands;
@@ -291,7 +292,7 @@ impl v1::admin_server::Admin for AdminService {
                 return Ok(Response::new(reply(&refused, false, raft.state().version())));
             }
         };
-        let spread = users::Propagation::of(&body);
+        let awaited = Awaited::of(&body, raft.state().topology());
         let command = match leader {
             None => command(id, None, body),
             // Wrap the commands in one `Body::Batch`. If it is committed under another leader, it is rejected
@@ -307,7 +308,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Some(ask) = asked {
             proposed.outcome = settled(member, &ask, proposed.outcome).await?;
         }
-        proposed.outcome = spread.wait(member, proposed.outcome).await?;
+        proposed.outcome = awaited.wait(member, proposed.outcome).await?;
         Ok(Response::new(reply(&proposed.outcome, proposed.repeated, raft.state().version())))
     }
 
@@ -317,10 +318,14 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::OutcomeReply>, Status> {
         Caller::of(&request)?;
         let request = request_id(&request.into_inner().request_id)?;
-        let raft = &self.host.in_group()?.raft;
-        raft.read_index().await.map_err(read_status)?;
-        let state = raft.state();
-        let outcome = state.outcome_of(&request).map(|outcome| reply(outcome, true, state.version()));
+        let member = self.host.in_group()?;
+        member.raft.read_index().await.map_err(read_status)?;
+        let known = member.raft.state().outcome_of(&request).cloned();
+        let outcome = match known {
+            Some(known) => Some(in_force::remembered(member, known).await?),
+            None => None,
+        };
+        let outcome = outcome.map(|outcome| reply(&outcome, true, member.raft.state().version()));
         Ok(Response::new(v1::OutcomeReply { found: outcome.is_some(), outcome }))
     }
 

@@ -110,3 +110,16 @@ fn a_change_advances_the_grant_version_of_affected_shards_only() {
     assert_eq!(concerned(&run(None)), [shard(1)]);
     assert_eq!(concerned(&Row::NodeGone(NodeId([9; 20]))), []);
 }
+
+#[test]
+fn the_configuration_version_advances_only_when_a_primary_has_something_to_apply() {
+    let mut bench = Fixture::cluster();
+    let config = |bench: &Fixture| [1, 2].map(|n| bench.state.config_version(shard(n)));
+    let set = |name: &str| Body::SetSetting { name: name.into(), value: "500".into() };
+    bench.done(set("hold-limit"));
+    let changed = [bench.state.version(); 2];
+    assert_eq!(config(&bench), changed);
+    bench.done(set("restart-wait"));
+    bench.done(set("hold-limit"));
+    assert_eq!(config(&bench), changed, "a setting of the meta group, and a repetition");
+}

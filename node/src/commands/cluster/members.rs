@@ -64,8 +64,15 @@ pub(super) fn forget(request: &ChangeRequest<'_>) -> Result<ChangeAction, Error>
     let text = String::from_utf8_lossy(request.args.at(2)).to_ascii_lowercase();
     let registered = text.parse::<NodeId>().ok().and_then(|id| topology.nodes.get(&id));
     if registered.is_some_and(|row| row.shard.is_none() && row.id != view.me()) {
-        // The node is in no shard, so it has already been forgotten.
-        return Ok(ChangeAction::Done(Done::Applied));
+        // The node is in no shard, so it has already been forgotten. A primary that still has it as a witness
+        // may not know that, and the meta leader checks.
+        let mut witnesses = topology.shards.values().flat_map(|shard| shard.witness_set.listed());
+        return Ok(match witnesses.find(|witness| registered.is_some_and(|row| row.id == witness.node)) {
+            Some(witness) => ChangeAction::Propose(vec![
+                request.for_this_node(Ask::Forget(witness.node.0.to_vec().into())),
+            ]),
+            None => ChangeAction::Done(Done::Applied),
+        });
     }
     let row = node_by_id(view, request.args.at(2))?;
     if row.id == view.me() {

@@ -8,7 +8,7 @@
 use super::declared::{self, Declared, Safety, Shard};
 use super::plan::{Plan, members};
 use super::step::{Step, is_running};
-use super::{dragonfly, execute, remove};
+use super::{dragonfly, execute, recheck, remove};
 use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::plan::machine;
@@ -47,7 +47,8 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
         admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
     let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.ask).await?;
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
-    let plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
+    let mut plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
+    plan.rechecks = recheck::settings(&plan, &declared);
     let idle = format!("the cluster is as {file} says");
     execute::run((&mut client, &NodeCredentials::default()), &plan, &args.reshape, &idle).await
 }

@@ -83,6 +83,9 @@ pub(super) async fn run(
         }
         format!("done: {all} in {}", output::duration(clock.boot().since(began).as_millis() as u64))
     };
+    for verb in plan.rechecks.iter().filter(|_| !args.steps.dry_run) {
+        change::ask(client, None, verb.clone()).await?;
+    }
     shown.done = !args.steps.dry_run;
     match args.ask.json {
         true => output::json(&shown),
@@ -226,6 +229,10 @@ impl<'c> Pending<'c> {
 /// Proposes `verb`, and returns the failure reason to show if the step turns out to need a retry.
 async fn ask(client: &mut Client, verb: &Verb) -> Result<String, Ended> {
     let reply = client.propose(request_id(None), &author(), verb.clone()).await?;
+    if reply.rejected_code == change::NOT_IN_FORCE {
+        // The cluster state would show the step as done.
+        return Err(change::refused(&reply));
+    }
     Ok(match reply.done {
         true => "it was rolled back: see `capstan history`".to_owned(),
         false => change::with_readable_names(client, reply).await.rejected_why,

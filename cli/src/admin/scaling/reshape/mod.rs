@@ -12,6 +12,7 @@ mod execute;
 mod keys;
 mod plan;
 pub(super) mod rebalance;
+mod recheck;
 pub(super) mod remove;
 pub(super) mod repair;
 mod safety;

@@ -7,6 +7,7 @@ use crate::admin::view::View;
 use crate::args::scaling::Measure;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::MigrationKind;
+use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::ShardRow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,8 @@ pub(super) struct Plan<'v> {
     pub(super) steps: Vec<Step>,
     /// Notes for the operator to read before confirming.
     pub(super) notes: Vec<String>,
+    /// Requests to repeat after the steps, to learn whether earlier changes are in force.
+    pub(super) rechecks: Vec<Verb>,
     pub(super) loads: Loads,
     owners: Vec<Option<ShardId>>,
 }
@@ -41,7 +44,14 @@ pub(super) struct Plan<'v> {
 impl<'v> Plan<'v> {
     pub(super) fn new(view: &'v View) -> Self {
         let owners = Slot::all().map(|slot| view.topology.owner(slot)).collect();
-        Self { view, steps: Vec::new(), notes: Vec::new(), loads: Loads::default(), owners }
+        Self {
+            view,
+            steps: Vec::new(),
+            notes: Vec::new(),
+            rechecks: Vec::new(),
+            loads: Loads::default(),
+            owners,
+        }
     }
 
     /// Returns the owner of `slot` after the steps so far.

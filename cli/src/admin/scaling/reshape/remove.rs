@@ -4,9 +4,9 @@
 //! the other shards, and is then removed. No flag makes this subcommand lose data; `capstan lost` exists for
 //! that.
 
-use super::execute;
 use super::plan::{Plan, members};
 use super::step::{Step, has_running_primary, is_running};
+use super::{execute, recheck};
 use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::names;
@@ -33,7 +33,8 @@ pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
             living => nodes.extend(living.unwrap_or_default().into_iter().chain(dead)),
         }
     }
-    let plan = plan(&view, &nodes).map_err(Ended::refused)?;
+    let mut plan = plan(&view, &nodes).map_err(Ended::refused)?;
+    plan.rechecks = recheck::removals(&view, &nodes);
     let idle = "the named nodes belong to no shard, and can be stopped";
     execute::run((&mut client, &NodeCredentials::default()), &plan, &args.reshape, idle).await
 }

@@ -304,7 +304,7 @@ fn gather(view: &View, slot: Slot, [from, to]: [ShardId; 2], duplicates: Duplica
 
 /// Returns the request that removes `node` from its shard, as CLUSTER FORGET does. The request must name the
 /// node that received the command, so an arbitrary node that is not dead is named.
-fn forget_request(view: &View, node: NodeId) -> Result<Next, String> {
+pub(super) fn forget_request(view: &View, node: NodeId) -> Result<Next, String> {
     let living = view.topology.nodes.values().find(|row| !row.dead).ok_or("no data node is running")?;
     Ok(Next::Propose(cluster_command(living.id, Ask::Forget(wire(node.0)))))
 }

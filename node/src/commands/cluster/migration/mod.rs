@@ -150,7 +150,7 @@ async fn cancel(admin: &Proposer, moves: &[MigrationId]) -> Result<usize, AdminE
     let mut cancelled = 0;
     for id in moves {
         match admin.change(MetaRequest::Cancel(*id)).await {
-            Ok(_) => cancelled += 1,
+            Ok(_) | Err(AdminError::NotInForce(_)) => cancelled += 1,
             Err(AdminError::Rejected { .. }) => {}
             Err(error @ (AdminError::Outdated | AdminError::Unreachable(_) | AdminError::Unknown(_))) => {
                 return Err(error);
