@@ -20,7 +20,7 @@
 //! version, which is merely stricter than necessary.
 
 use super::settings::is_applied_by_nodes;
-use capstan_proto::ids::{ShardId, Version};
+use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::settings::NODE_TIMEOUT;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, Topology};
@@ -98,7 +98,7 @@ pub(super) enum ConfigScope {
 pub(super) fn config_scope(before: &Topology, row: &Row) -> Option<ConfigScope> {
     if let Row::Shard(new) = row {
         let old = before.shards.get(&new.id)?;
-        let has_left = |node| *node != new.primary && !new.replicas.contains(node);
+        let has_left = |node: &NodeId| *node != new.primary && !new.replicas.contains(node);
         let is_changed = old.safety.own != new.safety.own || old.replicas.iter().any(has_left);
         return is_changed.then_some(ConfigScope::Shard(new.id));
     }

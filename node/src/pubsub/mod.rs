@@ -5,6 +5,7 @@
 //! order is lane, registry, then link or outbox. This module never locks a lane, and a publisher never waits
 //! for a client or a node.
 
+mod gate;
 pub(crate) mod held;
 mod incoming;
 mod outgoing;
@@ -14,10 +15,12 @@ mod wire;
 
 use crate::clients::Client;
 use crate::config::Mode;
+use crate::engine::awake;
 use crate::engine::output;
 use crate::resp::glob::{self, Case};
 use crate::resp::{Reply, Resp};
 use crate::services::Services;
+use gate::DeliveryGate;
 use incoming::Incoming;
 use outgoing::Outgoing;
 use parking_lot::RwLock;
@@ -127,11 +130,11 @@ struct Traffic {
 /// Writes `bytes` to another node. Fails if the write makes no progress for `PEER_TIMEOUT`.
 async fn write_with_timeout(write: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
-        if tokio::time::timeout(outgoing::PEER_TIMEOUT, write.write_buf(&mut bytes)).await?? == 0 {
+        if awake::timeout(outgoing::PEER_TIMEOUT, write.write_buf(&mut bytes)).await?? == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
     }
-    tokio::time::timeout(outgoing::PEER_TIMEOUT, write.flush()).await?
+    awake::timeout(outgoing::PEER_TIMEOUT, write.flush()).await?
 }
 
 /// The subscriptions of a node.
@@ -143,6 +146,7 @@ pub struct PubSub {
     outgoing: [Outgoing; 2],
     incoming: [Incoming; 2],
     traffic: Arc<Traffic>,
+    pub(crate) gate: DeliveryGate,
 }
 
 impl std::fmt::Debug for PubSub {
@@ -158,9 +162,9 @@ impl PubSub {
     pub fn new(core: Arc<Services>) -> Arc<Self> {
         Arc::new_cyclic(|me: &std::sync::Weak<Self>| {
             core.subscribers.get_or_init(|| me.clone());
-            let (registry, has_subscribers, incoming, traffic) = Default::default();
+            let (registry, has_subscribers, incoming, traffic, gate) = Default::default();
             let outgoing = [Scope::Cluster, Scope::Shard].map(Outgoing::new);
-            Self { core, registry, has_subscribers, outgoing, incoming, traffic }
+            Self { core, registry, has_subscribers, outgoing, incoming, traffic, gate }
         })
     }
 

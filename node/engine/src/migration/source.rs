@@ -11,7 +11,9 @@ use super::pressure::{Rounds, Verdict, WRITE_DELAY_MAX};
 use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
 use crate::config::Key;
+use crate::engine::awake::{self, AwakeClock};
 use crate::engine::slot_handoff;
+use crate::log::holds::Hold;
 use crate::log::{BacklogError, FollowerOut, FrameError};
 use crate::migration::Migrations;
 use crate::replication::scripts::{self, Recipient};
@@ -155,7 +157,7 @@ pub(crate) async fn refuse(out: &FollowerOut, refusal: Refusal) -> SourceError {
         let refused = Message::Migration(MigrationMessage::Refused(refusal)).to_bytes()?;
         Ok::<_, SourceError>(out.send(refused).await?)
     };
-    match tokio::time::timeout(LINK_TIMEOUT, told).await {
+    match awake::timeout(LINK_TIMEOUT, told).await {
         Ok(Ok(())) => refusal.into(),
         Ok(Err(error)) => error,
         Err(_) => SourceError::Timeout,
@@ -186,6 +188,8 @@ struct SendProgress {
     relay: Relay,
     /// The log is processed up to this position: its effects were sent, or are in `ready`.
     position: Position,
+    /// Keeps the frames after `position` in the backlog.
+    hold: Hold,
     /// Effects that are still to be sent.
     ready: Vec<u8>,
     /// Bytes that were sent.
@@ -205,7 +209,7 @@ impl Session<'_> {
                 self.confirmed_bytes.fetch_max(bytes, Relaxed);
                 self.ack_received.notify_one();
             }
-            match tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
+            match awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
                 Err(_) => return Err(SourceError::Timeout),
                 Ok(Ok(0)) => return Err(SourceError::Closed),
                 Ok(Ok(_)) => {}
@@ -246,15 +250,18 @@ impl Session<'_> {
         let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
             relay: Relay::new(copy, Arc::clone(&self.slots)),
+            hold: self.core.engine.log.hold(None, self.core.engine.config.output_limits().replica),
             position: self.core.engine.log.last(),
             ready: Vec::new(),
             sent: 0,
             rounds: Rounds::default(),
             write_delay: Duration::ZERO,
         };
+        course.hold.advance(course.position.batch.0);
         self.copy(copy, &mut course).await?;
         self.catch_up_and_pause(&mut course).await?;
         self.hand_off(copy, &mut course).await?;
+        drop(course);
         std::future::pending().await
     }
 
@@ -314,6 +321,7 @@ impl Session<'_> {
     ) -> Result<(), SourceError> {
         let log = &self.core.engine.log;
         while !enough(course) {
+            course.hold.advance(course.position.batch.0);
             let frames = log.read_after(course.position, LOG_READ_BYTES)?;
             if frames.is_empty() {
                 let position = course.position;
@@ -350,12 +358,15 @@ impl Session<'_> {
     async fn until_confirmed(&self, course: &mut SendProgress, bytes: u64) -> Result<(), SourceError> {
         let clock = &self.core.engine.env.clock;
         let (mut taken, mut since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
+        // The target reports several times per `ECHO_INTERVAL`, also without progress.
+        let mut reports = AwakeClock::new(ECHO_INTERVAL, since);
         while taken < bytes {
             self.update_pressure(course);
             self.ack_received.notified().await;
+            reports.tick(clock.boot());
             if taken < self.confirmed_bytes.load(Relaxed) {
                 (taken, since) = (self.confirmed_bytes.load(Relaxed), clock.boot());
-            } else if clock.boot().since(since) > STALL_MAX {
+            } else if reports.elapsed(since) > STALL_MAX {
                 return Err(SourceError::Stalled);
             }
         }
