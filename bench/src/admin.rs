@@ -1,6 +1,6 @@
 //! Sends single admin commands to a server, and parses INFO.
 
-use capstan_tests::wire::{Value, Wire, encode, info_field};
+use capstan_testkit::wire::{Value, Wire, encode, info_field};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

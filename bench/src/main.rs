@@ -22,7 +22,7 @@ mod smoke;
 mod stats;
 
 use capstan_proto::env::{Random, RealRandom};
-use capstan_tests::newer::Newer;
+use capstan_testkit::newer::Newer;
 use clap::{Parser, Subcommand};
 use pairs::Pair;
 use report::{Report, Row};
@@ -344,7 +344,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
 fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
     let binary = match named {
         Some(path) => path.clone(),
-        None => capstan_tests::process::capstan_binary()?,
+        None => capstan_testkit::process::capstan_binary()?,
     };
     let binary = std::fs::canonicalize(binary)?;
     Ok(match args.emulated {
@@ -354,7 +354,7 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
 }
 
 fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
-    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
     finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
 }
 
@@ -366,8 +366,8 @@ fn held_lane(args: &Args, kind: &Kind, seconds: f64, rate: f64) -> io::Result<bo
 }
 
 fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
-    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
-    let redis = args.redis.clone().or_else(|| capstan_tests::process::on_path("redis-server"));
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
+    let redis = args.redis.clone().or_else(|| capstan_testkit::process::on_path("redis-server"));
     let redis =
         redis.ok_or_else(|| io::Error::other("no redis-server on the PATH: name one with --redis"))?;
     let rows = import::run(
@@ -381,7 +381,7 @@ fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
 }
 
 fn failover_times(args: &Args) -> io::Result<bool> {
-    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
     let rows = failovers::run(&std::fs::canonicalize(binary)?, args.rounds, &args.only, &mut say)?;
     finish(args, "failovers", Vec::new(), rows)
 }
@@ -419,7 +419,7 @@ fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
 fn secured(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
     let valkey = valkey(args);
     let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
-    let binary = args.capstan.clone().map_or_else(capstan_tests::process::capstan_binary, Ok)?;
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
     let plan = security::Plan { kinds: &kinds, binary: &binary, rounds: args.rounds, scale: args.scale };
     let (servers, rows) = plan.run(&args.only)?;
     finish(args, "security", servers, rows)

@@ -4,9 +4,9 @@
 use crate::admin::Admin;
 use crate::process::{Process, kill_9};
 use crate::servers::{Configuration, Kind, POLL_TIMEOUT, READY_TIMEOUT, Server, serves};
-use capstan_tests::dev::META_OFFSET;
-use capstan_tests::ports::local;
-use capstan_tests::wait::try_until;
+use capstan_testkit::dev::META_OFFSET;
+use capstan_testkit::ports::local;
+use capstan_testkit::wait::try_until;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(crate) struct Pair {
 /// What restarts a killed process.
 enum Keeper {
     /// `capstan dev` restarts it.
-    Dev(Process, capstan_tests::admin::Admin),
+    Dev(Process, capstan_testkit::admin::Admin),
     /// The benchmark restarts it. Holds the primary's and the replica's process.
     Bench([Process; 2]),
 }
@@ -49,7 +49,7 @@ impl Pair {
                 let meta =
                     Vec::from_iter((0..*meta).map(|at| local(port + META_OFFSET + at).to_string())).join(",");
                 let secret = Some(dir.path().join("dev/secret"));
-                let admin = capstan_tests::admin::Admin { binary: binary.clone(), meta, secret };
+                let admin = capstan_testkit::admin::Admin { binary: binary.clone(), meta, secret };
                 ([port, port + 1].map(local), [line.clone(), line], Keeper::Dev(process, admin))
             }
             Kind::Redis { .. } => {

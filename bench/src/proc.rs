@@ -168,7 +168,7 @@ mod tests {
         let me = std::process::id();
         let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
         assert!(children(me).unwrap().contains(&child.id()));
-        assert!(capstan_tests::process::wait_until(std::time::Duration::from_secs(10), || {
+        assert!(capstan_testkit::process::wait_until(std::time::Duration::from_secs(10), || {
             family_bytes(me).unwrap() > resident_bytes(me).unwrap()
         }));
         child.kill().unwrap();

@@ -1,6 +1,6 @@
 //! A server process that can be started again with the same command line.
 
-use capstan_tests::process::{self, try_signal};
+use capstan_testkit::process::{self, try_signal};
 use rustix::process::Signal;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,10 +3,10 @@
 use crate::admin::Admin;
 use crate::engine::now;
 use crate::process::{Process, kill_9};
-use capstan_tests::dev::Shape;
-use capstan_tests::newer::Newer;
-use capstan_tests::process::{free_port, on_path};
-use capstan_tests::wire::{Value, info_field};
+use capstan_testkit::dev::Shape;
+use capstan_testkit::newer::Newer;
+use capstan_testkit::process::{free_port, on_path};
+use capstan_testkit::wire::{Value, info_field};
 use serde::Serialize;
 use std::io;
 use std::net::SocketAddr;

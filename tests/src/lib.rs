@@ -1,9 +1,8 @@
-//! Support code for tests of the whole product: the modules of `capstan-testkit`, and a few more.
+//! Support code for tests of the whole product: the modules of `capstan-testkit`, and the matrix of migration faults.
 #![forbid(unsafe_code)]
 
-pub use capstan_testkit::{admin, deadline, dev, fleet, ports, process, proxy, skip, talk, wait, wire};
+pub use capstan_testkit::{
+    admin, deadline, dev, fleet, newer, ports, process, proxy, skip, source, talk, timing, wait, wire,
+};
 
 pub mod matrix;
-pub mod newer;
-pub mod source;
-pub mod timing;

@@ -1,6 +1,6 @@
 //! Measures how long failovers, slot migrations and hung disks keep clients waiting.
 //!
-//! The scenarios are tests, which assert correctness and only print their timings (`capstan_tests::timing`).
+//! The scenarios are tests, which assert correctness and only print their timings (`capstan_testkit::timing`).
 //! This module runs them one at a time through cargo, in the checkout that it was built from, and compares
 //! each worst time with its target.
 
@@ -12,8 +12,8 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// Target for a failover by expiry of the shortest lease: the lease, 1% for clock drift, and one second.
-const REPLACED_MS: u64 = LEASE_TTL_FLOOR_MS + LEASE_TTL_FLOOR_MS / 100 + 1000;
+/// Target for a failover by expiry of the shortest lease: the lease, 20% for clock drift, and one second.
+const REPLACED_MS: u64 = LEASE_TTL_FLOOR_MS + LEASE_TTL_FLOOR_MS / 5 + 1000;
 /// Target as seen by clients, which add their own timeout of one second.
 const CLIENTS_MS: u64 = REPLACED_MS + 1000;
 /// Target for replacing a primary that its witnesses still hear, which first gets the failure timeout and

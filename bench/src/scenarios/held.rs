@@ -17,7 +17,7 @@ use crate::proc::Cpu;
 use crate::report::Row;
 use crate::servers::Server;
 use crate::stats::{Latency, median};
-use capstan_tests::process::wait_until;
+use capstan_testkit::process::wait_until;
 use rustix::process::{Signal, set_parent_process_death_signal, setsid};
 use std::hint::black_box;
 use std::io;

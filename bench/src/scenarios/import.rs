@@ -7,10 +7,10 @@
 use crate::report::Row;
 use crate::stats::median;
 use capstan_proto::env::{BootInstant, Clock, RealClock};
-use capstan_tests::dev::{DevCluster, Shape};
-use capstan_tests::process::{Process, redis_server};
-use capstan_tests::source::{RedisCluster, Writers, fill};
-use capstan_tests::wire::{info_field, tell};
+use capstan_testkit::dev::{DevCluster, Shape};
+use capstan_testkit::process::{Process, redis_server};
+use capstan_testkit::source::{RedisCluster, Writers, fill};
+use capstan_testkit::wire::{info_field, tell};
 use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;

@@ -4,7 +4,7 @@ use super::load;
 use crate::proc::resident_bytes;
 use crate::report::Row;
 use crate::servers::{Kind, Server};
-use capstan_tests::process::wait_until;
+use capstan_testkit::process::wait_until;
 use std::io;
 use std::time::Duration;
 

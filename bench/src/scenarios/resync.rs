@@ -9,7 +9,7 @@ use crate::pairs::Pair;
 use crate::proc::family_bytes;
 use crate::report::Row;
 use crate::stats::{Latency, paired_ratio};
-use capstan_tests::process::wait_until;
+use capstan_testkit::process::wait_until;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};

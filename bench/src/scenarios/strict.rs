@@ -9,8 +9,8 @@ use crate::proc::Cpu;
 use crate::report::{Row, short};
 use crate::servers::{Configuration, Kind, READY_TIMEOUT};
 use crate::stats::{median, paired_ratio};
-use capstan_tests::wait::try_until;
-use capstan_tests::wire::info_field;
+use capstan_testkit::wait::try_until;
+use capstan_testkit::wire::info_field;
 use std::io;
 
 const KEYS: u64 = 200_000;

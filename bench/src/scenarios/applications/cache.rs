@@ -8,7 +8,7 @@ use crate::report::{Row, short};
 use crate::scenarios::ratios::Cell;
 use crate::scenarios::{CONNECTIONS, VALUE_BYTES, check};
 use crate::servers::Server;
-use capstan_tests::wire::{Value, info_field};
+use capstan_testkit::wire::{Value, info_field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::io;

@@ -2,9 +2,9 @@
 
 use crate::process::Process;
 use crate::servers::{Configuration, READY_TIMEOUT};
-use capstan_tests::ports::{PEER_OFFSET, free_port, local};
-use capstan_tests::process::on_path;
-use capstan_tests::wait::try_until;
+use capstan_testkit::ports::{PEER_OFFSET, free_port, local};
+use capstan_testkit::process::on_path;
+use capstan_testkit::wait::try_until;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

@@ -11,7 +11,7 @@ use crate::report::Row;
 use crate::say;
 use crate::servers::{POLL_TIMEOUT, READY_TIMEOUT};
 use capstan_jepsen::hosts::{self, TestBed};
-use capstan_tests::wait::try_until;
+use capstan_testkit::wait::try_until;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;

@@ -9,7 +9,7 @@ mod reshard;
 use crate::report::Row;
 use crate::servers::{Configuration, Kind};
 use crate::{Args, finish, valkey};
-use capstan_tests::process::capstan_binary;
+use capstan_testkit::process::capstan_binary;
 use std::io;
 
 /// A part of the `control` scenario.

@@ -7,8 +7,8 @@ mod writes;
 use crate::report::Row;
 use crate::servers::{Configuration, Kind, Running, Server};
 use crate::stats::paired_ratio;
-use capstan_tests::wait::try_until;
-use capstan_tests::wire::info_field;
+use capstan_testkit::wait::try_until;
+use capstan_testkit::wire::info_field;
 use std::io;
 use std::time::Duration;
 

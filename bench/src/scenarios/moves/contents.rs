@@ -9,7 +9,7 @@ use crate::admin::Admin;
 use crate::servers::{READY_TIMEOUT, Server};
 use capstan_jepsen::resp::{Value, encode_command};
 use capstan_proto::slot::Slot;
-use capstan_tests::wait::try_until;
+use capstan_testkit::wait::try_until;
 use std::io;
 
 const SLOTS: usize = MOVING_SLOTS as usize;

@@ -17,7 +17,7 @@ use crate::report::Row;
 use crate::servers::{Configuration, Kind, Server};
 use crate::stats::{Latency, median};
 use capstan_proto::slot::{SLOTS, Slot};
-use capstan_tests::process::wait_until;
+use capstan_testkit::process::wait_until;
 use contents::Contents;
 use shards::Shards;
 use std::io;

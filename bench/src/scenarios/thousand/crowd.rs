@@ -12,7 +12,7 @@ use capstan_node::services::peer_port;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{NodeId, SpawnToken};
-use capstan_tests::process::wait_until;
+use capstan_testkit::process::wait_until;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
 use std::path::Path;
