@@ -53,11 +53,11 @@ mod tests {
         let mut seen = Lowered::default();
         assert!(!seen.is_over(lowered(7), at(99_000)), "never seen before: it may be new");
         (0..=10).for_each(|second| seen.observe(lowered(7), at(second * 1000)));
-        assert!(!seen.is_over(lowered(7), at(10_000)));
-        assert!(seen.is_over(lowered(7), at(10_200)));
+        assert!(!seen.is_over(lowered(7), at(12_000)));
+        assert!(seen.is_over(lowered(7), at(12_100)));
         // The TTL was raised and lowered again: the wrong timestamp is unchanged, but there are new leases.
-        assert!(!seen.is_over(lowered(9), at(10_200)));
-        seen.observe(lowered(9), at(11_000));
-        assert!(!seen.is_over(lowered(9), at(21_000)) && seen.is_over(lowered(9), at(21_200)));
+        assert!(!seen.is_over(lowered(9), at(12_100)));
+        seen.observe(lowered(9), at(13_000));
+        assert!(!seen.is_over(lowered(9), at(25_000)) && seen.is_over(lowered(9), at(25_100)));
     }
 }

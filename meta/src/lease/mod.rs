@@ -7,7 +7,7 @@
 //!
 //! The table enforces these rules:
 //!
-//! * Rule `leader-counts-longer`: a lease is counted from receipt, plus 1%.
+//! * Rule `leader-counts-longer`: a lease is counted from receipt, plus 20%.
 //! * Rule `new-leader-waits`: a grace period follows each election.
 //! * Rule `stop-granting-first`: granting stops, and the lease is checked again, before a proposal.
 //! * Rule `grant-waits-for-version`: a grant carries the version from which it was computed.

@@ -86,18 +86,18 @@ fn the_leader_counts_from_receipt_and_one_percent_longer_than_the_node() {
     let round = table.start_round().expect("one waits");
     // The quorum takes a second, but the lease is counted from the heartbeat's arrival.
     table.round_confirmed(round, read(1, TTL), primary(1, 1), ms(11_000));
-    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(15_049)), Duration::from_millis(1));
-    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(15_050)), Duration::ZERO);
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(15_999)), Duration::from_millis(1));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(16_000)), Duration::ZERO);
 }
 
 #[test]
 fn new_leader_waits_for_the_longest_possible_earlier_lease() {
     let table = LeaseTable::new(leader(2), ms(1000), Rules::ALL);
-    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(1000)), Duration::from_millis(5050));
-    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(6050)), Duration::ZERO);
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(1000)), Duration::from_millis(6000));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(7000)), Duration::ZERO);
     // Rule `delay-shorter-lease`: the TTL was lowered, but leases of the old length may still be running.
     let longest = Duration::from_secs(20);
-    assert_eq!(table.remaining_shard_lease(SHARD, longest, ms(6050)), Duration::from_millis(15_150));
+    assert_eq!(table.remaining_shard_lease(SHARD, longest, ms(7000)), Duration::from_millis(18_000));
 }
 
 #[test]
@@ -107,13 +107,13 @@ fn changing_the_ttl_does_not_change_granted_leases() {
     answer(&mut table, Duration::from_secs(20), ms(10_000));
     table.arrived(beat(2, 1, 1), ms(11_000));
     answer(&mut table, Duration::from_secs(3), ms(11_000));
-    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(30_199)), Duration::from_millis(1));
-    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(30_200)), Duration::ZERO);
-    table.arrived(beat(3, 1, 1), ms(31_000));
-    answer(&mut table, Duration::from_secs(40), ms(31_000));
-    assert_eq!(table.granted_left(NODE, ShardEpoch(1), ms(31_000)), Duration::from_millis(40_400));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(33_999)), Duration::from_millis(1));
+    assert_eq!(table.remaining_shard_lease(SHARD, TTL, ms(34_000)), Duration::ZERO);
+    table.arrived(beat(3, 1, 1), ms(35_000));
+    answer(&mut table, Duration::from_secs(40), ms(35_000));
+    assert_eq!(table.granted_left(NODE, ShardEpoch(1), ms(35_000)), Duration::from_millis(48_000));
     assert_eq!(
-        table.granted_left(NODE, ShardEpoch(3), ms(31_000)),
+        table.granted_left(NODE, ShardEpoch(3), ms(35_000)),
         Duration::ZERO,
         "it leads again, and does not know yet"
     );
@@ -123,7 +123,7 @@ fn changing_the_ttl_does_not_change_granted_leases() {
 fn primary_with_a_valid_lease_is_never_stopped() {
     let mut table = table();
     ask(&mut table, 1, ms(10_000));
-    assert_eq!(table.stop(holder(1, 1), TTL, ms(12_000)), Err(Duration::from_millis(3050)));
+    assert_eq!(table.stop(holder(1, 1), TTL, ms(12_000)), Err(Duration::from_millis(4000)));
     assert!(matches!(ask(&mut table, 2, ms(12_001)), Verdict::Granted(_)));
 }
 
@@ -226,7 +226,7 @@ fn a_round_that_no_quorum_confirms_grants_nothing_and_extends_nothing() {
 fn a_quorum_that_needs_longer_than_a_lease_grants_nothing() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
-    assert_eq!(answer(&mut table, TTL, ms(15_050)), Verdict::Refused(Refusal::Late));
+    assert_eq!(answer(&mut table, TTL, ms(16_000)), Verdict::Refused(Refusal::Late));
 }
 
 #[test]
@@ -297,23 +297,23 @@ fn incarnation_being_replaced_gets_no_lease_in_a_new_role() {
     let mut table = table();
     assert_eq!(
         table.stop_incarnation(NODE, incarnation(1), TTL, ms(1000)),
-        Err(Duration::from_millis(4050)),
+        Err(Duration::from_millis(5000)),
         "new-leader-waits"
     );
-    assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(6000)), Ok(()));
-    assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped), "it is promoted now");
+    assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(7000)), Ok(()));
+    assert_eq!(ask(&mut table, 1, ms(7010)), Verdict::Refused(Refusal::Stopped), "it is promoted now");
     // The registration was rejected, so the incarnation gets grants again.
     table.resume_incarnation(NODE, incarnation(1), version(1));
-    assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
-    assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(6030)), Err(Duration::from_millis(5040)));
+    assert!(matches!(ask(&mut table, 2, ms(7020)), Verdict::Granted(_)));
+    assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(7030)), Err(Duration::from_millis(5990)));
 }
 
 #[test]
 fn incarnation_stays_stopped_until_all_its_proposals_are_settled() {
     let mut table = table();
-    (0..2).for_each(|_| assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(6000)), Ok(())));
+    (0..2).for_each(|_| assert_eq!(table.stop_incarnation(NODE, incarnation(1), TTL, ms(7000)), Ok(())));
     table.resume_incarnation(NODE, incarnation(1), version(1));
-    assert_eq!(ask(&mut table, 1, ms(6010)), Verdict::Refused(Refusal::Stopped));
+    assert_eq!(ask(&mut table, 1, ms(7010)), Verdict::Refused(Refusal::Stopped));
     table.resume_incarnation(NODE, incarnation(1), version(1));
-    assert!(matches!(ask(&mut table, 2, ms(6020)), Verdict::Granted(_)));
+    assert!(matches!(ask(&mut table, 2, ms(7020)), Verdict::Granted(_)));
 }

@@ -115,7 +115,11 @@ pub(super) fn lowered_ttl(state: &State, new_ttl_ms: u64, now: UnixMs) -> Option
     } else {
         return None;
     };
-    let counted = counted_by_leader(Duration::from_millis(ttl_ms)).as_millis();
+    // Releases before feature level 8 add 1% for clock rates, and every server must compute the same state.
+    let counted = match state.topology.level >= Level::EIGHTH {
+        true => counted_by_leader(Duration::from_millis(ttl_ms)).as_millis(),
+        false => u128::from(ttl_ms) * 101 / 100,
+    };
     let until = UnixMs(now.0.saturating_add(u64::try_from(counted).unwrap_or(u64::MAX)));
     Some(match state.lowered {
         Some(earlier) if now < earlier.until => {

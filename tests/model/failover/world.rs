@@ -20,8 +20,8 @@ pub(super) const B: NodeId = NodeId([0xb; 20]);
 pub(super) const SHARD: ShardId = ShardId([1; 20]);
 pub(super) const LEADER: LeaderId = LeaderId { term: 1, node: MetaId(1) };
 /// One step of time. A lease is fresh within one step. After one step, reports are stale and requests time
-/// out. After two, a lease has expired by the leader's count, including the 1% margin.
-pub(super) const STEP: Duration = Duration::from_millis(1600);
+/// out. After two, a lease has expired by the leader's count, including the 20% margin.
+pub(super) const STEP: Duration = Duration::from_millis(1900);
 pub(super) const TTL: Duration = Duration::from_millis(3000);
 
 /// The events of an exploration, besides heartbeats, rounds and elections.

@@ -1,5 +1,5 @@
 //! A model of leases: two nodes, two meta leaders, late and repeated heartbeats and replies, and clocks that
-//! differ by 1%.
+//! differ by 20%.
 //!
 //! It uses `meta/src/lease/mod.rs` and `node/engine/src/view/lease/mod.rs`. The property is I4: two processes
 //! never execute commands for the modelled slot at the same instant. There are two scenarios:

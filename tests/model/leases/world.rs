@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// One big step of time.
 pub(super) const BIG: u64 = 1_000_000;
-/// One tiny step of time, less than 1% of a lease. A leader that omits the 1% margin is wrong by this much.
+/// One tiny step of time, less than 1% of a lease.
 pub(super) const TINY: u64 = BIG / 100;
 /// A lease lasts two big steps and a tiny one, so that there is an instant just before its end.
 pub(super) const TTL: Duration = Duration::from_nanos(2 * BIG + TINY);
@@ -255,9 +255,9 @@ impl World {
         BootInstant(self.big * BIG + self.tiny * TINY)
     }
 
-    /// The leaders' clocks run 1 % faster than the nodes' and count from another instant.
+    /// The leaders' clocks run 20% faster than the nodes' and count from another instant.
     pub(super) fn now_of_leaders(&self) -> BootInstant {
-        BootInstant(7 * BIG + self.now().0 / 100 * 101)
+        BootInstant(7 * BIG + self.now().0 / 100 * 120)
     }
 
     pub(super) fn rows(&self) -> &Rows {

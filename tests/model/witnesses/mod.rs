@@ -6,7 +6,7 @@
 //! propose, `WitnessState` when a witness promises and what it reports, the planner and the lease table when
 //! a fence is confirmed and the primary replaced, and `apply` what is committed. The model adds stale copies
 //! of the cluster state, stale reports, commands that commit late, changes of leader, witnesses that exit or
-//! are copied, and clocks that differ by 1%.
+//! are copied, and clocks that differ by 20%.
 //!
 //! Safety must not depend on policy. So the primary proposes any list, and the leader fences and lifts at any
 //! time. A request and its answer are one step, because a delay only shortens a lease; the model of leases

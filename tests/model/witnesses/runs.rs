@@ -35,8 +35,8 @@ fn lifts() -> Bounds {
     }
 }
 
-/// A witness fails. A tick is slightly shorter than a promise on the primary's clock and slightly longer on
-/// the others, so that the margin of 1% matters.
+/// A witness fails. A tick is slightly shorter than a promise on the primary's clock and longer on
+/// the others, so that the margin for clock rates matters.
 fn failures() -> Bounds {
     Bounds {
         faults: FAULTS,

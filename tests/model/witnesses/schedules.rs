@@ -127,7 +127,7 @@ fn a_witness_that_exits_after_a_promise_confirms_the_fence_only_when_that_has_ex
         let mut script = Script::new(Some(&[A]));
         script.run(&[Commit(Fence), Promise(A), Fail(A, fault)]);
         assert!(script.world.serves());
-        // The leader's clock is 1% faster, so it has counted 1,010 ms.
+        // The leader's clock is 20% faster, so it has counted 1,200 ms.
         assert_eq!(script.wait_for(Commit(Confirm), &[]), PROMISE_MS, "{fault:?}");
         script.run(&[Commit(PROMOTE_B)]);
     }

@@ -198,10 +198,10 @@ impl World {
         BootInstant(self.now_ms * 1_000_000)
     }
 
-    /// Returns the time of the witnesses and the leader. Their clocks run 1% faster than the primary's, and
+    /// Returns the time of the witnesses and the leader. Their clocks run 20% faster than the primary's, and
     /// started an hour earlier.
     pub(super) const fn other_clocks(&self) -> BootInstant {
-        BootInstant(3_600_000_000_000 + self.now_ms * 1_010_000)
+        BootInstant(3_600_000_000_000 + self.now_ms * 1_200_000)
     }
 
     /// Returns whether the primary could execute a command now.

@@ -150,7 +150,7 @@ fn only_a_listed_incarnation_confirms_and_only_the_current_revision() {
 fn the_exit_of_a_witness_confirms_after_its_last_promise() {
     let mut shard = Shard::new(FenceStage::Fenced);
     shard.set_status(1, WitnessStatus::Exited);
-    assert_eq!(shard.first_step(|_| ()), Some((WitnessStep::Confirm, 1100)));
+    assert_eq!(shard.first_step(|_| ()), Some((WitnessStep::Confirm, 1200)));
 }
 
 #[test]

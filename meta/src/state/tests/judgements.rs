@@ -166,9 +166,15 @@ fn old_ttl_stays_in_force_after_lowering_despite_clock_skew() {
     assert_eq!(
         bench.state.lease_ttl_max_ms(after(20_199)),
         20_000,
-        "delay-shorter-lease: counted with 1 % for clock rates"
+        "delay-shorter-lease: counted with 1% for clock rates below level 8"
     );
     assert_eq!(bench.state.lease_ttl_max_ms(after(20_200)), 3000);
+
+    bench.raise_level();
+    bench.done(set("20000"));
+    let command = Command { at: after(60_000), ..bench.command(None, set("3000")) };
+    bench.apply(&command);
+    assert_eq!([83_999, 84_000].map(|ms| bench.state.lease_ttl_max_ms(after(ms))), [20_000, 3000]);
 
     // A leader whose clock is behind lowers the TTL again. The earlier lowering stays in force.
     bench.done(set("4000"));

@@ -100,7 +100,7 @@ fn without_one_meta_group_a_group_is_restored_while_a_lease_of_the_lost_one_last
         let (mut wait, at) = (RestoreWait::default(), |ms| BootInstant(0).after(Duration::from_millis(ms)));
         (0..20_000).find(|ms| wait.remaining(lost.topology(), leases_ms, at(*ms), rules).is_zero())
     };
-    assert_eq!([0, 10_000].map(|ms| restored_at(ms, Rules::ALL)), [Some(5050), Some(10_100)]);
+    assert_eq!([0, 10_000].map(|ms| restored_at(ms, Rules::ALL)), [Some(6000), Some(12_000)]);
     assert_eq!(restored_at(0, WITHOUT), Some(0), "I4 rests on the rule");
 }
 

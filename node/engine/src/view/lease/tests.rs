@@ -206,7 +206,7 @@ fn node_stalled_for_half_a_ttl_gives_up_its_lease_until_it_recovers() {
 
 #[test]
 fn the_node_stops_before_a_leader_with_a_faster_clock_counts_its_lease_as_over() {
-    // Times are nanoseconds on the node's clock. The leader's clock runs 1% faster, and the heartbeat takes
+    // Times are nanoseconds on the node's clock. The leader's clock runs 20% faster, and the heartbeat takes
     // `delay` to arrive.
     for delay in [0, 1, 777_777, 900_000_000] {
         let mut lease = primary();
@@ -215,7 +215,7 @@ fn the_node_stops_before_a_leader_with_a_faster_clock_counts_its_lease_as_over()
         lease.answered(STREAM, sequence, Some(grant(1, 1)), BootInstant(sent.0 + 2 * delay + 1));
         let ends = lease.until().expect("granted").0;
         let counted = capstan_proto::timing::counted_by_leader(TTL).as_nanos() as u64;
-        let over_in_node_time = sent.0 + delay + counted * 100 / 101;
+        let over_in_node_time = sent.0 + delay + counted * 100 / 120;
         assert!(ends <= over_in_node_time, "way {delay}: {ends} > {over_in_node_time}");
     }
 }

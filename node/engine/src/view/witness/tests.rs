@@ -88,12 +88,12 @@ fn a_witness_stops_once_its_last_promise_has_expired_even_one_from_before_it_was
     scene.list(4, FenceStage::Fenced, 200);
     assert!(!scene.promises(300));
     assert!(!scene.state.answer(&request(), &unfenced, ms(300)), "the copy never goes back");
-    assert_eq!(scene.state.next_change(ms(300)), Some(ms(1110)));
-    assert_eq!([1109, 1110].map(|at| scene.report(at)), [Some((false, false)), Some((false, true))]);
-    scene.list(4, FenceStage::Open, 1200);
-    assert!(scene.promises(1200));
-    assert_eq!(scene.report(1200), Some((false, false)));
-    scene.list(2, FenceStage::Fenced, 1300);
+    assert_eq!(scene.state.next_change(ms(300)), Some(ms(1300)));
+    assert_eq!([1299, 1300].map(|at| scene.report(at)), [Some((false, false)), Some((false, true))]);
+    scene.list(4, FenceStage::Open, 1400);
+    assert!(scene.promises(1400));
+    assert_eq!(scene.report(1400), Some((false, false)));
+    scene.list(2, FenceStage::Fenced, 1500);
     assert_eq!(scene.report(9000), None);
 }
 
