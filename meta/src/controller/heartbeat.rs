@@ -6,6 +6,7 @@ use crate::planner::disks::{Disk, PrimaryProgress};
 use crate::planner::migrations::ImportReport;
 use crate::state::{MIGRATIONS_MAX, SHARDS_MAX};
 use capstan_proto::env::BootInstant;
+use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
 };
@@ -123,6 +124,7 @@ fn planner_input(
         disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
         in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
         witness_proposal: last.witnesses.clone().map(TryInto::try_into).transpose()?,
+        lag_counter: LagCounter(last.lag_counter),
         witnessed: last.witnessed.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         reached: led.map(|(last, disk)| PrimaryProgress {
             last,

@@ -283,6 +283,7 @@ fn differs(old: &LastHeartbeat, new: &LastHeartbeat) -> bool {
         || old.disk != new.disk
         || old.outrun_by != new.outrun_by
         || old.disconnected != new.disconnected
+        || old.lag_counter != new.lag_counter
         || old.in_sync != new.in_sync
         || old.witness_proposal != new.witness_proposal
         || old.witnessed != new.witnessed

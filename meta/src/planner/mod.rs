@@ -14,6 +14,7 @@
 //! * [`reports`] records what nodes report about themselves.
 //! * [`candidates`] selects the nodes that could be promoted.
 //! * [`disks`] selects the members that a promotion must wait for.
+//! * [`lag`] tells whether a replica is known to lack acknowledged writes.
 //! * [`in_sync`] adds the rules of strict mode.
 
 pub mod candidates;
@@ -21,6 +22,7 @@ pub mod disks;
 pub mod failover;
 pub(crate) mod failure_detector;
 pub mod in_sync;
+mod lag;
 pub(crate) mod layout;
 pub mod loss;
 pub mod migrations;
@@ -36,6 +38,7 @@ pub mod witnesses;
 use crate::lease::LeaseHolder;
 use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection};
 use capstan_proto::env::BootInstant;
+use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rules::Rules;
@@ -95,6 +98,8 @@ pub struct LastHeartbeat {
     pub in_sync: Option<(ShardEpoch, capstan_proto::in_sync::InSyncSet)>,
     /// The witnesses that the node proposes as a primary (rule `ask-before-proposing`).
     pub witness_proposal: Option<WitnessProposal>,
+    /// Whether the replicas of the node, as a primary, lag (rule `record-lag-first`).
+    pub lag_counter: LagCounter,
     /// The node's reports about the shards of which it is a witness.
     pub witnessed: Vec<WitnessReport>,
     /// The log progress that the node last reported as a primary. It is the only field that is kept when a

@@ -23,6 +23,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
             address_update(row, heartbeat),
             wal_update(view, row, heartbeat),
             sync_update(view, row, heartbeat),
+            lag_update(view, row, heartbeat),
             super::in_sync::proposal(view, row, heartbeat),
             super::witnesses::proposal(view, row, heartbeat),
             first_served_note(view, row, heartbeat),
@@ -65,6 +66,19 @@ fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> V
             .then(|| update(replica, what))
     };
     replicas::replicas_of(view.topology, shard).filter_map(news).collect()
+}
+
+/// Returns the update that records whether the replicas of the primary `row` lag (rule `record-lag-first`). A
+/// lag that has both begun and ended since the last record is skipped.
+fn lag_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+    let (counter, recorded) = (heartbeat.lag_counter, row.holding.lag_counter);
+    let is_news = counter > recorded && (counter.is_lagging() || recorded.is_lagging());
+    if !is_news || view.topology.level < Level::EIGHTH {
+        return None;
+    }
+    let shard =
+        view.topology.led_by(row.id).filter(|shard| heartbeat.claim == Some((shard.id, shard.epoch)))?;
+    Some(update(row, NodeUpdate::ReplicaLag { shard: shard.id, epoch: shard.epoch, counter }))
 }
 
 fn sync_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {

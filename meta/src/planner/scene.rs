@@ -126,6 +126,7 @@ impl Scene {
             disconnected: Vec::new(),
             in_sync: None,
             witness_proposal: None,
+            lag_counter: Default::default(),
             witnessed: Vec::new(),
             reached: self.heartbeats.get(&id).and_then(|heartbeat| heartbeat.reached),
         };

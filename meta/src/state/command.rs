@@ -304,6 +304,14 @@ pub enum NodeUpdate {
         epoch: ShardEpoch,
         missed: bool,
     },
+    /// Records whether the replicas of the node, a primary, lag (rule `record-lag-first`).
+    #[serde(skip)]
+    ReplicaLag {
+        shard: ShardId,
+        /// The epoch in which the node is the primary.
+        epoch: ShardEpoch,
+        counter: capstan_proto::holding::LagCounter,
+    },
     /// `false` if the meta leader has had no heartbeat from the node for the failure timeout, `true` when
     /// heartbeats resume.
     #[serde(skip)]

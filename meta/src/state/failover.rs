@@ -93,7 +93,7 @@ pub(super) fn promote(
 fn old_primary(state: &State, shard: &ShardRow, candidate: &NodeRow, promote: &Promote) -> Option<NodeRow> {
     let old = state.node(shard.primary).ok().filter(|old| old.id != candidate.id)?;
     let may_lack_more = promote.consent != Consent::None
-        || candidate.holding.missed_writes && promote.fence != Fence::HandedOver
+        || holders::is_outdated(&state.topology, shard, candidate) && promote.fence != Fence::HandedOver
         || holders::is_declared_lost(&state.topology, old);
     let holding = Holding { passed_over: may_lack_more || old.holding.passed_over, ..old.holding };
     let shard_failed_over = promote.attempt.is_none() && old.incarnation == shard.incarnation;

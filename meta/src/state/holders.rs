@@ -10,7 +10,7 @@ use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
 use super::{DIR_LOST, State};
-use capstan_proto::holding::{DiskLog, Holding};
+use capstan_proto::holding::{DiskLog, Holding, LagCounter};
 use capstan_proto::ids::{NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Rule, Rules};
@@ -60,6 +60,12 @@ pub fn has_no_copy(
         && holders(topology, shard).into_iter().all(has_none)
 }
 
+/// Returns whether the cluster state shows that an in-sync replica may lack any number of writes. Below feature
+/// level 8 the witness list is not considered, because servers of an older release would judge differently.
+pub(super) fn is_outdated(topology: &Topology, shard: &ShardRow, replica: &NodeRow) -> bool {
+    replica.holding.missed_writes || topology.level >= Level::EIGHTH && shard.has_dropped(replica)
+}
+
 /// Checks whether replica `node` may leave a shard that is not being served. If it may have a copy of the
 /// data, it may leave only if the shard has no slots, or if another replica is up to date, may be promoted,
 /// and is reachable according to `is_in_touch`.
@@ -73,7 +79,7 @@ pub(crate) fn may_leave_unserved(
         ![node.id, shard.primary].contains(&row.id)
             && row.whole
             && !row.dead
-            && !row.holding.missed_writes
+            && !is_outdated(topology, shard, row)
             && super::in_sync::may_succeed(topology, shard, row.id, Rules::ALL)
     };
     if !may_hold_copy(topology, node)
@@ -141,4 +147,24 @@ pub(super) fn missed_writes(
         vec![Row::Node(fresh)],
         EventText::plain(what, Subject::shard(shard, &[node])),
     ))
+}
+
+/// Records the report of `primary`, in `epoch`, that its replicas lag or no longer do (rule
+/// `record-lag-first`). That is common under load, so it gets no event in the history.
+pub(super) fn replica_lag(
+    state: &State,
+    primary: &NodeRow,
+    (shard, epoch): (ShardId, ShardEpoch),
+    counter: LagCounter,
+) -> Result<Change, Rejection> {
+    let current = state.shard(shard)?;
+    if current.epoch != epoch {
+        return Err(Rejection::StaleEpoch { shard, expected: epoch, current: current.epoch });
+    }
+    if current.primary != primary.id {
+        return Err(Rejection::NotMember { node: primary.id, shard });
+    }
+    let holding = Holding { lag_counter: counter.max(primary.holding.lag_counter), ..primary.holding };
+    let rows = vec![Row::Node(NodeRow { holding, ..primary.clone() })];
+    Ok(Change { rows, ..Change::nothing(Done::Updated) })
 }

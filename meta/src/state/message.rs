@@ -6,6 +6,7 @@
 
 use super::command::{Body, LeaseOver, NodeUpdate, Register};
 use super::{asked, migrations};
+use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
@@ -70,6 +71,7 @@ impl Message {
                 let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
                 read_update(&node, incarnation, NodeUpdate::MissedWrites { shard, epoch, missed })?
             }
+            Deed::ReplicaLag(report) => replica_lag(report)?,
             Deed::InSync(change) => in_sync(change)?,
             Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => {
                 read_update(&node, incarnation, NodeUpdate::Reachable(reachable))?
@@ -121,6 +123,12 @@ fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
     let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
     read_update(&change.node, change.incarnation, what)
+}
+
+fn replica_lag(report: v1::ReplicaLag) -> Result<Body, BadMessage> {
+    let (shard, epoch) = (ShardId::from_slice(&report.shard)?, ShardEpoch(report.epoch));
+    let what = NodeUpdate::ReplicaLag { shard, epoch, counter: LagCounter(report.counter) };
+    read_update(&report.node, report.incarnation, what)
 }
 
 fn read_update(
@@ -209,6 +217,11 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
             let said =
                 v1::MissedWrites { node, incarnation, shard: id(shard), epoch: epoch.0, missed: *missed };
             (Level::SIXTH, Deed::MissedWrites(said))
+        }
+        NodeUpdate::ReplicaLag { shard, epoch, counter } => {
+            let report =
+                v1::ReplicaLag { node, incarnation, shard: id(shard), epoch: epoch.0, counter: counter.0 };
+            (Level::EIGHTH, Deed::ReplicaLag(report))
         }
         NodeUpdate::Reachable(reachable) => {
             (Level::SIXTH, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))

@@ -7,7 +7,8 @@
 //! * the shard's row: its primary, incarnation, epoch, replicas and phase;
 //! * the slots that are open at the shard, and the slots that it has released;
 //! * the slots that the shard gains or loses (a move affects both the old and the new owner);
-//! * the node row of its primary, which has the incarnation that the grant is for.
+//! * the node row of its primary, which has the incarnation that the grant is for, except for its lag
+//!   counter.
 //!
 //! No other change delays a grant. The lease duration is part of the grant, other settings apply whenever the
 //! node receives them, and the rows of replicas and other shards do not affect what this primary may execute.
@@ -18,10 +19,11 @@
 //! This data is derived and never stored. After a start from a snapshot, every shard gets the snapshot's
 //! version, which is merely stricter than necessary.
 
+use capstan_proto::holding::Holding;
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::settings::NODE_TIMEOUT;
 use capstan_proto::slot::Slot;
-use capstan_proto::topology::{Row, Topology};
+use capstan_proto::topology::{NodeRow, Row, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each shard, the version of the last change to what its primary may serve. A primary must have reached
@@ -69,6 +71,13 @@ impl GrantVersions {
     }
 }
 
+fn changes_only_lag_counter(before: &Topology, node: &NodeRow) -> bool {
+    before.nodes.get(&node.id).is_some_and(|old| {
+        let holding = Holding { lag_counter: node.holding.lag_counter, ..old.holding };
+        holding != old.holding && *node == NodeRow { holding, ..old.clone() }
+    })
+}
+
 /// Returns the shards whose primaries are affected by `row`. `before` is the topology before the row is
 /// applied.
 pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
@@ -83,6 +92,7 @@ pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
         // The primary must know that a slot is open, because a key that it lacks may be on another shard.
         Row::Open { shard, .. } => vec![*shard],
         Row::SlotVersion { shard, .. } => vec![*shard],
+        Row::Node(node) if changes_only_lag_counter(before, node) => Vec::new(),
         Row::Node(node) => before.led_by(node.id).map(|shard| shard.id).into_iter().collect(),
         Row::NodeGone(_)
         | Row::ShardGone(_)

@@ -350,6 +350,7 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::H
             .collect(),
         taken_in: report.imports(claim).into_iter().map(taken_in).collect(),
         in_sync: super::in_sync::current_proposal(incarnation),
+        lag_counter: incarnation.core.engine.log.replica_lag().counter().0,
         unexplained: report.unexplained(claim),
         users: Some((&*incarnation.users_persisted.lock()).into()),
         ..v1::HeartbeatRequest::default()

@@ -15,6 +15,7 @@ use crate::control::Control;
 use crate::engine::slot_handoff;
 use crate::log::MinReplicas;
 use crate::log::in_sync::StrictParams;
+use crate::log::replica_lag::LagParams;
 use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
@@ -261,6 +262,7 @@ impl Installer {
         let shown = core.engine.view_snapshot();
         let view = shown.next(Arc::clone(topology), context.node, incarnation, ViewSource::Live, now);
         core.engine.log.set_successors(role::successors(topology, context.node));
+        core.engine.log.follow_lag(LagParams::of(topology, context.node));
         core.engine
             .log
             .in_sync()

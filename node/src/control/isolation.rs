@@ -2,8 +2,8 @@
 //! primary soon learns whether it is isolated (rule `isolation-withholds-replies`). Once its lease is lost,
 //! closes the connections whose replies were being withheld (rule `reply-under-lease`).
 //!
-//! `log/isolation.rs` defines isolation and decides which replies wait. The same timer also logs outages and
-//! unused settings.
+//! `log/isolation.rs` defines isolation and decides which replies wait. The same timer also reports whether the
+//! replicas lag (rule `record-lag-first`), and logs outages and unused settings.
 
 use super::incarnation::IncarnationContext;
 use super::outage::Outages;
@@ -27,14 +27,17 @@ const _: () = assert!(
         >= UNRESPONSIVE_AFTER.as_millis() + POLL_INTERVAL.as_millis() + FAST_HEARTBEAT_INTERVAL.as_millis()
 );
 
-/// Periodically checks for unresponsive replicas, an expired lease, outages and unused settings. Never
-/// returns.
+/// Periodically checks for unresponsive or lagging replicas, an expired lease, outages and unused settings.
+/// Never returns.
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
     let (core, mut last_heartbeat) = (&incarnation.core, BootInstant::default());
     let (mut outages, mut conflicts) = (Outages::default(), Conflicts::default());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        core.engine.log.replica_lag().until_review_is_due(POLL_INTERVAL).await;
         let (now, contact) = (core.engine.now(), core.engine.log.contact());
+        if core.engine.log.review_lag(now) {
+            incarnation.heartbeat_now.notify_one();
+        }
         if contact.replicas_silent_for(now) >= UNRESPONSIVE_AFTER
             && now.since(last_heartbeat) >= FAST_HEARTBEAT_INTERVAL
         {

@@ -16,7 +16,7 @@ pub enum Rule {
     /// has not restarted, has a complete copy, and has reached the shard's floor.
     PromotionIsJudged = 3,
     /// Rule `leader-counts-longer`: a node counts its lease from when it sent the heartbeat. The meta leader
-    /// counts from when it received the heartbeat, and 1% longer, so the lease expires on the node first.
+    /// counts from when it received the heartbeat, and 20% longer, so the lease expires on the node first.
     LeaderCountsLonger = 4,
     /// Rule `new-leader-waits`: a new meta leader does not know which leases its predecessor granted, so it
     /// treats none as expired until a full lease duration has passed.
@@ -102,6 +102,12 @@ pub enum Rule {
     /// Rule `fence-ends-promises`: the expiry of a grant lets a primary with witnesses be replaced only while
     /// its shard's fence is confirmed.
     FenceEndsPromises = 33,
+    /// Rule `dropped-replica-is-outdated`: a replica that its primary has dropped as a witness counts as having
+    /// missed writes.
+    DroppedReplicaIsOutdated = 34,
+    /// Rule `record-lag-first`: a primary acknowledges a write that no replica was sent only while the cluster
+    /// state records that its replicas lag. A silent primary then gets the failure timeout.
+    RecordLagFirst = 35,
 }
 
 impl Rule {
@@ -140,6 +146,8 @@ impl Rule {
             Self::ReportAfterPromise => "report-after-promise",
             Self::EvidenceFromWitness => "evidence-from-witness",
             Self::FenceEndsPromises => "fence-ends-promises",
+            Self::DroppedReplicaIsOutdated => "dropped-replica-is-outdated",
+            Self::RecordLagFirst => "record-lag-first",
         }
     }
 }

@@ -397,6 +397,7 @@ mod tests {
                 missed_writes: true,
                 directory_replaced: true,
                 passed_over: true,
+                lag_counter: crate::holding::LagCounter(3),
             },
             reach: Reach { unreachable: true, deposed: true },
         }

@@ -7,6 +7,7 @@
 mod client;
 mod evidence;
 mod hosts;
+mod lag;
 mod outages;
 mod partitions;
 mod recovery;

@@ -385,6 +385,7 @@ pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> La
         disconnected: Vec::new(),
         in_sync: None,
         witness_proposal: None,
+        lag_counter: Default::default(),
         witnessed: Vec::new(),
         reached: None,
     }

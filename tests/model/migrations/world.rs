@@ -106,6 +106,7 @@ impl Process {
             disconnected: Vec::new(),
             in_sync: None,
             witness_proposal: None,
+            lag_counter: Default::default(),
             witnessed: Vec::new(),
             reached: None,
             incarnation: incarnation(self.node),

@@ -10,7 +10,7 @@
 //! however long that takes. Only an operator can end that wait, with `capstan lost` or a forced failover.
 
 use super::candidates::{self, CandidatePosition};
-use super::{LastHeartbeat, View, replica_validity};
+use super::{LastHeartbeat, View, lag, replica_validity};
 pub use crate::state::holders::{has_no_copy, holders, is_declared_lost, may_hold_copy};
 use crate::state::{Consent, EPOCH_JUMP, Fence};
 use capstan_proto::holding::DiskLog;
@@ -148,7 +148,10 @@ pub(super) fn wait<'a>(
     best: CandidatePosition,
 ) -> Option<Wait<'a>> {
     let row = view.topology.nodes.get(&best.node)?;
-    let was_connected = row.whole && !row.holding.missed_writes && candidates::follows(view, shard, row.id);
+    let was_connected = row.whole
+        && !row.holding.missed_writes
+        && !lag::may_lack_any_writes(view, shard, row)
+        && candidates::follows(view, shard, row.id);
     // The replica's own report of a long disconnection is used only if this leader has had no progress report
     // from the primary.
     let astray = view.current_heartbeat(row.id)?.disk.is_some_and(|disk| disk.long_disconnected);

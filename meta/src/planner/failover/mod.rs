@@ -7,10 +7,10 @@
 //! position from before the old primary's last batches arrived.
 //!
 //! The wait for answers is bounded. Once a candidate that followed the primary has answered, the others get
-//! only a short time. If no such candidate has answered, or an unreachable one last reported a higher
-//! position, acknowledged writes are at risk. The unreachable candidate, or a primary that is only
-//! partitioned, then gets the failure timeout to return. After that the best remaining candidate is
-//! promoted, and the history records the possible loss.
+//! only a short time. If no such candidate has answered, an unreachable one last reported a higher
+//! position, or the primary had reported that its replicas lag, acknowledged writes are at risk. The
+//! unreachable candidate, or a primary that is only silent, then gets the failure timeout to return. After
+//! that the best remaining candidate is promoted, and the history records the possible loss.
 //!
 //! No failover starts while the primary's heartbeats still claim its shard, because that primary only lacks a
 //! quorum of the meta group. [`super::disks`] adds the rules for WALs, and [`super::in_sync`] those of strict
@@ -18,7 +18,7 @@
 
 use super::candidates::{self, CandidatePosition};
 use super::{
-    Decision, PositionQuery, Promotion, View, disks, holder, in_sync, last_heartbeat, replica_validity,
+    Decision, PositionQuery, Promotion, View, disks, holder, in_sync, lag, last_heartbeat, replica_validity,
 };
 use crate::lease::LeaseHolder;
 use crate::state::{Consent, Fence};
@@ -67,7 +67,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
             .to_owned()
     } else {
         let stake = if row.whole {
-            loss_risk(view, shard, (&candidates, &answers), best)
+            loss_risk(view, (shard, fence), (&candidates, &answers), row)
         } else {
             LossRisk::InFlight
         };
@@ -104,6 +104,8 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
 enum LossRisk {
     /// At most the writes that were in flight when the primary failed.
     InFlight,
+    /// The writes that a silent primary has acknowledged while its replicas lagged.
+    Lagging,
     /// The writes held only by an unreachable candidate that last reported a higher position.
     UnreachableAhead,
     /// All writes since the best candidate last replicated. It was not following the failed primary, so its
@@ -115,6 +117,7 @@ impl LossRisk {
     const fn history_suffix(self) -> &'static str {
         match self {
             Self::InFlight => "",
+            Self::Lagging => "; possible loss: the primary had reported that its replicas lag",
             Self::UnreachableAhead => "; possible loss: a replica with more data is unreachable",
             Self::OutdatedCopy => "; possible loss: no replica that had caught up is reachable",
         }
@@ -123,18 +126,22 @@ impl LossRisk {
 
 fn loss_risk(
     view: &View<'_>,
-    shard: &ShardRow,
+    (shard, fence): (&ShardRow, Fence),
     (candidates, answers): (&[&NodeRow], &[CandidatePosition]),
-    best: CandidatePosition,
+    best: &NodeRow,
 ) -> LossRisk {
-    if !candidates::follows(view, shard, best.node) {
+    if !candidates::follows(view, shard, best.id) || lag::may_lack_any_writes(view, shard, best) {
         return LossRisk::OutdatedCopy;
     }
+    let reached = candidates::reported_position(view, best.id).map(|best| best.position);
     let silent = candidates.iter().filter(|row| answers.iter().all(|answer| answer.node != row.id));
     let mut last_heard = silent.filter_map(|row| candidates::reported_position(view, row.id));
-    match last_heard.any(|standing| standing.position > best.position) {
-        true => LossRisk::UnreachableAhead,
-        false => LossRisk::InFlight,
+    if last_heard.any(|standing| Some(standing.position) > reached) {
+        LossRisk::UnreachableAhead
+    } else if fence == Fence::LeaseOver && lag::is_recorded(view, shard) {
+        LossRisk::Lagging
+    } else {
+        LossRisk::InFlight
     }
 }
 
@@ -148,7 +155,9 @@ fn answer_timeout(view: &View<'_>, (fence, stake): (Fence, LossRisk), all_answer
         (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, Fence::ProvenDead) if all_answered => {
             Duration::ZERO
         }
-        (LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, _) => view.failure_timeout(),
+        (LossRisk::Lagging | LossRisk::UnreachableAhead | LossRisk::OutdatedCopy, _) => {
+            view.failure_timeout()
+        }
     }
 }
 

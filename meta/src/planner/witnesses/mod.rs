@@ -5,7 +5,7 @@
 //! fence is a matter of availability: a fence stops a primary that may be serving well, so it is committed
 //! only while something waits for that primary to stop.
 
-use super::{Decision, LastHeartbeat, View, candidates, failover};
+use super::{Decision, LastHeartbeat, View, candidates, failover, lag};
 use crate::state::{Body, WitnessChange, WitnessStep, in_sync};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
@@ -130,7 +130,7 @@ impl Fences {
         let is_requested = |reason| self.is_requested(primary(shard), reason);
         let can_succeed = |row: &&NodeRow| {
             // A failover to an outdated copy waits for the primary, so it is no reason to stop one that serves.
-            (row.whole && !row.holding.missed_writes || !witnesses_hear_primary(view, shard))
+            (lag::keeps_up(view, shard, row) || !witnesses_hear_primary(view, shard))
                 && !candidates::is_unreachable(view, row.id)
                 && in_sync::may_succeed(view.topology, shard, row.id, view.rules)
         };

@@ -327,6 +327,9 @@ pub(super) fn update(
             return super::in_sync::propose(state, row, (*shard, *epoch), set);
         }
         NodeUpdate::KeptLog { shard, kept } => return holders::set_keeps_wal(row, *shard, *kept),
+        NodeUpdate::ReplicaLag { shard, epoch, counter } => {
+            return holders::replica_lag(state, row, (*shard, *epoch), *counter);
+        }
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
             return holders::missed_writes(state, row, (*shard, *epoch), *missed);
         }

@@ -232,7 +232,7 @@ impl Log {
         // The backlog's lock is no longer needed: holding `drain` keeps the frames to each follower in order.
         for slot in targets.drain(..) {
             match slot.push(&frame) {
-                Pushed::Written => {}
+                Pushed::Written => self.lag.record_written(number),
                 Pushed::NotStreaming | Pushed::Blocked | Pushed::FellBehind => {
                     slot.wake();
                     has_woken = true;
@@ -243,6 +243,7 @@ impl Log {
         drain.next = number + 1;
         self.expect_ack(number);
         self.sent.store(number, SeqCst);
+        self.lag.check_written(number);
         self.progress.notify_waiters();
         if has_woken && self.wal.is_on() {
             // This worker thread writes the WAL next, which may hang. Let other threads run the follower's

@@ -9,6 +9,7 @@
 //! none can take over, and nothing is lost. The meta group responds by granting the lease, and a grant is
 //! dated to when its heartbeat was sent. Promises count as a grant if no witness is a replica, because a
 //! replica that was dropped as a witness would otherwise block writes for a whole outage of the meta group.
+//! Such a replica does not take over by itself (rule `dropped-replica-is-outdated`).
 //!
 //! Isolation is evaluated for each batch before its replies can be sent, so a process that was suspended
 //! checks before it replies.

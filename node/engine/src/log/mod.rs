@@ -19,6 +19,7 @@ pub mod batcher;
 pub(crate) mod follower;
 pub mod in_sync;
 pub mod isolation;
+pub mod replica_lag;
 mod required;
 pub mod ring;
 pub mod wal;
@@ -90,6 +91,7 @@ pub struct Log {
     required: required::Cells,
     contact: Contact,
     in_sync: in_sync::InSync,
+    lag: replica_lag::ReplicaLag,
     /// The WAL writer. It receives each change to the backlog while `shared` is locked, so both see the same
     /// order.
     wal: Wal,
@@ -117,6 +119,7 @@ impl Log {
             required: required::Cells::default(),
             contact: Contact::new(rules),
             in_sync: in_sync::InSync::new(rules),
+            lag: replica_lag::ReplicaLag::default(),
         }
     }
 
@@ -255,6 +258,7 @@ impl Log {
     /// waits for no lane. Call it after [`Self::open_epoch`] and before the node serves.
     pub fn begin(&self, wanted: LogWanted) {
         self.update_recording(&mut self.drain.lock(), wanted);
+        self.reset_lag();
         self.reset_contact(wanted);
     }
 
@@ -327,13 +331,16 @@ impl Log {
         batch <= self.sent.load(SeqCst)
     }
 
-    /// Returns the newest batch whose replies may be sent. It must have been sent to the replicas, be on disk
-    /// as `appendfsync` requires and, in strict mode, be acknowledged by the in-sync set. Returns 0 while the
-    /// primary can reach neither its replicas nor the meta group.
+    /// Returns the newest batch whose replies may be sent. It must be in a replica's socket unless a lag is
+    /// recorded, be on disk as `appendfsync` requires and, in strict mode, be acknowledged by the in-sync set.
+    /// Returns 0 while the primary can reach neither its replicas nor the meta group.
     #[inline]
     #[must_use]
     pub fn reply_gate(&self) -> u64 {
-        if self.contact.is_lost() { 0 } else { self.sent().min(self.wal.gate()).min(self.in_sync.gate()) }
+        if self.contact.is_lost() {
+            return 0;
+        }
+        self.sent().min(self.wal.gate()).min(self.in_sync.gate()).min(self.lag.gate())
     }
 
     /// Registers a replica. The batcher sends it nothing before [`Follower::start_streaming`]. Dropping the

@@ -15,13 +15,22 @@ pub struct LeaseFacts {
     pub on_promises: Duration,
     /// The number of committed witnesses of the node's shard. `None` if the list is absent.
     pub witnesses: Option<usize>,
+    /// Whether the cluster state records that the replicas of the node's shard lag.
+    pub replicas_lag: bool,
 }
 
 impl LeaseFacts {
     #[must_use]
     pub fn collect(serving: &Serving, view: &View, now: BootInstant) -> Self {
         let witnesses = view.shard().and_then(|shard| shard.witness_set.witnesses.as_ref()).map(Vec::len);
-        Self { source: serving.source(now), on_promises: serving.on_promises_for(now), witnesses }
+        let primary = view.shard().and_then(|shard| view.topology().nodes.get(&shard.primary));
+        let replicas_lag = primary.is_some_and(|row| row.holding.lag_counter.is_lagging());
+        Self {
+            source: serving.source(now),
+            on_promises: serving.on_promises_for(now),
+            witnesses,
+            replicas_lag,
+        }
     }
 
     /// Returns the number of witnesses, or -1 if the list is absent.
@@ -32,7 +41,7 @@ impl LeaseFacts {
 
     /// Returns the fields of INFO's `cluster` section.
     #[must_use]
-    pub fn info_fields(&self) -> [(&'static str, String); 3] {
+    pub fn info_fields(&self) -> [(&'static str, String); 4] {
         let source = match self.source {
             Some(LeaseSource::Grant) => "grant",
             Some(LeaseSource::Promises) => "promises",
@@ -42,6 +51,7 @@ impl LeaseFacts {
             ("capstan_lease_source", source.to_owned()),
             ("capstan_on_promises_ms", self.on_promises.as_millis().to_string()),
             ("capstan_witnesses", self.witness_count().to_string()),
+            ("capstan_replicas_lag", u8::from(self.replicas_lag).to_string()),
         ]
     }
 }
