@@ -7,6 +7,7 @@
 use super::outgoing::LEASE;
 use super::wire::{self, Record, Records, Scope};
 use super::{Kind, PubSub};
+use crate::engine::awake;
 use crate::engine::flush;
 use crate::services::pubsub_link::Subscribers;
 use bytes::BytesMut;
@@ -151,9 +152,7 @@ async fn serve(pubsub: &PubSub, stream: Stream, mut records: Records) -> io::Res
             }
             Some(Record::Hello { .. }) => return Err(io::Error::other("the peer meant another node")),
             Some(_) => return Err(wire::malformed()),
-            None => {
-                tokio::time::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??
-            }
+            None => awake::timeout(super::outgoing::PEER_TIMEOUT, fill(&mut read, &mut records)).await??,
         }
     };
     let (admitted, interests) = RegisteredLink::new(pubsub, from, scope);
@@ -220,9 +219,14 @@ impl<'p> RegisteredLink<'p> {
     }
 
     async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<Infallible> {
+        let (gate, clock) = (&self.pubsub.gate, &*self.pubsub.core.engine.env.clock);
         loop {
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {
+                if matches!(record, Record::Message { .. }) && !gate.is_open(clock) {
+                    flush::flush_gathered();
+                    gate.wait_until_open(clock).await;
+                }
                 deliveries += flush::gathering_pushes(|| self.handle_record(record))?;
                 if deliveries >= DELIVERIES_PER_YIELD {
                     deliveries = 0;

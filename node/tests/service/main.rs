@@ -1,11 +1,14 @@
 //! Tests of a node's service features: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
 
+mod abandoned;
 mod disk;
+mod events;
 mod eviction;
 mod latency;
 mod monitor;
 mod patterns;
 mod pause;
+mod redis_8;
 #[path = "../wire/mod.rs"]
 mod wire;
 

@@ -9,6 +9,7 @@ use super::LINK_TIMEOUT;
 use super::session::{Session, SessionError};
 use super::snapshot::{PieceTaker, SlotSelection, put_mark, with_lane};
 use super::wire::{Answer, Fork, Hello, Inbox, Message, Piece, Received, Start};
+use crate::engine::awake;
 use crate::engine::offload::Offload;
 use crate::key::Key;
 use crate::log::FollowerOut;
@@ -84,7 +85,7 @@ pub(super) async fn offer(
             Some(Received::Message(_) | Received::Frame(_)) => return Err(SessionError::SecondHello),
             None => {}
         }
-        let came = tokio::time::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await;
+        let came = awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await;
         if came.map_err(|_| SessionError::TimedOut)?? == 0 {
             return Err(SessionError::Closed);
         }
@@ -108,6 +109,7 @@ impl Session<'_> {
     /// Sends the current values of the requested keys. Returns the position after which the log must be sent.
     pub(super) async fn rewind(&self, Rewind { fork, keys }: Rewind) -> Result<Position, SessionError> {
         let (copy, mut number) = (fork.copy, 0);
+        self.hold.advance(fork.at.batch.0);
         let mut pace = PieceTaker::new(&self.core.engine, copy, SlotSelection::All);
         for (lane, mut keys) in keys.into_iter().enumerate() {
             while !keys.is_empty() {

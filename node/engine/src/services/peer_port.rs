@@ -6,6 +6,7 @@
 
 use crate::config::{Key, PEER_PORT_OFFSET};
 use crate::engine::addresses;
+use crate::engine::awake;
 use crate::log::FollowerOut;
 use crate::migration::source;
 use crate::replication::session::{self, HELLO_TIMEOUT, SessionError};
@@ -107,24 +108,16 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
             }
         };
         let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else { continue };
+        let place = door.reserve().await;
         let (core, door, sessions) = (core.clone(), door.clone(), sessions.clone());
         tasks.spawn(async move {
-            authenticate_and_serve(&core, &door, stream, from, &sessions).await;
+            if let Some(stream) = door.admit_in(place, stream, from).await {
+                let ended = serve(&core, stream, from, &sessions).await;
+                tracing::debug!(%from, %ended, "a peer's connection has ended");
+            }
             drop(permit);
         });
     }
-}
-
-async fn authenticate_and_serve(
-    core: &Arc<Services>,
-    door: &Authenticator,
-    stream: Stream,
-    from: SocketAddr,
-    sessions: &Semaphore,
-) {
-    let Some(stream) = door.admit(stream, from).await else { return };
-    let ended = serve(core, stream, from, sessions).await;
-    tracing::debug!(%from, %ended, "a peer's connection has ended");
 }
 
 /// Serves one connection until it ends, dispatching on its first message. Returns why it ended.
@@ -136,7 +129,7 @@ pub(crate) async fn serve(
 ) -> Box<dyn Error + Send + Sync> {
     let (mut read, write) = tokio::io::split(stream);
     let mut inbox = Inbox::new(Side::Primary);
-    let first = match tokio::time::timeout(HELLO_TIMEOUT, read_first_message(&mut read, &mut inbox)).await {
+    let first = match awake::timeout(HELLO_TIMEOUT, read_first_message(&mut read, &mut inbox)).await {
         Ok(Ok(Some(first))) => first,
         Ok(Ok(None)) if inbox.buffer_mut().starts_with(&OPENING) => {
             let Some(subscribers) = core.subscribers.get().and_then(std::sync::Weak::upgrade) else {
