@@ -9,6 +9,7 @@ mod evidence;
 mod gaps;
 mod hosts;
 mod in_force;
+mod lag;
 mod outages;
 mod partitions;
 mod recovery;
