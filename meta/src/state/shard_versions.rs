@@ -20,13 +20,9 @@
 //! This data is derived and never stored. After a start from a snapshot, every shard gets the snapshot's
 //! version, which is merely stricter than necessary.
 
-<<<<<<< HEAD
 use super::settings::is_applied_by_nodes;
 use capstan_proto::ids::{NodeId, ShardId, Version};
-=======
 use capstan_proto::holding::Holding;
-use capstan_proto::ids::{ShardId, Version};
->>>>>>> origin/main
 use capstan_proto::settings::NODE_TIMEOUT;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, Row, Topology};
@@ -93,7 +89,6 @@ impl GrantVersions {
     }
 }
 
-<<<<<<< HEAD
 /// The shards whose configuration a row belongs to.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ConfigScope {
@@ -112,13 +107,11 @@ pub(super) fn config_scope(before: &Topology, row: &Row) -> Option<ConfigScope> 
     let is_shared = matches!(row, Row::Library(_) | Row::LibraryGone(_))
         || matches!(row, Row::Setting { name, .. } if is_applied_by_nodes(name));
     is_shared.then_some(ConfigScope::Cluster)
-=======
 fn changes_only_lag_counter(before: &Topology, node: &NodeRow) -> bool {
     before.nodes.get(&node.id).is_some_and(|old| {
         let holding = Holding { lag_counter: node.holding.lag_counter, ..old.holding };
         holding != old.holding && *node == NodeRow { holding, ..old.clone() }
     })
->>>>>>> origin/main
 }
 
 /// Returns the shards whose primaries are affected by `row`. `before` is the topology before the row is
