@@ -21,8 +21,8 @@
 //! version, which is merely stricter than necessary.
 
 use super::settings::is_applied_by_nodes;
-use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::holding::Holding;
+use capstan_proto::ids::{NodeId, ShardId, Version};
 use capstan_proto::settings::NODE_TIMEOUT;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, Row, Topology};
@@ -107,6 +107,8 @@ pub(super) fn config_scope(before: &Topology, row: &Row) -> Option<ConfigScope> 
     let is_shared = matches!(row, Row::Library(_) | Row::LibraryGone(_))
         || matches!(row, Row::Setting { name, .. } if is_applied_by_nodes(name));
     is_shared.then_some(ConfigScope::Cluster)
+}
+
 fn changes_only_lag_counter(before: &Topology, node: &NodeRow) -> bool {
     before.nodes.get(&node.id).is_some_and(|old| {
         let holding = Holding { lag_counter: node.holding.lag_counter, ..old.holding };

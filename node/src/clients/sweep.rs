@@ -46,7 +46,7 @@ pub(crate) fn judge(
     }
     if !idle_max.is_zero() && client.outbox().is_some_and(|outbox| outbox.waiting() > 0) {
         // A reply is withheld, as during a gap in the lease. The idle time starts when it is sent.
-        client.used.store(now.0, Relaxed);
+        client.used.store(clock.now().0, Relaxed);
     }
     // A client that is waiting for a reply or for messages is not idle.
     let listens = client.is_subscriber() || client.monitor.load(Relaxed);
