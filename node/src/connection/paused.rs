@@ -26,8 +26,9 @@ const EXCESS_BYTES_MAX: u64 = 4 * IN_FLIGHT_BYTES_MAX as u64;
 /// If a socket had this many unread bytes, its receive window may have been closed. More input, and the end
 /// of the stream, may then still be on the client's host.
 const FULL_WINDOW_BYTES: usize = 16 << 10;
-/// How long to wait for more input after the receive window has opened.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
+/// How long a check waits for more input, in total, after the receive window has opened. What a client has
+/// left behind arrives in one burst, so a client that sends now and then is not waited for any longer.
+const INPUT_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The time after which the check of a socket stops reading from a client that keeps sending.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 /// Input that is read within this time after a gap may have arrived during the gap, if the worker threads
@@ -104,24 +105,29 @@ impl Connection {
         let (began, pending_before) = (self.core.now(), self.input.pending().len());
         let pending_max =
             self.core.config().size(Key::ClientQueryBufferLimit).saturating_add(EXCESS_BYTES_MAX);
+        let mut wait_left = INPUT_WAIT_MAX;
         loop {
-            let pending = self.input.pending().len();
-            let received = pending - pending_before;
-            match self.place.client().peer_state() {
+            let (pending, now) = (self.input.pending().len(), self.core.now());
+            let (received, state) = (pending - pending_before, self.place.client().peer_state());
+            match state {
                 PeerState::Closed => return Err(End::Closed),
-                PeerState::Quiet if received < FULL_WINDOW_BYTES => return Ok(()),
+                // A client that has not logged in must not make the node buffer much.
+                PeerState::HasInput if !self.session.authenticated => return Ok(()),
+                PeerState::Quiet if received < FULL_WINDOW_BYTES || wait_left.is_zero() => return Ok(()),
                 PeerState::Quiet | PeerState::HasInput => {}
             }
-            if received > IN_FLIGHT_BYTES_MAX || self.core.now().since(began) > CHECK_TIME_MAX {
+            if received > IN_FLIGHT_BYTES_MAX || now.since(began) > CHECK_TIME_MAX {
                 return Ok(());
             }
             if pending as u64 > pending_max {
                 return Err(self.exceeded_query_limit());
             }
-            match tokio::time::timeout(ROUND_TRIP_MAX, self.read()).await {
-                Ok(read) => self.handle_read_ahead(read?).await?,
-                Err(_) if self.place.client().peer_state() == PeerState::Closed => return Err(End::Closed),
-                Err(_) => return Ok(()),
+            // The next round asks the kernel again, so a timeout needs no handling.
+            if let Ok(read) = tokio::time::timeout(wait_left, self.read()).await {
+                self.handle_read_ahead(read?).await?;
+            }
+            if state == PeerState::Quiet {
+                wait_left = wait_left.saturating_sub(self.core.now().since(now));
             }
         }
     }
