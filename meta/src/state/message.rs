@@ -6,6 +6,7 @@
 
 use super::command::{Body, LeaseOver, NodeUpdate, Register};
 use super::{asked, migrations};
+use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
@@ -71,9 +72,8 @@ impl Message {
                 let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
                 read_update(&node, incarnation, NodeUpdate::MissedWrites { shard, epoch, missed })?
             }
-            Deed::DirBirth(v1::DirBirth { node, incarnation, birth_ns }) => {
-                read_update(&node, incarnation, NodeUpdate::DirBirth { birth_ns })?
-            }
+            Deed::ReplicaLag(report) => replica_lag(report)?,
+            Deed::DirBirth(report) => dir_birth(report)?,
             Deed::InSync(change) => in_sync(change)?,
             Deed::Reachable(v1::Reachable { node, incarnation, reachable }) => {
                 read_update(&node, incarnation, NodeUpdate::Reachable(reachable))?
@@ -119,6 +119,10 @@ impl Message {
     }
 }
 
+fn dir_birth(v1::DirBirth { node, incarnation, birth_ns }: v1::DirBirth) -> Result<Body, BadMessage> {
+    read_update(&node, incarnation, NodeUpdate::DirBirth { birth_ns })
+}
+
 fn powered_off(v1::PoweredOff { node, incarnation }: v1::PoweredOff) -> Result<Body, BadMessage> {
     Ok(Body::PoweredOff { node: NodeId::from_slice(&node)?, incarnation: read_incarnation(incarnation)? })
 }
@@ -135,6 +139,12 @@ fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
     let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
     read_update(&change.node, change.incarnation, what)
+}
+
+fn replica_lag(report: v1::ReplicaLag) -> Result<Body, BadMessage> {
+    let (shard, epoch) = (ShardId::from_slice(&report.shard)?, ShardEpoch(report.epoch));
+    let what = NodeUpdate::ReplicaLag { shard, epoch, counter: LagCounter(report.counter) };
+    read_update(&report.node, report.incarnation, what)
 }
 
 fn read_update(
@@ -227,6 +237,11 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
             let said =
                 v1::MissedWrites { node, incarnation, shard: id(shard), epoch: epoch.0, missed: *missed };
             (Level::SIXTH, Deed::MissedWrites(said))
+        }
+        NodeUpdate::ReplicaLag { shard, epoch, counter } => {
+            let report =
+                v1::ReplicaLag { node, incarnation, shard: id(shard), epoch: epoch.0, counter: counter.0 };
+            (Level::EIGHTH, Deed::ReplicaLag(report))
         }
         NodeUpdate::Reachable(reachable) => {
             (Level::SIXTH, Deed::Reachable(v1::Reachable { node, incarnation, reachable: *reachable }))

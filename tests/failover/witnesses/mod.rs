@@ -9,6 +9,8 @@ mod copies;
 mod evidence;
 mod gaps;
 mod hosts;
+mod in_force;
+mod lag;
 mod outages;
 mod partitions;
 mod recovery;

@@ -11,7 +11,7 @@ pub use unconfirmed::{
     Explanation, Restart, WaitingProcess, describe_unconfirmed, explain, listed, statement,
 };
 
-use super::{Decision, LastHeartbeat, View, candidates, failover};
+use super::{Decision, LastHeartbeat, View, candidates, failover, lag};
 use crate::state::{Body, WitnessChange, WitnessStep, in_sync};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
@@ -158,7 +158,7 @@ impl Fences {
         let is_requested = |reason| self.is_requested(primary(shard), reason);
         let can_succeed = |row: &&NodeRow| {
             // A failover to an outdated copy waits for the primary, so it is no reason to stop one that serves.
-            (row.whole && !row.holding.missed_writes || !witnesses_hear_primary(view, shard))
+            (lag::keeps_up(view, shard, row) || !witnesses_hear_primary(view, shard))
                 && !candidates::is_unreachable(view, row.id)
                 && in_sync::may_succeed(view.topology, shard, row.id, view.rules)
         };

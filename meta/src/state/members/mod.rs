@@ -376,6 +376,9 @@ pub(super) fn update(
         }
         NodeUpdate::DirBirth { birth_ns } => return Ok(add_birth_time(row, *birth_ns)),
         NodeUpdate::KeptLog { shard, kept } => return holders::set_keeps_wal(row, *shard, *kept),
+        NodeUpdate::ReplicaLag { shard, epoch, counter } => {
+            return holders::replica_lag(state, row, (*shard, *epoch), *counter);
+        }
         NodeUpdate::MissedWrites { shard, epoch, missed } => {
             return holders::missed_writes(state, row, (*shard, *epoch), *missed);
         }
