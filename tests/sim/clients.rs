@@ -1,10 +1,14 @@
 //! Simulated clients that execute commands inside a node's process, and check the replies.
 //!
 //! There are no client sockets: commands go straight to `dispatch`, as they do from a connection. A reply is
-//! released as a connection would release it, once its batch has been sent and the lease and epoch have been
+//! released as a connection would release it, once the log allows that and the lease and epoch have been
 //! checked again (rule `reply-under-lease`). Some replies are delayed, as if their thread had been stopped.
+//!
+//! A client gives up if its command or its reply waits for too long, and writes the key again with a newer value.
+//! Its waiting command is then dropped here, because the code that notices a disconnect needs a socket.
 
 use crate::checks::Served;
+use crate::losses::Acknowledged;
 use crate::plan::SHARDS;
 use crate::stage::{Answered, Stage};
 use capstan_node::commands::session::Session;
@@ -16,10 +20,16 @@ use capstan_node::resp::{Reply, Resp};
 use capstan_node::store::Access;
 use capstan_node::view::serving::ReplyAction;
 use capstan_proto::slot::{SLOTS, Slot};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Interval between the commands of a node's clients, in steps.
 const COMMAND_INTERVAL: std::ops::Range<u64> = 5..40;
+const BUSY_COMMAND_INTERVAL: std::ops::Range<u64> = 2..8;
+/// How long a client waits for a reply. Each command draws one of these.
+const PATIENCE_MS: [u64; 4] = [200, 1_000, 3_000, 20_000];
+/// Maximum number of writes of one shard that wait to be sent again.
+const RETRIES_MAX: usize = 16;
 /// Number of keys of each kind.
 const KEYS: u64 = 600;
 /// Number of key names tried to find one in the node's own shard.
@@ -49,49 +59,149 @@ struct Waiting {
     slot: Slot,
     key: String,
     about: CommandKind,
+    executed_ms: u64,
     /// The earliest release time, in milliseconds since the start of the run.
     due: u64,
+    /// When the client stops waiting for the reply.
+    give_up_ms: u64,
+}
+
+/// What the clients of all nodes share.
+#[derive(Debug, Default)]
+pub(crate) struct Clients {
+    /// For each shard, the time until which its clients send nothing.
+    pub(crate) idle_until_ms: [u64; SHARDS],
+    /// For each shard, the keys whose writes were given up and are to be sent again.
+    retries: [VecDeque<String>; SHARDS],
+}
+
+/// The clients of one process.
+struct Local<'a> {
+    stage: &'a Stage,
+    machine: &'a str,
+    core: &'a NodeCore,
+    session: Session,
+    /// The command that waits in a gap of the lease or in a pause, and when its client gives up.
+    paused: Option<(Command, u64)>,
+    waiting: Vec<(Waiting, ReplyConditions)>,
 }
 
 /// Executes commands for ever.
 pub(crate) async fn run(stage: &Stage, machine: &str, node: usize, core: &NodeCore) {
-    let mut session = Session { authenticated: true, ..Session::default() };
-    let mut waiting = Vec::new();
+    let session = Session { authenticated: true, ..Session::default() };
+    let mut local = Local { stage, machine, core, session, paused: None, waiting: Vec::new() };
+    let shard = stage.setup.layout.shard_of(node);
+    let interval = if stage.setup.is_busy { BUSY_COMMAND_INTERVAL } else { COMMAND_INTERVAL };
     loop {
         let chance = core.engine.env.random.u64();
-        let steps = COMMAND_INTERVAL.start + chance % (COMMAND_INTERVAL.end - COMMAND_INTERVAL.start);
+        let steps = interval.start + chance % (interval.end - interval.start);
         tokio::time::sleep(Duration::from_millis(steps * stage.setup.step_ms)).await;
-        answer(stage, machine, core, &mut waiting);
-        if stage.is_quiet() {
+        local.answer();
+        if stage.is_quiet() || stage.now.millis() < stage.shared.lock().clients.idle_until_ms[shard] {
             tokio::time::sleep(QUIET_POLL_INTERVAL).await;
             continue;
         }
-        let command = command(stage, chance >> 8, node);
+        let (command, give_up_ms) = local.next_command(chance, shard);
+        if local.send(command, give_up_ms, chance) {
+            // The batcher has its turn; what is not late leaves then.
+            tokio::task::yield_now().await;
+            tokio::task::yield_now().await;
+            local.answer();
+        }
+    }
+}
+
+fn shard_of(key: &str) -> usize {
+    usize::from(Slot::of_key(key.as_bytes()).number()) * SHARDS / usize::from(SLOTS)
+}
+
+impl Local<'_> {
+    /// Returns the paused command if its client is still there, or else a retry or a new command. The number is
+    /// the time at which the client gives up.
+    fn next_command(&mut self, chance: u64, shard: usize) -> (Command, u64) {
+        let now_ms = self.stage.now.millis();
+        match self.paused.take() {
+            Some((command, give_up_ms)) if now_ms < give_up_ms => return (command, give_up_ms),
+            Some((command, _)) => {
+                self.never_executed(&command);
+                self.give_up(command.key, &command.about);
+            }
+            None => {}
+        }
+        let give_up_ms = now_ms + PATIENCE_MS[(chance >> 56) as usize % PATIENCE_MS.len()];
+        // A client finds the primary sooner or later, so the redirects on its way are left out.
+        let is_primary = self.core.engine.serving.covers(self.core.engine.env.clock.boot());
+        let retry = is_primary.then(|| self.stage.shared.lock().clients.retries[shard].pop_front()).flatten();
+        let Some(key) = retry else { return (command(self.stage, chance >> 8, shard), give_up_ms) };
+        self.stage.count("client: retried");
+        let serial = self.stage.next_serial();
+        let words = vec!["SET".to_owned(), key.clone(), serial.to_string()];
+        (Command { key, about: CommandKind::Write(serial), words }, give_up_ms)
+    }
+
+    fn give_up(&self, key: String, about: &CommandKind) {
+        self.stage.count("client: gave up");
+        let retries = &mut self.stage.shared.lock().clients.retries[shard_of(&key)];
+        if matches!(about, CommandKind::Write(_)) && retries.len() < RETRIES_MAX {
+            retries.push_back(key);
+        }
+    }
+
+    fn never_executed(&self, command: &Command) {
+        if let CommandKind::Write(serial) = command.about {
+            self.stage.shared.lock().ledger.never_executed.insert(serial);
+        }
+    }
+
+    /// Passes a command to the node, and returns whether it was executed.
+    fn send(&mut self, command: Command, give_up_ms: u64, chance: u64) -> bool {
+        let (stage, machine) = (self.stage, self.machine);
         stage.look_at(machine);
-        let (ran, reply) = execute(core, &mut session, &bytes(&command.words));
-        let Some(kind) = reply.first().filter(|&&kind| kind != b'-') else { continue };
-        let slot = Slot::of_key(command.key.as_bytes());
-        stage.executed(
-            slot,
-            Served { by: stage.name(machine), epoch: ran.tenure.epoch, at: stage.now.nanos() },
-        );
-        match command.about {
-            CommandKind::Write(serial) => {
-                stage.wrote(slot, ran.tenure.epoch, &command.key, (serial, ran.batch))
-            }
-            CommandKind::Read if *kind == b'$' => {
-                stage.read(slot, ran.tenure.epoch, &command.key, number(&reply))
-            }
+        let (ran, reply) = execute(self.core, &mut self.session, &bytes(&command.words));
+        let Some(&kind) = reply.first() else {
+            self.paused = Some((command, give_up_ms));
+            return false;
+        };
+        if kind == b'-' {
+            self.never_executed(&command);
+            return false;
+        }
+        let (Command { key, about, .. }, epoch) = (command, ran.tenure.epoch);
+        let slot = Slot::of_key(key.as_bytes());
+        stage.executed(slot, Served { by: stage.name(machine), epoch, at: stage.now.nanos() });
+        match about {
+            CommandKind::Write(serial) => stage.wrote(slot, epoch, &key, (serial, ran.batch)),
+            CommandKind::Read if kind == b'$' => stage.read(slot, epoch, &key, number(&reply)),
             CommandKind::Read | CommandKind::Other => {}
         }
-        let late = (chance >> 32).is_multiple_of(LATE_ONE_IN);
-        let due = stage.now.millis() + if late { (chance >> 40) % LATE_MAX_MS } else { 0 };
-        let Command { key, about, .. } = command;
-        waiting.push((Waiting { slot, key, about, due }, ran.stamp()));
-        // The batcher has its turn; what is not late leaves then.
-        tokio::task::yield_now().await;
-        tokio::task::yield_now().await;
-        answer(stage, machine, core, &mut waiting);
+        let executed_ms = stage.now.millis();
+        // The client of a late reply never gives up, so that every late reply is checked.
+        let (due, give_up_ms) = match (chance >> 32).is_multiple_of(LATE_ONE_IN) {
+            true => (executed_ms + (chance >> 40) % LATE_MAX_MS, u64::MAX),
+            false => (executed_ms, give_up_ms),
+        };
+        self.waiting.push((Waiting { slot, key, about, executed_ms, due, give_up_ms }, ran.stamp()));
+        true
+    }
+
+    /// Sends the replies that are due and that the log has released, and drops those whose client has given up.
+    fn answer(&mut self) {
+        let (now_ms, gate) = (self.stage.now.millis(), self.core.engine.log.reply_gate());
+        let going =
+            release(self.core, &mut self.waiting, |reply, stamp| reply.due <= now_ms && stamp.batch <= gate);
+        for (Waiting { slot, key, about, executed_ms, .. }, stamp) in going {
+            let serial = if let CommandKind::Write(serial) = about { Some(serial) } else { None };
+            let write = serial.map(|serial| Acknowledged {
+                serial,
+                batch: stamp.batch,
+                executed_ms,
+                was_sent: false,
+            });
+            self.stage
+                .answered(self.machine, &Answered { slot, epoch: stamp.tenure.epoch, key: &key, write });
+        }
+        let overdue: Vec<_> = self.waiting.extract_if(.., |(reply, _)| reply.give_up_ms <= now_ms).collect();
+        overdue.into_iter().for_each(|(reply, _)| self.give_up(reply.key, &reply.about));
     }
 }
 
@@ -110,23 +220,9 @@ pub(crate) fn release<T>(
     decided.filter(|(_, stamp)| stamp.action(&core.engine) == ReplyAction::Send).collect()
 }
 
-/// Sends the replies that are due, and whose batch was sent.
-fn answer(stage: &Stage, machine: &str, core: &NodeCore, waiting: &mut Vec<(Waiting, ReplyConditions)>) {
-    let now = stage.now.millis();
-    let going =
-        release(core, waiting, |reply, stamp| reply.due <= now && core.engine.log.is_sent(stamp.batch));
-    for (Waiting { slot, key, about, .. }, stamp) in going {
-        let serial = if let CommandKind::Write(serial) = about { Some(serial) } else { None };
-        stage.answered(machine, &Answered { slot, epoch: stamp.tenure.epoch, key: &key, serial });
-    }
-}
-
-/// Most commands are about slots of the shard that the node belongs to.
-fn command(stage: &Stage, chance: u64, node: usize) -> Command {
-    let shard = stage.setup.layout.shard_of(node);
-    let own = |name: &String| {
-        usize::from(Slot::of_key(name.as_bytes()).number()) * SHARDS / usize::from(SLOTS) == shard
-    };
+/// Returns a random command, most likely about a slot of `shard`.
+fn command(stage: &Stage, chance: u64, shard: usize) -> Command {
+    let own = |name: &String| shard_of(name) == shard;
     let (kind, first) = (chance % 20, (chance >> 5) % KEYS);
     let name = |letter: &str| {
         let mut names = (0..TRIES).map(|step| format!("{letter}:{}", (first + step) % KEYS));

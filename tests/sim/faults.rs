@@ -1,7 +1,7 @@
 //! The faults that the driver injects into processes and links.
 
 use crate::deaths::Death;
-use crate::plan::{Cut, Fault, Kill, METAS, NODES, NodeSelector, Outage};
+use crate::plan::{Cut, Fault, Kill, Lag, METAS, NODES, NodeSelector, Outage};
 use crate::world::{DriverAction, World, link, machine_of, meta_name};
 use capstan_proto::settings::NODE_TIMEOUT;
 use std::sync::atomic::Ordering;
@@ -57,6 +57,9 @@ impl World {
                 if let Some(wait) = kill_leader_ms {
                     self.later(ms + wait, DriverAction::Fault(Fault::Kill(Kill::Leader { down_ms: 3_000 })));
                 }
+            }
+            Fault::Idle { shard, for_ms } => {
+                self.stage.shared.lock().clients.idle_until_ms[shard] = ms + for_ms
             }
             Fault::SetTtl { ms } => {
                 self.stage.wishes(|wishes| wishes.settings.push_back((NODE_TIMEOUT, ms.to_string())));
@@ -191,7 +194,41 @@ impl World {
                     self.slow(ms, pair, latency_ms, for_ms);
                 }
             }
+            Cut::Lag { shard, how, for_ms } => self.lag(ms, shard, how, for_ms),
+            Cut::Silence { who, for_ms } => self.silence(ms, self.node(who), for_ms),
         }
+    }
+
+    fn lag(&mut self, ms: u64, shard: usize, how: Lag, for_ms: u64) {
+        self.stage.count(&format!("lag: {how:?}"));
+        let primary = self.home(self.stage.primary_of(shard));
+        for (a, b) in self.disturb_peers(ms, shard, for_ms) {
+            if how == Lag::Undelivered {
+                self.delay_pair(ms, a, b, for_ms);
+            } else if let Some(replica) = (a == primary).then_some(&b).or((b == primary).then_some(&a)) {
+                // A replica opens the connection on which it receives the writes.
+                let ends = (self.sim.lookup(primary.as_str()), self.sim.lookup(replica.as_str()));
+                self.full_sockets.fill(ends);
+                self.later(ms + for_ms, DriverAction::DrainSockets(ends));
+            }
+        }
+    }
+
+    fn silence(&mut self, ms: u64, node: usize, for_ms: u64) {
+        self.stage.count("silence of a node");
+        self.disturb(ms, &[node], for_ms);
+        let home = self.home(node);
+        for other in self.machines().into_iter().filter(|other| *other != home) {
+            self.delay_pair(ms, home.clone(), other, for_ms);
+        }
+    }
+
+    /// Delays all messages between two machines. The link must not be cut meanwhile.
+    fn delay_pair(&mut self, ms: u64, a: String, b: String, for_ms: u64) {
+        self.sim.hold(a.as_str(), b.as_str());
+        let until = self.cut_until.entry(link(&a, &b)).or_default();
+        *until = (*until).max(ms + for_ms);
+        self.later(ms + for_ms, DriverAction::Deliver(a, b));
     }
 
     /// Lets `nodes` reach each other, but no other server.

@@ -1,7 +1,9 @@
 //! The checks at the end of a healed run: every shard is served and has its witnesses, its replicas have the
-//! same data, and no planned failover has lost a write (I10).
+//! same data, no planned failover has lost a write (I10), and no other has lost more than it may.
 
 use crate::contents;
+use crate::ledger::Opened;
+use crate::losses::LOST_TOO_MUCH;
 use crate::operator::Kind;
 use crate::plan::SHARDS;
 use crate::stage::{Shared, Stage, at};
@@ -110,6 +112,24 @@ pub(crate) fn incomplete(shared: &Shared, shard: &ShardRow) -> Option<String> {
     (!is_ready).then(|| format!("liveness: shard {number} of a healed run has the witnesses {set:?}"))
 }
 
+/// Returns what a promotion has lost beyond docs/guarantees.md.
+fn excess_loss(stage: &Stage, opened: &Opened, kind: Option<Kind>) -> Option<String> {
+    let Opened { number, epoch, by, lost, loss, .. } = opened;
+    let is_admitted = stage.wishes(|wishes| wishes.possible_losses.contains(&(*number, epoch.0)));
+    let why = if stage.setup.is_lossless && *lost > 0 {
+        format!("{lost} keys, although these faults must lose nothing")
+    } else {
+        let loss = loss.as_ref().filter(|loss| kind == Some(Kind::LeaseOver) && !loss.writes.is_empty())?;
+        stage.count(match loss.span_ms() {
+            _ if is_admitted => "silent primary: lost writes after a wait",
+            ..=400 => "silent primary: lost at most 400 ms",
+            _ => "silent primary: lost more than 400 ms",
+        });
+        loss.objection(is_admitted)?
+    };
+    Some(format!("{LOST_TOO_MUCH}: {by} opens epoch {epoch} of shard {number} without {why}"))
+}
+
 /// Judges each promotion by what the history calls it.
 fn promotions(stage: &Stage) -> Vec<String> {
     let kinds = stage.wishes(|wishes| wishes.kinds.clone());
@@ -120,6 +140,7 @@ fn promotions(stage: &Stage) -> Vec<String> {
         let kind = kinds.get(&(one.number, one.epoch.0)).copied();
         let name = kind.map_or("in no history", Kind::name);
         stage.count_more(&format!("acknowledged and lost: {name}"), one.lost);
+        found.extend(excess_loss(stage, &one, kind));
         match kind {
             Some(Kind::Planned) if one.lost > 0 => {
                 found.push(format!(

@@ -5,11 +5,13 @@
 //! write went into the socket of a caught-up replica over an undisturbed link. If that process is then
 //! promoted by any kind of failover, the write must be there.
 //!
-//! Other acknowledged writes that are lost are only counted. A planned failover must not lose those either
-//! (I10), but other failovers may (docs/guarantees.md).
+//! A planned failover must not lose other acknowledged writes either (I10). `losses.rs` limits how many of them
+//! the replacement of a silent primary may lose.
 
+use crate::losses::{Acknowledged, Loss};
+use crate::plan::DRIFT_MAX_PPM;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// One process of a node, as the cluster identifies it.
 pub(crate) type ProcessId = (NodeId, Incarnation);
@@ -28,6 +30,28 @@ struct Shard {
     written: BTreeMap<String, Written>,
     /// For each replica, the batch up to which it must have all writes.
     held: BTreeMap<ProcessId, u64>,
+    /// The acknowledged writes of this epoch, each with its key.
+    acknowledged: Vec<(String, Acknowledged)>,
+    /// The newest batch that any replica's socket has accepted.
+    sent: u64,
+    /// When the primary last had a grant, and the failure timeout at that time, in milliseconds.
+    last_grant: (u64, u64),
+}
+
+impl Shard {
+    fn loss(&self, opening: &Opening<'_>) -> Loss {
+        let received = self.held.values().copied().max().unwrap_or(0);
+        let is_lost = |(key, write): &&(String, Acknowledged)| {
+            write.batch > received && opening.contents.get(key).copied().unwrap_or(0) < write.serial
+        };
+        let (granted_ms, timeout_ms) = self.last_grant;
+        let timeout_ms = timeout_ms.min(opening.failure_timeout_ms);
+        Loss {
+            writes: self.acknowledged.iter().filter(is_lost).map(|(_, write)| *write).collect(),
+            waited_ms: opening.now_ms - granted_ms,
+            failure_timeout_ms: timeout_ms * 1_000_000 / (1_000_000 + DRIFT_MAX_PPM.unsigned_abs()),
+        }
+    }
 }
 
 /// The result of a promotion, as of when the new primary opened its epoch.
@@ -43,6 +67,8 @@ pub(crate) struct Opened {
     pub(crate) had_full_copy: bool,
     /// Number of acknowledged writes that the new primary lacks.
     pub(crate) lost: u64,
+    /// What the previous primary has left behind. `None` if an epoch between the two was never opened.
+    pub(crate) loss: Option<Loss>,
 }
 
 /// A new primary, and its data when it opens its epoch.
@@ -62,6 +88,8 @@ pub(crate) struct Opening<'a> {
     pub(crate) batch: u64,
     /// The new primary's value for each key that the ledger tracks.
     pub(crate) contents: &'a BTreeMap<String, u64>,
+    pub(crate) now_ms: u64,
+    pub(crate) failure_timeout_ms: u64,
 }
 
 /// The writes and promotions of all shards.
@@ -72,6 +100,8 @@ pub(crate) struct Ledger {
     pub(crate) opened: Vec<Opened>,
     /// Number of acknowledged writes.
     pub(crate) acknowledged: u64,
+    /// The values of the writes that were refused, or abandoned while they waited.
+    pub(crate) never_executed: BTreeSet<u64>,
 }
 
 impl Ledger {
@@ -96,13 +126,21 @@ impl Ledger {
         }
         if shard.epoch > ShardEpoch(0) {
             let Opening { number, epoch, by, had_full_copy: whole, .. } = *opening;
-            self.opened.push(Opened { number, epoch, by: by.to_owned(), had_full_copy: whole, lost });
+            let loss = (epoch.0 == shard.epoch.0 + 1).then(|| shard.loss(opening));
+            self.opened.push(Opened { number, epoch, by: by.to_owned(), had_full_copy: whole, lost, loss });
         }
         let entry = |(key, &serial): (&String, &u64)| {
             (key.clone(), Written { serial, batch: opening.batch, acknowledged: true })
         };
         let written = opening.contents.iter().map(entry).collect();
-        *shard = Shard { epoch: opening.epoch, written, held: BTreeMap::new() };
+        *shard = Shard { epoch: opening.epoch, written, ..Shard::default() };
+        if let Some((key, serial)) = opening.contents.iter().find(|(_, it)| self.never_executed.contains(it))
+        {
+            return Some(format!(
+                "no effect: {} has {key} = {serial}, which was refused or abandoned",
+                opening.by
+            ));
+        }
         let first = missing.first()?;
         Some(format!(
             "lost: {} opens epoch {} of shard {} without {} writes up to batch {held} that it held: {first}",
@@ -126,13 +164,35 @@ impl Ledger {
         }
     }
 
-    /// A client was told of it.
-    pub(crate) fn acknowledged(&mut self, shard: ShardId, epoch: ShardEpoch, key: &str, serial: u64) {
+    /// Records that the reply to a write was released. The ledger fills in `was_sent`.
+    pub(crate) fn acknowledged(&mut self, shard: ShardId, epoch: ShardEpoch, key: &str, write: Acknowledged) {
         self.acknowledged += 1;
-        let shard = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch);
-        let written = shard.and_then(|shard| shard.written.get_mut(key));
-        if let Some(written) = written.filter(|written| written.serial == serial) {
+        let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch) else { return };
+        shard
+            .acknowledged
+            .push((key.to_owned(), Acknowledged { was_sent: write.batch <= shard.sent, ..write }));
+        if let Some(written) = shard.written.get_mut(key).filter(|written| written.serial == write.serial) {
             written.acknowledged = true;
+        }
+    }
+
+    /// Records that a replica's socket has accepted all batches up to `batch`.
+    pub(crate) fn sent(&mut self, shard: ShardId, epoch: ShardEpoch, batch: u64) {
+        if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch) {
+            shard.sent = shard.sent.max(batch);
+        }
+    }
+
+    /// Records that the primary has a grant at `now_ms`.
+    pub(crate) fn granted(
+        &mut self,
+        shard: ShardId,
+        epoch: ShardEpoch,
+        now_ms: u64,
+        failure_timeout_ms: u64,
+    ) {
+        if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch) {
+            shard.last_grant = (now_ms, failure_timeout_ms);
         }
     }
 
@@ -180,6 +240,8 @@ mod tests {
             had_full_copy: true,
             batch: 9,
             contents: &contents,
+            now_ms: 0,
+            failure_timeout_ms: 0,
         })
     }
 
@@ -190,7 +252,8 @@ mod tests {
             assert_eq!(open(&mut ledger, 1, 1, &[]), None);
             for (key, serial, batch) in [("a", 5, 1), ("b", 6, 2)] {
                 ledger.wrote(SHARD, ShardEpoch(1), key, (serial, batch));
-                ledger.acknowledged(SHARD, ShardEpoch(1), key, serial);
+                let write = Acknowledged { serial, batch, executed_ms: 0, was_sent: false };
+                ledger.acknowledged(SHARD, ShardEpoch(1), key, write);
             }
             ledger.holds(SHARD, ShardEpoch(1), incarnation(2), held);
             assert_eq!(open(&mut ledger, 2, 2, &[("a", 5)]).is_some(), complains);

@@ -18,10 +18,13 @@ mod contents;
 mod deaths;
 mod disks;
 mod faults;
+mod full_sockets;
 mod healed;
 mod histogram;
+mod lags;
 mod ledger;
 mod logs;
+mod losses;
 mod matrix;
 mod node;
 mod operator;
@@ -63,7 +66,7 @@ const EXECUTED_FLOOR: u64 = 10_000;
 const BUDGET: u64 = 100;
 
 /// The rules that the simulation can switch off.
-const SWITCHABLE: [Rule; 19] = [
+const SWITCHABLE: [Rule; 21] = [
     Rule::DecisionsNameTheirLeader,
     Rule::PromotionIsJudged,
     Rule::LeaderCountsLonger,
@@ -83,6 +86,8 @@ const SWITCHABLE: [Rule; 19] = [
     Rule::ReportAfterPromise,
     Rule::EvidenceFromWitness,
     Rule::FenceEndsPromises,
+    Rule::DroppedReplicaIsOutdated,
+    Rule::RecordLagFirst,
 ];
 
 fn rules(without: Option<Rule>) -> Rules {

@@ -60,6 +60,7 @@ pub(crate) async fn live(
         Ok((core, mut tasks)) => {
             stage.started(machine, node, &format!("{machine}#{incarnation}"), &core);
             let config = ControlConfig { secret: secret(), ..ControlConfig::default() };
+            let dir = Arc::clone(&config.dir);
             let users = stage.shared.lock().users.clone();
             let clients = async {
                 match users {
@@ -73,6 +74,11 @@ pub(crate) async fn live(
             tokio::select! {
                 biased;
                 result = control::run(Arc::clone(&core.control), config) => {
+                    // As the server does at the end of an orderly stop.
+                    let is_recorded = result.is_ok() && !stage.shared.lock().omits_stop_records;
+                    if let Some(dir) = dir.get().filter(|_| is_recorded) {
+                        control::ending::record_end(&core.control, dir).await;
+                    }
                     result.map_or_else(|error| error.to_string(), |()| "it was stopped".to_owned())
                 }
                 _ = tasks.join_next() => "its log or its peer port ended".to_owned(),

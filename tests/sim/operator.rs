@@ -7,6 +7,7 @@ use crate::node::{port, secret};
 use crate::plan::{NODES, SHARDS};
 use crate::stage::Stage;
 use bytes::Bytes;
+use capstan_meta::planner::witnesses;
 use capstan_node::control::client::MetaGroup;
 use capstan_node::control::watch::apply_event;
 use capstan_proto::env::Env;
@@ -17,8 +18,8 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::rpc::v1::watch_client::WatchClient;
 use capstan_proto::rpc::{transport, v1};
 use capstan_proto::slot::SLOTS;
-use capstan_proto::topology::{NodeRow, Row, Topology};
-use std::collections::{BTreeMap, VecDeque};
+use capstan_proto::topology::{NodeRow, Row, ShardRow, Topology};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use tonic::Status;
 
@@ -76,12 +77,16 @@ pub(crate) struct OperatorTasks {
     /// The nodes to declare lost, each with whether its machine is powered off. The driver removes a node
     /// before it switches the machine on.
     pub(crate) lost: BTreeMap<usize, bool>,
+    /// The shards whose listed processes are to be confirmed as stopped, each by the index of its first node.
+    pub(crate) stopped: BTreeSet<usize>,
     /// Failovers to request: the index of the shard's first node, and whether to force it.
     pub(crate) failovers: VecDeque<(usize, bool)>,
     /// The migration to request.
     pub(crate) migration: Option<Migration>,
     /// Promotions by shard number and epoch.
     pub(crate) kinds: BTreeMap<(u32, u64), Kind>,
+    /// The promotions for which the history says `possible loss`.
+    pub(crate) possible_losses: BTreeSet<(u32, u64)>,
     /// The last event of the history that was read.
     after: u64,
 }
@@ -104,6 +109,7 @@ pub(crate) async fn operate(stage: Stage, env: Env, metas: String) -> Result<(),
         }
         if rounds.is_multiple_of(LOST_EVERY) {
             declare_lost(&stage, &env, &group).await;
+            confirm_stopped(&stage, &env, &group).await;
         }
         if stage.is_formed() && open.is_none() && !stage.wishes(|wishes| wishes.wants()) && !has_drain(&stage)
         {
@@ -147,6 +153,32 @@ async fn declare_lost(stage: &Stage, env: &Env, group: &MetaGroup) {
         }
         stage.event(&format!("{name} {node}: {}", if reply.done { "done" } else { &reply.rejected_why }));
     }
+}
+
+/// Runs `capstan confirm-stopped` once for each shard that needs it.
+async fn confirm_stopped(stage: &Stage, env: &Env, group: &MetaGroup) {
+    for place in stage.wishes(|wishes| wishes.stopped.clone()) {
+        let shard = stage.shared.lock().shard_of(place).cloned();
+        let Some(verb) = shard.and_then(|shard| statement(stage, &shard)) else { continue };
+        let change = fresh(env, verb);
+        let Ok(reply) = send(group, change.request, change.verb).await else { return };
+        if reply.done {
+            stage.count("operator: confirm-stopped: done");
+            stage.wishes(|wishes| wishes.stopped.remove(&place));
+        }
+        stage.event(&format!(
+            "operator: confirm-stopped: {}",
+            if reply.done { "done" } else { &reply.rejected_why }
+        ));
+    }
+}
+
+/// Returns the statement that the processes which `shard` lists are gone, or `None` if it would be false.
+pub(crate) fn statement(stage: &Stage, shard: &ShardRow) -> Option<Verb> {
+    let running: Vec<_> = stage.shared.lock().processes.values().filter_map(|it| it.incarnation()).collect();
+    let is_true =
+        witnesses::listed(shard).all(|process| !running.contains(&(process.node, process.incarnation)));
+    is_true.then(|| Verb::Stopped(witnesses::statement(shard)))
 }
 
 /// Returns whether a node is drained. `capstan lost` drains a node, and the operator undoes that, because
@@ -256,6 +288,7 @@ async fn read_history(stage: &Stage, group: &MetaGroup) {
             wishes.after = wishes.after.max(index);
             if let (Some(promoted), Some(kind)) = (promoted, Kind::of(&event.why)) {
                 wishes.kinds.insert(promoted, kind);
+                wishes.possible_losses.extend(event.why.contains("possible loss").then_some(promoted));
             }
         });
         if promoted.is_some() {

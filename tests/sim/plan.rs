@@ -20,8 +20,9 @@ pub(crate) const NODES: usize = 2 * SHARDS;
 const FIRST_MS: u64 = 4_000;
 /// The time at which all faults of the failover scenario are healed.
 const HEAL_MS: u64 = 44_000;
-/// Maximum drift of a clock, so that any two machines differ by less than 1% (docs/guarantees.md).
-const DRIFT_MAX_PPM: i64 = 4_900;
+/// Maximum drift of a clock, which is chrony's fastest correction. Any two machines then differ by less than
+/// 20% (docs/guarantees.md).
+pub(crate) const DRIFT_MAX_PPM: i64 = 83_333;
 /// Number of kinds of fault.
 const KINDS: u32 = 26;
 
@@ -60,11 +61,22 @@ pub(crate) struct Setup {
     pub(crate) lease_ms: Option<u64>,
     /// The value of `cluster-serve-without-meta`.
     pub(crate) has_witnesses: bool,
+    /// Whether the clients send a command every few steps.
+    pub(crate) is_busy: bool,
+    /// Whether the faults are such that no acknowledged write may be lost.
+    pub(crate) is_lossless: bool,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { layout: Layout::Even, step_ms: 1, lease_ms: None, has_witnesses: true }
+        Self {
+            layout: Layout::Even,
+            step_ms: 1,
+            lease_ms: None,
+            has_witnesses: true,
+            is_busy: false,
+            is_lossless: false,
+        }
     }
 }
 
@@ -139,6 +151,19 @@ pub(crate) enum Cut {
     Slow { who: NodeSelector, latency_ms: u64, for_ms: u64 },
     /// Messages between the nodes of a shard take up to `latency_ms`.
     SlowPeers { shard: usize, latency_ms: u64, for_ms: u64 },
+    /// The replicas of a shard receive no writes, but their connections stay open.
+    Lag { shard: usize, how: Lag, for_ms: u64 },
+    /// All messages from and to a data node are delayed until the end. To the others, its host stalls.
+    Silence { who: NodeSelector, for_ms: u64 },
+}
+
+/// Why replicas receive no writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lag {
+    /// The primary's sockets accept nothing. The replicas still give promises.
+    FullSockets,
+    /// The sockets accept everything, but all messages between the nodes are delayed until the end.
+    Undelivered,
 }
 
 /// The way in which the meta group is out of service.
@@ -192,6 +217,11 @@ pub(crate) enum Fault {
         kill_leader_ms: Option<u64>,
         for_ms: u64,
     },
+    /// The clients of a shard send nothing.
+    Idle {
+        shard: usize,
+        for_ms: u64,
+    },
     /// An operator changes the lease duration.
     SetTtl {
         ms: u64,
@@ -233,9 +263,10 @@ pub(crate) fn plan(seed: u64) -> Plan {
     Plan { setup, heal_ms: HEAL_MS, faults, drifts_ppm: drifts_ppm(&mut rng) }
 }
 
-/// Draws the clock drift of every machine.
+/// Draws the clock drift of every machine. Half of the clocks have the maximum drift, in either direction.
 pub(crate) fn drifts_ppm(rng: &mut SmallRng) -> Vec<i64> {
-    (0..METAS + 2 * NODES).map(|_| rng.gen_range(-DRIFT_MAX_PPM..=DRIFT_MAX_PPM)).collect()
+    let draw = |_| rng.gen_range(-2 * DRIFT_MAX_PPM..=2 * DRIFT_MAX_PPM).clamp(-DRIFT_MAX_PPM, DRIFT_MAX_PPM);
+    (0..METAS + 2 * NODES).map(draw).collect()
 }
 
 /// The kinds of fault that occur in one run, and their typical distance.

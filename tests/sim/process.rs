@@ -6,6 +6,7 @@ use crate::logs::Logs;
 use crate::plan::Setup;
 use capstan_node::core::NodeCore;
 use capstan_node::view::View;
+use capstan_node::view::lease::LeaseSource;
 use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use capstan_proto::topology::Topology;
 use std::collections::{BTreeMap, VecDeque};
@@ -70,7 +71,7 @@ impl Process {
     }
 
     /// Notes whether it leads something new; says what is missing there.
-    pub(crate) fn look(&mut self, ledger: &mut Ledger) -> Option<String> {
+    pub(crate) fn look(&mut self, now_ms: u64, ledger: &mut Ledger) -> Option<String> {
         let view = self.core.engine.view_snapshot();
         if self.view.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &view)) {
             return None;
@@ -92,6 +93,8 @@ impl Process {
             had_full_copy: was_whole || self.core.engine.report.snapshot().synced_with.is_some(),
             batch: self.core.engine.log.last().batch.0,
             contents: &contents,
+            now_ms,
+            failure_timeout_ms: view.topology().failure_timeout_ms(),
         })
     }
 
@@ -111,7 +114,12 @@ impl Process {
         disturbed: impl Fn(&ProcessId) -> bool,
     ) {
         let Some((shard, epoch)) = self.leads() else { return };
-        for follower in self.core.engine.log.followers() {
+        let engine = &self.core.engine;
+        if engine.serving.source(engine.env.clock.boot()) == Some(LeaseSource::Grant) {
+            ledger.granted(shard, epoch, now_ms, engine.topology().failure_timeout_ms());
+        }
+        for follower in engine.log.followers() {
+            ledger.sent(shard, epoch, follower.sent);
             let incarnation = (follower.node, follower.incarnation);
             ledger.holds(shard, epoch, incarnation, follower.acked);
             let sent = self.sent.entry(incarnation).or_default();

@@ -1,13 +1,13 @@
-//! One run of the failover or the outage scenario: applies the plan, heals every fault, and waits for the
+//! One run of the failover, outage or lag scenario: applies the plan, heals every fault, and waits for the
 //! cluster to recover.
 //!
 //! The cluster must recover by itself, with one exception. If the primary and all its witnesses have vanished
 //! and one of them returns from a copy of its directory, nothing shows that the original has stopped. The
-//! operator then powers the primary's machine off, and states that.
+//! operator then states with `capstan confirm-stopped` that their processes are gone, which gives up no disk.
 
 use crate::faults::LINKS_SETTLE_MS;
 use crate::healed;
-use crate::plan::{Fault, Plan, SHARDS};
+use crate::plan::{Plan, SHARDS};
 use crate::stage::Outcome;
 use crate::world::{World, machine_of};
 use capstan_proto::rules::Rules;
@@ -16,8 +16,6 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The time that a healed cluster has to recover. After a reboot of a primary and its witnesses, it waits for
 /// a new leader's grace period, then to fence, and then to confirm the fence. Each takes up to 7 s.
 const RECOVERY_MS: u64 = 30_000;
-/// How long the operator keeps a machine powered off for `capstan lost --powered-off`.
-const POWERED_OFF_MS: u64 = 15_000;
 /// The number of steps for which the recovered cluster must stay so. Each shard must execute a command
 /// meanwhile.
 const STABLE_STEPS: u64 = 400;
@@ -72,14 +70,9 @@ impl World {
         let mut has_recovered = self.within(RECOVERY_MS, &mut is_stable);
         let stuck: Vec<usize> = (0..SHARDS).filter(|shard| self.needs_operator(*shard)).collect();
         if !has_recovered && !stuck.is_empty() {
-            for shard in stuck {
-                self.stage.count("healed: a shard needed the operator");
-                self.fault(
-                    self.ms,
-                    Fault::PoweredOff { shard, with_witnesses: false, down_ms: POWERED_OFF_MS },
-                );
-            }
-            has_recovered = self.within(POWERED_OFF_MS + RECOVERY_MS, &mut is_stable);
+            self.stage.count_more("healed: a shard needed the operator", stuck.len() as u64);
+            self.stage.wishes(|wishes| wishes.stopped.extend(stuck));
+            has_recovered = self.within(RECOVERY_MS, &mut is_stable);
         }
         if !has_recovered && !self.stage.is_broken() {
             let why = healed::not_recovered(&self.stage);

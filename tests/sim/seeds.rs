@@ -114,20 +114,31 @@ impl Scenario {
     /// A rule is switched off: one of these seeds notices by a check that begins with one of `signs`, and
     /// does so again. The first one is likely to, and runs alone. A seed that breaks in another way must be
     /// sound with the rule on.
-    pub(crate) fn finds(self, rule: Rule, mut seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
-        let name = rule.name();
+    pub(crate) fn finds(self, rule: Rule, seeds: impl Iterator<Item = u64> + Send, signs: &[&str]) {
+        self.search(Some(rule), seeds, signs);
+    }
+
+    /// Like [`Self::finds`], and returns the seed. Without a rule, the scenario itself contains the bug.
+    pub(crate) fn search(
+        self,
+        rule: Option<Rule>,
+        mut seeds: impl Iterator<Item = u64> + Send,
+        signs: &[&str],
+    ) -> u64 {
+        let name = rule.map_or("the fix", Rule::name);
         let notices = |outcome: &Outcome| {
             outcome.broken.first().is_some_and(|first| signs.iter().any(|sign| first.starts_with(sign)))
         };
-        let mut outcomes = self.many(seeds.next().into_iter(), Some(rule), notices);
+        let mut outcomes = self.many(seeds.next().into_iter(), rule, notices);
         if !outcomes.iter().any(notices) {
-            outcomes.extend(self.many(seeds, Some(rule), notices));
+            outcomes.extend(self.many(seeds, rule, notices));
         }
         let (found, tried) = (outcomes.iter().find(|outcome| notices(outcome)), outcomes.len());
         let found = found.unwrap_or_else(|| panic!("no seed of {tried} finds {signs:?} while {name} is off"));
         println!("{name} switched off: found by seed {}, {tried} were run: {}", found.seed, found.broken[0]);
         let others = outcomes.iter().filter(|outcome| !outcome.broken.is_empty() && !notices(outcome));
         self.assert_sound(&self.many(others.map(|outcome| outcome.seed), None, |_| false));
-        assert_eq!(*found, self.one(found.seed, Some(rule)), "the seed does not replay");
+        assert_eq!(*found, self.one(found.seed, rule), "the seed does not replay");
+        found.seed
     }
 }

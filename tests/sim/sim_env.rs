@@ -1,6 +1,7 @@
 //! The simulated implementations of `Env`: a turmoil network, clocks with individual drift, seeded
 //! randomness, and a disk that can move between machines.
 
+use crate::full_sockets::FullSockets;
 use capstan_proto::env::{
     BootInstant, BoxFuture, Clock, DirLock, Disk, Env, Files, Listener, MemDisk, MemFiles, Net, Random,
     Store, Stream, UnixMs,
@@ -9,9 +10,10 @@ use capstan_proto::rules::Rules;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -66,7 +68,7 @@ impl Random for SimRandom {
 }
 
 /// The network between simulated machines. Host names are machine names, and ports work as usual.
-struct SimNet;
+struct SimNet(FullSockets);
 
 impl Net for SimNet {
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
@@ -81,18 +83,18 @@ impl Net for SimNet {
             let port = at.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             let port = port.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, at.to_owned()))?;
             let listener = turmoil::net::TcpListener::bind(("0.0.0.0", port)).await?;
-            Ok(Box::new(SimListener(listener)) as Box<dyn Listener>)
+            Ok(Box::new(SimListener(listener, self.0.clone())) as Box<dyn Listener>)
         })
     }
 }
 
-struct SimListener(turmoil::net::TcpListener);
+struct SimListener(turmoil::net::TcpListener, FullSockets);
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.0.accept().await?;
-            Ok((Box::new(stream) as Stream, from))
+            Ok((Box::new(self.1.wrap(stream)?) as Stream, from))
         })
     }
 
@@ -112,18 +114,24 @@ struct SimDisk {
     boot: u64,
     /// Which copy of the data directory the machine has.
     copy: u64,
+    identity: Arc<Identity>,
 }
 
-/// The lock of a data directory. Each copy of the directory has a lock file with another inode.
+/// The lock of a data directory. `copy` changes the inode of its file, and `birth` the birth time.
 struct SimLock {
     lock: Arc<dyn DirLock>,
     copy: u64,
+    birth: u64,
 }
 
 impl DirLock for SimLock {
     fn inode(&self) -> (u64, u64) {
         let (device, inode) = self.lock.inode();
         (device, inode + (self.copy << 32))
+    }
+
+    fn birth_ns(&self) -> Option<u64> {
+        Some(1 + self.birth)
     }
 }
 
@@ -147,16 +155,29 @@ impl Disk for SimDisk {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.identity.small_files.lock().insert(path.to_owned());
         self.disk.replace(path, bytes)
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
-        Ok(Arc::new(SimLock { lock: self.disk.lock_dir(dir)?, copy: self.copy }))
+        let birth = self.identity.birth.load(Ordering::Relaxed);
+        Ok(Arc::new(SimLock { lock: self.disk.lock_dir(dir)?, copy: self.copy, birth }))
     }
 
     fn files(&self) -> Option<Arc<dyn Files>> {
         Some(Arc::new(self.files.clone()?))
     }
+}
+
+/// What the driver needs to copy a node's directory, or to replace its machine.
+#[derive(Debug, Default)]
+pub(crate) struct Identity {
+    /// Distinguishes the machines that have had this host name.
+    pub(crate) machine_id: AtomicU64,
+    /// Distinguishes the birth times of the directory's lock files.
+    pub(crate) birth: AtomicU64,
+    /// The paths of all small files that were ever written.
+    pub(crate) small_files: Mutex<BTreeSet<PathBuf>>,
 }
 
 /// A simulated machine, with its own clock and randomness. Its disk can be replaced.
@@ -173,6 +194,8 @@ pub(crate) struct Machine {
     pub(crate) boots: Arc<AtomicU64>,
     /// Which copy of its node's data directory the machine has. The original is 0.
     pub(crate) copy: Arc<AtomicU64>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) full_sockets: FullSockets,
 }
 
 impl Machine {
@@ -193,11 +216,12 @@ impl Machine {
         let begin = 1_000_000_000 * (1 + self.seed % 1_000_000);
         let random = SmallRng::seed_from_u64(self.seed ^ incarnation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         Env {
-            net: Arc::new(SimNet),
+            net: Arc::new(SimNet(self.full_sockets.clone())),
             disk: Arc::new(SimDisk {
                 disk: disk.clone(),
                 files,
-                machine: self.name.clone(),
+                machine: format!("{}-{}", self.name, self.identity.machine_id.load(Ordering::Relaxed)),
+                identity: Arc::clone(&self.identity),
                 boot: self.boots.load(Ordering::Relaxed),
                 copy: self.copy.load(Ordering::Relaxed),
             }),

@@ -2,10 +2,11 @@
 //! and the trace.
 
 use crate::checks::{Checks, Served};
-use crate::clients::is_able;
+use crate::clients::{Clients, is_able};
 use crate::deaths::Death;
 use crate::ledger::{Ledger, ProcessId};
 use crate::logs::Logs;
+use crate::losses::Acknowledged;
 use crate::node::FIRST_PORT;
 use crate::operator::OperatorTasks;
 use crate::plan::{NODES, Setup};
@@ -30,6 +31,9 @@ pub(crate) type Users = Arc<dyn Fn(Stage, String, Arc<NodeCore>) -> BoxFuture<'s
 pub(crate) struct Shared {
     /// If set, these clients replace those of `clients.rs`.
     pub(crate) users: Option<Users>,
+    pub(crate) clients: Clients,
+    /// Whether nodes fail to record an orderly stop, which is a planted bug.
+    pub(crate) omits_stop_records: bool,
     pub(crate) processes: BTreeMap<String, Process>,
     pub(crate) checks: Checks,
     pub(crate) ledger: Ledger,
@@ -83,8 +87,8 @@ pub(crate) struct Answered<'a> {
     pub(crate) slot: Slot,
     pub(crate) epoch: ShardEpoch,
     pub(crate) key: &'a str,
-    /// The serial number, if the command is a write that the ledger tracks.
-    pub(crate) serial: Option<u64>,
+    /// The command, if it is a write that the ledger tracks.
+    pub(crate) write: Option<Acknowledged>,
 }
 
 impl Stage {
@@ -223,8 +227,11 @@ impl Stage {
             );
             shared.checks.broken.push(why);
         }
-        if let Some(serial) = answered.serial {
-            shared.ledger.acknowledged(shard, answered.epoch, answered.key, serial);
+        if let Some(write) = answered.write {
+            let followers = shared.processes.get(machine).map(|process| process.core.engine.log.followers());
+            let sent = followers.into_iter().flatten().map(|follower| follower.sent).max();
+            shared.ledger.sent(shard, answered.epoch, sent.unwrap_or(0));
+            shared.ledger.acknowledged(shard, answered.epoch, answered.key, write);
         }
     }
 
@@ -237,7 +244,7 @@ impl Stage {
     pub(crate) fn look_at(&self, machine: &str) {
         let mut shared = self.shared.lock();
         let Shared { processes, ledger, checks, .. } = &mut *shared;
-        let missing = processes.get_mut(machine).and_then(|process| process.look(ledger));
+        let missing = processes.get_mut(machine).and_then(|process| process.look(self.now.millis(), ledger));
         checks.broken.extend(missing);
     }
 
@@ -253,7 +260,7 @@ impl Stage {
             if let Some(topology) = process.fresh_state() {
                 checks.version(&process.name, &topology);
             }
-            checks.broken.extend(process.look(ledger));
+            checks.broken.extend(process.look(now_ms, ledger));
             process.look_whole();
             let own = disturbed[process.node];
             process.look_followers(now_ms, self.setup, ledger, |incarnation| {

@@ -1,5 +1,6 @@
 //! The simulated machines, and the driver that advances their time and applies the plan.
 
+use crate::full_sockets::{Ends, FullSockets};
 use crate::node::{live, secret};
 use crate::operator::{observe, operate, supervise};
 use crate::plan::{Fault, Layout, METAS, NODES, Plan, Setup};
@@ -37,6 +38,9 @@ pub(crate) enum DriverAction {
         to: String,
     },
     Repair(String, String),
+    /// The delayed messages between two machines arrive.
+    Deliver(String, String),
+    DrainSockets(Ends),
     RestoreLatency(String, String),
     ReportDeath(crate::deaths::Death),
     /// The operator stops trying to declare this node lost.
@@ -62,6 +66,7 @@ pub(crate) struct World {
     /// The time in milliseconds at which the latest outage of the meta group ends.
     pub(crate) outage_until: u64,
     pub(crate) undisturbed: Undisturbed,
+    pub(crate) full_sockets: FullSockets,
     /// Machines without a process, until they are started again.
     pub(crate) down: Vec<String>,
     /// The time in milliseconds until which each machine's supervisor cannot reach a meta server.
@@ -183,17 +188,27 @@ impl World {
             cut_until: BTreeMap::new(),
             outage_until: 0,
             undisturbed: Undisturbed::default(),
+            full_sockets: FullSockets::default(),
             down: Vec::new(),
             cut_off_until: BTreeMap::new(),
             handing_over: BTreeMap::new(),
         };
         world.stage.wishes(|wishes| wishes.settings = settings(plan.setup));
-        let (boots, copies) = (world.boots.clone(), world.copies.clone());
+        let (boots, copies, full) = (world.boots.clone(), world.copies.clone(), world.full_sockets.clone());
         let machine = |at: usize, name: String| {
             let seed = seed.wrapping_mul(1_000_003).wrapping_add(at as u64 + 1);
             let boots = boots.get(&name).cloned().unwrap_or_default();
             let copy = copies.get(&name).cloned().unwrap_or_default();
-            Machine { name, drift_ppm: plan.drifts_ppm.get(at).copied().unwrap_or(0), seed, boots, copy }
+            let drift_ppm = plan.drifts_ppm.get(at).copied().unwrap_or(0);
+            Machine {
+                name,
+                drift_ppm,
+                seed,
+                boots,
+                copy,
+                identity: Arc::default(),
+                full_sockets: full.clone(),
+            }
         };
         for meta in 0..METAS {
             let (machine, disk) = (machine(meta, meta_name(meta)), world.meta_disks[meta].clone());
@@ -309,6 +324,12 @@ impl World {
             }
             DriverAction::StartSpare { node, from, to } => self.start_spare(node, &from, &to),
             DriverAction::Repair(a, b) => self.repair(&a, &b),
+            DriverAction::Deliver(a, b) => {
+                if self.cut_until.get(&link(&a, &b)).is_none_or(|until| *until <= ms) {
+                    self.sim.release(a, b);
+                }
+            }
+            DriverAction::DrainSockets(ends) => self.full_sockets.drain(ends),
             DriverAction::RestoreLatency(a, b) => self.restore_latency(&a, &b),
             DriverAction::ReportDeath(death) => self.stage.tell(death),
             DriverAction::StopDeclaringLost(node) => self.stop_declaring_lost(node),

@@ -122,12 +122,18 @@ impl Judge {
         let kept = match (how, member.log) {
             (Stop::DiskLost, _) | (_, Log::Off) | (Stop::PowerCut, Log::NoSync) => 0,
             (Stop::PowerCut, Log::EverySecond) => before(SYNCED_MS),
-            (Stop::PowerCut, Log::Always) | (Stop::Worker | Stop::Process | Stop::Sigterm, _) => {
+            (Stop::PowerCut, Log::Always)
+            | (Stop::Worker | Stop::Process | Stop::Sigterm | Stop::Unreported, _) => {
                 before(WRITTEN_MS).max(history.common(member.acknowledged, member.state()))
             }
         };
         member.states.push((now_ms, kept));
         (member.running, member.followed) = (false, ShardEpoch(0));
+    }
+
+    /// Records that the directory of a stopped node was replaced with one that holds `state`.
+    pub(super) fn restored(&mut self, node: NodeId, state: Serial, now_ms: u64) {
+        self.member(node).states.push((now_ms, state));
     }
 
     /// A node opens an epoch with these keys. Returns why it may lack acknowledged writes, if it lacks any.

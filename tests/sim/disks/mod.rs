@@ -1,14 +1,16 @@
 //! The disk scenario: one shard whose members stop, lose power or their disks, stay down for any time, and
 //! return in any order.
 //!
-//! `plan.rs` generates the schedule, `world.rs` has the machines, `run.rs` drives them, `operator.rs` sends
+//! `plan.rs` generates the schedule, `world.rs` has the machines, `run/` drives them, `operator.rs` sends
 //! the operator's commands, and `judge.rs` decides which of the writes in `history.rs` may be missing.
 //! docs/internals/simulation.md describes the rules.
 
+mod copies;
 mod history;
 mod judge;
 mod operator;
 mod plan;
+mod returns;
 mod run;
 mod world;
 
@@ -42,7 +44,7 @@ const COVERED: [&str; 10] = [
 /// Runs the seed that is set in the environment, if any.
 #[test]
 fn one_seed() {
-    seeds::run_wanted(run::run);
+    seeds::run_wanted(|seed, rules, aloud| run::run(seed, plan::Plan::new(seed), rules, aloud));
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! The operator of the disk scenario. It forms the shard, and sends the requests of `capstan lost`,
-//! `capstan repair` and CLUSTER FORGET.
+//! `capstan confirm-stopped`, `capstan repair` and CLUSTER FORGET.
 //!
 //! Whether `repair` may give a shard to an empty node is decided by the same function that the real command
 //! calls.
 
 use super::judge::Judge;
 use super::plan::Setup;
-use crate::operator::{at, fetch, send};
+use crate::operator::{at, fetch, send, statement};
 use crate::stage::Stage;
 use bytes::Bytes;
 use capstan_meta::planner::disks;
@@ -38,6 +38,7 @@ const UNREACHABLE_AFTER_MS: u64 = 3_000;
 pub(super) enum Command {
     Form,
     Lost(NodeId),
+    ConfirmStopped,
     Repair,
     Forget(NodeId),
 }
@@ -79,6 +80,7 @@ impl Operator {
             match command {
                 Command::Form => self.form().await,
                 Command::Lost(node) => self.lost(node).await,
+                Command::ConfirmStopped => self.confirm_stopped().await,
                 Command::Repair => self.repair().await,
                 Command::Forget(node) => self.forget(node).await,
             }
@@ -160,6 +162,20 @@ impl Operator {
             let powered_off = self.shared.lock().powered_off.contains(&node);
             let verb = Verb::Lost(v1::LostVerb { node: wire(node.0), powered_off });
             if self.give_up(node, "lost", verb).await.done {
+                return;
+            }
+            tokio::time::sleep(LOST_PAUSE).await;
+        }
+    }
+
+    /// Runs `capstan confirm-stopped`, if the statement is true.
+    async fn confirm_stopped(&self) {
+        for _ in 0..LOST_TRIES {
+            let (state, _) = self.state().await;
+            let Some(verb) = state.shards.get(&SHARD).and_then(|shard| statement(&self.stage, shard)) else {
+                return;
+            };
+            if self.request("confirm-stopped", verb).await.rejected_code != "MUSTWAIT" {
                 return;
             }
             tokio::time::sleep(LOST_PAUSE).await;

@@ -27,10 +27,30 @@ pub(super) enum Stop {
     Process,
     /// The node hands its shard over if it can, and exits.
     Sigterm,
+    /// The node stops in order without a handover, and the meta group gets no report of its exit.
+    Unreported,
     /// The machine loses power, and any part of the unsynced data.
     PowerCut,
     /// Like `PowerCut`, but the machine returns with an empty disk, as a new node.
     DiskLost,
+}
+
+/// Where a node finds its directory when it starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Return {
+    InPlace,
+    /// The lock file has another inode and another birth time.
+    Copy,
+    /// The lock file has another birth time, but its inode number was reused.
+    CopyWithSameInode,
+    /// The disk is in a machine with another id, which has taken over the address.
+    OtherMachine,
+    CopyOnOtherMachine,
+}
+
+impl Return {
+    pub(super) const ELSEWHERE: [Self; 4] =
+        [Self::Copy, Self::CopyWithSameInode, Self::OtherMachine, Self::CopyOnOtherMachine];
 }
 
 /// An event of the schedule. It is applied to one of the eligible nodes, chosen by [`Step::pick`].
@@ -65,6 +85,8 @@ pub(super) enum Event {
     LostAndRepair,
     Repair,
     Forget,
+    /// The operator states that the listed processes are gone, if that is true.
+    ConfirmStopped,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -87,6 +109,12 @@ pub(super) struct Setup {
     /// The WAL size that triggers a checkpoint. It is small, so that some crashes interrupt one.
     pub(super) checkpoint_size: &'static str,
     pub(super) steps: usize,
+    /// In the return scenario, how all nodes stop and return once the shard has recovered from the schedule.
+    pub(super) finale: Option<(Stop, Return)>,
+    /// Whether nodes record an orderly stop.
+    pub(super) records_stops: bool,
+    /// Whether the operator may run `capstan confirm-stopped`.
+    pub(super) confirms_stops: bool,
     stops: Vec<Stop>,
     meta_restarts: bool,
     cuts: bool,
@@ -127,12 +155,34 @@ impl Plan {
             restart_wait_ms: one_of(rng, &[(6, 300), (3, 1_500), (1, 10_000)]),
             checkpoint_size: one_of(rng, &[(1, "1kb"), (3, "64mb")]),
             steps: rng.gen_range(6..=16),
+            finale: None,
+            records_stops: true,
+            confirms_stops: false,
             stops: (0..4).map(|_| one_of(rng, &stops)).collect(),
             meta_restarts: rng.gen_bool(0.5),
             cuts: rng.gen_bool(0.3),
             operator: rng.gen_bool(0.5),
         };
         Self { setup, rng: rng.clone() }
+    }
+
+    /// Returns a plan of the return scenario. With an even seed, every stop is orderly.
+    pub(super) fn with_returns(seed: u64) -> Self {
+        let Self { setup, mut rng } = Self::new(!seed);
+        let has_crashes = !seed.is_multiple_of(2);
+        let (stops, last_stop) = match has_crashes {
+            true => (
+                vec![Stop::Worker, Stop::Process, Stop::PowerCut, Stop::Sigterm, Stop::Unreported],
+                one_of(&mut rng, &[(2, Stop::PowerCut), (1, Stop::Process)]),
+            ),
+            false => (vec![Stop::Sigterm, Stop::Unreported], Stop::Unreported),
+        };
+        let finale = Some((last_stop, one_of(&mut rng, &Return::ELSEWHERE.map(|how| (1, how)))));
+        let steps = rng.gen_range(4..=12);
+        Self {
+            setup: Setup { steps, finale, confirms_stops: has_crashes, stops, operator: false, ..setup },
+            rng,
+        }
     }
 
     /// The next step, while so many nodes run and so many are down. An operator is more likely to act while
@@ -161,6 +211,7 @@ impl Plan {
             (operator * any_down * if is_served { 2 } else { 8 }, Event::LostAndRepair),
             (operator, Event::Repair),
             (operator * (1 + any_down), Event::Forget),
+            (4 * u32::from(setup.confirms_stops && !is_served), Event::ConfirmStopped),
         ];
         Step { event: one_of(rng, &events), pick: rng.gen_range(0..60), pause_ms: time(rng) }
     }

@@ -33,7 +33,7 @@ pub(super) struct Host {
     pub(super) machine: Machine,
     pub(super) log: Log,
     /// The machine's small files and locks, and its large files.
-    disk: Rc<RefCell<(MemDisk, MemFiles)>>,
+    pub(super) disk: Rc<RefCell<(MemDisk, MemFiles)>>,
     pub(super) has_power: bool,
     /// The time until which the node cannot reach the other data nodes.
     pub(super) cut_from_peers_until: u64,
@@ -63,12 +63,15 @@ impl World {
         let (stage, meta_disk) = (Stage::new(Default::default(), aloud), MemDisk::new(Duration::ZERO));
         // The driver is the only client.
         stage.shared.lock().users = Some(Arc::new(|_, _, _| Box::pin(std::future::pending())));
+        stage.shared.lock().omits_stop_records = !setup.records_stops;
         let machine = |name: String, place: u64| Machine {
             name,
             drift_ppm: 0,
             seed: seed.wrapping_mul(1_000_003) + place,
             boots: Arc::default(),
             copy: Arc::default(),
+            identity: Arc::default(),
+            full_sockets: Default::default(),
         };
         add_meta(&mut sim, &stage, (0, 1), machine(meta_name(0), 0), meta_disk.clone(), rules);
         let host = |(node, log): (usize, &Log)| Host {

@@ -4,9 +4,11 @@
 //! The driver is also the client. After each step it passes every node's data to the judge, so the first
 //! wrong promotion ends the run.
 
+mod starts;
+
 use super::history::{Keys, Serial};
 use super::operator::{Command, SHARD};
-use super::plan::{Event, Plan, Step, Stop};
+use super::plan::{Event, Plan, Setup, Step, Stop};
 use super::world::World;
 use crate::clients::{bytes, execute, is_able, release};
 use crate::deaths::Death;
@@ -23,6 +25,9 @@ use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
+/// The prefix of the violation that the shard stays down.
+pub(super) const NOT_SERVED: &str = "stuck: never: the shard is served again";
+
 /// A write is sent in one of this many steps.
 const WRITE_ONE_IN: u32 = 15;
 /// Keys have one of these hash tags.
@@ -32,6 +37,8 @@ const TAGS: [&str; 2] = ["a", "b"];
 const STUCK_MS: u64 = 60_000;
 /// Maximum time that the schedule waits for the operator.
 const OPERATOR_MS: u64 = 6_000;
+/// How long the recovered shard gets writes before all its nodes stop for the last time.
+const FINALE_WRITES_MS: u64 = 1_000;
 
 #[derive(Default)]
 struct Node {
@@ -39,7 +46,8 @@ struct Node {
     is_up: bool,
     /// Whether the node has ever been started. The spare is started only when `repair` needs it.
     was_started: bool,
-    got_sigterm: bool,
+    /// The orderly stop that the node was told to make.
+    stopping: Option<Stop>,
     /// The running node, once it has loaded its data.
     core: Option<Arc<NodeCore>>,
     /// The node id stored on its disk.
@@ -53,7 +61,11 @@ struct Node {
 
 struct Run {
     world: World,
+    setup: Setup,
     nodes: Vec<Node>,
+    backups: Vec<starts::Backups>,
+    /// Number of starts from a directory that may have been copied or moved.
+    relocations: u64,
     /// Nodes whose disks are gone.
     destroyed: Vec<NodeId>,
     /// Randomness for what the plan does not decide: writes, and the data that survives a power cut.
@@ -62,14 +74,15 @@ struct Run {
 }
 
 /// Runs a seed to its end, or to the first thing that does not hold.
-pub(super) fn run(seed: u64, rules: Rules, aloud: bool) -> Outcome {
-    let plan = Plan::new(seed);
+pub(super) fn run(seed: u64, plan: Plan, rules: Rules, aloud: bool) -> Outcome {
     let world = World::new(seed, &plan.setup, rules, aloud);
     let stage = world.stage.clone();
     stage.event(&format!("{:?}", plan.setup));
     let nodes = plan.setup.logs.iter().map(|_| Node::default()).collect();
     let rng = SmallRng::seed_from_u64(!seed);
-    let mut run = Run { world, nodes, destroyed: Vec::new(), rng, is_quiet: false };
+    let (setup, backups) = (plan.setup.clone(), plan.setup.logs.iter().map(|_| Default::default()).collect());
+    let mut run =
+        Run { world, setup, nodes, backups, relocations: 0, destroyed: Vec::new(), rng, is_quiet: false };
     if let Err(why) = run.all(plan) {
         stage.broken(why);
     }
@@ -110,6 +123,13 @@ impl Run {
             self.within(OPERATOR_MS, Self::is_idle)?;
             self.within(step.pause_ms, |_| false)?;
         }
+        self.heal()?;
+        let Some((stop, how)) = self.setup.finale else { return Ok(()) };
+        self.is_quiet = false;
+        self.within(FINALE_WRITES_MS, |_| false)?;
+        self.running().into_iter().for_each(|node| self.stop(node, stop));
+        self.must("all nodes have stopped", |run| run.running().is_empty())?;
+        self.down().into_iter().for_each(|node| self.start_as(node, how));
         self.heal()
     }
 
@@ -154,6 +174,7 @@ impl Run {
             Event::Forget => {
                 pick(&everybody, step).into_iter().for_each(|node| self.world.command(Command::Forget(node)));
             }
+            Event::ConfirmStopped => self.world.command(Command::ConfirmStopped),
             Event::Repair => {}
         }
         if matches!(step.event, Event::Repair | Event::LostAndRepair) {
@@ -162,15 +183,21 @@ impl Run {
         Ok(())
     }
 
-    /// Everything comes back. The operator acts only about disks that are gone.
+    /// Everything comes back. The operator acts only about disks that are gone, and in the return scenario
+    /// about processes that have crashed.
     fn heal(&mut self) -> Result<(), String> {
         self.world.stage.event("everything comes back");
-        self.must("the operator is done", |run| run.is_idle() && run.nodes.iter().all(|it| !it.got_sigterm))?;
+        self.must("the operator is done", |run| {
+            run.is_idle() && run.nodes.iter().all(|it| it.stopping.is_none())
+        })?;
         self.down().into_iter().for_each(|node| self.start(node));
         self.destroyed.iter().for_each(|node| self.world.command(Command::Lost(*node)));
         self.must("the lost disks are given up", Self::is_idle)?;
         if !self.destroyed.is_empty() && !self.within(OPERATOR_MS, Self::is_served)? {
             self.world.command(Command::Repair);
+        }
+        if self.setup.confirms_stops && !self.within(OPERATOR_MS, Self::is_served)? {
+            self.world.command(Command::ConfirmStopped);
         }
         self.must("the shard is served again", |run| run.is_idle() && run.is_served())?;
         self.is_quiet = true;
@@ -242,12 +269,6 @@ impl Run {
         }
     }
 
-    fn start(&mut self, node: usize) {
-        (self.nodes[node].is_up, self.nodes[node].was_started) = (true, true);
-        self.world.shared.lock().powered_off.retain(|id| Some(*id) != self.nodes[node].id);
-        self.world.start(node);
-    }
-
     fn cut(&mut self, node: Option<usize>, from_peers_until: u64, from_meta_until: u64) {
         let Some(node) = node else { return };
         let host = &mut self.world.hosts[node];
@@ -262,10 +283,13 @@ impl Run {
     fn stop(&mut self, node: usize, how: Stop) {
         self.world.stage.count(&format!("stop: {how:?}"));
         let name = self.world.hosts[node].machine.name.clone();
-        if how == Stop::Sigterm {
-            self.world.stage.event(&format!("{name} gets SIGTERM"));
-            self.nodes[node].got_sigterm = true;
-            return self.nodes[node].core.iter().for_each(|core| core.engine.stopping.hand_over_first());
+        if matches!(how, Stop::Sigterm | Stop::Unreported) {
+            self.world.stage.event(&format!("{name} is told to stop: {how:?}"));
+            self.nodes[node].stopping = Some(how);
+            return self.nodes[node].core.iter().for_each(|core| match how == Stop::Sigterm {
+                true => core.engine.stopping.hand_over_first(),
+                false => core.engine.stopping.begin(),
+            });
         }
         self.world.stage.ended(&name, &format!("{how:?}"));
         self.stopped(node, how);
@@ -275,7 +299,7 @@ impl Run {
         let Node { id, incarnation, .. } = std::mem::take(&mut self.nodes[node]);
         self.nodes[node] = Node { was_started: true, id, ..Node::default() };
         match how {
-            Stop::Worker | Stop::Process | Stop::Sigterm => self.world.kill(node),
+            Stop::Worker | Stop::Process | Stop::Sigterm | Stop::Unreported => self.world.kill(node),
             Stop::PowerCut | Stop::DiskLost => {
                 self.world.cut_power(node, self.rng.r#gen());
                 self.world.shared.lock().powered_off.extend(id);
@@ -331,12 +355,13 @@ impl Run {
         for look in [Self::look_at_process, Self::look_at_epoch, Self::look_at_copy] {
             (0..self.nodes.len()).try_for_each(|node| look(self, node))?;
         }
+        self.note_accepted_copies();
         for name in self.world.stage.take_ended() {
             let node = self.world.hosts.iter().position(|host| host.machine.name == name).expect("a node");
-            let stays_down = self.nodes[node].got_sigterm;
-            self.stopped(node, Stop::Sigterm);
-            if !stays_down {
-                self.start(node);
+            let stopping = self.nodes[node].stopping;
+            self.stopped(node, stopping.unwrap_or(Stop::Sigterm));
+            if stopping.is_none() {
+                self.restart(node);
             }
         }
         let wants_spare = std::mem::take(&mut self.world.shared.lock().wants_spare);
