@@ -1,4 +1,5 @@
-//! Checks an operator's statement that a node is powered off, or that a process is gone, as far as that is possible from here.
+//! Checks an operator's statement that a node is powered off, or that a process is gone, as far as that is
+//! possible from here.
 //!
 //! A false statement can give a shard two primaries. An answer from the node disproves it. Silence proves
 //! nothing, so the operator stays responsible.
@@ -54,7 +55,8 @@ pub(super) async fn require_listed_silence(
 }
 
 /// Fails if `capstan lost --powered-off` would give up the disk of `node` where `capstan confirm-stopped` is
-/// needed: the node is a primary that is back, or a witness whose listed process the statement does not cover.
+/// needed: the node is a primary that is back, or a witness whose listed process the statement does not
+/// cover.
 pub(super) async fn refuse_needless_loss(ask: &AdminOptions, view: &View, node: NodeId) -> Result<(), Ended> {
     let (topology, name) = (&view.topology, view.address(node));
     let Some(row) = topology.nodes.get(&node) else { return Ok(()) };

@@ -25,8 +25,8 @@ pub(crate) enum MaintenanceCommand {
     Lost(LostArgs),
     /// State that the old processes of a shard are gone, when no witness can confirm it
     ///
-    /// No disk is given up, and new processes may already be running. The statement covers the shard's primary
-    /// and its witnesses. If they are only cut off, the shard can get two primaries.
+    /// No disk is given up, and new processes may already be running. The statement covers the shard's
+    /// primary and its witnesses. If they are only cut off, the shard can get two primaries.
     ConfirmStopped(ConfirmStoppedArgs),
     /// Look up the result of a request that ended with exit code 3
     Outcome(OutcomeArgs),

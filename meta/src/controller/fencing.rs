@@ -88,8 +88,8 @@ impl Controller {
         self.with_leader(self.raft.leads()?, |leader, now| heartbeat_age(leader, (node, incarnation), now))?
     }
 
-    /// Returns whether the incarnation has only just replaced one that a request was waiting for, and has sent
-    /// no heartbeat yet.
+    /// Returns whether the incarnation has only just replaced one that a request was waiting for, and has
+    /// sent no heartbeat yet.
     pub(crate) fn has_just_registered(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let is_new = |leader: &mut LeaderState, now| {
             heartbeat_age(leader, (node, incarnation), now).is_none()

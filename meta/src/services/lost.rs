@@ -6,8 +6,9 @@
 //! disk. The node is also drained, so that it does not become a primary if it returns after all.
 //!
 //! If a primary has witnesses, one of them must confirm that it has stopped. Only when none does within the
-//! failure timeout is the operator's word accepted instead. The command then confirms the fence in its own log
-//! entry, so a command that is refused or abandoned confirms nothing (rule `statement-confirms-one-fence`).
+//! failure timeout is the operator's word accepted instead. The command then confirms the fence in its own
+//! log entry, so a command that is refused or abandoned confirms nothing (rule
+//! `statement-confirms-one-fence`).
 
 use super::admin::{own_outcome, reply};
 use super::{propose_status, read_status};
@@ -26,8 +27,8 @@ use capstan_proto::witness::FenceStage;
 use std::time::Duration;
 use tonic::Status;
 
-/// A statement about a process is refused if its last heartbeat is newer than this. It spans several heartbeat
-/// intervals.
+/// A statement about a process is refused if its last heartbeat is newer than this. It spans several
+/// heartbeat intervals.
 const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
 
 /// Returns the reply that refuses a request without a proposal.
@@ -64,8 +65,9 @@ fn fence(
     Err(Box::new(refusal(member, code, text)))
 }
 
-/// Returns the confirmation of the fence of `shard` on an operator's word, or `None` if no fence waits for one.
-/// `shard` must have been read before [`fence`] succeeded: a revision that was not overdue then is stale.
+/// Returns the confirmation of the fence of `shard` on an operator's word, or `None` if no fence waits for
+/// one. `shard` must have been read before [`fence`] succeeded: a revision that was not overdue then is
+/// stale.
 fn confirmation(shard: &ShardRow, statement: &str) -> Option<Body> {
     let why = format!("no witness has confirmed; an operator stated that {statement}");
     (shard.witness_set.stage == FenceStage::Fenced)
@@ -144,9 +146,9 @@ fn read_statement(verb: &v1::StoppedVerb) -> Result<(ShardId, Vec<Member>), BadM
     Ok((ShardId::from_slice(&verb.shard)?, stated))
 }
 
-/// Confirms a shard's fence on an operator's word that the processes of its primary and witnesses are gone, or
-/// returns a rejection that explains why that is not possible yet. No node is marked, so no disk is given up,
-/// and the other shards of the witnesses are unaffected.
+/// Confirms a shard's fence on an operator's word that the processes of its primary and witnesses are gone,
+/// or returns a rejection that explains why that is not possible yet. No node is marked, so no disk is given
+/// up, and the other shards of the witnesses are unaffected.
 pub(super) async fn confirm_stopped(
     member: &GroupMember,
     verb: &v1::StoppedVerb,

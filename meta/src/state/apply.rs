@@ -121,13 +121,11 @@ impl State {
             Body::Replicate { node, shard } => members::joining::replicate(self, *node, *shard),
             Body::Promote(promote) => failover::promote(self, promote, command.leader, entry.switches),
             Body::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why } => {
-                let seen = (*expected_epoch, *last_attempt);
-                planned::begin(self, *shard, *candidate, seen, why)
+                planned::begin(self, *shard, *candidate, (*expected_epoch, *last_attempt), why)
             }
             Body::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why } => {
                 check_length("operator", who, AUTHOR_MAX)?;
-                let seen = (*expected_epoch, *last_attempt);
-                planned::begin_forced(self, *shard, *candidate, seen, (who, why))
+                planned::begin_forced(self, *shard, *candidate, (*expected_epoch, *last_attempt), (who, why))
             }
             Body::EndAttempt { shard, attempt, why } => planned::end(self, *shard, *attempt, why),
             Body::Drain { node, what } => planned::drain(self, *node, *what),

@@ -198,17 +198,17 @@ pub(super) fn status_after_restart(old: &NodeRow, place: &ProcessPlace) -> Witne
     }
 }
 
-/// Returns whether the statement that the host of the node in `row` is powered off covers `witness`. It covers
-/// an earlier incarnation only if that ran in the same directory, because the current one may be a copy on
-/// another host.
+/// Returns whether the statement that the host of the node in `row` is powered off covers `witness`. It
+/// covers an earlier incarnation only if that ran in the same directory, because the current one may be a
+/// copy on another host.
 #[must_use]
 pub fn is_covered_by_power_off(row: &NodeRow, witness: &Witness) -> bool {
     witness.node == row.id
         && (witness.incarnation == row.incarnation || witness.status != WitnessStatus::Running)
 }
 
-/// Records an operator's statement that the host of `node` is powered off. Wherever the node is a witness that
-/// the statement [covers](is_covered_by_power_off), it then counts as exited.
+/// Records an operator's statement that the host of `node` is powered off. Wherever the node is a witness
+/// that the statement [covers](is_covered_by_power_off), it then counts as exited.
 pub(super) fn powered_off(
     state: &State,
     node: NodeId,

@@ -244,8 +244,8 @@ impl Server {
         let closed = crate::persistence::close(&core.disk).await;
         let saved = save_on_shutdown(&core).await;
         if !end_incarnation(&core, cluster_dir.get(), closed.is_busy).await {
-            // A disk operation or a script may still change something, so the directory stays locked until the
-            // process exits.
+            // A disk operation or a script may still change something, so the directory stays locked until
+            // the process exits.
             std::mem::forget((self.dir.clone(), cluster_dir.clone()));
         }
         // Unlock the directory last: a free lock proves that this node executes nothing any more (rule

@@ -45,8 +45,8 @@ pub(super) async fn follow(core: &NodeCore, report: impl Fn(ServiceState)) {
             warned = true;
             tracing::warn!(
                 meta = %core.config().text(Key::Meta),
-                "this node serves no keys until it has registered with the meta group: check --meta and the secret, and \
-                 that a majority of the meta servers runs"
+                "this node serves no keys until it has registered with the meta group: unless the next lines give \
+                 another reason, check --meta and the secret, and that a majority of the meta servers runs"
             );
         }
         tokio::select! {

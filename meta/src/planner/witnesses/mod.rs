@@ -43,8 +43,8 @@ pub enum FenceReason {
 pub struct Fences {
     /// When each request was last made. Its sender repeats it while it waits.
     requests: BTreeMap<(Member, FenceReason), BootInstant>,
-    /// For each incarnation, the process that waits to replace it, and when that last asked. Only explanations
-    /// rely on this.
+    /// For each incarnation, the process that waits to replace it, and when that last asked. Only
+    /// explanations rely on this.
     successors: BTreeMap<Member, (WaitingProcess, BootInstant)>,
     /// The shards for which [`Self::what_waits`] returns a reason, each with the time at which that began.
     awaited: BTreeMap<ShardId, BootInstant>,
@@ -157,7 +157,8 @@ impl Fences {
     fn what_waits(&self, view: &View<'_>, shard: &ShardRow) -> Option<&'static str> {
         let is_requested = |reason| self.is_requested(primary(shard), reason);
         let can_succeed = |row: &&NodeRow| {
-            // A failover to an outdated copy waits for the primary, so it is no reason to stop one that serves.
+            // A failover to an outdated copy waits for the primary, so it is no reason to stop one that
+            // serves.
             (lag::keeps_up(view, shard, row) || !witnesses_hear_primary(view, shard))
                 && !candidates::is_unreachable(view, row.id)
                 && in_sync::may_succeed(view.topology, shard, row.id, view.rules)

@@ -140,8 +140,8 @@ pub(super) fn register(
 
 /// Returns what is recorded about a member's copy on disk after its restart. It remains a holder (rule
 /// `wait-for-holders`), but is marked if its data directory was replaced, because the WAL there may be an
-/// older copy that looks intact. The record of an orderly stop does not change that: it does not show when the
-/// other files were copied.
+/// older copy that looks intact. The record of an orderly stop does not change that: it does not show when
+/// the other files were copied.
 fn holding_after_restart(state: &State, register: &Register) -> Holding {
     let member = state.topology.nodes.get(&register.node).filter(|row| row.shard.is_some());
     let Some(row) = member.filter(|_| state.topology.level >= Level::SIXTH) else {
@@ -271,8 +271,8 @@ pub(super) fn dead(
     Ok(Change::with_event(done, rows, told))
 }
 
-/// Declares a node lost, after `leader` saw its lease expire. The node is dead and drained in one change, so a
-/// rejection leaves no part of it behind.
+/// Declares a node lost, after `leader` saw its lease expire. The node is dead and drained in one change, so
+/// a rejection leaves no part of it behind.
 pub(super) fn lost(
     state: &State,
     (node, incarnation): (NodeId, Incarnation),

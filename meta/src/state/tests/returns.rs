@@ -10,7 +10,8 @@ use capstan_proto::witness::WitnessStatus::{Exited, Moved, Rebooted, Running};
 
 const BIRTH_NS: u64 = 1_000;
 
-/// Returns the registration of node `n` from a copy on another machine, which has the record that `last` ended.
+/// Returns the registration of node `n` from a copy on another machine, which has the record that `last`
+/// ended.
 fn after_stop(n: u8, token: u32, last: Incarnation) -> Body {
     Body::Register(Register {
         place: place(99),

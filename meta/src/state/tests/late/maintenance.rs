@@ -57,12 +57,7 @@ pub(super) fn cases() -> Vec<Case> {
             |bench| next_incarnation(bench, 2),
             Expected::Refused("STALEINCARNATION"),
         ),
-        case(
-            "a declaration of a loss, after its node has come back",
-            |bench| Body::Lost { node: node(2), incarnation: bench.incarnation(2), powered_off: true },
-            |bench| next_incarnation(bench, 2),
-            Expected::Refused("STALEINCARNATION"),
-        ),
+        loss(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -125,5 +120,14 @@ fn revocation() -> Case {
         },
         moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::Refused("NOCREDENTIAL"),
+    }
+}
+
+fn loss() -> Case {
+    Case {
+        what: "a declaration of a loss, after its node has come back",
+        command: |bench| Body::Lost { node: node(2), incarnation: bench.incarnation(2), powered_off: true },
+        moves_on: |bench| next_incarnation(bench, 2),
+        then: Expected::Refused("STALEINCARNATION"),
     }
 }
