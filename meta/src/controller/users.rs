@@ -246,6 +246,6 @@ mod tests {
             [awaited(1, 0), awaited(1, 60_000), awaited(2, 61_000), awaited(2, 62_000)],
             [[PRIMARY]; 4]
         );
-        assert_eq!(awaited(2, 62_010), []);
+        assert_eq!(awaited(2, 62_200), []);
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that a command reports success only when no primary can serve without its change.
 
 use super::{LOGIN, create_user, lease_source, start, topology, wait_for_source, wait_for_witnesses};
-use crate::cluster::{ClusterAdmin, Shard, info, now, pass_time};
+use crate::cluster::{ClusterAdmin, Shard, now, pass_time};
 use crate::talk::{Talk, ask};
 use crate::wired::{Links, Wired};
 use capstan_proto::timing::PROMISE_MS;
@@ -56,11 +56,11 @@ fn changes_and_their_repetitions_fail_while_a_primary_serves_without_them() {
     assert_not_in_force(&cluster, &["apply", "-f", &file.path().to_string_lossy(), "--yes"]);
     assert_not_in_force(&cluster, &["outcome", request]);
     assert_eq!(cluster.printed(&["settings", "get", "write-safety"]).trim(), "strict", "it is committed");
-    assert_eq!(info(cut.primary, "write_safety"), "async");
+    assert!(ask(cut.primary, "INFO replication").contains("write_safety:async"));
 
     cluster.cuts.mend();
     cluster.wait("the change is in force", || cluster.succeeds(&strict));
-    assert_eq!(info(cut.primary, "write_safety"), "strict");
+    assert!(ask(cut.primary, "INFO replication").contains("write_safety:strict"));
 }
 
 #[test]
