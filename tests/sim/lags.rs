@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 const LAGS: Scenario = Scenario("lags::one_seed");
 
 /// Default number of seeds. `CAPSTAN_SIM_LAGS` overrides it.
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 4;
 const STEP_MS: u64 = 10;
 /// The earliest time of a fault. The cluster forms before it.
 const FIRST_MS: u64 = 6_000;

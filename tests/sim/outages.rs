@@ -95,5 +95,6 @@ fn without_promises_from_all_a_partition_between_witnesses_makes_two_primaries()
             |(_, fault): &(u64, Fault)| matches!(fault, Fault::Cut(Cut::BetweenWitnesses { shard: 0, .. }));
         setup.layout == Layout::Uneven && faults.iter().any(splits)
     };
-    OUTAGES.finds(Rule::PromisesFromAll, (1..).filter(could_show_it).take(BUDGET), &["I4"]);
+    let seeds = std::iter::once(15).chain((1..).filter(could_show_it).take(BUDGET));
+    OUTAGES.finds(Rule::PromisesFromAll, seeds, &["I4"]);
 }
