@@ -63,7 +63,7 @@ fn wait(left: Duration, why: String) -> FenceResult {
 
 impl Controller {
     /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
-    /// [`Controller::propose_fenced`]. With [`FenceReason::PoweredOff`], an overdue fence is no obstacle, and
+    /// [`Controller::propose_fenced`]. With [`FenceReason::OperatorStatement`], an overdue fence is no obstacle, and
     /// the caller's proposal must confirm it.
     pub(crate) fn try_fence(
         &self,
@@ -221,7 +221,7 @@ fn wait_for_witnesses(
     if leader.fences.is_overdue(topology, shard, now) {
         let waiting = |old| leader.fences.successor(old).map(|process| process.restart);
         let why = explain(topology, shard, waiting, |node| topology.node_name(node)).message(shard);
-        return (reason != FenceReason::PoweredOff).then_some(FenceResult::NoWitness { why });
+        return (reason != FenceReason::OperatorStatement).then_some(FenceResult::NoWitness { why });
     }
     let why = format!(
         "incarnation {} may hold a lease until a witness of shard {} confirms that it has stopped",

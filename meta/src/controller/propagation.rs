@@ -190,7 +190,7 @@ fn verdict(topology: &Topology, old: &[(&ShardRow, OldLease)]) -> Result<(), Rej
 pub(super) fn not_in_force(place: &str, why: &str) -> Rejection {
     let text = format!(
         "the change is committed, but not yet in force on {place}: {why}. Reconnect that node to the meta group or, \
-         if its host is off, run `capstan lost --powered-off` for it. Then repeat the command to check"
+         if the processes of its shard are gone, run `capstan confirm-stopped` for the shard. Then repeat the command to check"
     );
     Rejection::InWords { code: "NOTINFORCE".to_owned(), redis: Some(text.clone()), text }
 }

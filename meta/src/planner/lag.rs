@@ -27,7 +27,7 @@ pub(super) fn keeps_up(view: &View<'_>, shard: &ShardRow, replica: &NodeRow) -> 
 /// Returns whether nothing limits the writes that `best`, the candidate with the highest position, lacks. That
 /// is so if the primary has dropped it as a witness, and no replica that is still a witness has answered the
 /// query for positions.
-pub(super) fn may_lack_any_writes(view: &View<'_>, shard: &ShardRow, best: &NodeRow) -> bool {
+pub(super) fn has_unbounded_loss(view: &View<'_>, shard: &ShardRow, best: &NodeRow) -> bool {
     let has_answered = |row: &NodeRow| {
         let query = view.asked.get(&shard.id);
         view.current_heartbeat(row.id).zip(query).is_some_and(|(last, query)| last.number > query.after)

@@ -65,7 +65,7 @@ fn fence(
 }
 
 /// Returns the confirmation of the fence of `shard` on an operator's word, or `None` if no fence waits for one.
-/// `shard` must have been read before [`fence`] succeeded: a revision that was not overdue then is stale.
+/// Read `shard` before calling [`fence`], so that a newer fence rejects this confirmation.
 fn confirmation(shard: &ShardRow, statement: &str) -> Option<Body> {
     let why = format!("no witness has confirmed; an operator stated that {statement}");
     (shard.witness_set.stage == FenceStage::Fenced)
@@ -125,7 +125,7 @@ pub(super) async fn declare(
         if controller.has_just_registered(node, row.incarnation) {
             return Ok(refusal(member, "MUSTWAIT", format!("node {node} has just registered again")));
         }
-        let reason = if verb.powered_off { FenceReason::PoweredOff } else { FenceReason::Replacement };
+        let reason = if verb.powered_off { FenceReason::OperatorStatement } else { FenceReason::Replacement };
         match fence(member, process, reason) {
             Ok(leader) => controller.propose_fenced((node, row.incarnation), leader, entry(leader)).await,
             Err(refusal) => return Ok(*refusal),
@@ -180,10 +180,10 @@ pub(super) async fn confirm_stopped(
     }
     let primary = Member { node: shard.primary, incarnation: shard.incarnation };
     let Some(confirm) = confirmation(shard, "the processes of the primary and its witnesses are gone") else {
-        controller.request_fence(primary, FenceReason::PoweredOff);
+        controller.request_fence(primary, FenceReason::OperatorStatement);
         return Ok(refusal(member, "MUSTWAIT", format!("shard {} is not fenced yet", shard.number)));
     };
-    let leader = match fence(member, primary, FenceReason::PoweredOff) {
+    let leader = match fence(member, primary, FenceReason::OperatorStatement) {
         Ok(leader) => leader,
         Err(refusal) => return Ok(*refusal),
     };

@@ -259,8 +259,10 @@ impl IncarnationContext {
             true => Threads::Busy,
             false => Threads::Blocked,
         };
+        // Samples are much closer together than this, unless the process was suspended.
+        let sample_gap_max = timeout / 5;
         let stalled_for =
-            self.stall.lock().observe(engine.write_path_progress(), threads, timeout / 5, engine.now());
+            self.stall.lock().observe(engine.write_path_progress(), threads, sample_gap_max, engine.now());
         self.with_lease(|lease, now| {
             let stuck_since = BootInstant(now.0.saturating_sub(stalled_for.as_nanos() as u64));
             lease.note_health(Some(stuck_since), timeout, now)

@@ -107,7 +107,7 @@ impl Waiting {
     /// Returns what the directory shows about the incarnation `last`.
     fn predecessor(&self, last: Option<Incarnation>) -> Predecessor {
         match last {
-            _ if self.is_older_copy => Predecessor::Newer,
+            _ if self.is_older_copy => Predecessor::NewerThanDirectory,
             Some(last) if self.ended.contains(&last.token) => Predecessor::Ended,
             Some(_) | None => Predecessor::Unknown,
         }

@@ -257,7 +257,7 @@ impl Server {
 }
 
 /// Records the end of a cluster node's incarnation in `dir`, if nothing is left running. Returns `false` if a
-/// disk operation or a script is.
+/// disk operation or a script is still running.
 async fn end_incarnation(core: &NodeCore, dir: Option<&DataDir>, is_disk_busy: bool) -> bool {
     if let Some(script) = long::kill_all(core) {
         tracing::warn!(script, "a script is still running: none of its writes are kept");

@@ -28,10 +28,12 @@ impl Standby {
 }
 
 fn run(engine: &Engine, stopped: &mpsc::Receiver<()>) {
-    let (mut waited_after, mut last_keepalive) = (None, engine.now());
+    let (mut was_pending_after, mut last_keepalive) = (None, engine.now());
     while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let waits_after = engine.lanes.open_batch().has_work().then(|| engine.log.sent());
-        if std::mem::replace(&mut waited_after, waits_after) == waits_after && waits_after.is_some() {
+        let pending_after = engine.lanes.open_batch().has_work().then(|| engine.log.sent());
+        if std::mem::replace(&mut was_pending_after, pending_after) == pending_after
+            && pending_after.is_some()
+        {
             engine.stand_in_for_batcher();
         }
         let now = engine.now();

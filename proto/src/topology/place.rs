@@ -70,7 +70,7 @@ pub enum Predecessor {
     /// It has recorded that it ended. That holds on any machine, and in any copy of the directory.
     Ended = 1,
     /// It ran elsewhere: this directory is a copy from an earlier incarnation.
-    Newer = 2,
+    NewerThanDirectory = 2,
 }
 
 impl Predecessor {
@@ -79,7 +79,7 @@ impl Predecessor {
     pub const fn from_wire(number: u32) -> Self {
         match number {
             1 => Self::Ended,
-            2 => Self::Newer,
+            2 => Self::NewerThanDirectory,
             _ => Self::Unknown,
         }
     }

@@ -94,7 +94,7 @@ async fn propose_after_lease(
             return Err(Ended::Failure { code: Code::Refused, message });
         }
         if !is_wait_reported && !json {
-            output::line(format!("waiting for its lease to expire: {}", reply.rejected_why));
+            output::line(format!("waiting: {}", reply.rejected_why));
             is_wait_reported = true;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -150,7 +150,7 @@ pub(super) fn wait<'a>(
     let row = view.topology.nodes.get(&best.node)?;
     let was_connected = row.whole
         && !row.holding.missed_writes
-        && !lag::may_lack_any_writes(view, shard, row)
+        && !lag::has_unbounded_loss(view, shard, row)
         && candidates::follows(view, shard, row.id);
     // The replica's own report of a long disconnection is used only if this leader has had no progress report
     // from the primary.

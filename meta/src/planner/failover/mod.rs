@@ -130,7 +130,7 @@ fn loss_risk(
     (candidates, answers): (&[&NodeRow], &[CandidatePosition]),
     best: &NodeRow,
 ) -> LossRisk {
-    if !candidates::follows(view, shard, best.id) || lag::may_lack_any_writes(view, shard, best) {
+    if !candidates::follows(view, shard, best.id) || lag::has_unbounded_loss(view, shard, best) {
         return LossRisk::OutdatedCopy;
     }
     let reached = candidates::reported_position(view, best.id).map(|best| best.position);

@@ -34,7 +34,7 @@ pub enum FenceReason {
     /// The node asks to register from the same data directory, without proof that the incarnation has exited.
     Reboot,
     /// An operator states that the incarnation's host is powered off, or that its process is gone.
-    PoweredOff,
+    OperatorStatement,
 }
 
 /// What one meta leader remembers about fences. All times are on its own clock, so a new leader starts every
@@ -168,7 +168,7 @@ impl Fences {
             None
         } else if is_requested(FenceReason::Reboot) {
             Some("the primary's node has restarted")
-        } else if is_requested(FenceReason::Replacement) || is_requested(FenceReason::PoweredOff) {
+        } else if is_requested(FenceReason::Replacement) || is_requested(FenceReason::OperatorStatement) {
             Some("the primary is to be declared lost, or replaced by another process")
         } else {
             candidates::of(view, shard).iter().any(can_succeed).then_some("a replica can take over")
@@ -186,7 +186,7 @@ impl Fences {
                 witness.node
             ));
         }
-        let is_known_gone = [FenceReason::Reboot, FenceReason::PoweredOff]
+        let is_known_gone = [FenceReason::Reboot, FenceReason::OperatorStatement]
             .into_iter()
             .any(|reason| self.is_requested(primary(shard), reason));
         if is_known_gone || matches!(shard.phase, ShardPhase::Forced { .. }) {

@@ -174,10 +174,10 @@ fn a_reboot_confirms_only_if_the_primary_and_every_witness_have_rebooted() {
 #[test]
 fn request_of_an_operator_fences_at_once_and_confirms_nothing() {
     let mut shard = Shard::new(FenceStage::Open);
-    let fenced = shard.first_step(|it| it.request(PRIMARY, FenceReason::PoweredOff));
+    let fenced = shard.first_step(|it| it.request(PRIMARY, FenceReason::OperatorStatement));
     assert_eq!(fenced, Some((WitnessStep::Fence, 0)));
     let mut shard = Shard::new(FenceStage::Fenced);
-    assert_eq!(shard.first_step(|it| it.request(PRIMARY, FenceReason::PoweredOff)), None);
+    assert_eq!(shard.first_step(|it| it.request(PRIMARY, FenceReason::OperatorStatement)), None);
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn holding_after_restart(state: &State, register: &Register) -> Holding {
     };
     let directory_replaced = row.holding.directory_replaced
         || !register.place.has_same_dir(&row.place)
-        || register.predecessor == Predecessor::Newer;
+        || register.predecessor == Predecessor::NewerThanDirectory;
     Holding { directory_replaced, missed_writes: false, ..row.holding }
 }
 

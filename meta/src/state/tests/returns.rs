@@ -71,7 +71,7 @@ fn record_of_an_incarnation_that_an_adopting_group_never_saw_proves_nothing() {
 
 #[test]
 fn copy_from_an_earlier_incarnation_counts_as_replaced_even_with_the_same_lock_file() {
-    for (predecessor, is_replaced) in [(Predecessor::Ended, false), (Predecessor::Newer, true)] {
+    for (predecessor, is_replaced) in [(Predecessor::Ended, false), (Predecessor::NewerThanDirectory, true)] {
         let mut cluster = witnessed_by(&[2]);
         cluster
             .done(Body::Register(Register { predecessor, ..register(2, 102, Some(cluster.incarnation(2))) }));

@@ -151,7 +151,7 @@ rows! {
         LfuLogFactor "lfu-log-factor": Kind::Int { min: 0, max: INT_MAX }, "10", Node, Running, "How slowly a key's LFU counter rises; 0 counts every access";
         LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1" in "min", Node, Running, "Time in which a key's LFU counter falls by one; 0 means never";
         LazyfreeLazyEviction "lazyfree-lazy-eviction": Kind::Fixed("large evicted values are always freed in the background"), "yes", Node, Running, "Large evicted values are always freed in the background";
-        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Size of pending replies at which a client is disconnected: class, hard limit, soft limit, seconds over the soft limit";
+        ClientOutputBufferLimit "client-output-buffer-limit": Kind::OutputLimits, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60", Node, Running, "Size of a client's pending replies, or of the log that a replica lacks, at which it is disconnected: class, hard limit, soft limit, seconds over the soft limit";
         ClientQueryBufferLimit "client-query-buffer-limit": Kind::Memory { min: MIB, max: i64::MAX }, "1073741824", Node, Running, "Size of an incomplete request at which a client is disconnected";
         ProtoMaxBulkLen "proto-max-bulk-len": Kind::Memory { min: MIB, max: i64::MAX }, "536870912", Node, Running, "Maximum size of an argument and of a string value";
         ReplBacklogSize "repl-backlog-size": Kind::Memory { min: 16384, max: i64::MAX }, "67108864", Node, Running, "Size of the in-memory backlog of recent writes, used for partial syncs of replicas";

@@ -83,6 +83,8 @@ pub(super) fn memory(page: &mut Page, facts: &Facts) {
     page.gauge("capstan_memory_dataset_bytes", "Memory used by keys, values and their tables", memory.data);
     page.gauge("capstan_memory_clients_bytes", "Memory used by client buffers", facts.clients.buffers);
     page.gauge("capstan_memory_backlog_bytes", "Memory used by the replication backlog", memory.backlog);
+    let help = "Memory used by the log that lagging replicas and migrations need beyond the backlog";
+    page.gauge("capstan_memory_replica_buffers_bytes", help, memory.replica_buffers);
     page.gauge("capstan_memory_max_bytes", "The setting maxmemory; 0 means no limit", memory.limit);
     let policy = [([facts.policy.clone()], true)];
     page.gauges("capstan_memory_policy_info", "Always 1. The setting maxmemory-policy", ["policy"], policy);

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// The number of steps for which a handshake is favoured. Most need two or three. A client that trickles its
-/// bytes needs more, and then queues with the new handshakes, on its own time.
+/// bytes needs more, and then queues with the new handshakes. That wait counts against its timeout.
 const FAVOURED_STEPS_MAX: u32 = 16;
 
 /// The right to compute a step of a handshake, granted in the order described above.

@@ -89,7 +89,7 @@ fn a_witness_stops_once_its_last_promise_has_expired_even_one_from_before_it_was
     assert!(!scene.promises(300));
     assert!(!scene.state.answer(&request(), &unfenced, ms(300)), "the copy never goes back");
     assert_eq!(scene.state.next_change(ms(300)), Some(ms(1300)));
-    assert_eq!([1299, 1300].map(|at| scene.report(at)), [Some((false, false)), Some((false, true))]);
+    assert_eq!([1299, 1300].map(|at| scene.report(at)), [Some((false, false)), Some((true, true))]);
     scene.list(4, FenceStage::Open, 1400);
     assert!(scene.promises(1400));
     assert_eq!(scene.report(1400), Some((false, false)));
