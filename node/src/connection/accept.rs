@@ -6,16 +6,18 @@
 
 use crate::clients::{ClientGuard, TooManyClients};
 use crate::config::Key;
-use crate::connection;
+use crate::connection::{self, paused};
 use crate::core::NodeCore;
 use capstan_io::tls::{Session, Tls};
 use capstan_proto::auth::AuthError;
 use capstan_proto::rpc::authenticator::Handshakes;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -27,8 +29,32 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts clients until the future is dropped.
 pub async fn clients(core: Arc<NodeCore>, listener: TcpListener) {
+    let serving = &core.engine.serving;
+    // A connection in the listener's queue may have waited through any gap in the lease since the queue was
+    // last empty. Its client may have sent commands and given up meanwhile.
+    let mut empty_in_tenure = serving.tenure_count();
     loop {
-        admit(&core, accept(&listener).await.0);
+        let tenure_count = serving.tenure_count();
+        let stream = match accept_queued(&listener).await {
+            Some(stream) => stream,
+            None => {
+                let (stream, _) = accept(&listener).await;
+                empty_in_tenure = paused::tenure_of_fresh_input(&core, tenure_count);
+                stream
+            }
+        };
+        admit(&core, stream, empty_in_tenure);
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+/// Returns a connection that is already in the listener's queue, if there is one.
+async fn accept_queued(listener: &TcpListener) -> Option<TcpStream> {
+    // Without `unconstrained`, an exhausted budget would look like an empty queue.
+    let polled = tokio::task::unconstrained(poll_fn(|context| Poll::Ready(listener.poll_accept(context))));
+    match polled.await {
+        Poll::Ready(Ok((stream, _))) => Some(stream),
+        Poll::Ready(Err(_)) | Poll::Pending => None,
     }
 }
 
@@ -83,7 +109,7 @@ fn is_about_one_connection(error: &io::Error) -> bool {
 }
 
 /// Registers a connection and spawns its task, or rejects it if `maxclients` is reached.
-fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
+fn admit(core: &Arc<NodeCore>, stream: TcpStream, connected_in_tenure: u64) {
     if let Err(error) = prepare(core, &stream) {
         tracing::debug!(%error, "a client was gone before it was served");
         return;
@@ -92,7 +118,7 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream) {
     let most = core.config().size(Key::Maxclients);
     let now = core.now();
     match core.clients.register(stream.clone(), stream.as_raw_fd(), most, now) {
-        Ok(place) => start(core, stream, place),
+        Ok(place) => start(core, stream, place, connected_in_tenure),
         Err(full @ TooManyClients) => {
             core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
             // A new socket can always buffer one line. If the write fails anyway, the client just sees the
@@ -112,14 +138,15 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
     }
     let socket = (stream.clone(), Some(Box::new(session)));
     match core.clients.register_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
-        Ok(place) => start(core, stream, place),
+        // The client has just completed its handshake, so none of its commands has waited yet.
+        Ok(place) => start(core, stream, place, core.engine.serving.tenure_count()),
         // Another client has just reached `maxclients`. This connection is closed without an error message.
         Err(TooManyClients) => _ = core.engine.stats.connections_rejected.fetch_add(1, Relaxed),
     }
 }
 
-fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGuard) {
-    tokio::spawn(connection::serve(core.clone(), stream, place));
+fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGuard, connected_in_tenure: u64) {
+    tokio::spawn(connection::serve(core.clone(), stream, place, connected_in_tenure));
 }
 
 /// Enables `TCP_NODELAY`, so that small replies are sent at once, and TCP keepalive, to detect dead client

@@ -80,8 +80,14 @@ struct Connection {
     connected_in_tenure: u64,
 }
 
-/// Serves a client until its connection ends.
-pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGuard) {
+/// Serves a client until its connection ends. `connected_in_tenure` is the tenure count from before the client
+/// connected.
+pub async fn serve(
+    core: Arc<NodeCore>,
+    stream: Arc<TcpStream>,
+    place: ClientGuard,
+    connected_in_tenure: u64,
+) {
     core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
     let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
     crate::commands::framework::login::reset_to_default_user(&core, &mut session);
@@ -89,7 +95,7 @@ pub async fn serve(core: Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGua
     if let Some(tls) = outbox.tls() {
         crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }
-    let (input, connected_in_tenure) = (Input::default(), core.engine.serving.tenure_count());
+    let input = Input::default();
     let mut connection = Connection { core, stream, place, session, input, outbox, connected_in_tenure };
     match connection.run().await {
         Ok(()) | Err(End::Closed | End::Killed) => {}

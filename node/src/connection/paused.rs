@@ -72,11 +72,7 @@ impl Connection {
     /// Records that input has arrived on an idle connection, so that a gap long before does not concern it.
     #[inline]
     pub(super) fn note_fresh_input(&mut self) {
-        let serving = &self.core.engine.serving;
-        let tenure_count = serving.tenure_count();
-        if self.connected_in_tenure != tenure_count && serving.tenure_age(self.core.now()) > READ_DELAY_MAX {
-            self.connected_in_tenure = tenure_count;
-        }
+        self.connected_in_tenure = tenure_of_fresh_input(&self.core, self.connected_in_tenure);
     }
 
     /// Reads the socket until `wait` completes. Fails as soon as the client disconnects.
@@ -149,6 +145,15 @@ impl Connection {
         self.core.gauges.query_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         End::Killed
     }
+}
+
+/// Returns the tenure count at which input or a connection has arrived that was noticed just now. The wait for
+/// it began at the count `before`.
+#[inline]
+pub(super) fn tenure_of_fresh_input(core: &NodeCore, before: u64) -> u64 {
+    let serving = &core.engine.serving;
+    let current = serving.tenure_count();
+    if before != current && serving.tenure_age(core.now()) > READ_DELAY_MAX { current } else { before }
 }
 
 /// Waits until a gap in the lease ends, the ACL users are confirmed after one, or a pause of slots changes.

@@ -1,10 +1,11 @@
-//! Tests of a gap in the lease of a primary that has ACL users, whose confirmation lapses during the gap.
+//! Tests of what waits through a gap in a primary's lease, and what is dropped.
 
 use super::{LOGIN, start, wait_for_source};
 use crate::cluster::{ClusterAdmin, now, pass_time, pause, signal};
 use crate::pauses::key_of;
 use crate::talk::Talk;
 use crate::wired::Links;
+use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use rustix::process::Signal;
 
 fn logged_in(port: u16) -> Talk {
@@ -51,4 +52,20 @@ fn gap_with_acl_users_only_delays_commands_and_messages() {
     assert_eq!(writer.hear(), ":1");
     assert_eq!(subscriber.hear(), "*3 message news during");
     assert_eq!(writer.ask(&format!("GET {key}")), "1");
+}
+
+#[test]
+fn commands_of_clients_that_connect_and_leave_during_a_stall_never_run() {
+    let (cluster, shards) = start(&[0, 0], Links::Direct);
+    let (port, key) = (shards[0].primary, key_of(&shards[0], "counter"));
+    let primary = cluster.worker(port);
+    pause(primary);
+    pass_time(now(), 2 * LEASE_TTL_FLOOR_MS);
+    (0..200).for_each(|_| Talk::to(port).say(&format!("INCR {key}")));
+    signal(primary, Signal::CONT);
+
+    let mut checker = Talk::to(port);
+    cluster.wait("the others are gone", || checker.ask("INFO clients").contains("connected_clients:1 "));
+    cluster.wait("the primary serves", || checker.ask(&format!("EXISTS {key}")).starts_with(':'));
+    assert_eq!(checker.ask(&format!("EXISTS {key}")), ":0");
 }
