@@ -416,9 +416,16 @@ async fn finish_clients(core: &NodeCore) {
     }
     let late = core.clients.list();
     tracing::warn!(clients = late.len(), "clients did not finish in time: their connections are closed");
-    late.iter().for_each(|client| client.kill());
+    for client in &late {
+        // A connection whose reply is withheld does not watch its socket.
+        client.outbox().into_iter().for_each(|outbox| outbox.abandon(&core.engine));
+        client.kill();
+    }
     long::kill_all(core);
     if tokio::time::timeout(SHUTDOWN_GRACE, core.clients.all_gone()).await.is_err() {
-        tracing::warn!(clients = core.clients.count(), "connections are still busy");
+        tracing::warn!(
+            clients = core.clients.count(),
+            "connections are still busy: this stop is not recorded as orderly"
+        );
     }
 }

@@ -236,7 +236,7 @@ impl Outbox {
     }
 
     /// Sends the replies that can be sent now, and closes the connection if any remain.
-    pub(super) fn abandon(&self, core: &Engine) {
+    pub fn abandon(&self, core: &Engine) {
         let mut inner = self.inner.lock();
         inner.release(core, self, core.log.reply_gate());
         if !inner.marks.is_empty() {
