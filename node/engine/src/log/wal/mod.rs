@@ -137,7 +137,8 @@ impl State {
     /// Extends `limit`, the time after which a disk call counts as hung, if a huge frame is being written or
     /// fsynced. That takes long on a healthy disk, and delays the other call too.
     pub(crate) fn time_allowed(&self, limit: Duration) -> Duration {
-        let bytes = self.writing.largest_frame_bytes.max(self.syncing.largest_frame_bytes);
+        let in_progress = [&self.writing, &self.syncing].into_iter().filter(|call| call.since.is_some());
+        let bytes = in_progress.map(|call| call.largest_frame_bytes).max().unwrap_or(0);
         limit.saturating_mul(u32::try_from(1 + bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX))
     }
 
