@@ -112,6 +112,13 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
             "every copy is lost: `capstan repair` brings its slots back into service, empty".to_owned(),
         );
     }
+    let is_heard = shard.witness_set.listed().iter().any(|it| view.witness_report(shard, it).is_some());
+    if is_heard && view.may_be_serving(shard) {
+        return Some(
+            "restore the primary's link to the meta group; a replica takes over only if it keeps up"
+                .to_owned(),
+        );
+    }
     let holders = disks::holders(&view.topology, shard);
     let is_away = |row: &&NodeRow| row.dead || view.unreachable_for(row.id).is_some();
     let away: Vec<String> = holders.into_iter().filter(is_away).map(|row| view.address(row.id)).collect();
@@ -202,11 +209,11 @@ fn assess_shard(
     }
     // Without a quorum there are no current heartbeats to judge replicas by.
     let known = replicas.into_iter().filter(|row| quorum && !view.is_lost(row));
-    findings.extend(known.filter_map(|row| replica_finding(view, row)));
+    findings.extend(known.filter_map(|row| replica_finding(view, shard, row)));
     findings.extend(in_sync::finding(view, shard));
 }
 
-fn replica_finding(view: &View, row: &NodeRow) -> Option<Finding> {
+fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Finding> {
     let replica = view.address(row.id);
     let lost = format!("if its host is gone for good, run `capstan lost {replica}`");
     let found = |kind, what| Some(Finding::new(kind, &replica, what));
@@ -252,6 +259,14 @@ fn replica_finding(view: &View, row: &NodeRow) -> Option<Finding> {
                 "replica {replica} has not caught up with its primary yet: a failover now would lose what it lacks"
             ),
         ),
+        None if shard.has_dropped(row) => found(
+            "not-a-witness",
+            format!("replica {replica} is not a witness of its primary: it will not be promoted automatically"),
+        )
+        .map(|found| {
+            let port = row.addresses.peer_port;
+            found.advise(format!("make sure that the primary reaches the meta group, and this replica's peer port {port}"))
+        }),
         None => None,
     }
 }

@@ -150,6 +150,19 @@ mod tests {
         view.reports.entry(REPLICA).or_default().witnessed = vec![report];
     }
 
+    fn findings(view: &View) -> Vec<Finding> {
+        crate::admin::health::assess(view, &v1::MembersReply { quorum: true, ..Default::default() }).1
+    }
+
+    #[test]
+    fn replica_that_is_not_a_witness_is_reported() {
+        let mut view = witnessed();
+        let is_reported = |view: &View| findings(view).iter().any(|found| found.kind == "not-a-witness");
+        assert!(!is_reported(&view));
+        witness_set(&mut view).witnesses = Some(Vec::new());
+        assert!(is_reported(&view));
+    }
+
     #[test]
     fn primary_without_a_grant_may_be_serving_until_something_rules_that_out() {
         let after = |change: fn(&mut View)| {
