@@ -3,14 +3,15 @@
 //!
 //! This module decides how long to wait. It does not wait if no replica is running or the meta group is
 //! unreachable, and normally waits at most `hold-limit` plus a margin. It waits up to a minute if stopping
-//! would destroy something: the data, while the only replica is in a full sync, or a long command, which
-//! cannot be handed over. Clients are served meanwhile.
+//! would destroy something: the data, while the only replica is in a full sync or the replicas lag, or a long
+//! command, which cannot be handed over. Clients are served meanwhile.
 //!
 //! The meta group plans the failover, and the lease and the log control the pause and the replies. If the
 //! hand-over does not finish in time, the node stops as if it had been killed, and loses nothing that was
 //! replicated.
 
 use super::incarnation::IncarnationContext;
+use crate::log::FollowerStatus;
 use crate::replication::status::SessionPhase;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
@@ -33,9 +34,11 @@ const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// The longest time that the node keeps redirecting clients after a handover. Some, such as monitoring tools,
 /// never stop sending commands.
 const LINGER_MAX: Duration = Duration::from_secs(2);
+/// A replica counts as receiving if its last acknowledgement is newer than this.
+const RECEIVING_WINDOW: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest wait for the handover at shutdown, even if `hold-limit` is higher or a full sync or a long
-/// command delays it.
+/// The longest wait for the handover at shutdown, even if `hold-limit` is higher or a full sync, a lag or a
+/// long command delays it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The server stops after this long even if `hand_over_on_shutdown` has not returned.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(65);
@@ -142,8 +145,18 @@ fn obstacle(
     match successor {
         Successor::InFullSync => Some("the only replica is in a full sync"),
         Successor::Missing | Successor::Available if busy => Some("a long command is running"),
+        Successor::Available if is_replica_catching_up(incarnation, now) => Some("the replicas lag"),
         Successor::Missing | Successor::Available => None,
     }
+}
+
+/// Returns whether the replicas lag, and one of them is still receiving.
+fn is_replica_catching_up(incarnation: &IncarnationContext, now: BootInstant) -> bool {
+    let log = &incarnation.core.engine.log;
+    let is_receiving = |follower: &FollowerStatus| {
+        follower.acked < log.sent() && follower.last_ack.is_some_and(|at| now.since(at) < RECEIVING_WINDOW)
+    };
+    log.replica_lag().counter().is_lagging() && log.followers().iter().any(is_receiving)
 }
 
 /// Whether a replica could replace this node as the primary.

@@ -74,6 +74,11 @@ pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::Di
     let shard = core.engine.log_shard().filter(|_| grown.0 != Position::default());
     let link = core.services.replication.link();
     let down = link.down_since.filter(|_| !link.up).map(|since| core.engine.now().since(since));
+    // A planned stop must lose nothing, so a replica that lacks any batch waits for this node's disk.
+    let max_loss = match core.engine.stopping.is_requested() {
+        true => 0,
+        false => core.engine.topology().setting_number(FAILOVER_MAX_LOSS),
+    };
     let (outrun_by, outrun_at) = journal.outrun();
     Some(v1::DiskLog {
         stale: core.services.disk.recovered().is_some_and(|recovered| recovered.stale),
@@ -83,10 +88,7 @@ pub(super) fn disk_log_report(incarnation: &IncarnationContext) -> Option<v1::Di
         shard: shard.map(|shard| Bytes::copy_from_slice(&shard.0)).unwrap_or_default(),
         intact: core.services.disk.recovered().is_some_and(|recovered| recovered.complete),
         trouble: truncate_error(journal.disk_failure().as_ref()),
-        near: incarnation
-            .log_growth
-            .lock()
-            .oldest_batch_within(grown, core.engine.topology().setting_number(FAILOVER_MAX_LOSS)),
+        near: incarnation.log_growth.lock().oldest_batch_within(grown, max_loss),
         outrun_by: outrun_by.iter().map(|node| Bytes::copy_from_slice(&node.0)).collect(),
         was_outrun: outrun_at.is_some_and(|at| core.engine.now().since(at) < SUSPECT_FOR),
         disconnected: disconnected(incarnation, grown.0),

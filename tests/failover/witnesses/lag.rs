@@ -12,10 +12,8 @@ use capstan_tests::proxy::Link;
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Returns a write that no socket's buffers can hold.
-fn huge_write() -> String {
-    format!("SETRANGE huge 0 {}", "x".repeat(32 << 20))
-}
+/// More than the buffers of a socket can hold.
+const HUGE_BYTES: usize = 32 << 20;
 
 fn wait_for_lag(cluster: &Wired, shard: &Shard, expected: &str) {
     cluster.wait("the lag is recorded", || info(shard.primary, "capstan_replicas_lag") == expected);
@@ -31,7 +29,7 @@ fn stall_with_unsent_writes(cluster: &Wired, shard: &Shard) -> u32 {
     let (primary, replica) = (cluster.worker(shard.primary), cluster.worker(shard.replicas[0]));
     let mut client = Talk::to(shard.primary);
     pause(replica);
-    assert!(client.ask(&huge_write()).starts_with(':'));
+    assert!(client.ask(&large_write(HUGE_BYTES)).starts_with(':'));
     assert_eq!(info(shard.primary, "capstan_replicas_lag"), "1");
     assert_eq!(client.ask("SET order paid"), "+OK");
     pause(primary);
@@ -72,10 +70,11 @@ fn unsent_write_is_not_acknowledged_until_the_meta_group_records_the_lag() {
     wait_for_lag(&cluster, shard, "0");
     cluster.kill_metas();
     // The replica goes on acknowledging, so the primary is not isolated. It only receives slowly.
-    cluster.cuts.set_delay(Some((shard.primary, Duration::from_millis(100))));
+    slow_down(&cluster, shard);
     let port = shard.primary;
-    let writer =
-        std::thread::spawn(move || (Talk::to(port).ask(&huge_write()), info(port, "capstan_replicas_lag")));
+    let writer = std::thread::spawn(move || {
+        (Talk::to(port).ask(&large_write(HUGE_BYTES)), info(port, "capstan_replicas_lag"))
+    });
     cluster.wait("the write has run", || ask(port, "INFO keyspace").contains("keys=1"));
     cluster.start_metas();
     let (reply, lag_at_reply) = writer.join().expect("the writer");
@@ -107,4 +106,44 @@ fn primary_with_a_borrowed_witness_is_not_replaced_by_the_replica_that_it_droppe
     cluster.cuts.mend();
     wait_for_source(&cluster, &shards, "grant");
     client.assert_served_after(now());
+}
+
+/// Returns a write of `bytes` bytes.
+fn large_write(bytes: usize) -> String {
+    format!("SETRANGE large 0 {}", "x".repeat(bytes))
+}
+
+fn slow_down(cluster: &Wired, shard: &Shard) {
+    cluster.cuts.set_delay(Some((shard.primary, Duration::from_millis(100))));
+}
+
+#[test]
+fn write_in_a_socket_is_not_acknowledged_while_a_lag_cannot_be_recorded() {
+    let (mut cluster, shards) = start(&[1], Links::Relayed);
+    let (shard, mut reader) = (&shards[0], Talk::to(shards[0].replicas[0]));
+    reader.ask("READONLY");
+    cluster.long_lease();
+    wait_for_lag(&cluster, shard, "0");
+    cluster.kill_metas();
+    slow_down(&cluster, shard);
+    let mut client = Talk::to(shard.primary);
+    client.ask(&large_write(2 << 20));
+    pass_time(now(), 1000);
+    assert_eq!(client.ask("SET order paid"), "+OK");
+    assert_eq!(reader.ask("GET order"), "paid");
+}
+
+#[test]
+fn primary_that_is_told_to_stop_waits_for_its_lagging_replica() {
+    let (mut cluster, shards) = start(&[1], Links::Relayed);
+    let shard = &shards[0];
+    cluster.long_lease();
+    slow_down(&cluster, shard);
+    let mut client = Talk::to(shard.primary);
+    client.ask(&large_write(6 << 20));
+    assert_eq!(client.ask("SET order paid"), "+OK");
+    drop(client);
+    cluster.stop(shard.primary);
+    let successor = cluster.wait_for_another_primary(shard).primary;
+    assert_eq!(ask(successor, "GET order"), "paid");
 }

@@ -164,5 +164,5 @@ fn declare_lost(cluster: &Wired, port: u16, flags: &[&str]) -> Result<(), String
 /// Asserts that `capstan lost` is refused for the primary of `shard`, because no witness confirms the fence.
 fn assert_lost_is_refused(cluster: &Wired, shard: &Shard) {
     let error = declare_lost(cluster, shard.primary, &[]).expect_err("no witness has stopped");
-    assert!(error.contains("may still be serving") && error.contains("--powered-off"), "{error}");
+    assert!(error.contains("may still be serving") && error.contains("confirm-stopped"), "{error}");
 }

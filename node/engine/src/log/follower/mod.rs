@@ -310,7 +310,7 @@ impl Follower {
         let now = self.log.clock.boot();
         self.slot.last_ack.store(now.0.max(1), SeqCst);
         self.log.record_ack(number, now);
-        self.log.release_written();
+        self.log.release_replicated();
         self.log.progress.notify_waiters();
     }
 

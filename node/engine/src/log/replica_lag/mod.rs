@@ -5,6 +5,7 @@
 //! leader would see a replica that seems current, and promote it. So the replies to such a batch wait until a
 //! socket has accepted it, or until the cluster state records that the replicas lag. With that record the
 //! primary goes on at its own pace, and a failover gives it the failure timeout to return.
+//! Between the beginning of a lag and its record, replies wait for a replica's acknowledgement.
 //!
 //! The [`Tracker`] decides when a lag begins and ends. This module publishes the result in atomics.
 
@@ -28,8 +29,13 @@ pub struct ReplicaLag {
     tracker: Mutex<Tracker>,
     /// The newest batch that was completely written to the socket of a replica that had caught up.
     written: AtomicU64,
+    /// The newest batch that a replica has acknowledged.
+    acked: AtomicU64,
     /// Whether the replies to batches after `written` must wait.
     withholds: AtomicBool,
+    /// Whether those after `acked` must wait too, because a lag has begun and is not recorded yet. Otherwise
+    /// a primary that cannot reach the meta group would fill its sockets with acknowledged writes.
+    awaits_ack: AtomicBool,
     /// Notified when no socket has accepted a new batch.
     blocked: Notify,
 }
@@ -38,7 +44,10 @@ impl ReplicaLag {
     /// Returns the newest batch whose replies may be sent, or [`u64::MAX`] if none is withheld.
     #[inline]
     pub(super) fn gate(&self) -> u64 {
-        if self.withholds.load(SeqCst) { self.written.load(SeqCst) } else { u64::MAX }
+        if !self.withholds.load(SeqCst) {
+            return u64::MAX;
+        }
+        if self.awaits_ack.load(SeqCst) { self.acked.load(SeqCst) } else { self.written.load(SeqCst) }
     }
 
     /// Returns the counter that heartbeats report.
@@ -52,9 +61,9 @@ impl ReplicaLag {
         self.written.fetch_max(batch, SeqCst);
     }
 
-    /// Asks for a review if the replies to `batch`, which was just published, must wait.
+    /// Asks for a review if the replies to `batch`, which was just published, must wait for a socket.
     pub(super) fn check_written(&self, batch: u64) {
-        if self.gate() < batch {
+        if self.gate() < batch && !self.awaits_ack.load(SeqCst) {
             self.blocked.notify_one();
         }
     }
@@ -79,6 +88,7 @@ impl Log {
     pub(super) fn reset_lag(&self) {
         let newest = self.sent();
         self.lag.written.store(newest, SeqCst);
+        self.lag.acked.store(newest, SeqCst);
         self.update_lag(|tracker| tracker.begin_epoch(newest));
     }
 
@@ -90,31 +100,35 @@ impl Log {
     /// Decides whether the replicas have begun or ceased to lag. Returns whether the counter has changed, so
     /// that a heartbeat is due.
     pub fn review_lag(&self, now: BootInstant) -> bool {
-        let (newest, followers) = (self.sent(), self.followers());
-        self.collect_written();
-        let acked = followers.iter().map(|follower| follower.acked.max(follower.applied)).max();
-        let progress = Progress { newest, written: self.lag.written.load(SeqCst), acked: acked.unwrap_or(0) };
-        self.update_lag(|tracker| tracker.review(progress, now))
+        let newest = self.sent();
+        self.collect_progress();
+        let (written, acked) = (self.lag.written.load(SeqCst), self.lag.acked.load(SeqCst));
+        self.update_lag(|tracker| tracker.review(Progress { newest, written, acked }, now))
     }
 
-    /// Releases the withheld replies whose batches a replica's socket has accepted meanwhile.
-    pub(super) fn release_written(&self) {
+    /// Releases the withheld replies whose batches have reached a replica meanwhile.
+    pub(super) fn release_replicated(&self) {
         if self.lag.gate() < self.sent() {
-            self.collect_written();
+            self.collect_progress();
         }
     }
 
-    /// Records the batches that the followers' own tasks have written, and releases their replies.
-    fn collect_written(&self) {
-        let (gate, followers) = (self.lag.gate(), self.followers());
-        let streaming = followers.iter().filter(|follower| follower.is_streaming);
-        streaming.for_each(|follower| self.lag.record_written(follower.sent));
+    /// Records what the followers' own tasks have written and the replicas have acknowledged, and releases the
+    /// replies that waited for it.
+    fn collect_progress(&self) {
+        let gate = self.lag.gate();
+        for follower in self.followers() {
+            let acked = follower.acked.max(follower.applied);
+            self.lag.acked.fetch_max(acked, SeqCst);
+            self.lag.record_written(if follower.is_streaming { follower.sent } else { acked });
+        }
         self.wake_if_opened(gate);
     }
 
     fn update_lag<T>(&self, change: impl FnOnce(&mut Tracker) -> T) -> T {
         let mut tracker = self.lag.tracker.lock();
         let (gate, result) = (self.lag.gate(), change(&mut tracker));
+        self.lag.awaits_ack.store(tracker.counter().is_lagging(), SeqCst);
         self.lag.withholds.store(tracker.withholds() && self.rules.on(Rule::RecordLagFirst), SeqCst);
         drop(tracker);
         self.wake_if_opened(gate);
