@@ -45,7 +45,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
             incarnation.heartbeat_now.notify_one();
             incarnation.ask_witnesses.send_replace(());
         }
-        if (contact.is_lost() || core.engine.log.in_sync().is_strict()) && !core.engine.serving.covers(now) {
+        if !core.engine.serving.covers(now) {
             core.engine.releases.sweep(&core.engine);
         }
         outages.check(&incarnation, now);
