@@ -17,6 +17,8 @@ const RELEASE_54BD699: Release =
     Release { archive: "tests/stored/release-54bd699.tar.gz", level: 5, keys_per_prefix: 12 };
 const RELEASE_0_2_0: Release =
     Release { archive: "tests/stored/release-eb6574ec.tar.gz", level: 6, keys_per_prefix: 17 };
+const RELEASE_0_3_0: Release =
+    Release { archive: "tests/stored/release-7407ede6.tar.gz", level: 7, keys_per_prefix: 17 };
 
 /// Checks for the keys that `write-fixture` writes under each of its six prefixes: command, key, arguments,
 /// expected reply.
@@ -146,6 +148,11 @@ fn the_directories_of_a_cluster_of_release_0_2_0_open_whole_on_other_ports() {
 }
 
 #[test]
+fn the_directories_of_a_cluster_of_release_0_3_0_open_whole_on_other_ports() {
+    directories_open_whole(&RELEASE_0_3_0);
+}
+
+#[test]
 fn a_backup_of_release_54bd699_is_restored_whole() {
     backup_is_restored_whole(&RELEASE_54BD699);
 }
@@ -153,4 +160,9 @@ fn a_backup_of_release_54bd699_is_restored_whole() {
 #[test]
 fn a_backup_of_release_0_2_0_is_restored_whole() {
     backup_is_restored_whole(&RELEASE_0_2_0);
+}
+
+#[test]
+fn a_backup_of_release_0_3_0_is_restored_whole() {
+    backup_is_restored_whole(&RELEASE_0_3_0);
 }
