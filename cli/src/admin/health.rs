@@ -113,11 +113,14 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
         );
     }
     let is_heard = shard.witness_set.listed().iter().any(|it| view.witness_report(shard, it).is_some());
-    if is_heard && view.may_be_serving(shard) {
-        return Some(
-            "restore the primary's link to the meta group; a replica takes over only if it keeps up"
-                .to_owned(),
-        );
+    if view.may_be_serving(shard) {
+        let reconnect =
+            "restore the primary's link to the meta group; a replica takes over only if it keeps up";
+        return Some(if is_heard {
+            reconnect.to_owned()
+        } else {
+            witnesses::explanation(view, shard).advice
+        });
     }
     let holders = disks::holders(&view.topology, shard);
     let is_away = |row: &&NodeRow| row.dead || view.unreachable_for(row.id).is_some();

@@ -70,7 +70,7 @@ pub(super) fn fenced(view: &View, shard: &ShardRow) -> Option<Finding> {
     Some(Finding::new("fenced", number, what).advise(advice))
 }
 
-fn explanation(view: &View, shard: &ShardRow) -> Explanation {
+pub(super) fn explanation(view: &View, shard: &ShardRow) -> Explanation {
     let waiting = |old: Member| view.waiting.get(&old.node).map(|process| process.restart);
     explain(&view.topology, shard, waiting, |node| view.address(node))
 }
@@ -152,6 +152,17 @@ mod tests {
 
     fn findings(view: &View) -> Vec<Finding> {
         crate::admin::health::assess(view, &v1::MembersReply { quorum: true, ..Default::default() }).1
+    }
+
+    #[test]
+    fn advice_for_a_shard_that_may_be_serving_gives_up_no_disk() {
+        let advice = |view: &View| {
+            findings(view).into_iter().find(|found| found.kind == "may-be-serving").expect("found").advice
+        };
+        let mut view = cut_off();
+        assert!(advice(&view).contains("`capstan confirm-stopped 1`"), "{}", advice(&view));
+        report(&mut view, 1, false);
+        assert!(advice(&view).starts_with("restore the primary's link"), "{}", advice(&view));
     }
 
     #[test]

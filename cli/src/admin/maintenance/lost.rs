@@ -64,7 +64,12 @@ pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, E
     let nodes = Vec::from_iter(listed(shard).map(|process| view.address(process.node))).join(", ");
     let said = format!("the old processes of shard {} ({nodes}) count as stopped", shard.number);
     let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
-    powered_off::require_listed_silence(&args.request.ask, &credentials, &view, shard).await?;
+    let silence = powered_off::require_listed_silence(&args.request.ask, &credentials, &view, shard).await;
+    if silence.is_err() && view.holds_lease(shard.primary) {
+        let why = "its primary holds a lease, and it still answers";
+        return Err(Ended::refused(format!("refused: shard {} needs no statement: {why}", shard.number)));
+    }
+    silence?;
     if args.step.dry_run {
         return Ok(print_dry_run(&said, json));
     }
