@@ -94,6 +94,11 @@ fn opened(archive: &str) -> (Servers, [String; 3]) {
             .expect("it is unpacked");
         servers.node_at(address, &[]);
     }
+    if archive == RELEASE_0_3_0.archive {
+        // That release has witnesses but records no orderly stop, and the witness of shard 2 is a primary,
+        // whose exit after SIGINT is not reported.
+        servers.wait("the statement is accepted", |all| all.verb(&["confirm-stopped", "2"]).0 == 0);
+    }
     servers.wait("all is well, at the newest level", |all| {
         all.verb(&["check"]).0 == 0 && all.json(&["topology"])["level"].as_u64() >= Some(6)
     });
