@@ -26,6 +26,8 @@ RAISED_LIMIT_S = 60
 WITNESS_LEVEL = 7
 # The default of `cluster-node-timeout` below that level.
 OLD_LEASE_MS = 5000
+# The meta leader counts a lease longer by this factor, for clocks that run at different rates.
+CLOCK_MARGIN = 1.2
 # Longer than a lease and the failure timeout together, so that a primary without witnesses would refuse its clients.
 OUTAGE_S = 11
 
@@ -159,8 +161,8 @@ class ByHand(Capstan):
 
         def is_upgraded(node):
             port = port_of(node)
-            lease_ms = self.lease_ms(port)
-            return self.witnesses(port) == self.shape.replicas and 0 < node["lease_left_ms"] <= lease_ms < OLD_LEASE_MS
+            counted_ms = self.lease_ms(port) * CLOCK_MARGIN
+            return self.witnesses(port) == self.shape.replicas and 0 < node["lease_left_ms"] <= counted_ms < OLD_LEASE_MS
 
         def all_are_upgraded():
             return sum(map(is_upgraded, self.primaries())) == self.shape.shards
