@@ -18,8 +18,8 @@ use capstan_base::level::Level;
 /// string or a stream.
 pub const PIECE_BYTES: usize = 256 * 1024;
 
-/// The point within a value at which its next piece starts: an index or a bucket. The default, 0, is the
-/// beginning.
+/// The point within a value at which its next piece starts: an index, or the number of places that remain
+/// in a table. The default, 0, is the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EntryCursor(pub(super) usize);
 
@@ -149,6 +149,8 @@ pub fn level(entry: &Entry) -> Level {
 /// The bytes that each element counts towards the size of a piece, in addition to its contents.
 const OVERHEAD: usize = 32;
 
+/// Visits a table from its highest place downwards, which misses no element if the table changes between two
+/// pieces (see [`Places`]).
 fn by_place<P: Places>(
     places: P,
     from: EntryCursor,
@@ -162,9 +164,11 @@ fn by_place<P: Places>(
         return None;
     }
     let mut bytes = 0;
-    for place in from.0..places.places() {
+    let remaining =
+        if from == EntryCursor::default() { places.places() } else { from.0.min(places.places()) };
+    for place in (0..remaining).rev() {
         if bytes >= most {
-            return Some(EntryCursor(place));
+            return Some(EntryCursor(place + 1));
         }
         bytes += 1;
         if let Some(item) = places.at_place(place) {

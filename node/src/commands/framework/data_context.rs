@@ -16,7 +16,8 @@ use crate::resp::Reply;
 use crate::store::Data;
 use crate::store::object::Kind;
 use crate::store::raw::LENGTH_MAX;
-use capstan_proto::env::{Random, UnixMs};
+use crate::store::usage::SplitMix64;
+use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
 /// What a data-type command can see and do. It borrows from a [`Ctx`](super::Ctx) for `'c`.
@@ -54,9 +55,11 @@ pub(crate) fn value_bytes_max(core: &NodeCore) -> u64 {
 }
 
 impl<'a> DataCtx<'_, 'a> {
-    /// Returns the node's source of random numbers.
-    pub(crate) fn random(&self) -> &'a dyn Random {
-        &*self.core.engine.env.random
+    /// Returns a generator for choosing random elements. It is not fit for secrets. Only a connection's first
+    /// call asks the kernel for a seed, which costs more than a typical command.
+    pub(crate) fn random(&mut self) -> SplitMix64 {
+        let seeds = self.session.random.get_or_insert_with(|| SplitMix64(self.core.engine.env.random.u64()));
+        SplitMix64(seeds.next_u64())
     }
 
     /// Returns the length of the longest string that a command may create; see [`value_bytes_max`].

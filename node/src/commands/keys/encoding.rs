@@ -8,7 +8,9 @@
 
 use crate::config::{Config, Key};
 use crate::numbers::text::parse_int;
-use crate::store::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
+use crate::store::object::{
+    PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset,
+};
 use crate::store::{Entry, SHORT_MAX};
 
 /// A collection with more elements than this is reported as unpacked regardless of the thresholds, which
@@ -30,12 +32,12 @@ pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
         Value::Text(_) if entry.was_written() => "raw",
         Value::Text(text) => of_text(text),
         Value::Hash(hash) if hash.has_had_deadlines() => {
-            let bounds = Bounds::of(config, Key::HashMaxListpackEntries, Key::HashMaxListpackValue);
+            let bounds = Bounds::of_hash(config);
             let texts = hash.iter().map(|(field, value)| field.len().max(value.len()));
             if bounds.admit(hash.len(), false, texts) { "listpackex" } else { "hashtable" }
         }
         Value::Hash(hash) => {
-            let bounds = Bounds::of(config, Key::HashMaxListpackEntries, Key::HashMaxListpackValue);
+            let bounds = Bounds::of_hash(config);
             let texts = hash.iter().map(|(field, value)| field.len().max(value.len()));
             let packed = bounds.admit(hash.len(), matches!(hash, hash::View::Large(_)), texts);
             if packed { "listpack" } else { "hashtable" }
@@ -97,12 +99,23 @@ fn of_list(list: list::View<'_>, size_setting: i64) -> &'static str {
 struct Bounds {
     elements: usize,
     text: usize,
+    /// The most elements that Capstan's own packed form of the type holds.
+    own_elements: usize,
 }
 
 impl Bounds {
     fn of(config: &Config, elements: Key, text: Key) -> Self {
         let bound = |key| usize::try_from(config.size(key)).unwrap_or(usize::MAX);
-        Self { elements: bound(elements).min(INSPECTED_ELEMENTS_MAX), text: bound(text) }
+        Self {
+            elements: bound(elements).min(INSPECTED_ELEMENTS_MAX),
+            text: bound(text),
+            own_elements: PACKED_ELEMENTS_MAX,
+        }
+    }
+
+    fn of_hash(config: &Config) -> Self {
+        let bounds = Self::of(config, Key::HashMaxListpackEntries, Key::HashMaxListpackValue);
+        Self { own_elements: PACKED_FIELDS_MAX, ..bounds }
     }
 
     /// Returns whether Redis would use its packed encoding for a collection of `len` elements, whose lengths
@@ -113,7 +126,7 @@ impl Bounds {
             return false;
         }
         let longest = texts.max().unwrap_or(0);
-        let has_shrunk = outgrew && len <= PACKED_ELEMENTS_MAX && longest <= PACKED_TEXT_MAX;
+        let has_shrunk = outgrew && len <= self.own_elements && longest <= PACKED_TEXT_MAX;
         longest <= self.text && !has_shrunk
     }
 }
@@ -176,6 +189,7 @@ mod tests {
         let fill = |fields: usize| (0..fields).fold("HSET h".to_owned(), |line, i| format!("{line} f{i} v"));
         assert_eq!(encoding(&mut node, &[&fill(512)], "h"), "listpack");
         assert_eq!(encoding(&mut node, &[&fill(513)], "h"), "hashtable");
+        assert_eq!(encoding(&mut node, &["HDEL h f0 f1 f2"], "h"), "hashtable");
         let long = "x".repeat(65);
         let commands = [format!("HSET g a {long}"), "HSET g a short".into()];
         assert_eq!(encoding(&mut node, &[&commands[0], &commands[1]], "g"), "hashtable");

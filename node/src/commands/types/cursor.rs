@@ -5,7 +5,7 @@
 //! the cursor holds the next step and the tag of the table's layout. Entries stay in their buckets until the
 //! tag changes. When it does, the table is scanned again from the start, so an entry that exists throughout
 //! is always returned. After [`RESTARTS_MAX`] restarts the table is visited in one call, so every iteration
-//! terminates.
+//! terminates. `iterate.rs` describes the scan of a collection.
 //!
 //! Some clients keep cursors in doubles, and Lua prints a double with 14 digits, so every cursor is below
 //! [`NUMBER_LIMIT`]. To fit, the fields are encoded as the digits of a mixed-radix number, and a step of a
@@ -25,7 +25,7 @@ pub(crate) const RESTARTS_MAX: u8 = 3;
 /// Maximum number of steps into which the scan of a slot's hash table is divided. A step is one or more
 /// buckets, and a cursor points at a step.
 pub(crate) const SLOT_STEPS: usize = 27_000;
-/// Maximum number of steps (groups of buckets) into which the scan of a hash, set or sorted set is divided.
+/// Maximum number of steps (runs of places) into which the scan of a hash, set or sorted set is divided.
 /// Such a cursor needs no slot, so `Cursor::place` holds the high part of the step number.
 pub(crate) const COLLECTION_STEPS: usize = SLOT_STEPS * SLOTS as usize;
 /// The exclusive upper bound of an encoded cursor.
@@ -82,14 +82,14 @@ impl Cursor {
         Self { place, restarts: 0, tag: 0, step: 0 }
     }
 
-    /// Returns the cursor that continues the scan of a collection at step `position`, which must be below
+    /// Returns the cursor that continues the scan of a collection with `position` steps left, fewer than
     /// [`COLLECTION_STEPS`].
     pub(crate) const fn at_position(position: usize, restarts: u8, tag: u16) -> Self {
         Self { place: (position / SLOT_STEPS) as u16, restarts, tag, step: (position % SLOT_STEPS) as u16 }
     }
 
-    /// Combines `place` and `step` into one number. In the scan of a collection, this is the next step (group
-    /// of buckets) to visit.
+    /// Combines `place` and `step` into one number. In the scan of a collection, this is the number of steps
+    /// that remain.
     pub(crate) const fn position(self) -> usize {
         self.place as usize * SLOT_STEPS + self.step as usize
     }

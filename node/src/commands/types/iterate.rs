@@ -1,9 +1,11 @@
 //! The iteration shared by HSCAN, SSCAN and ZSCAN. Every element that exists during the whole iteration is
 //! returned.
 //!
-//! A small collection is always returned in one call. For a large one, the cursor holds a position and the
-//! tag of the layout that it refers to. If elements have moved since the last call, the iteration restarts.
-//! After [`RESTARTS_MAX`] restarts the rest is returned in one call, so every iteration terminates.
+//! A small collection is always returned in one call. A large one is visited from its highest place
+//! downwards, so it may grow and shrink meanwhile (see `Places`). The cursor holds the number of steps that
+//! remain and the tag of the layout. If the tag has changed, because another value has replaced the collection
+//! or another process serves it, the iteration restarts. After [`RESTARTS_MAX`] restarts the collection is
+//! returned in one call, so every iteration terminates.
 
 use super::cursor::{COLLECTION_STEPS, Cursor, RESTARTS_MAX, step_length};
 use crate::resp::args::Args;
@@ -15,7 +17,7 @@ const COUNT_DEFAULT: u64 = 10;
 /// The cap on COUNT, which bounds the work of one call.
 const COUNT_MAX: u64 = 8192;
 /// The number of storage positions that one call may examine per unit of COUNT. It is more than one because
-/// many positions of a hash table may be empty.
+/// many positions of a table may be empty.
 const PROBES_PER_COUNT: u64 = 10;
 
 /// The parsed arguments of a scan.
@@ -95,20 +97,21 @@ pub(super) fn write_page<P: Places>(
 
 /// Visits one page of elements. Returns the cursor for the next page, or `None` after the last.
 fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(P::Item)) -> Option<Cursor> {
-    let tag = places.layout_tag();
-    let moved = cursor.position() != 0 && tag.is_some_and(|tag| tag != cursor.tag);
-    let restarts = if moved { (cursor.restarts + 1).min(RESTARTS_MAX) } else { cursor.restarts };
-    let begin = if moved || tag.is_none() { 0 } else { cursor.position() };
-    let whole = tag.is_none() || restarts == RESTARTS_MAX;
-    if whole && begin == 0 {
+    let (end, length) = (places.places(), step_length(places.places(), COLLECTION_STEPS));
+    // A position also loses its meaning when the length of a step changes.
+    let tag = places.layout_tag().map(|tag| tag ^ ((length - 1) as u16).reverse_bits());
+    let is_stale = cursor.position() != 0 && tag != Some(cursor.tag);
+    let restarts = cursor.restarts + u8::from(is_stale);
+    let Some(tag) = tag.filter(|_| restarts < RESTARTS_MAX) else {
         places.each(visit);
         return None;
-    }
+    };
+    let steps = end.div_ceil(length);
+    let remaining = if is_stale || cursor.position() == 0 { steps } else { cursor.position().min(steps) };
     let (mut seen, mut looks) = (0, 0);
-    let (end, length) = (places.places(), step_length(places.places(), COLLECTION_STEPS));
-    for step in begin..end.div_ceil(length) {
-        if !whole && (seen >= count || looks >= count * PROBES_PER_COUNT) {
-            return Some(Cursor::at_position(step, restarts, tag.unwrap_or(0)));
+    for step in (0..remaining).rev() {
+        if seen >= count || looks >= count * PROBES_PER_COUNT {
+            return Some(Cursor::at_position(step + 1, restarts, tag));
         }
         looks += length as u64;
         for item in (step * length..end.min((step + 1) * length)).filter_map(|place| places.at_place(place)) {
@@ -170,6 +173,24 @@ mod tests {
         }
         assert!(calls > 20, "in portions");
         assert!((0..3000).all(|i| seen.contains(format!("stays{i}").as_bytes())));
+    }
+
+    #[test]
+    fn scan_of_a_set_that_loses_most_members_misses_none_and_never_restarts() {
+        let (hasher, mut set) = (Hasher::seeded(5), empty());
+        let member = |i: usize| format!("m{i}").into_bytes();
+        (0..6000).for_each(|i| add(&mut set, &hasher, &member(i)));
+        let mut leaving = (0..6000).filter(|i| i % 20 > 0);
+        let (mut cursor, mut seen) = (Some(Cursor::default()), BTreeSet::new());
+        while let Some(from) = cursor {
+            assert_eq!(from.restarts, 0);
+            cursor = walk(view(&set), from, 10, |member| seen.extend([member.to_vec()]));
+            for i in leaving.by_ref().take(200) {
+                Set::change(&mut set, &hasher, Change::Remove { member: &member(i) });
+            }
+        }
+        assert!(view(&set).places() < 1000, "the remaining members have moved");
+        assert!((0..6000).step_by(20).all(|i| seen.contains(&member(i))));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::resp::Error;
 use crate::store::object::Places;
-use capstan_proto::env::Random;
+use crate::store::usage::SplitMix64;
 use std::collections::BTreeSet;
 
 /// Maximum number of random elements that a negative count may ask for. Such a count allows repeats, so the
@@ -31,31 +31,36 @@ impl Count {
 }
 
 /// Returns the storage position (see `Places`) of one random element. The collection must not be empty.
-pub(super) fn place<P: Places>(places: P, random: &dyn Random) -> usize {
-    let total = places.places().max(1) as u64;
+pub(super) fn place<P: Places>(places: P, random: &mut SplitMix64) -> usize {
+    place_among(places, (places.count(), places.places()), random)
+}
+
+/// Like `place`, with the numbers of elements and of positions, which take a scan to count in a small
+/// collection.
+fn place_among<P: Places>(places: P, (len, total): (usize, usize), random: &mut SplitMix64) -> usize {
     loop {
-        let at = (random.u64() % total) as usize;
-        // A table shrinks as it empties, so at least an eighth of its positions are occupied and this loop
-        // ends quickly.
-        if places.count() == 0 || places.at_place(at).is_some() {
+        let at = random.below(total as u64) as usize;
+        // A table is compacted as it empties, so about a third of its positions or more are occupied, and this
+        // loop ends quickly.
+        if len == 0 || len == total || places.at_place(at).is_some() {
             return at;
         }
     }
 }
 
 /// Returns the storage positions (see `Places`) of `count` random elements.
-pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) -> Vec<usize> {
-    let len = places.count();
+pub(super) fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64) -> Vec<usize> {
+    let (len, total) = (places.count(), places.places());
     if len == 0 {
         return Vec::new();
     }
     match count {
-        Count::Repeated(count) => (0..count).map(|_| place(places, random)).collect(),
+        Count::Repeated(count) => (0..count).map(|_| place_among(places, (len, total), random)).collect(),
         Count::Distinct(count) if count >= len => occupied(places).collect(),
         Count::Distinct(count) if count > len / 4 => {
             let mut all: Vec<usize> = occupied(places).collect();
             for i in 0..count {
-                let other = i + (random.u64() % (len - i) as u64) as usize;
+                let other = i + random.below((len - i) as u64) as usize;
                 all.swap(i, other);
             }
             all.truncate(count);
@@ -64,7 +69,7 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &dyn Random) ->
         Count::Distinct(count) => {
             let (mut seen, mut chosen) = (BTreeSet::new(), Vec::with_capacity(count));
             while chosen.len() < count {
-                let at = place(places, random);
+                let at = place_among(places, (len, total), random);
                 if seen.insert(at) {
                     chosen.push(at);
                 }
@@ -88,7 +93,6 @@ mod tests {
     use crate::store::hash::Hasher;
     use crate::store::object::set::Change;
     use crate::store::object::{Collection, Kind, Set, Value};
-    use capstan_proto::env::RealRandom;
 
     #[test]
     fn sample_has_the_requested_size_and_repeats_only_if_allowed() {
@@ -99,7 +103,7 @@ mod tests {
             }
             let set = Set::of(Value::of(&set)).expect("a set");
             for count in [0, 1, len / 8, len / 2, len, len + 7] {
-                let chosen = places(set, Count::Distinct(count), &RealRandom);
+                let chosen = places(set, Count::Distinct(count), &mut SplitMix64(count as u64));
                 let distinct: BTreeSet<_> = chosen.iter().collect();
                 assert_eq!(
                     (chosen.len(), distinct.len()),
@@ -107,7 +111,7 @@ mod tests {
                     "{count} of {len}"
                 );
                 assert!(chosen.iter().all(|at| set.at_place(*at).is_some()));
-                assert_eq!(places(set, Count::Repeated(count), &RealRandom).len(), count);
+                assert_eq!(places(set, Count::Repeated(count), &mut SplitMix64(count as u64)).len(), count);
             }
         }
     }

@@ -6,8 +6,8 @@
 
 use super::packed::{self, Packed};
 use super::{
-    Collection, Hash, Kind, List, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Score, Set, Zset, hash, list, set,
-    zset,
+    Collection, Hash, Kind, List, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Score, Set, Zset,
+    hash, list, set, zset,
 };
 use crate::effect::Change;
 use crate::hash::Hasher;
@@ -64,14 +64,15 @@ impl<'a> EncodedCollection<'a> {
         let all = || self.elements.iter();
         match self.kind {
             Kind::Text | Kind::Stream | Kind::Array => None,
-            Kind::Hash => (can_be_packed(|| all().step_by(2), hasher)
+            Kind::Hash => (can_be_packed(|| all().step_by(2), PACKED_FIELDS_MAX, hasher)
                 && all().all(|text| text.len() <= PACKED_TEXT_MAX))
             .then(|| self.bytes().into()),
             Kind::List => list::stays_small(self.elements).then(|| self.bytes().into()),
-            Kind::Set => set::of_texts(self.elements, || can_be_packed(all, hasher)).map(Cow::from),
+            Kind::Set => set::of_texts(self.elements, || can_be_packed(all, PACKED_ELEMENTS_MAX, hasher))
+                .map(Cow::from),
             Kind::Zset => {
                 let all = || all().filter_map(scored);
-                can_be_packed(|| all().map(|(member, _)| member), hasher)
+                can_be_packed(|| all().map(|(member, _)| member), PACKED_ELEMENTS_MAX, hasher)
                     .then(|| zset::of_sorted(all()))?
                     .map(Cow::from)
             }
@@ -106,15 +107,19 @@ impl<'a> EncodedCollection<'a> {
     }
 }
 
-/// Returns whether `names` are distinct, and few and short enough for the packed form.
-fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(names: impl Fn() -> I, hasher: &Hasher) -> bool {
+/// Returns whether `names` are distinct, at most `count_max`, and short enough for the packed form.
+fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(
+    names: impl Fn() -> I,
+    count_max: usize,
+    hasher: &Hasher,
+) -> bool {
     let mut seen = [0u64; 64];
     names().enumerate().all(|(at, name)| {
         let hash = hasher.hash(name);
         let (word, bit) = (&mut seen[hash as usize / 64 % 64], 1 << (hash % 64));
         let is_new = *word & bit == 0 || names().take(at).all(|earlier| earlier != name);
         *word |= bit;
-        is_new && at < PACKED_ELEMENTS_MAX && name.len() <= PACKED_TEXT_MAX
+        is_new && at < count_max && name.len() <= PACKED_TEXT_MAX
     })
 }
 
@@ -161,7 +166,7 @@ mod tests {
         for round in 0..800 {
             let mut among = |all: &[u64]| all[rng.random_range(0..all.len())];
             let (count, width) =
-                (among(&[1, 2, 6, 64, 65, 128, 129, 256, 258]), among(&[1, 9, 64, 65]) as usize);
+                (among(&[1, 2, 6, 64, 65, 128, 129, 256, 258, 1024, 1026]), among(&[1, 9, 64, 65]) as usize);
             let (names, scores) = (among(&[9, 1 << 30, 1 << 30]), among(&[1, 1, 3]));
             let (kind, mut bytes) = (Kind::ALL[1 + round % 4], Vec::new());
             for at in 0..count {

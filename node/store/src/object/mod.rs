@@ -9,6 +9,7 @@
 //! are plain data structures; `store::effect` and `store::edit` change them under the lane lock.
 
 pub mod array;
+mod buffer;
 pub(crate) mod encoded;
 pub mod hash;
 pub mod list;
@@ -33,13 +34,16 @@ pub use zset::Zset;
 
 use super::effect::Change;
 use super::hash::Hasher;
-use super::raw::Entry;
+use super::raw::{Entry, class};
 use capstan_base::level::Level;
 use packed::Packed;
-use table::{Table, Text};
+use table::Table;
 
-/// The maximum number of elements in a packed hash, set or sorted set (Redis' `*-max-listpack-entries`).
+/// The maximum number of members in a packed set or sorted set (Redis' `set-max-listpack-entries` and
+/// `zset-max-listpack-entries`).
 pub const PACKED_ELEMENTS_MAX: usize = 128;
+/// The maximum number of fields in a packed hash (Redis' `hash-max-listpack-entries`).
+pub const PACKED_FIELDS_MAX: usize = 512;
 /// The maximum length in bytes of a string in a packed hash, set or sorted set (Redis'
 /// `*-max-listpack-value`).
 pub const PACKED_TEXT_MAX: usize = 64;
@@ -200,7 +204,7 @@ impl<'a> Value<'a> {
 pub enum Object {
     Hash(hash::Large),
     List(list::Chunks),
-    Set(Table<Text>),
+    Set(Table),
     /// A sorted set.
     Zset(zset::Indexed),
     /// A stream, of any size.
@@ -226,7 +230,7 @@ impl Object {
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
-            Self::Hash(table) => table.len(),
+            Self::Hash(large) => large.table.len(),
             Self::List(chunks) => chunks.len(),
             Self::Set(table) => table.len(),
             Self::Zset(large) => large.len(),
@@ -251,30 +255,28 @@ impl Object {
             Self::Stream(stream) => stream.memory(),
             Self::Array(array) => array.memory(),
         };
-        size_of::<Self>() + inside
+        class(size_of::<Self>()) + inside
     }
 
-    /// Returns how often the hash table has been rebuilt, which moves elements to other buckets. Returns
-    /// `None` for a list, stream or array, which have no hash table.
+    /// Returns how many values this one has replaced under its key, one after another. Returns `None` for a
+    /// list, stream or array, which have no table.
     #[must_use]
-    pub const fn moves(&self) -> Option<u32> {
+    pub const fn generation(&self) -> Option<u32> {
         match self {
-            Self::Hash(table) => Some(table.moves()),
+            Self::Hash(hash::Large { table, .. }) | Self::Set(table) => Some(table.generation()),
+            Self::Zset(large) => Some(large.members.generation()),
             Self::List(_) | Self::Stream(_) | Self::Array(_) => None,
-            Self::Set(table) => Some(table.moves()),
-            Self::Zset(large) => Some(large.moves()),
         }
     }
 
-    /// Sets this value's count of table rebuilds to one more than that of `old`, which it replaces. A scan or
-    /// copy in progress then notices that the elements are in other buckets.
+    /// Sets this value's generation to one more than that of `old`, which it replaces. A scan or copy in
+    /// progress then notices that the elements have other places.
     pub fn follow(&mut self, old: &Self) {
-        let Some(moves) = old.moves() else { return };
+        let Some(generation) = old.generation() else { return };
         match self {
-            Self::Hash(table) => table.follow(moves),
+            Self::Hash(hash::Large { table, .. }) | Self::Set(table) => table.follow(generation),
+            Self::Zset(large) => large.members.follow(generation),
             Self::List(_) | Self::Stream(_) | Self::Array(_) => {}
-            Self::Set(table) => table.follow(moves),
-            Self::Zset(large) => large.follow(moves),
         }
     }
 }
@@ -282,8 +284,9 @@ impl Object {
 /// A collection whose elements can be looked up by an index, called a place, for iteration and random
 /// sampling.
 ///
-/// Places are the numbers below [`Places::places`]; in a hash table they are the buckets, so some may be
-/// empty. They are stable until the collection changes.
+/// Places are the numbers below [`Places::places`]. In a table some may be empty, and a change can move an
+/// element only to a lower place. So a scan that goes from the highest place to 0 may be interrupted by changes,
+/// as long as [`Places::layout_tag`] stays the same.
 pub trait Places: Copy {
     /// The element type.
     type Item;
@@ -294,15 +297,14 @@ pub trait Places: Copy {
     /// Returns the number of indexes that [`Self::at_place`] accepts, including those that hold no element.
     fn places(self) -> usize;
 
-    /// Returns the element at the index `place`, or `None` if there is none, as in an empty hash table
-    /// bucket.
+    /// Returns the element at the index `place`, or `None` if that place is empty.
     fn at_place(self, place: usize) -> Option<Self::Item>;
 
     /// Calls `show` for every element. On a small collection this is a single pass, whereas each `at_place`
     /// is a linear search.
     fn each(self, show: impl FnMut(Self::Item));
 
-    /// Returns a number that changes whenever elements may have moved to other indexes, so that a scan can
+    /// Returns a number that changes whenever elements may have moved to higher places, so that a scan can
     /// tell that its cursor is stale. Returns `None` for a small collection, which is scanned in one call.
     fn layout_tag(self) -> Option<u16>;
 }

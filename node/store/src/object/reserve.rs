@@ -1,21 +1,19 @@
 //! Preallocation of a large value that arrives in parts: the payload of the `Preallocation` effect.
 //!
-//! A growing string is copied and a growing table is rebuilt, both under the lane lock. If the size is known
-//! in advance, a thread that holds no lane allocates the value once, and the parts only fill it.
+//! A growing string is copied under the lane lock. If its size is known in advance, a thread that holds no
+//! lane allocates it once, and the parts only fill it. A collection grows in small steps, so it starts empty.
 
-use super::table::{Table, Text};
+use super::table::Table;
 use super::{Array, Kind, Object, hash, list, zset};
 use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
 use capstan_base::time::UnixMs;
 
-/// The most elements for which capacity is reserved before they arrive, so that a wrong size from the sender
-/// cannot cause an unbounded allocation (I12). A larger table grows as its elements arrive.
+/// The most elements that a preallocation may announce. Releases up to 0.3.0 reserve capacity for them, and
+/// refuse a larger number.
 const ELEMENTS_MAX: usize = 1 << 26;
-/// The approximate bytes that a table takes per element.
-const PLACE_BYTES: usize = 32;
 
-/// Describes a value to preallocate: a string of zeros, or an empty collection with reserved capacity.
+/// Describes a value to preallocate: a string of zeros, or an empty collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Preallocation {
     pub kind: Kind,
@@ -43,22 +41,20 @@ impl Preallocation {
     pub const fn takes_long(self) -> bool {
         match self.kind {
             Kind::Text => self.size as usize >= Self::LONG_BYTES,
-            Kind::Hash | Kind::Set | Kind::Zset => self.size as usize >= Self::LONG_BYTES / PLACE_BYTES,
-            Kind::List | Kind::Stream | Kind::Array => false,
+            Kind::Hash | Kind::Set | Kind::Zset | Kind::List | Kind::Stream | Kind::Array => false,
         }
     }
 
     /// Allocates the entry.
     pub fn entry(self, (db, key): (u8, &[u8]), hasher: &Hasher) -> Entry {
-        let size = self.size as usize;
         let object = match self.kind {
-            Kind::Text => return Entry::zeros(db, key, size, self.expires),
-            Kind::Hash => Object::Hash(hash::Large::expecting(size, hasher)),
+            Kind::Text => return Entry::zeros(db, key, self.size as usize, self.expires),
+            Kind::Hash => Object::Hash(hash::Large::new(hasher)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Stream => Object::Stream(Box::default()),
             Kind::Array => Object::Array(Array::default()),
-            Kind::Set => Object::Set(Table::expecting(size, hasher, Text::default)),
-            Kind::Zset => Object::Zset(zset::Indexed::expecting(size, hasher)),
+            Kind::Set => Object::Set(Table::new(hasher)),
+            Kind::Zset => Object::Zset(zset::Indexed::new(hasher)),
         };
         Entry::large(db, key, object, self.expires)
     }

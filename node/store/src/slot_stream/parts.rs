@@ -16,8 +16,8 @@ use crate::raw::Entry;
 use crate::rebuild::{self, EntryCursor};
 use capstan_base::level::Level;
 
-/// After the copy of a value has started this many times, the value is copied in one piece. Each doubling of
-/// its table restarts the copy, so a growing table has grown 128-fold by then.
+/// After the copy of a value has started this many times, the value is copied in one piece. The copy restarts
+/// when another value replaces the value, and after some changes to a list.
 const ATTEMPTS_MAX: u32 = 8;
 /// The byte budget is divided by this factor for a part of a collection, because handling elements costs both
 /// sender and receiver more than copying their bytes.
@@ -48,7 +48,7 @@ pub(super) struct Parts {
 
 #[derive(Debug, Clone, Copy)]
 enum Seen {
-    Moves(Option<u32>),
+    Generation(Option<u32>),
     List(ChangeCounters),
 }
 
@@ -102,14 +102,16 @@ impl Parts {
                 return self.of_array(array, bytes / (1 + entry.key().len() / 32), put);
             }
             Some(Object::List(list)) => Seen::List(list.changes),
-            Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => Seen::Moves(table.moves()),
+            Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => {
+                Seen::Generation(table.generation())
+            }
         };
         let from = match (self.seen, seen) {
-            (Some(Seen::Moves(then)), Seen::Moves(now)) => {
+            (Some(Seen::Generation(then)), Seen::Generation(now)) => {
                 (then == now).then_some((self.at, InvalidTail::Exactly(0)))
             }
             (Some(Seen::List(then)), Seen::List(now)) => now.since(then, self.at),
-            (None | Some(Seen::Moves(_) | Seen::List(_)), _) => None,
+            (None | Some(Seen::Generation(_) | Seen::List(_)), _) => None,
         };
         let left = entry.object().map_or(0, Object::len).saturating_sub(from.map_or(0, |(at, _)| at));
         // A list that changes faster than it is copied gets larger parts, so that the copy ends.

@@ -35,6 +35,8 @@ pub struct Session {
     pub login: super::login::Login,
     /// Set by READONLY: a replica may serve reads.
     pub readonly: bool,
+    /// Seeds the choices of SPOP and similar commands. `None` until the first of them.
+    pub random: Option<crate::store::usage::SplitMix64>,
     /// Set by ASKING, for the next command only.
     pub asking: bool,
     /// The slot that this connection keeps open on this node while a tool such as `redis-cli --cluster fix`

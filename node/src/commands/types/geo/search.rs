@@ -44,7 +44,7 @@ pub(super) fn run(command: Command, ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -
 
 /// Returns the rank of the first member whose score is at least `bound`.
 fn rank(zset: View<'_>, bound: u64) -> usize {
-    zset.partition(|(_, score)| score.value() < bound as f64)
+    zset.partition_by_score(|score| score.value() < bound as f64)
 }
 
 fn find<'a>(zset: View<'a>, area: &Area, output: &Output) -> Vec<Found<'a>> {

@@ -56,7 +56,7 @@ impl<'a> Places for Pool<'a> {
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 pub(super) fn hrandfield(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (random, mut list) = (ctx.random(), Vec::new());
+    let (random, mut list) = (&mut ctx.random(), Vec::new());
     if args.len() == 2 {
         let Some(hash) = ctx.data.read_hash(args.key(0), empty())? else {
             ctx.out.null();

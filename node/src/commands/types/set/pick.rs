@@ -13,7 +13,7 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(Error::Syntax);
     }
     let count = if args.len() == 3 { Some(args.count(2)?) } else { None };
-    let random = ctx.random();
+    let random = &mut ctx.random();
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let wanted = sample::Count::Distinct(count.unwrap_or(1));
     let chosen: Vec<Vec<u8>> = set.view().map_or_else(Vec::new, |set| {
@@ -39,7 +39,7 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// `SRANDMEMBER key [count]`
 pub(super) fn srandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let random = ctx.random();
+    let random = &mut ctx.random();
     if args.len() > 3 {
         return Err(Error::Syntax);
     }

@@ -45,10 +45,10 @@ impl ByScore {
     /// Returns the ranks of the members whose scores are in this range, as half-open `(begin, end)`.
     pub(super) fn ranks(&self, zset: View<'_>) -> (usize, usize) {
         let Self { min, max } = *self;
-        let begin = zset.partition(|(_, score)| {
+        let begin = zset.partition_by_score(|score| {
             if min.exclusive { score.value() <= min.value } else { score.value() < min.value }
         });
-        let end = zset.partition(|(_, score)| {
+        let end = zset.partition_by_score(|score| {
             if max.exclusive { score.value() < max.value } else { score.value() <= max.value }
         });
         (begin, end.max(begin))
@@ -84,14 +84,14 @@ impl<'a> ByLex<'a> {
         let begin = match self.min {
             Lex::First => 0,
             Lex::Last => zset.len(),
-            Lex::At(Bound { value, exclusive: true }) => zset.partition(|(member, _)| member <= value),
-            Lex::At(Bound { value, exclusive: false }) => zset.partition(|(member, _)| member < value),
+            Lex::At(Bound { value, exclusive: true }) => zset.partition_by_member(|member| member <= value),
+            Lex::At(Bound { value, exclusive: false }) => zset.partition_by_member(|member| member < value),
         };
         let end = match self.max {
             Lex::First => 0,
             Lex::Last => zset.len(),
-            Lex::At(Bound { value, exclusive: true }) => zset.partition(|(member, _)| member < value),
-            Lex::At(Bound { value, exclusive: false }) => zset.partition(|(member, _)| member <= value),
+            Lex::At(Bound { value, exclusive: true }) => zset.partition_by_member(|member| member < value),
+            Lex::At(Bound { value, exclusive: false }) => zset.partition_by_member(|member| member <= value),
         };
         (begin, end.max(begin))
     }

@@ -9,7 +9,7 @@ use crate::store::object::Places;
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    let random = ctx.random();
+    let random = &mut ctx.random();
     if args.len() == 2 {
         let zset = typed::zset(ctx.data.read(args.key(0)))?;
         let chosen = zset.and_then(|zset| zset.at_place(sample::place(zset, random)));

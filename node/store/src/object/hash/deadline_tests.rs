@@ -63,7 +63,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
     #[test]
     fn a_hash_with_deadlines_holds_what_a_map_would_hold(
-        plain in prop_oneof![0u16..6, 120u16..130], more in 1u16..20, longest in prop_oneof![3 => Just(65usize), 1 => Just(67)],
+        plain in prop_oneof![3 => 0u16..6, 1 => 504u16..514], more in 1u16..20, longest in prop_oneof![3 => Just(65usize), 1 => Just(67)],
         now in 0u64..12,
         steps in proptest::collection::vec((0u8..6, any::<u16>(), any::<usize>(), proptest::option::weighted(0.8,
             prop_oneof![4 => 0u64..12, 1 => (0..64).prop_map(|bits| u64::MAX >> bits), 1 => any::<u64>()]
@@ -73,7 +73,7 @@ proptest! {
         let first = (0..plain).map(|number| (5, number, 3, None));
         for (step, (what, number, len, at)) in first.chain(steps).enumerate() {
             // The first field has the empty name.
-            let field = Vec::from_iter((number % (plain + more)).to_le_bytes().into_iter().filter(|byte| *byte > 0));
+            let field = Vec::from_iter((number % (plain + more)).to_string().into_bytes().into_iter().skip_while(|digit| *digit == b'0'));
             let (field, value, at) = (&field[..], &vec![0xff; len % longest], at.map(UnixMs));
             let next = match what {
                 0 => Change::Delete { field },
@@ -85,7 +85,7 @@ proptest! {
             let earliest = model.values().filter_map(|(_, at)| *at).min();
             prop_assert_eq!([view(&hash).earliest(), crate::field_expiry::earliest(&hash)], [earliest; 2]);
             prop_assert_eq!(view(&hash).is_empty(), model.is_empty());
-            let fits = model.len() <= 128 && model.values().all(|(value, _)| value.len() <= 64);
+            let fits = model.len() <= 512 && model.values().all(|(value, _)| value.len() <= 64);
             prop_assert_eq!(hash.inline_value().is_some(), was_packed && fits);
             if step % 32 == 0 || was_packed != hash.inline_value().is_some() {
                 compare(view(&hash), &model, UnixMs(now));

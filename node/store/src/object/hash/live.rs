@@ -40,12 +40,12 @@ impl<'a> Live<'a> {
     #[inline]
     #[must_use]
     pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
-        let field = match self.stored {
+        let (value, deadline) = match self.stored {
             View::Small(_) => return self.stored.get(name),
-            View::Timed(timed) => timed.field(name)?,
-            View::Large(large) => large.field(large.table.get(name)?),
+            View::Timed(timed) => timed.field(name).map(|field| (field.value, field.deadline))?,
+            View::Large(large) => large.value_and_deadline(name)?,
         };
-        (!field.has_expired(self.now)).then_some(field.value)
+        (!Field { name, value, deadline }.has_expired(self.now)).then_some(value)
     }
 
     /// Returns the number of live fields. For a table, the time is proportional to the number of expired

@@ -7,15 +7,17 @@ mod deadline_tests;
 mod large;
 mod live;
 mod timed;
+mod timers;
 
-pub use large::{Large, Pair};
+pub use large::Large;
 pub use live::{Field, Live};
 pub use timed::Timed;
 
 use super::packed::{Head, Packed};
-use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
+use super::{Collection, Done, Kind, Object, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
+use crate::key::same;
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 
@@ -108,7 +110,7 @@ fn find(packed: Packed<'_>, field: &[u8]) -> Result<(usize, usize), usize> {
     while let Some((there, value_at)) = packed.read(at)
         && let Some((_, next)) = packed.read(value_at)
     {
-        if there == field {
+        if same(there, field) {
             return Ok((value_at, next));
         }
         (at, fields) = (next, fields + 1);
@@ -129,7 +131,7 @@ fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
             entry.splice(at, next - at, &[Head::of(value.len()).bytes(), value]);
             Done::Changed
         }
-        Err(0..PACKED_ELEMENTS_MAX) if fits => {
+        Err(0..PACKED_FIELDS_MAX) if fits => {
             let (at, heads) = (packed.size(), [Head::of(field.len()), Head::of(value.len())]);
             entry.splice(at, 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
             Done::Added
@@ -237,7 +239,7 @@ impl<'a> View<'a> {
                 packed.read(value_at).map(|(value, _)| value)
             }
             Self::Timed(timed) => timed.field(field).map(|field| field.value),
-            Self::Large(large) => large.table.get(field).map(|pair| pair.parts().1),
+            Self::Large(large) => large.table.get(field),
         }
     }
 
@@ -248,11 +250,13 @@ impl<'a> View<'a> {
         match self {
             Self::Small(_) => self.get(name).map(|value| Field { name, value, deadline: None }),
             Self::Timed(timed) => timed.field(name),
-            Self::Large(large) => large.table.get(name).map(|pair| large.field(pair)),
+            Self::Large(large) => {
+                large.value_and_deadline(name).map(|(value, deadline)| Field { name, value, deadline })
+            }
         }
     }
 
-    /// Returns the field at the index `place`, which in a table is a bucket and may be empty; see [`Places`].
+    /// Returns the field at the index `place`, which in a table may be empty; see [`Places`].
     #[must_use]
     pub fn field_at(self, place: usize) -> Option<Field<'a>> {
         match self {
@@ -267,7 +271,7 @@ impl<'a> View<'a> {
         let (small, timed, large) = match self {
             Self::Small(_) => (Some(self.iter()), None, None),
             Self::Timed(timed) => (None, Some(timed.fields()), None),
-            Self::Large(large) => (None, None, Some(large.table.iter().map(move |pair| large.field(pair)))),
+            Self::Large(large) => (None, None, Some(large.fields())),
         };
         let small = small.into_iter().flatten().map(|(name, value)| Field { name, value, deadline: None });
         small.chain(timed.into_iter().flatten()).chain(large.into_iter().flatten())
@@ -309,7 +313,7 @@ impl<'a> View<'a> {
         let (small, timed, large) = match self {
             Self::Small(packed) => (Some(packed.iter()), None, None),
             Self::Timed(timed) => (None, Some(timed.fields().map(|field| (field.name, field.value))), None),
-            Self::Large(large) => (None, None, Some(large.table.iter().map(Pair::parts))),
+            Self::Large(large) => (None, None, Some(large.table.iter().map(|(_, pair)| pair))),
         };
         let small = small
             .into_iter()
@@ -339,7 +343,7 @@ impl<'a> Places for View<'a> {
                 Some((field, packed.read(next)?.0))
             }
             Self::Timed(_) => self.field_at(place).map(|field| (field.name, field.value)),
-            Self::Large(large) => large.table.at_place(place).map(Pair::parts),
+            Self::Large(large) => large.table.at_place(place),
         }
     }
 
@@ -398,11 +402,11 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 128 }, ..Default::default() })]
+        #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 48 }, ..Default::default() })]
         #[test]
         fn a_hash_holds_what_a_map_would_hold(
-            fields in 1u16..300, longest in 1usize..80,
-            steps in proptest::collection::vec((0u8..4, any::<u16>(), any::<usize>()), 0..500)
+            fields in 1u16..1500, longest in 1usize..80,
+            steps in proptest::collection::vec((0u8..4, any::<u16>(), any::<usize>()), 0..1500)
         ) {
             let hasher = Hasher::seeded(7);
             let (mut hash, mut model) = (empty(), BTreeMap::new());
@@ -430,18 +434,18 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_packed_up_to_128_fields_of_64_bytes() {
+    fn a_hash_is_packed_up_to_512_fields_of_64_bytes() {
         let hasher = Hasher::seeded(7);
         let set = |hash: &mut Entry, field: &str, value: &[u8]| {
             Hash::change(hash, &hasher, Change::Set { field: field.as_bytes(), value })
         };
         let mut hash = empty();
-        for i in 0..128 {
+        for i in 0..512 {
             set(&mut hash, &format!("f{i}"), &[b'v'; 64]);
         }
         assert_eq!(view(&hash).encoding(), "listpack");
-        set(&mut hash, "f128", b"v");
-        assert_eq!((view(&hash).encoding(), view(&hash).len()), ("hashtable", 129));
+        set(&mut hash, "f512", b"v");
+        assert_eq!((view(&hash).encoding(), view(&hash).len()), ("hashtable", 513));
         let mut hash = empty();
         set(&mut hash, "f", &[b'v'; 65]);
         assert_eq!(view(&hash).encoding(), "hashtable");

@@ -9,8 +9,9 @@
 //! background expiry need it.
 
 use super::{Field, View};
+use crate::key::same;
 use crate::object::packed::{self, Head, Packed};
-use crate::object::{Done, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX};
+use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX};
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 
@@ -100,7 +101,7 @@ impl<'a> Timed<'a> {
 
     #[inline]
     fn find(self, name: &[u8]) -> Option<Found<'a>> {
-        self.walk().find(|found| found.field.name == name)
+        self.walk().find(|found| same(found.field.name, name))
     }
 }
 
@@ -113,7 +114,7 @@ fn of(entry: &Entry) -> Option<Timed<'_>> {
 /// in another form.
 pub(super) fn convert(entry: &mut Entry) {
     let Some(plain) = entry.inline_value().filter(|bytes| Timed::new(bytes).is_none()) else { return };
-    let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + PACKED_ELEMENTS_MAX);
+    let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + plain.len() / 2);
     bytes.extend_from_slice(&head(None));
     for (field, value) in View::Small(Packed::new(plain)).iter() {
         [field, value, b""].into_iter().for_each(|text| packed::push(&mut bytes, &[text]));
@@ -132,7 +133,7 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<Unix
         renew_earliest(entry, old, at);
         return Some(Done::Changed);
     }
-    if timed.walk().count() >= PACKED_ELEMENTS_MAX {
+    if timed.walk().count() >= PACKED_FIELDS_MAX {
         return None;
     }
     entry.splice(timed.0.size(), 0, &parts);

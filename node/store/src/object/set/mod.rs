@@ -4,10 +4,11 @@
 //! The inline value of a small set starts with the width of its integers, or with 0 for packed strings.
 
 use super::packed::{self, Head, Packed};
-use super::table::{Table, Text};
+use super::table::Table;
 use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
+use crate::key::same;
 use crate::numbers::text::parse_int;
 use crate::raw::Entry;
 use integers::Integers;
@@ -39,7 +40,7 @@ pub enum View<'a> {
     /// Packed strings in insertion order.
     Small(Packed<'a>),
     /// A hash table.
-    Large(&'a Table<Text>),
+    Large(&'a Table),
 }
 
 /// A member as a byte string.
@@ -114,7 +115,7 @@ impl Collection for Set {
 fn find(packed: Packed<'_>, member: &[u8]) -> Result<(usize, usize), usize> {
     let (mut at, mut members) = (0, 0);
     while let Some((there, next)) = packed.read(at) {
-        if there == member {
+        if same(there, member) {
             return Ok((at, next));
         }
         (at, members) = (next, members + 1);
@@ -125,7 +126,7 @@ fn find(packed: Packed<'_>, member: &[u8]) -> Result<(usize, usize), usize> {
 /// Adds `member`, and returns whether it is new.
 fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
     if let Some(Object::Set(table)) = entry.object_mut() {
-        return table.get(member).is_none() && table.put(member.into()).is_none();
+        return add_to_table(table, member);
     }
     let set = View::small(entry.inline_value().unwrap_or_default());
     match set {
@@ -164,6 +165,10 @@ fn add(entry: &mut Entry, hasher: &Hasher, member: &[u8]) -> bool {
     }
 }
 
+fn add_to_table(table: &mut Table, member: &[u8]) -> bool {
+    table.find(member).err().and_then(|missing| table.insert(missing, (member, b""))).is_some()
+}
+
 /// Converts a set from the integer form to one that can hold the non-integer `member`.
 fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
     let bytes = entry.inline_value().unwrap_or_default();
@@ -177,9 +182,9 @@ fn admit_text(entry: &mut Entry, hasher: &Hasher, member: &[u8]) {
 }
 
 fn enlarge(entry: &mut Entry, hasher: &Hasher) {
-    let mut table = Table::new(hasher.clone());
+    let mut table = Table::new(hasher);
     for member in View::small(entry.inline_value().unwrap_or_default()).iter() {
-        table.put((*member).into());
+        add_to_table(&mut table, &member);
     }
     entry.enlarge(Object::Set(table));
 }
@@ -187,7 +192,9 @@ fn enlarge(entry: &mut Entry, hasher: &Hasher) {
 /// Removes `member`, and returns whether it was present.
 fn remove(entry: &mut Entry, member: &[u8]) -> bool {
     if let Some(Object::Set(table)) = entry.object_mut() {
-        return table.take(member).is_some();
+        let Ok((found, _)) = table.find(member) else { return false };
+        table.remove(found, |_, _| {});
+        return true;
     }
     let found = match View::small(entry.inline_value().unwrap_or_default()) {
         View::Integers(integers) => {
@@ -262,7 +269,7 @@ impl<'a> View<'a> {
         };
         let integers = integers.into_iter().flatten().map(Member::integer);
         let small = small.into_iter().flatten().map(Member::Text);
-        let large = large.into_iter().flatten().map(|text| Member::Text(text));
+        let large = large.into_iter().flatten().map(|(_, (text, _))| Member::Text(text));
         integers.chain(small).chain(large)
     }
 }
@@ -285,7 +292,7 @@ impl<'a> Places for View<'a> {
         match self {
             Self::Integers(integers) => integers.get(place).map(Member::integer),
             Self::Small(packed) => packed.get(place).map(Member::Text),
-            Self::Large(table) => table.at_place(place).map(|text| Member::Text(text)),
+            Self::Large(table) => table.at_place(place).map(|(text, _)| Member::Text(text)),
         }
     }
 

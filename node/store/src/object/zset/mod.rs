@@ -1,17 +1,18 @@
 //! Sorted sets: members with scores, ordered by (score, member). A small one is packed into its entry. A
-//! large one has a table by member and a tree by rank, which share the member strings.
+//! large one is [`Indexed`].
+
+mod indexed;
+
+pub use indexed::Indexed;
 
 use super::packed::{self, Head, Packed};
-use super::ranked::Ranked;
 use super::score::Score;
-use super::table::{Keyed, Table};
 use super::{Collection, Done, Kind, Object, PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
 use crate::key::same;
-use crate::raw::{Entry, class};
+use crate::raw::Entry;
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 /// The marker type that implements `Collection` for sorted sets.
 #[derive(Debug)]
@@ -37,31 +38,6 @@ pub enum View<'a> {
     Small(Packed<'a>),
     /// A table and a tree.
     Large(&'a Indexed),
-}
-
-/// A large sorted set, indexed by member and by rank.
-#[derive(Debug, Clone)]
-pub struct Indexed {
-    members: Table<Scored>,
-    ranks: Ranked<Scored>,
-}
-
-/// A member with its score.
-#[derive(Debug, Clone)]
-pub struct Scored {
-    member: Arc<[u8]>,
-    score: Score,
-}
-
-impl Keyed for Scored {
-    fn key(&self) -> &[u8] {
-        &self.member
-    }
-
-    /// Returns the heap size of the member, including the two reference counts of its `Arc`.
-    fn heap(&self) -> usize {
-        class(self.member.len() + 16)
-    }
 }
 
 /// A member and its score, as returned to readers.
@@ -151,7 +127,7 @@ fn set(entry: &mut Entry, hasher: &Hasher, member: &[u8], score: Score) -> Done 
         (at, members) = (next, members + 1);
     }
     if old.is_none() && (members >= PACKED_ELEMENTS_MAX || member.len() > PACKED_TEXT_MAX) {
-        let mut large = Indexed { members: Table::new(hasher.clone()), ranks: Ranked::default() };
+        let mut large = Indexed::new(hasher);
         for (member, score) in packed.iter().map(unpacked) {
             large.set(member, score);
         }
@@ -195,7 +171,7 @@ impl<'a> View<'a> {
     pub fn len(self) -> usize {
         match self {
             Self::Small(packed) => packed.len(),
-            Self::Large(large) => large.ranks.len(),
+            Self::Large(large) => large.len(),
         }
     }
 
@@ -203,7 +179,7 @@ impl<'a> View<'a> {
     pub fn is_empty(self) -> bool {
         match self {
             Self::Small(packed) => packed.is_empty(),
-            Self::Large(large) => large.ranks.is_empty(),
+            Self::Large(large) => large.members.is_empty(),
         }
     }
 
@@ -220,7 +196,7 @@ impl<'a> View<'a> {
     pub fn score(self, member: &[u8]) -> Option<Score> {
         match self {
             Self::Small(packed) => find(packed, member).map(|(score, ..)| score),
-            Self::Large(large) => large.members.get(member).map(|there| there.score),
+            Self::Large(large) => large.score(member),
         }
     }
 
@@ -229,18 +205,25 @@ impl<'a> View<'a> {
     pub fn rank(self, member: &[u8]) -> Option<usize> {
         match self {
             Self::Small(packed) => packed.iter().map(unpacked).position(|(there, _)| there == member),
-            Self::Large(large) => {
-                let score = large.members.get(member)?.score;
-                Some(large.find((member, score)))
-            }
+            Self::Large(large) => large.rank(member),
         }
     }
 
-    /// Returns the number of leading elements for which `before` is true, like `slice::partition_point`.
-    pub fn partition(self, mut before: impl FnMut(Element<'_>) -> bool) -> usize {
+    /// Returns the number of leading elements for whose score `leads` is true, like `slice::partition_point`.
+    pub fn partition_by_score(self, mut leads: impl FnMut(Score) -> bool) -> usize {
         match self {
-            Self::Small(packed) => packed.iter().map(unpacked).take_while(|element| before(*element)).count(),
-            Self::Large(large) => large.ranks.partition(|there| before((&there.member, there.score))),
+            Self::Small(packed) => packed.iter().map(unpacked).take_while(|(_, score)| leads(*score)).count(),
+            Self::Large(large) => large.partition_by_score(leads),
+        }
+    }
+
+    /// Like `partition_by_score`, for a predicate on members. Meaningful only if all scores are equal.
+    pub fn partition_by_member(self, mut leads: impl FnMut(&[u8]) -> bool) -> usize {
+        match self {
+            Self::Small(packed) => {
+                packed.iter().map(unpacked).take_while(|(member, _)| leads(member)).count()
+            }
+            Self::Large(large) => large.partition_by_member(leads),
         }
     }
 
@@ -254,7 +237,7 @@ impl<'a> View<'a> {
                 let first = packed.offset(begin);
                 Range::Small(packed.between(first, packed.offset_from(first, end - begin)))
             }
-            Self::Large(large) => Range::Large { large, begin, end, front: &[], back: &[] },
+            Self::Large(large) => Range::Large(large.range(begin, end)),
         }
     }
 
@@ -265,119 +248,31 @@ impl<'a> View<'a> {
     }
 }
 
-impl Indexed {
-    /// Creates an empty sorted set with capacity for `count` members.
-    pub(super) fn expecting(count: usize, hasher: &Hasher) -> Self {
-        let blank = || Scored { member: Arc::default(), score: Score::ONE };
-        Self { members: Table::expecting(count, hasher, blank), ranks: Ranked::default() }
-    }
-
-    pub(super) const fn len(&self) -> usize {
-        self.ranks.len()
-    }
-
-    /// Returns the bytes used by the table and the tree.
-    pub(super) fn memory(&self) -> usize {
-        self.members.memory() + self.ranks.memory()
-    }
-
-    pub(super) const fn moves(&self) -> u32 {
-        self.members.moves()
-    }
-
-    pub(super) const fn follow(&mut self, moves: u32) {
-        self.members.follow(moves);
-    }
-
-    fn find(&self, element: Element<'_>) -> usize {
-        self.ranks.find(|there| order((&there.member, there.score), element))
-    }
-
-    /// Adds `member` or updates its score. An existing member stays in its hash table bucket, so a scan in
-    /// progress does not miss it.
-    fn set(&mut self, member: &[u8], score: Score) -> Done {
-        let Some(there) = self.members.get_mut(member) else {
-            let element = Scored { member: member.into(), score };
-            self.ranks.insert(self.find((member, score)), element.clone());
-            self.members.put(element);
-            return Done::Added;
-        };
-        if there.score == score {
-            return Done::Nothing;
-        }
-        let old = std::mem::replace(&mut there.score, score);
-        let element = there.clone();
-        self.ranks.remove(self.find((member, old)));
-        self.ranks.insert(self.find((member, score)), element);
-        Done::Changed
-    }
-
-    fn remove(&mut self, member: &[u8]) -> bool {
-        let found = self.members.take(member);
-        if let Some(element) = &found {
-            self.ranks.remove(self.find((member, element.score)));
-        }
-        found.is_some()
-    }
-}
-
-/// An iterator over a range of a sorted set. Use it from either end, but not from both.
+/// An iterator over a range of a sorted set.
 #[derive(Debug, Clone)]
 pub enum Range<'a> {
     Small(packed::Iter<'a>),
-    Large {
-        large: &'a Indexed,
-        /// The first remaining rank.
-        begin: usize,
-        /// One past the last remaining rank.
-        end: usize,
-        /// The remaining elements of the B-tree leaf that `next` is reading.
-        front: &'a [Scored],
-        /// The remaining elements of the B-tree leaf that `next_back` is reading.
-        back: &'a [Scored],
-    },
-}
-
-fn shown(scored: &Scored) -> Element<'_> {
-    (&scored.member, scored.score)
+    Large(indexed::Iter<'a>),
 }
 
 impl<'a> Iterator for Range<'a> {
     type Item = Element<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Element<'a>> {
         match self {
             Self::Small(all) => all.next().map(unpacked),
-            Self::Large { begin, end, .. } if *begin >= *end => None,
-            Self::Large { large, begin, front, .. } => {
-                if front.is_empty() {
-                    let (leaf, at) = large.ranks.leaf(*begin)?;
-                    *front = leaf.get(at..)?;
-                }
-                let (first, rest) = front.split_first()?;
-                *begin += 1;
-                *front = rest;
-                Some(shown(first))
-            }
+            Self::Large(all) => all.next(),
         }
     }
 }
 
 impl DoubleEndedIterator for Range<'_> {
+    #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
             Self::Small(all) => all.next_back().map(unpacked),
-            Self::Large { begin, end, .. } if *begin >= *end => None,
-            Self::Large { large, end, back, .. } => {
-                if back.is_empty() {
-                    let (leaf, at) = large.ranks.leaf(*end - 1)?;
-                    *back = leaf.get(..=at)?;
-                }
-                let (last, rest) = back.split_last()?;
-                *end -= 1;
-                *back = rest;
-                Some(shown(last))
-            }
+            Self::Large(all) => all.next_back(),
         }
     }
 }
@@ -399,7 +294,7 @@ impl<'a> Places for View<'a> {
     fn at_place(self, place: usize) -> Option<Element<'a>> {
         match self {
             Self::Small(packed) => packed.get(place).map(unpacked),
-            Self::Large(large) => large.members.at_place(place).map(shown),
+            Self::Large(large) => large.at_place(place),
         }
     }
 

@@ -55,7 +55,7 @@ proptest! {
         }
         for value in -10..10 {
             let before = sorted.partition_point(|(_, there)| *there < score(value));
-            prop_assert_eq!(zset.partition(|(_, there)| there < score(value)), before);
+            prop_assert_eq!(zset.partition_by_score(|there| there < score(value)), before);
         }
         let placed = (0..zset.places()).filter_map(|at| zset.at_place(at)).count();
         prop_assert_eq!(placed, model.len());
@@ -88,7 +88,6 @@ fn a_member_keeps_its_place_in_a_large_set_when_its_score_changes() {
         Zset::change(zset, &hasher, Change::Set { member: &member(i), score: score(value) });
     };
     (0..900).for_each(|i| set(&mut zset, i, 1));
-    // Leave holes in all groups of the table.
     for i in 600..900 {
         Zset::change(&mut zset, &hasher, Change::Remove { member: &member(i) });
     }

@@ -1,0 +1,145 @@
+//! The deadlines of the fields of a large hash: a binary min-heap, and each field's position in it.
+
+use crate::object::table::{ElementId, Renumbered, release_spare_capacity};
+use crate::raw::class;
+use capstan_base::time::UnixMs;
+use std::num::NonZeroU32;
+
+/// The number of consecutive ids whose heap positions share an allocation.
+const BLOCK_IDS: usize = 32;
+
+/// For each of [`BLOCK_IDS`] fields that has a deadline, one more than its position in the heap.
+type Block = [Option<NonZeroU32>; BLOCK_IDS];
+
+#[derive(Debug, Clone, Copy)]
+#[repr(Rust, packed(4))]
+struct Timer {
+    at: UnixMs,
+    field: ElementId,
+}
+
+impl Timer {
+    const fn at(self) -> UnixMs {
+        self.at
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(in crate::object) struct Timers {
+    heap: Vec<Timer>,
+    /// Indexed by id. A block exists only while one of its fields has a deadline.
+    positions: Vec<Option<Box<Block>>>,
+    /// The number of blocks in `positions`.
+    blocks: usize,
+}
+
+impl Timers {
+    /// Returns the bytes used, including `self`.
+    pub(super) const fn memory(&self) -> usize {
+        class(size_of::<Self>())
+            + self.heap.capacity() * size_of::<Timer>()
+            + self.positions.capacity() * size_of::<Option<Box<Block>>>()
+            + self.blocks * size_of::<Block>()
+    }
+
+    #[inline]
+    pub(super) fn earliest(&self) -> Option<UnixMs> {
+        self.heap.first().map(|timer| timer.at())
+    }
+
+    #[inline]
+    pub(super) fn deadline(&self, field: ElementId) -> Option<UnixMs> {
+        self.heap.get(self.position(field)?).map(|timer| timer.at())
+    }
+
+    /// Iterates over the fields whose deadlines have passed. Visits only those and their children in the heap.
+    pub(super) fn due(&self, now: UnixMs) -> impl Iterator<Item = ElementId> {
+        let is_due = move |position: &usize| self.heap.get(*position).is_some_and(|timer| timer.at() <= now);
+        let mut pending: Vec<usize> = Some(0).into_iter().filter(is_due).collect();
+        std::iter::from_fn(move || {
+            let position = pending.pop()?;
+            pending.extend([2 * position + 1, 2 * position + 2].into_iter().filter(is_due));
+            Some(self.heap[position].field)
+        })
+    }
+
+    /// Sets the deadline of `field`, and returns whether it changed.
+    pub(super) fn set(&mut self, field: ElementId, at: UnixMs) -> bool {
+        let timer = Timer { at, field };
+        match self.position(field) {
+            Some(position) if self.heap[position].at() == at => return false,
+            Some(position) => self.settle(position, timer),
+            None => {
+                self.heap.push(timer);
+                self.settle(self.heap.len() - 1, timer);
+            }
+        }
+        true
+    }
+
+    /// Removes the deadline of `field`, and returns whether it had one.
+    pub(super) fn remove(&mut self, field: ElementId) -> bool {
+        let Some(position) = self.take_position(field) else { return false };
+        if let Some(last) = self.heap.pop().filter(|_| position < self.heap.len()) {
+            self.settle(position, last);
+        }
+        release_spare_capacity(&mut self.heap);
+        true
+    }
+
+    /// Follows a field to its new id.
+    pub(super) fn renumber(&mut self, Renumbered { from, to }: Renumbered) {
+        if let Some(position) = self.take_position(from) {
+            self.put(position, Timer { field: to, ..self.heap[position] });
+        }
+    }
+
+    #[inline]
+    fn position(&self, field: ElementId) -> Option<usize> {
+        let block = self.positions.get(field.place() / BLOCK_IDS)?.as_ref()?;
+        block[field.place() % BLOCK_IDS].map(|number| number.get() as usize - 1)
+    }
+
+    /// Forgets the position of `field`, and returns it.
+    fn take_position(&mut self, field: ElementId) -> Option<usize> {
+        let position = self.position(field)?;
+        let block = &mut self.positions[field.place() / BLOCK_IDS];
+        block.as_mut()?[field.place() % BLOCK_IDS] = None;
+        if block.take_if(|block| block.iter().all(Option::is_none)).is_some() {
+            self.blocks -= 1;
+        }
+        if self.blocks == 0 {
+            self.positions = Vec::new();
+        }
+        Some(position)
+    }
+
+    /// Puts `timer` into the heap, sifting up or down from the unused position `hole`.
+    fn settle(&mut self, mut hole: usize, timer: Timer) {
+        while let Some(next) = self.next_to_sift(hole, timer.at()) {
+            self.put(hole, self.heap[next]);
+            hole = next;
+        }
+        self.put(hole, timer);
+    }
+
+    /// Returns the parent or child that must move into `hole` before the deadline `at` can be placed, if any.
+    fn next_to_sift(&self, hole: usize, at: UnixMs) -> Option<usize> {
+        let parent = hole.checked_sub(1).map(|before| before / 2).filter(|up| self.heap[*up].at() > at);
+        parent.or_else(|| {
+            let children = 2 * hole + 1..self.heap.len().min(2 * hole + 3);
+            children.min_by_key(|down| self.heap[*down].at()).filter(|down| self.heap[*down].at() < at)
+        })
+    }
+
+    fn put(&mut self, position: usize, timer: Timer) {
+        self.heap[position] = timer;
+        let place = { timer.field }.place();
+        if self.positions.len() <= place / BLOCK_IDS {
+            self.positions.resize(place / BLOCK_IDS + 1, None);
+        }
+        let block = &mut self.positions[place / BLOCK_IDS];
+        self.blocks += usize::from(block.is_none());
+        block.get_or_insert_default()[place % BLOCK_IDS] = NonZeroU32::new((position + 1) as u32);
+    }
+}
