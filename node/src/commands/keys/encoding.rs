@@ -81,8 +81,7 @@ fn of_set(set: set::View<'_>, config: &Config) -> &'static str {
 /// negative a size in bytes (-1 is 4 KiB, -2 is 8 KiB, and so on).
 fn of_list(list: list::View<'_>, size_setting: i64) -> &'static str {
     if size_setting == LIST_SIZE_DEFAULT {
-        // Capstan's own packed list has the same limits, and a shrinking list converts back at the same point
-        // as in Redis.
+        // A list tracks this itself, because a shrinking list converts back only at half the limit.
         return list.encoding();
     }
     let (elements, bytes) = match size_setting {

@@ -67,7 +67,7 @@ impl<'a> EncodedCollection<'a> {
             Kind::Hash => (can_be_packed(|| all().step_by(2), PACKED_FIELDS_MAX, hasher)
                 && all().all(|text| text.len() <= PACKED_TEXT_MAX))
             .then(|| self.bytes().into()),
-            Kind::List => list::stays_small(self.elements).then(|| self.bytes().into()),
+            Kind::List => list::inline_value(all()).map(Cow::from),
             Kind::Set => set::of_texts(self.elements, || can_be_packed(all, PACKED_ELEMENTS_MAX, hasher))
                 .map(Cow::from),
             Kind::Zset => {

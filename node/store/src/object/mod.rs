@@ -174,7 +174,7 @@ impl<'a> Value<'a> {
         match kind {
             Kind::Text => Self::Text(bytes),
             Kind::Hash => Self::Hash(hash::View::packed(bytes)),
-            Kind::List => Self::List(list::View::Small(Packed::new(bytes))),
+            Kind::List => Self::List(list::View::Small(bytes)),
             Kind::Set => Self::Set(set::View::small(bytes)),
             Kind::Zset => Self::Zset(zset::View::Small(Packed::new(bytes))),
             Kind::Stream => Self::Stream(&stream::EMPTY),

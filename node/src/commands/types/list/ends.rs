@@ -38,12 +38,12 @@ pub(super) fn rpushx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn push(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, end: End, missing: IfMissing) -> Outcome {
     let mut list = ctx.data.edit::<List>(args.key(0))?;
-    let len_bound = list.view().map(View::len_upper_bound);
-    if len_bound.is_none() && missing == IfMissing::Skip {
+    let len = list.view().map(View::len);
+    if len.is_none() && missing == IfMissing::Skip {
         ctx.out.int(0);
         return Ok(());
     }
-    checked_len(len_bound.unwrap_or(0), args.len() - 2)?;
+    checked_len(len.unwrap_or(0), args.len() - 2)?;
     for value in args.from(2) {
         list.apply(Change::Push { end, value });
     }

@@ -14,7 +14,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let len = || prop_oneof![9 => 0usize..40, 6 => 0usize..900, 1 => 5_000usize..20_000];
+    let len = || prop_oneof![9 => 0usize..40, 6 => 0usize..900, 1 => 3_000usize..20_000];
     prop_oneof![
         8 => (any::<bool>(), len()).prop_map(|(left, len)| Step::Push(left, len)),
         2 => (any::<bool>(), 0usize..30).prop_map(|(left, count)| Step::Pop(left, count)),
@@ -126,8 +126,8 @@ fn a_list_is_chunked_when_it_has_many_elements_or_many_bytes() {
         })
     };
     assert_eq!(
-        [0, 15, 99].map(leaves_at),
-        [SMALL_BYTES + 1, FEW_ELEMENTS + 1, FEW_BYTES / 100 + 1].map(Some)
+        [0, 15, 99, 199].map(leaves_at),
+        [256, 256, run::RUN_BYTES_MAX / 100 + 1, run::RUN_BYTES_MAX / 201 + 1].map(Some)
     );
 }
 
