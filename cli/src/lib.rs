@@ -59,6 +59,9 @@ pub fn main() -> ExitCode {
 }
 
 fn run(command: Command, settings: args::Settings, announce: Announce) -> Ended {
+    if !matches!(command, Command::Node(_)) {
+        capstan_node::store::huge_pages::restore();
+    }
     match command {
         Command::Node(args) => servers::node(args, settings, announce),
         Command::Meta(args) => match args.command {

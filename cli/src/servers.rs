@@ -16,6 +16,8 @@ use capstan_node::core::NodeCore;
 use capstan_node::engine::flush;
 use capstan_node::metrics::trace::ServingTrace;
 use capstan_node::server::{NodeConfig, Server};
+use capstan_node::store::huge_pages;
+use capstan_node::store::raw::Heap;
 use capstan_proto::env::Env;
 use rustix::io::Errno;
 use rustix::process::{getpid, getppid, getsid, set_parent_process_death_signal, setsid};
@@ -62,6 +64,7 @@ pub(crate) fn reexec() -> Ended {
     }
     tracing::info!("restarting with the installed binary");
     logging::flush();
+    huge_pages::restore();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "capstan".into());
     let args: Vec<OsString> = args.collect();
@@ -116,6 +119,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
             Err(ended) => return ended,
         };
         let dir = config.text(Key::Dir).as_str().into();
+        huge_pages::restore();
         return Supervisor { env, secret, meta, dir, args, respawn, announce }.run();
     }
     config.log_warnings();
@@ -138,6 +142,8 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
     let worker_threads = workers(config.number(Key::WorkerThreads), cpus);
     tracing::info!(version = capstan_node::CAPSTAN_VERSION, cpus, worker_threads, "starting");
     let has_spare = worker_threads == 1 && config.number(Key::Appendonly) != 0;
+    // Parsing the command line has left free pages behind.
+    Heap::give_back_free_memory();
     run("capstan-worker", worker_threads + usize::from(has_spare), |env, signals| async move {
         if has_spare {
             capstan_node::persistence::watchdog::keep_spare(&tokio::runtime::Handle::current());

@@ -125,11 +125,12 @@ fn packaged_redis_conf_keeps_data_and_changed_settings() {
         logfile /var/log/x.log\nunixsocket /run/x.sock\nmasterauth hunter2\nhz 10\nhz 20\nlazyfree-lazy-eviction no\n\
         appendonly no\ndir ./\n";
     let (dir, port) = (Dir::with("redis.conf", text), port());
-    let line = format!("node redis.conf --supervised systemd --port {port} --activedefrag yes --save 900 1");
+    let line =
+        format!("node redis.conf --supervised systemd --port {port} --activerehashing no --save 900 1");
     let mut node = dir.ready(&line);
     let log = node.output();
     for name in
-        "daemonize supervised pidfile logfile unixsocket masterauth hz lazyfree activedefrag".split(' ')
+        "daemonize supervised pidfile logfile unixsocket masterauth hz lazyfree activerehashing".split(' ')
     {
         let lines = log.lines().filter(|line| line.contains(&format!(" {name}")));
         assert_eq!(lines.count(), 1, "{name} in {log}");

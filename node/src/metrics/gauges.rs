@@ -60,6 +60,7 @@ pub struct Gauges {
     pub output_limit_disconnects: AtomicU64,
     /// Clients disconnected because they were idle for `timeout`.
     pub idle_disconnects: AtomicU64,
+    pub(crate) compaction: super::compaction::CompactionStats,
 }
 
 impl Gauges {
@@ -141,6 +142,7 @@ impl Gauges {
     pub fn reset(&self, memory: u64) {
         self.samples.lock().clear();
         self.errors.lock().clear();
+        self.compaction.reset();
         self.memory_peak.store(memory, Relaxed);
         self.denied.iter().for_each(|counter| counter.store(0, Relaxed));
         for counter in [

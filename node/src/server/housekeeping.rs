@@ -48,7 +48,6 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         count = count.wrapping_add(1);
         if count.is_multiple_of(SWEEP_TICKS) {
             sweep_clients(&core, &clock);
-            super::resident::trim(&core);
             core.acl.sweep(core.now());
             crate::persistence::saving::save_if_due(&core.disk);
             core.targets.sweep(core.now());

@@ -207,6 +207,7 @@ impl Server {
         }
         tasks.spawn(crate::eviction::run(core.clone()));
         tasks.spawn(housekeeping::run(core.clone()));
+        tasks.spawn(resident::run(core.clone()));
         tasks.spawn(crate::notifications::run(core.clone()));
         tasks.spawn(core.pubsub.clone().follow_cluster());
         tasks.spawn(crate::expiry::run(core.clone()));

@@ -8,6 +8,7 @@
 mod access_table;
 pub mod accounts;
 pub mod codec;
+pub mod compaction;
 pub(crate) mod counters;
 pub mod deferred_cleanup;
 pub mod edit;
@@ -20,6 +21,7 @@ mod fairness;
 pub mod field_expiry;
 pub mod frame;
 pub mod hash;
+pub mod huge_pages;
 pub mod keep_expired;
 mod key_filter;
 pub mod lane;

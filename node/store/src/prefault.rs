@@ -7,13 +7,13 @@
 //! The allocator hands out addresses in ascending order, so once entries reach the second half of a 2 MiB
 //! region, the next region will be needed soon. A low-priority thread then populates it with
 //! `MADV_POPULATE_WRITE` (Linux 5.14 and later; elsewhere the worker thread takes the fault). The cost is one
-//! region that may never be used.
+//! region that may never be used, so this happens only while the heap gets [huge pages](super::huge_pages).
 //!
 //! The state is in statics because, like the heap, it belongs to the process.
 
-use super::raw;
+use super::raw::pages::{self, PageSize};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 /// The base-2 logarithm of the size of a region, the unit in which memory is faulted in ahead of use. A
@@ -30,6 +30,8 @@ const TRACKED_REGIONS: usize = 1 << 16;
 const WAITING_MAX: usize = 64;
 
 static SEEN: [AtomicU64; TRACKED_REGIONS / 64] = [const { AtomicU64::new(0) }; TRACKED_REGIONS / 64];
+/// Whether regions are faulted in ahead of use.
+static IS_ON: AtomicBool = AtomicBool::new(false);
 static THREAD: OnceLock<Option<SyncSender<usize>>> = OnceLock::new();
 
 /// Starts the thread that faults in memory ahead of use, once per process. If this is not called or the
@@ -55,9 +57,10 @@ pub(super) fn note(address: usize) {
     }
 }
 
-/// Forgets which memory regions have been used. Called after free memory was returned to the system, because
-/// the pages of that memory must be faulted in again.
-pub(super) fn forget() {
+/// Turns prefaulting on for huge pages, and off for small ones. Forgets which regions have been used, because
+/// their pages may have been returned to the system since.
+pub(super) fn follow(size: PageSize) {
+    IS_ON.store(size == PageSize::Huge, Ordering::Relaxed);
     SEEN.iter().for_each(|word| word.store(0, Ordering::Relaxed));
 }
 
@@ -75,7 +78,9 @@ fn is_seen(part: usize) -> bool {
 fn first_seen(part: usize) {
     let (word, bit) = bit(part);
     SEEN[word].fetch_or(bit, Ordering::Relaxed);
-    if let Some(Some(thread)) = THREAD.get() {
+    if IS_ON.load(Ordering::Relaxed)
+        && let Some(Some(thread)) = THREAD.get()
+    {
         // If the queue is full, the thread is already behind, so drop the request.
         let _ = thread.try_send(part + 1);
     }
@@ -86,7 +91,7 @@ fn run(parts: &Receiver<usize>) {
     let _ = rustix::process::setpriority_process(None, 19);
     while let Ok(part) = parts.recv() {
         if !is_seen(part) {
-            raw::populate(part << REGION_BITS, REGION_BYTES);
+            pages::populate(part << REGION_BITS, REGION_BYTES);
         }
     }
 }
@@ -99,7 +104,7 @@ mod tests {
     const NOWHERE: usize = 0x7fff_0000_0000_0000 >> REGION_BITS;
 
     #[test]
-    fn a_region_is_seen_from_its_second_half_until_memory_is_released() {
+    fn a_region_is_seen_from_its_second_half_until_the_page_size_changes() {
         note(NOWHERE << REGION_BITS);
         note((NOWHERE << REGION_BITS) + HALF - 1);
         assert!(!is_seen(NOWHERE), "the next part is far");
@@ -107,37 +112,8 @@ mod tests {
         assert!(is_seen(NOWHERE) && !is_seen(NOWHERE + 1));
         note((NOWHERE << REGION_BITS) + REGION_BYTES - 1);
         assert!(!is_seen(NOWHERE + 1), "the last byte belongs to the same part");
-        // Other tests allocate entries concurrently, but only this one calls `forget` or uses these regions.
-        forget();
+        // Other tests allocate entries concurrently, but only this one calls `follow` or uses these regions.
+        follow(PageSize::Small);
         assert!(!is_seen(NOWHERE));
-    }
-
-    #[test]
-    #[cfg(all(target_os = "linux", not(miri)))]
-    fn the_part_after_a_first_entry_gets_its_pages_and_keeps_its_content() {
-        // Ask the kernel about exactly these pages, because the rest of the process's memory changes
-        // concurrently.
-        let present_kib = |from: usize, bytes: usize| {
-            let page = rustix::param::page_size();
-            let mut entries = vec![0; bytes / page * 8];
-            let map = std::fs::File::open("/proc/self/pagemap").expect("a process can read its own");
-            std::os::unix::fs::FileExt::read_exact_at(&map, &mut entries, (from / page * 8) as u64)
-                .expect("an entry for each page");
-            entries.chunks_exact(8).filter(|entry| entry[7] & 0x80 != 0).count() * page / 1024
-        };
-        let mut memory: Vec<u8> = Vec::with_capacity(64 * REGION_BYTES);
-        let first = (memory.as_ptr() as usize).next_multiple_of(REGION_BYTES);
-        memory.push(7);
-        for part in 0..32 {
-            raw::populate(first + part * REGION_BYTES, REGION_BYTES);
-        }
-        let there = present_kib(first, 32 * REGION_BYTES);
-        assert!(
-            there >= 24 * REGION_BYTES / 1024,
-            "32 parts of 2048 KiB were populated: {there} KiB are there"
-        );
-        assert_eq!(memory, [7]);
-        // Populating an unmapped range does nothing.
-        raw::populate(NOWHERE << REGION_BITS, REGION_BYTES);
     }
 }

@@ -88,9 +88,8 @@ const GROUPS: &[(Omission, &str)] = &[
 ];
 
 const INTERNALS: &str = "\
-    active-defrag-cycle-max=25, active-defrag-cycle-min=1, active-defrag-ignore-bytes=104857600, \
-    active-defrag-max-scan-fields=1000, active-defrag-threshold-lower=10, active-defrag-threshold-upper=100, \
-    active-expire-effort=1, activedefrag=no, activerehashing=yes, always-show-logo=no, aof-disable-auto-gc=no, \
+    active-defrag-cycle-min=1, active-defrag-max-scan-fields=1000, active-defrag-threshold-upper=100, \
+    active-expire-effort=1, activerehashing=yes, always-show-logo=no, aof-disable-auto-gc=no, \
     aof-rewrite-incremental-fsync=yes, aof-timestamp-enabled=no, aof-use-rdb-preamble=yes, aof_rewrite_cpulist=, \
     bgsave_cpulist=, bind-source-addr=, bio_cpulist=, cluster-allow-pubsubshard-when-down=yes, \
     cluster-announce-human-nodename=, cluster-link-sendbuf-limit=0, crash-log-enabled=yes, crash-memcheck-enabled=yes, \

@@ -148,6 +148,10 @@ rows! {
         MaxmemorySamples "maxmemory-samples": Kind::Int { min: 1, max: 64 }, "5", Node, Running, "Number of keys sampled for each eviction; higher values are more accurate and use more CPU";
         MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "Time limit of one eviction pass: 10 means 0.5 ms, and 37 or more means the maximum of 20 ms";
         MaxmemoryClients "maxmemory-clients": Kind::Checked(bytes_or_percent), "0", Node, Running, "Size of all clients' buffers, in bytes or as a percentage of maxmemory such as 10%, above which the largest are disconnected; 0 means no limit";
+        Activedefrag "activedefrag": Kind::YesNo, "yes", Node, Running, "Compact fragmented memory in the background";
+        ActiveDefragIgnoreBytes "active-defrag-ignore-bytes": Kind::Memory { min: 1, max: i64::MAX }, "16777216", Node, Running, "Resident memory beyond the data that never starts a compaction";
+        ActiveDefragThresholdLower "active-defrag-threshold-lower": Kind::Int { min: 0, max: 1000 }, "10" in "percent", Node, Running, "Resident memory beyond the data, relative to the data, above which a compaction starts";
+        ActiveDefragCycleMax "active-defrag-cycle-max": Kind::Int { min: 1, max: 99 }, "25" in "percent", Node, Running, "Share of one worker thread's time that a compaction may use";
         LfuLogFactor "lfu-log-factor": Kind::Int { min: 0, max: INT_MAX }, "10", Node, Running, "How slowly a key's LFU counter rises; 0 counts every access";
         LfuDecayTime "lfu-decay-time": Kind::Int { min: 0, max: INT_MAX }, "1" in "min", Node, Running, "Time in which a key's LFU counter falls by one; 0 means never";
         LazyfreeLazyEviction "lazyfree-lazy-eviction": Kind::Fixed("large evicted values are always freed in the background"), "yes", Node, Running, "Large evicted values are always freed in the background";

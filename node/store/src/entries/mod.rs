@@ -10,6 +10,8 @@
 //!
 //! An entry stays in its bucket until the table grows or shrinks.
 
+mod blocks;
+
 use super::raw::{Entry, Lines, class};
 
 const GROUP_BUCKETS: usize = 7;

@@ -72,7 +72,7 @@ const A_DAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 
 /// The most pages of one size class that mimalloc lets a thread take ownership of when it frees blocks in
 /// them.
-const OWN_PAGES_MAX: std::ffi::c_long = 16;
+const OWN_PAGES_MAX: std::ffi::c_long = 4;
 
 /// Options that the bindings do not export, identified by their position in mimalloc's list.
 const PURGE_DELAY: mi::mi_option_t = mi::mi_option_use_numa_nodes - 1;
@@ -82,7 +82,8 @@ const PAGE_MAX_RECLAIM: mi::mi_option_t = mi::mi_option_use_numa_nodes + 25;
 /// owns.
 ///
 /// The limit matters because, when other threads free blocks in a page, the owning thread has to walk those
-/// blocks during a later allocation. That takes 30 ms after a million keys have been removed.
+/// blocks during a later allocation. That takes 30 ms after a million keys have been removed. And until it
+/// does, the page cannot be returned to the system, even if compaction has emptied it.
 pub(crate) fn tune_for_latency() {
     for (option, value) in [(PURGE_DELAY, A_DAY_MS), (PAGE_MAX_RECLAIM, OWN_PAGES_MAX)] {
         // SAFETY: sets an integer that mimalloc reads and writes atomically.
@@ -90,10 +91,27 @@ pub(crate) fn tune_for_latency() {
     }
 }
 
-/// Returns all free memory to the system immediately, on this thread.
-pub(crate) fn give_back_free_memory() {
-    // SAFETY: frees nothing that is in use, may be called from any thread at any time, and takes no pointer.
-    unsafe { mi::mi_collect(true) };
+impl Heap {
+    /// Returns whether this is the program's global allocator.
+    #[must_use]
+    pub fn is_global_allocator() -> bool {
+        // SAFETY: only looks the address up in mimalloc's map of pages, which is allowed for any address once
+        // mimalloc is initialised. It initialises itself when the program is loaded.
+        unsafe { mi::mi_is_in_heap_region(std::ptr::from_ref(&*std::hint::black_box(Box::new(0u8))).cast()) }
+    }
+
+    /// Gives up the calling thread's pages that other threads have emptied, so that any thread can reuse or
+    /// return them. Makes no system call.
+    pub fn collect_own_pages() {
+        // SAFETY: frees nothing that is in use, may be called from any thread at any time, and takes no pointer.
+        unsafe { mi::mi_collect(false) };
+    }
+
+    /// Returns all free memory to the system immediately, on this thread. Blocking.
+    pub fn give_back_free_memory() {
+        // SAFETY: as in `collect_own_pages`.
+        unsafe { mi::mi_collect(true) };
+    }
 }
 
 #[cfg(test)]

@@ -38,6 +38,8 @@ mod fetch;
 mod header;
 #[cfg(not(miri))]
 mod heap;
+pub(crate) mod pages;
+mod relocate;
 mod shape;
 mod zeros;
 
@@ -47,7 +49,7 @@ use header::Header;
 #[cfg(not(miri))]
 pub use heap::Heap;
 #[cfg(not(miri))]
-pub(super) use heap::{give_back_free_memory, tune_for_latency};
+pub(super) use heap::tune_for_latency;
 pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
@@ -473,20 +475,6 @@ impl std::fmt::Debug for Entry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Entry({}, {} bytes)", self.key().escape_ascii(), self.value().len())
     }
-}
-
-/// Faults in the pages of an address range, if this process may write there. Changes nothing else.
-pub(super) fn populate(address: usize, len: usize) {
-    #[cfg(all(target_os = "linux", not(miri)))]
-    // SAFETY: populating faults pages in as a write would, but writes nothing: no content, mapping or
-    // protection changes, whoever owns the range. If the range is not mapped or not writable, the call fails
-    // harmlessly.
-    let _ = unsafe {
-        let advice = rustix::mm::Advice::LinuxPopulateWrite;
-        rustix::mm::madvise(std::ptr::without_provenance_mut(address), len, advice)
-    };
-    #[cfg(not(all(target_os = "linux", not(miri))))]
-    let _ = (address, len);
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@
 mod backlog;
 
 use super::entries::Entries;
-use super::prefault;
 #[cfg(not(miri))]
 use super::raw;
 use super::raw::Entry;
@@ -225,8 +224,7 @@ fn run(jobs: &Receiver<Job>, left: &PendingWork) {
 
 fn release_memory() {
     #[cfg(not(miri))]
-    raw::give_back_free_memory();
-    prefault::forget();
+    raw::Heap::give_back_free_memory();
 }
 
 #[cfg(test)]

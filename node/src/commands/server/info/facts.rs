@@ -128,6 +128,9 @@ pub(crate) struct Facts {
     pub objects_pending: u64,
     /// The number of deleted values that have been freed in the background.
     pub objects_freed: u64,
+    /// The share of a worker thread that the running compaction may use, or 0.
+    pub compaction_percent: u64,
+    pub compaction: Vec<(&'static str, u64)>,
     pub disk: Vec<(&'static str, String)>,
     pub dumps: Vec<(&'static str, String)>,
     pub pubsub: crate::pubsub::Counts,
@@ -177,6 +180,8 @@ impl Facts {
             lanes,
             objects_pending: core.lanes().objects_pending(),
             objects_freed: core.lanes().objects_freed(),
+            compaction_percent: core.gauges.compaction.cpu_percent.load(Relaxed),
+            compaction: core.gauges.compaction.info_fields(),
             disk: crate::persistence::info_fields(&core.disk),
             dumps: crate::persistence::saving::info_fields(&core.disk),
             pubsub: core.pubsub.counts(),

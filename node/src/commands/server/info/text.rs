@@ -134,6 +134,7 @@ fn memory(text: &mut Text, facts: &Facts) {
     text.field("mem_clients_normal", facts.clients.buffers);
     text.field("mem_clients_slaves", memory.replica_buffers);
     text.field("mem_allocator", "mimalloc");
+    text.field("active_defrag_running", facts.compaction_percent);
     text.field("lazyfree_pending_bytes", memory.freeing);
     text.field("lazyfree_pending_objects", facts.objects_pending);
     text.field("lazyfreed_objects", facts.objects_freed);
@@ -189,6 +190,7 @@ fn stats(text: &mut Text, facts: &Facts) {
         ("client_query_buffer_limit_disconnections", totals.query_limit_disconnects),
         ("client_output_buffer_limit_disconnections", totals.output_limit_disconnects),
     ]);
+    text.fields(&facts.compaction);
 }
 
 fn cpu(text: &mut Text, facts: &Facts) {

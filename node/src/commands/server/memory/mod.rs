@@ -102,6 +102,7 @@ fn usage(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `MEMORY PURGE`: makes the background thread return free memory to the OS now, without its usual delay.
 fn purge(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    crate::store::raw::Heap::collect_own_pages();
     ctx.core.lanes().give_memory_back();
     ctx.out.ok();
     Ok(())

@@ -85,8 +85,8 @@ fn diagnose(facts: &Facts) -> String {
     let (ratio, wasted) = memory.fragmentation(&facts.process);
     if ratio > FRAGMENTATION_RATIO_MAX && wasted > WASTED_BYTES_MIN {
         findings.push(format!(
-            "High fragmentation: the resident size is {ratio:.2} times what the data explains. Try MEMORY PURGE; if that \
-             does not help, fail over and restart this node."
+            "High fragmentation: the resident size is {ratio:.2} times what the data explains. Try MEMORY PURGE, and \
+             check that activedefrag is on. If that does not help, fail over and restart this node."
         ));
     }
     if clients.buffers / clients.count.max(1) > CLIENT_BUFFERS_MAX {

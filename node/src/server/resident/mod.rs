@@ -1,0 +1,113 @@
+//! Keeps the resident size close to the size of the data. A background task compares the two ten times a second,
+//! and does what [`policy`] decides: it switches huge pages, has free pages returned, and compacts the heap.
+//!
+//! Compaction runs on a worker thread, in short slices. A thread of low priority could be preempted while it holds
+//! a lane. Returning pages takes longer, and is left to the `Reclaimer`'s thread.
+
+mod policy;
+
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::metrics::process::resident_heap;
+use crate::store::compaction::{Pass, Progress};
+use crate::store::huge_pages;
+use crate::store::raw::Heap;
+use policy::{CompactionPolicy, PagePolicy, ReleasePolicy, Sample};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The interval between two samples of the resident size.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval while the heap is above `maxmemory`. Writers can add tens of MiB in the usual interval.
+const URGENT_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// The longest time that compaction runs without a pause.
+const SLICE: Duration = Duration::from_millis(1);
+
+/// Runs the task. Never returns.
+pub(super) async fn run(core: Arc<NodeCore>) {
+    if !Heap::is_global_allocator() {
+        return std::future::pending().await;
+    }
+    let mut previous = sample(&core);
+    let (mut pages, mut releases) = (PagePolicy::default(), ReleasePolicy::default());
+    let (mut compactions, mut pass) = (CompactionPolicy::default(), None);
+    loop {
+        let interval = if previous.is_above_limit() { URGENT_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
+        match &mut pass {
+            None => tokio::time::sleep(interval).await,
+            Some(running) => {
+                if compact(&core, running, interval).await == Progress::Done {
+                    pass = None;
+                    compactions.finish(&sample(&core));
+                }
+            }
+        }
+        let current = sample(&core);
+        if releases.is_due(&current) {
+            release(&core);
+        }
+        if pass.is_none()
+            && let Some(tolerated) = tolerated_waste(&core, current.data)
+            && compactions.start_if_due(&previous, &current, tolerated)
+        {
+            pass = Some(Pass::new(current.heap as usize, tolerated as usize / 2));
+        }
+        let percent = pass.as_ref().map_or(0, |_| core.config().size(Key::ActiveDefragCycleMax));
+        core.gauges.compaction.cpu_percent.store(percent, Relaxed);
+        if let Some(size) = pages.next_change(&previous, &current) {
+            // The call fails only while the runtime shuts down.
+            let _ = tokio::task::spawn_blocking(move || huge_pages::use_pages(size)).await;
+        }
+        previous = current;
+    }
+}
+
+fn sample(core: &NodeCore) -> Sample {
+    Sample {
+        now: core.now(),
+        heap: resident_heap().saturating_sub(core.engine.log.backlog().1 as u64),
+        data: (core.lanes().memory() + core.lanes().memory_pending()) as u64,
+        maxmemory: core.config().size(Key::Maxmemory),
+    }
+}
+
+/// Returns by how many bytes the heap may exceed `data_bytes` before it is compacted, or `None` if compaction is
+/// turned off.
+fn tolerated_waste(core: &NodeCore, data_bytes: u64) -> Option<u64> {
+    let config = core.config();
+    let share = data_bytes / 100 * config.size(Key::ActiveDefragThresholdLower);
+    (config.number(Key::Activedefrag) != 0).then(|| share.max(config.size(Key::ActiveDefragIgnoreBytes)))
+}
+
+/// Has free pages returned to the system, including those that this thread still owns.
+fn release(core: &NodeCore) {
+    Heap::collect_own_pages();
+    core.lanes().give_memory_back();
+}
+
+/// Continues `pass` until it is done or `interval` has passed, within the share of time that
+/// `active-defrag-cycle-max` allows.
+async fn compact(core: &NodeCore, pass: &mut Pass, interval: Duration) -> Progress {
+    let began = core.now();
+    while core.now().since(began) < interval {
+        let (slice_began, before) = (core.now(), pass.counts());
+        let mut progress =
+            if core.config().number(Key::Activedefrag) == 0 { Progress::Done } else { Progress::More };
+        while progress == Progress::More && core.now().since(slice_began) < SLICE {
+            progress = pass.step(core.lanes());
+        }
+        let (worked, after) = (core.now().since(slice_began), pass.counts());
+        core.gauges.compaction.record(after.moved - before.moved, after.kept - before.kept, worked);
+        if progress == Progress::Done {
+            // Memory that is merely free stays for a while, because a node that was emptied is often refilled.
+            if after.moved > 0 {
+                release(core);
+            }
+            return Progress::Done;
+        }
+        let percent = core.config().size(Key::ActiveDefragCycleMax) as u32;
+        tokio::time::sleep(worked.min(2 * SLICE) * (100 - percent) / percent).await;
+    }
+    Progress::More
+}

@@ -1,0 +1,172 @@
+//! Moves entries and tables out of sparsely used pages, so that the allocator can return those pages.
+//!
+//! A [`Pass`] walks all tables twice, in short steps under one lane's lock each. The first walk counts how full
+//! each page is, and the second copies the blocks of sparse pages to new allocations.
+//!
+//! A move changes an address and nothing else. Every entry keeps its bucket, its size and its access stamp, so
+//! scans, slot streams, WATCH, the expiry index and the log cannot notice it. Tables may change between two
+//! steps; the pass then misses some blocks or visits them twice.
+
+mod census;
+
+use super::Lanes;
+use super::lane::Lane;
+use super::raw::{Entry, class};
+use census::Census;
+
+/// A step ends when it has visited this many blocks and slots.
+const STEP_WORK: usize = 256;
+/// Copying this many bytes counts as much as visiting one block.
+const BYTES_PER_WORK: usize = 512;
+
+/// What a [`Pass`] does with the blocks that it visits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Counting,
+    Moving,
+}
+
+/// Whether a [`Pass`] needs further steps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    More,
+    Done,
+}
+
+/// How many blocks a [`Pass`] has considered for a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Counts {
+    pub moved: u64,
+    /// Blocks that stayed where they were.
+    pub kept: u64,
+}
+
+/// Visits blocks for a [`Pass`]: counts them in the first walk, and may move them in the second.
+#[derive(Debug)]
+pub(crate) struct Relocator {
+    phase: Phase,
+    census: Census,
+    counts: Counts,
+    /// The work of the current step so far.
+    work: usize,
+}
+
+impl Relocator {
+    /// Returns whether the current step may visit further blocks.
+    pub(crate) const fn has_time(&self) -> bool {
+        self.work < STEP_WORK
+    }
+
+    /// Visits an entry, but not the large collection that it may point to.
+    pub(crate) fn visit_entry(&mut self, entry: &mut Entry) {
+        self.visit(entry.address(), entry.block_bytes(), || {
+            entry.relocate();
+            entry.address()
+        });
+    }
+
+    /// Visits the allocation of a boxed value.
+    pub(crate) fn visit_box<T: Default>(&mut self, boxed: &mut Box<T>) {
+        self.visit((&raw const **boxed).addr(), class(size_of::<T>()), || {
+            *boxed = Box::new(std::mem::take(&mut **boxed));
+            (&raw const **boxed).addr()
+        });
+    }
+
+    /// Visits the allocation of a boxed slice.
+    pub(crate) fn visit_slice<T>(&mut self, slice: &mut Box<[T]>) {
+        self.visit(slice.as_ptr().addr(), class(size_of_val(&**slice)), || {
+            let mut moved = Vec::with_capacity(slice.len());
+            moved.append(&mut std::mem::take(slice).into_vec());
+            *slice = moved.into_boxed_slice();
+            slice.as_ptr().addr()
+        });
+    }
+
+    /// Visits the block of `bytes` at `address`. `relocate` allocates a new block, then frees the old one, and
+    /// returns the new address.
+    #[inline]
+    pub(crate) fn visit(&mut self, address: usize, bytes: usize, relocate: impl FnOnce() -> usize) {
+        self.work += 1;
+        match self.phase {
+            Phase::Counting => self.census.count(address, bytes),
+            Phase::Moving if self.census.is_in_sparse_page(address, bytes) => {
+                self.census.note_destination(relocate(), bytes);
+                self.counts.moved += 1;
+                self.work += bytes / BYTES_PER_WORK;
+            }
+            Phase::Moving => self.counts.kept += 1,
+        }
+    }
+}
+
+/// Where a walk continues.
+#[derive(Debug, Clone, Copy, Default)]
+struct Cursor {
+    lane: usize,
+    /// The index among the lane's slots.
+    slot: usize,
+    /// The group in the slot's table.
+    group: usize,
+}
+
+/// One compaction of all lanes.
+#[derive(Debug)]
+pub struct Pass {
+    relocator: Relocator,
+    cursor: Cursor,
+    /// Nothing is moved unless the sparse pages have at least this many unused bytes.
+    gain_bytes_min: usize,
+}
+
+impl Pass {
+    /// Prepares a pass over a heap of about `heap_bytes`, which moves blocks only if that may free
+    /// `gain_bytes_min`.
+    #[must_use]
+    pub fn new(heap_bytes: usize, gain_bytes_min: usize) -> Self {
+        let census = Census::new(heap_bytes);
+        let relocator = Relocator { phase: Phase::Counting, census, counts: Counts::default(), work: 0 };
+        Self { relocator, cursor: Cursor::default(), gain_bytes_min }
+    }
+
+    #[must_use]
+    pub const fn counts(&self) -> Counts {
+        self.relocator.counts
+    }
+
+    /// Works for some tens of microseconds in one lane. Skips the rest of a lane that a long command holds.
+    pub fn step(&mut self, lanes: &Lanes) -> Progress {
+        if self.cursor.lane < lanes.count() {
+            let progress =
+                lanes.enter_briefly(self.cursor.lane).map_or(Progress::Done, |mut lane| self.walk(&mut lane));
+            if progress == Progress::Done {
+                self.cursor = Cursor { lane: self.cursor.lane + 1, ..Cursor::default() };
+            }
+            return Progress::More;
+        }
+        if self.relocator.phase == Phase::Moving
+            || self.relocator.census.select_sparse() < self.gain_bytes_min
+        {
+            return Progress::Done;
+        }
+        (self.relocator.phase, self.cursor) = (Phase::Moving, Cursor::default());
+        Progress::More
+    }
+
+    /// Visits the next blocks of `lane`, and returns whether the lane has more.
+    fn walk(&mut self, lane: &mut Lane) -> Progress {
+        self.relocator.work = 0;
+        while self.relocator.has_time() {
+            let Some(table) = lane.slots.get_mut(self.cursor.slot) else { return Progress::Done };
+            self.relocator.work += 1;
+            match table.entries.visit_blocks(self.cursor.group, &mut self.relocator) {
+                Some(group) => self.cursor.group = group,
+                None => (self.cursor.slot, self.cursor.group) = (self.cursor.slot + 1, 0),
+            }
+        }
+        Progress::More
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+//! Turns the process's huge pages off and on. The server decides when.
+//!
+//! Huge pages save about a tenth of the CPU time on a large data set. In a small heap they mostly hold nothing:
+//! the allocator spreads its first few MiB over seven of them.
+//!
+//! The switch belongs to the process, and its children inherit it. So it is used only in a program that asks
+//! for that with [`start_with_small_pages`](crate::start_with_small_pages), and never if the operator has
+//! already turned huge pages off.
+
+use super::prefault;
+use super::raw::pages::{self, HUGE_PAGE_BYTES};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+pub use super::raw::pages::PageSize;
+
+/// How many 2 MiB regions on either side of a new allocation are taken to contain a heap that has just become
+/// large.
+const EARLY_REGIONS: usize = 128;
+/// A region with at least this many resident bytes is worth a huge page.
+const DENSE_BYTES_MIN: usize = HUGE_PAGE_BYTES / 8 * 7;
+const SYSTEM_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
+
+/// Whether this module has taken over the process's switch.
+static IS_MANAGED: AtomicBool = AtomicBool::new(false);
+
+/// Turns huge pages off until [`use_pages`] or [`restore`] turns them on. Runs before `main`.
+pub extern "C" fn suspend() {
+    if pages::are_huge_pages_allowed() {
+        pages::limit_page_size(PageSize::Small);
+        IS_MANAGED.store(true, Relaxed);
+    }
+}
+
+/// Undoes [`suspend`] for good. A process must call this before it starts another program.
+pub fn restore() {
+    if IS_MANAGED.swap(false, Relaxed) {
+        pages::limit_page_size(PageSize::Huge);
+    }
+}
+
+/// Sets which pages the heap gets from now on. Huge pages are faulted in ahead of use. Blocking.
+pub fn use_pages(size: PageSize) {
+    static FIRST_HUGE_PAGES: Once = Once::new();
+    prefault::follow(size);
+    if IS_MANAGED.load(Relaxed) {
+        if size == PageSize::Huge {
+            FIRST_HUGE_PAGES.call_once(convert_early_regions);
+        }
+        pages::limit_page_size(size);
+    }
+}
+
+/// Gives huge pages to the full regions of the heap, and excludes the partly used ones. Left alone, the kernel
+/// would take most of a minute for the former, and would fill up the latter.
+fn convert_early_regions() {
+    let probe = Box::new(0u8);
+    let middle = (&raw const *probe).addr() / HUGE_PAGE_BYTES;
+    let mut dense = Vec::new();
+    for region in middle.saturating_sub(EARLY_REGIONS)..middle + EARLY_REGIONS {
+        let address = region * HUGE_PAGE_BYTES;
+        match pages::resident_bytes(address) {
+            0 => {}
+            1..DENSE_BYTES_MIN => pages::prefer(&(address..address + HUGE_PAGE_BYTES), PageSize::Small),
+            _ => dense.push(address),
+        }
+    }
+    pages::limit_page_size(PageSize::Huge);
+    // Collapsing ignores the system's setting, so check it here.
+    if std::fs::read_to_string(SYSTEM_SETTING).is_ok_and(|setting| !setting.contains("[never]")) {
+        for address in dense {
+            pages::collapse(address);
+            // A thread that had to wait for this region should not wait for the next one too.
+            std::thread::yield_now();
+        }
+    }
+}
