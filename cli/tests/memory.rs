@@ -81,3 +81,15 @@ fn memory_comes_back_after_most_keys_are_deleted_once_activedefrag_is_on() {
     watcher.tell("MULTI").and_then(|_| watcher.tell("HLEN hash")).expect("replies");
     assert_eq!(watcher.ask(&["EXEC"]).expect("a reply"), b"*1\r\n:1000\r\n");
 }
+
+#[test]
+fn maxmemory_as_a_percentage_is_reported_in_bytes_and_rewritten_as_a_percentage() {
+    let node = capstan_node(&["--maxmemory", "100%"]).expect("a node");
+    let available = info(&node, "maxmemory");
+    assert!((1..=info(&node, "total_system_memory")).contains(&available));
+    assert_eq!(tell(&node, "CONFIG SET maxmemory 50%"), "+OK");
+    assert_eq!(tell(&node, "CONFIG GET maxmemory"), format!("*2 maxmemory {}", available / 2));
+    assert_eq!(tell(&node, "CONFIG REWRITE"), "+OK");
+    let file = std::fs::read_to_string(node.dir().join("data/capstan.toml")).expect("the rewritten file");
+    assert!(file.contains("maxmemory = \"50%\""), "{file}");
+}

@@ -1,6 +1,7 @@
 //! Measurements of commands and clients, for INFO, SLOWLOG, LATENCY, heartbeats and consistency checkers.
 
 pub(crate) mod busy;
+pub(crate) mod cgroup;
 pub(crate) mod compaction;
 pub(crate) mod gauges;
 pub(crate) mod graph;

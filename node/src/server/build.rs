@@ -24,9 +24,10 @@ const LONG_COMMANDS_MAX: usize = 64;
 const MULTI_LANE_COMMANDS_MAX: usize = 8;
 
 impl NodeCore {
-    /// Creates a node without data. Starts no task and opens no file.
+    /// Creates a node without data. Starts no task and opens no data file.
     #[must_use]
     pub fn new(env: Env, config: Config) -> Arc<Self> {
+        config.set_available_memory(crate::metrics::cgroup::available_memory());
         let table = crate::commands::table();
         let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.contains(Flags::WRITE)));
         let engine = Engine::new(env, config, stats);

@@ -54,6 +54,9 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         }
         if count.is_multiple_of(RECLAIM_TICKS) {
             core.lanes().reclaim_tick();
+            if core.config().is_maxmemory_a_share() {
+                core.config().set_available_memory(crate::metrics::cgroup::available_memory());
+            }
         }
     }
 }

@@ -19,6 +19,8 @@ pub enum Kind {
     Floored { floor: i64, max: i64 },
     /// A size from `min` to `max` bytes, optionally written with a unit.
     Memory { min: i64, max: i64 },
+    /// A size in bytes, or a percentage of the memory that the process may use.
+    MemoryOrShare,
     /// One of several words.
     Choice {
         /// All values that Redis knows.
@@ -87,6 +89,10 @@ impl Kind {
             Self::Memory { min, max } => {
                 between(memory::read(text).ok_or("argument must be a memory value")?, min, max)
             }
+            Self::MemoryOrShare => match text.strip_suffix('%') {
+                Some(digits) => super::memory_share::read(digits),
+                None => Self::Memory { min: 0, max: i64::MAX }.read(text),
+            },
             Self::Choice { all, taken, why } => {
                 let at = all.iter().position(|word| word.eq_ignore_ascii_case(text));
                 let at = at
@@ -118,6 +124,7 @@ impl Kind {
                 | Self::PowerOfTwo { .. }
                 | Self::Floored { .. }
                 | Self::Memory { .. }
+                | Self::MemoryOrShare
                 | Self::Text
                 | Self::Secret
                 | Self::Checked(_)

@@ -17,6 +17,7 @@ pub(crate) mod kind;
 pub mod lists;
 pub mod load;
 pub mod memory;
+mod memory_share;
 mod mode;
 mod origin;
 pub(crate) mod output_limits;
@@ -41,7 +42,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use tokio::sync::watch;
 
 /// Why CONFIG SET was refused. No setting was changed.
@@ -96,6 +97,8 @@ struct Bookkeeping {
 pub struct Config {
     cells: Vec<Cell>,
     limits: ArcSwap<OutputLimits>,
+    /// The bytes of memory that the process may use, or 0 until the node starts.
+    available_memory: AtomicU64,
     book: Mutex<Bookkeeping>,
     changes: watch::Sender<u64>,
 }
@@ -106,6 +109,7 @@ impl Default for Config {
         let config = Self {
             cells: ROWS.iter().map(cell).collect(),
             limits: ArcSwap::default(),
+            available_memory: AtomicU64::new(0),
             book: Mutex::default(),
             changes: watch::Sender::new(0),
         };
@@ -128,6 +132,7 @@ impl std::fmt::Debug for Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
+            | Kind::MemoryOrShare
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Checked(_)
@@ -184,7 +189,7 @@ impl Config {
         self.changes.subscribe()
     }
 
-    /// Returns the value of a setting as CONFIG GET shows it.
+    /// Returns the value of a setting in canonical form.
     #[must_use]
     pub fn shown(&self, key: Key) -> String {
         if key == Key::Databases {
@@ -192,6 +197,7 @@ impl Config {
         }
         let kind = &key.row().kind;
         match kind {
+            Kind::MemoryOrShare if self.is_maxmemory_a_share() => self.text(key).as_ref().clone(),
             Kind::Text | Kind::Secret | Kind::Checked(_) | Kind::OutputLimits | Kind::Fixed(_) => {
                 self.text(key).as_ref().clone()
             }
@@ -200,6 +206,7 @@ impl Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
+            | Kind::MemoryOrShare
             | Kind::Choice { .. } => kind.show(&Value::Number(self.number(key))),
         }
     }
@@ -216,7 +223,9 @@ impl Config {
         let own = names.filter(|(name, _)| wanted(name) && !lists::is_list(name));
         let foreign = foreign::all().filter(|it| wanted(it.name));
         let foreign = foreign.filter_map(|it| Some((it.name, self.shown_ignored(it)?)));
-        own.map(|(name, key)| (name, self.shown(key))).chain(foreign).collect()
+        // Clients expect a number for `maxmemory`, even if it was set as a percentage.
+        let value = |key| if key == Key::Maxmemory { self.size(key).to_string() } else { self.shown(key) };
+        own.map(|(name, key)| (name, value(key))).chain(foreign).collect()
     }
 
     /// Validates the pairs of one CONFIG SET. Returns all the changes, or the first error.
@@ -270,6 +279,7 @@ impl Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
+            | Kind::MemoryOrShare
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Secret
@@ -379,6 +389,7 @@ impl Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
+            | Kind::MemoryOrShare
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Checked(_)
@@ -392,7 +403,10 @@ impl Config {
     fn store(&self, key: Key, value: Value) {
         let cell = &self.cells[key as usize];
         match value {
-            Value::Number(number) => cell.number.store(number, Relaxed),
+            Value::Number(number) => {
+                cell.text.store(Arc::default());
+                cell.number.store(number, Relaxed);
+            }
             Value::Text(text) => {
                 if key == Key::ClientOutputBufferLimit
                     && let Ok(limits) = OutputLimits::default().changed(&text)
@@ -400,6 +414,9 @@ impl Config {
                     self.limits.store(Arc::new(limits));
                 }
                 cell.text.store(Arc::new(text));
+                if key == Key::Maxmemory {
+                    self.resolve_maxmemory();
+                }
             }
         }
     }

@@ -143,7 +143,7 @@ rows! {
         Timeout "timeout": SECONDS, "0" in "s", Node, Running, "Idle time after which a client is disconnected; 0 disables it";
         TcpKeepalive "tcp-keepalive": SECONDS, "300" in "s", Node, Running, "Interval of TCP keepalive probes; 0 disables them";
         Maxclients "maxclients": Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", Node, Running, "Maximum number of connected clients; lowered at startup to fit the limit on open files";
-        Maxmemory "maxmemory": Kind::Memory { min: 0, max: i64::MAX }, "0", Node, Running, "Size of the data above which keys are evicted or writes are refused; 0 means no limit";
+        Maxmemory "maxmemory": Kind::MemoryOrShare, "0", Node, Running, "Size of the data above which keys are evicted or writes are refused, in bytes or as a percentage of the cgroup's or machine's memory such as 75%; 0 means no limit";
         MaxmemoryPolicy "maxmemory-policy": one_of(POLICY_NAMES), "noeviction", Node, Running, "Which keys are evicted at maxmemory; noeviction refuses writes instead";
         MaxmemorySamples "maxmemory-samples": Kind::Int { min: 1, max: 64 }, "5", Node, Running, "Number of keys sampled for each eviction; higher values are more accurate and use more CPU";
         MaxmemoryEvictionTenacity "maxmemory-eviction-tenacity": Kind::Int { min: 0, max: 100 }, "10", Node, Running, "Time limit of one eviction pass: 10 means 0.5 ms, and 37 or more means the maximum of 20 ms";

@@ -1,0 +1,93 @@
+//! `maxmemory` as a percentage of the memory that the process may use, such as `75%`.
+//!
+//! The setting keeps the percentage as its text, for CONFIG REWRITE, and the resulting bytes as its number, for
+//! everything else.
+
+use super::{Config, Key, Value};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Parses the `digits` before a percent sign. The error is the reason in CONFIG SET's error reply.
+pub(super) fn read(digits: &str) -> Result<Value, String> {
+    match digits.parse::<u8>() {
+        Ok(percent @ 1..=100) if !digits.starts_with('+') => Ok(Value::Text(format!("{percent}%"))),
+        _ => Err("a percentage must be a whole number from 1% to 100%".into()),
+    }
+}
+
+impl Config {
+    /// Records how many bytes of memory the process may use, and adapts a `maxmemory` that is a percentage.
+    pub fn set_available_memory(&self, bytes: u64) {
+        // Exclude a concurrent CONFIG SET.
+        let _book = self.book.lock();
+        if self.available_memory.swap(bytes, Relaxed) != bytes {
+            self.resolve_maxmemory();
+        }
+    }
+
+    /// Returns whether `maxmemory` was set as a percentage.
+    #[must_use]
+    pub fn is_maxmemory_a_share(&self) -> bool {
+        !self.text(Key::Maxmemory).is_empty()
+    }
+
+    /// Computes the bytes of `maxmemory`, if it is a percentage.
+    pub(super) fn resolve_maxmemory(&self) {
+        let (share, available) = (self.text(Key::Maxmemory), self.available_memory.load(Relaxed));
+        let percent = share.strip_suffix('%').and_then(|digits| digits.parse::<u64>().ok());
+        let Some(percent) = percent.filter(|_| available != 0) else { return };
+        let bytes = i64::try_from(u128::from(available) * u128::from(percent) / 100).unwrap_or(i64::MAX);
+        self.cells[Key::Maxmemory as usize].number.store(bytes, Relaxed);
+        tracing::info!(percent, available, bytes, "maxmemory follows the memory that this process may use");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::load;
+
+    fn set(config: &Config, text: &str) -> Result<(), String> {
+        let changes = config.plan(&[(b"maxmemory", text.as_bytes())]);
+        changes.map(|changes| config.apply(changes)).map_err(|error| error.to_string())
+    }
+
+    /// Returns what CONFIG GET shows, and what CONFIG REWRITE writes.
+    fn got_and_written(config: &Config) -> [String; 2] {
+        [config.matching([&b"maxmemory"[..]].into_iter()).remove(0).1, config.unsaved().remove(0).1]
+    }
+
+    #[test]
+    fn a_percentage_follows_the_available_memory_until_bytes_are_set() {
+        let config = Config::default();
+        config.set_available_memory(4000);
+        set(&config, "75%").unwrap();
+        assert_eq!(got_and_written(&config), ["3000", "75%"]);
+        config.set_available_memory(8000);
+        assert_eq!(config.size(Key::Maxmemory), 6000);
+        set(&config, "1kb").unwrap();
+        config.set_available_memory(2000);
+        assert_eq!(got_and_written(&config), ["1024", "1024"]);
+    }
+
+    #[test]
+    fn a_percentage_is_accepted_from_the_file_the_environment_and_a_flag() {
+        let variable = |name: &str| (name == "CAPSTAN_MAXMEMORY").then(|| "50%".to_owned());
+        for config in [
+            load::load(Some("maxmemory = '50%'"), |_| None, []),
+            load::load(None, variable, []),
+            load::load(Some("maxmemory = '1gb'"), |_| None, [("maxmemory".into(), "50%".into())]),
+        ] {
+            let config = config.unwrap();
+            config.set_available_memory(4000);
+            assert_eq!(config.size(Key::Maxmemory), 2000);
+        }
+    }
+
+    #[test]
+    fn a_percentage_outside_1_to_100_is_refused() {
+        for wrong in ["0%", "101%", "-5%", "+5%", "7.5%", "%", "1gb%", "5%%", "99999999999999999999%"] {
+            let refusal = set(&Config::default(), wrong).expect_err(wrong);
+            assert!(refusal.ends_with("a whole number from 1% to 100%"), "{wrong}: {refusal}");
+        }
+    }
+}
