@@ -64,7 +64,8 @@ fn main() -> Result<()> {
         patch.apply(&patched)?;
     }
     cc::Build::new()
-        .files(files_in(&patched)?.iter().filter(|path| has_extension(path, "c")))
+        .file(join_sources(&patched)?)
+        .flag_if_supported("-fno-semantic-interposition")
         .define("LUA_USE_POSIX", None)
         // Lua computes with indices that scripts supply, and assumes that signed integers wrap.
         .flag("-fwrapv")
@@ -73,6 +74,19 @@ fn main() -> Result<()> {
         .link_lib_modifier("+whole-archive")
         .try_compile("lua5.1")?;
     Ok(())
+}
+
+/// Writes a file that includes all C files of `directory`, and returns its path. In one translation unit, the
+/// compiler can inline table lookups and allocations into the virtual machine.
+fn join_sources(directory: &Path) -> Result<PathBuf> {
+    // The macro makes Lua's internal functions static. `stdio.h` must precede Lua's own macro `getline`.
+    let mut text = String::from("#define luaall_c\n#include <stdio.h>\n");
+    for source in files_in(directory)?.iter().filter(|path| has_extension(path, "c")) {
+        text += &format!("#include \"{}\"\n", source.file_name().unwrap_or_default().display());
+    }
+    let joined = directory.join("all.c");
+    fs::write(&joined, text)?;
+    Ok(joined)
 }
 
 impl Patch {

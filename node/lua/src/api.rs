@@ -79,9 +79,14 @@ fn command(call: &Call<'_>, on_error: OnError) -> Result<Value> {
         };
     }
     run.reply.borrow_mut().set_resp(run.resp.get());
-    let asked = run.ask(Request::Call);
-    let reply = run.reply.take();
-    asked?;
+    run.ask(Request::Call)?;
+    let reply = run.reply.borrow();
+    if let Some(integer) = from_resp::integer(reply.bytes()) {
+        // A number allocates nothing, so the memory limit needs no attention.
+        drop(reply);
+        run.clear_reply();
+        return Ok(Value::Number(integer));
+    }
     let result = match (reply.bytes(), on_error) {
         ([b'-', text @ ..], OnError::Raise) => Err(Raised::Reply(errors::with_code(text)).into()),
         (bytes, OnError::Raise | OnError::Return) => {
@@ -89,7 +94,8 @@ fn command(call: &Call<'_>, on_error: OnError) -> Result<Value> {
         }
     };
     let size = reply.len();
-    run.recycle(reply);
+    drop(reply);
+    run.clear_reply();
     run.work(size / 64)?;
     result
 }

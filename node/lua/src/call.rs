@@ -3,6 +3,7 @@
 
 use crate::errors::{self, Raised};
 use crate::run::Run;
+use bstr::BStr;
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
@@ -159,7 +160,23 @@ pub(crate) fn truncate(value: f64) -> i64 {
 /// Creates a table for `length` non-nil elements. It gets the capacity that appending them one by one gives
 /// in Redis, because `#` depends on the capacity once a script has set an element to nil.
 pub(crate) fn create_list(lua: &Lua, length: usize) -> Result<Table> {
-    lua.create_table_with_capacity(if length == 0 { 0 } else { length.next_power_of_two() }, 0)
+    lua.create_table_with_capacity(list_capacity(length), 0)
+}
+
+/// Like [`create_list`], but fills the table with the strings that `element` returns for the indices from 0.
+#[inline]
+pub(crate) fn create_string_list<'a>(
+    lua: &Lua,
+    length: usize,
+    element: impl Fn(usize) -> &'a [u8],
+) -> Result<Table> {
+    // mlua takes the capacity from the number of values, so the list is padded with nil.
+    let padded = (0..list_capacity(length)).map(|index| (index < length).then(|| BStr::new(element(index))));
+    lua.create_sequence_from(padded)
+}
+
+const fn list_capacity(length: usize) -> usize {
+    if length == 0 { 0 } else { length.next_power_of_two() }
 }
 
 /// Returns the name that Lua's `type` function would return.

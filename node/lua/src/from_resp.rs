@@ -3,6 +3,7 @@
 use crate::call::create_list;
 use crate::errors::{self, api_error};
 use crate::run::Fields;
+use bstr::BStr;
 use capstan_node_resp::Resp;
 use capstan_node_resp::numbers::text::parse_int;
 use mlua::{Lua, Result, Value};
@@ -13,6 +14,12 @@ const DEPTH_MAX: usize = 64;
 /// Converts the one reply in `bytes`, whose protocol is `resp`.
 pub(crate) fn convert(lua: &Lua, fields: &Fields, resp: Resp, bytes: &[u8]) -> Result<Value> {
     Reader { lua, fields, resp, rest: bytes }.value(0)
+}
+
+/// Returns the value of the one reply in `bytes`, if it is an integer.
+#[inline]
+pub(crate) fn integer(bytes: &[u8]) -> Option<f64> {
+    parse_int(bytes.strip_prefix(b":")?.strip_suffix(b"\r\n")?).map(|value| value as f64)
 }
 
 struct Reader<'a> {
@@ -28,9 +35,21 @@ fn malformed() -> mlua::Error {
 
 impl<'a> Reader<'a> {
     fn value(&mut self, depth: usize) -> Result<Value> {
-        let (lua, fields) = (self.lua, self.fields);
+        let (kind, line) = self.line(depth)?;
+        self.value_after(kind, line, depth)
+    }
+
+    /// Takes the first line of a value, and returns its type byte and the rest of the line.
+    #[inline]
+    fn line(&mut self, depth: usize) -> Result<(u8, &'a [u8])> {
         let end = self.rest.iter().position(|&byte| byte == b'\r').filter(|_| depth < DEPTH_MAX);
         let (&kind, line) = self.take(end.ok_or_else(malformed)?)?.split_first().ok_or_else(malformed)?;
+        Ok((kind, line))
+    }
+
+    /// Converts the value whose first line has been taken.
+    fn value_after(&mut self, kind: u8, line: &[u8], depth: usize) -> Result<Value> {
+        let (lua, fields) = (self.lua, self.fields);
         match kind {
             b'$' | b'*' if line == b"-1" => Ok(Value::Boolean(false)),
             b'$' => lua.create_string(self.take(length(line)?)?).map(Value::String),
@@ -52,7 +71,13 @@ impl<'a> Reader<'a> {
                 let reserved = if self.resp == Resp::Two { count.min(self.rest.len()) } else { 0 };
                 let table = create_list(lua, reserved)?;
                 for index in 1..=count {
-                    table.raw_seti(index, self.value(depth + 1)?)?;
+                    match self.line(depth + 1)? {
+                        // Storing the bytes directly saves mlua a handle for each string.
+                        (b'$', line) if line != b"-1" => {
+                            table.raw_seti(index, BStr::new(self.take(length(line)?)?))?;
+                        }
+                        (kind, line) => table.raw_seti(index, self.value_after(kind, line, depth + 1)?)?,
+                    }
                 }
                 Ok(Value::Table(table))
             }

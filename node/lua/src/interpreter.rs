@@ -2,7 +2,7 @@
 //! replies.
 
 use crate::cache::Cache;
-use crate::call::create_list;
+use crate::call::create_string_list;
 use crate::errors::{self, message};
 use crate::library::Registered;
 use crate::run::{Halt, Run};
@@ -173,13 +173,7 @@ impl Interpreter {
     fn tables(&self, (args, keys): Input<'_>) -> mlua::Result<(Table, Table)> {
         let others = args.len().saturating_sub(FIRST_KEY);
         let keys = keys.min(others);
-        let table = |from: usize, count: usize| {
-            let table = create_list(&self.lua, count)?;
-            for index in 0..count {
-                table.raw_seti(index + 1, self.lua.create_string(args.at(from + index))?)?;
-            }
-            mlua::Result::Ok(table)
-        };
+        let table = |from: usize, count| create_string_list(&self.lua, count, |index| args.at(from + index));
         let size = args.from(FIRST_KEY).map(<[u8]>::len).sum();
         self.run.unmetered(&self.lua, size, || {
             Ok((table(FIRST_KEY, keys)?, table(FIRST_KEY + keys, others - keys)?))

@@ -6,6 +6,7 @@
 use crate::errors::{self, Position};
 use crate::host::{Command, Host, LogLevel, Tick};
 use crate::library::Registered;
+use bstr::BStr;
 use capstan_node_resp::{Reply, Resp};
 use mlua::{Function, Lua, LuaString, Result, Value};
 use std::cell::{Cell, RefCell};
@@ -62,7 +63,7 @@ impl Fields {
 
     /// Creates the table `{field = text}`.
     pub(crate) fn wrap(&self, lua: &Lua, field: &LuaString, text: &[u8]) -> Result<Value> {
-        self.wrap_value(lua, field, Value::String(lua.create_string(text)?))
+        lua.create_table_from([(field, BStr::new(text))]).map(Value::Table)
     }
 }
 
@@ -163,12 +164,11 @@ impl Run {
         Ok(())
     }
 
-    /// Keeps the buffer of a command's reply for the next command, unless it is large.
-    pub(crate) fn recycle(&self, mut reply: Reply) {
-        if reply.len() <= REUSED_BUFFER_BYTES_MAX {
-            reply.truncate(0);
-            self.reply.replace(reply);
-        }
+    /// Empties [`Self::reply`] for the next command, and frees its buffer if it is large.
+    #[inline]
+    pub(crate) fn clear_reply(&self) {
+        let mut reply = self.reply.borrow_mut();
+        if reply.len() <= REUSED_BUFFER_BYTES_MAX { reply.truncate(0) } else { *reply = Reply::default() }
     }
 
     /// Asks the host whether the script may continue. Fails only if the script must stop.

@@ -213,19 +213,15 @@ local globals_for_loading = strict({ redis = redis_for_loading, server = redis_f
 -- `xpcall` passes no arguments, and these save a closure for each run.
 local callback, callback_keys, callback_arguments
 
--- Both keep only the first result.
-local function call_body()
-  return (callback())
-end
-
+-- Keeps only the first result.
 local function call_function()
   return (callback(callback_keys, callback_arguments))
 end
 
 local function run_script(script, keys, arguments)
-  callback, globals.KEYS, globals.ARGV = script, keys, arguments
-  local ok, result = xpcall(call_body, locate)
-  callback, globals.KEYS, globals.ARGV = nil, nil, nil
+  globals.KEYS, globals.ARGV = keys, arguments
+  local ok, result = xpcall(script, locate)
+  globals.KEYS, globals.ARGV = nil, nil
   return ok, result
 end
 
@@ -238,9 +234,7 @@ end
 
 local function run_library(body)
   environment_metatable.__index, behind[environment] = globals_for_loading, globals_for_loading
-  callback = body
-  local ok, result = xpcall(call_body, locate)
-  callback = nil
+  local ok, result = xpcall(body, locate)
   environment_metatable.__index, behind[environment] = globals, globals
   return ok, result
 end

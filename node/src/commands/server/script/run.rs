@@ -13,7 +13,7 @@ use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::framework::{acl_check, work};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Mode;
-use crate::key::KeyAt;
+use crate::key::{KeyAt, same};
 use crate::resp::{Error, Reply};
 use crate::store::WaitPolicy;
 use crate::view::role::Role;
@@ -26,6 +26,8 @@ use std::sync::atomic::Ordering;
 const REPLICATED: [&str; 3] = ["publish", "spublish", "pfcount"];
 /// `KeyBuffers` with room for more keys than this are freed instead of being reused by the next script.
 const REUSED_KEYS_MAX: usize = 1024;
+/// A command's key is compared with this many declared keys. More comparisons would cost more than hashing it.
+const COMPARED_KEYS_MAX: usize = 2;
 
 /// Reusable buffers for the keys of a command.
 #[derive(Default)]
@@ -216,7 +218,7 @@ impl Host for Run<'_, '_> {
         std::mem::swap(self.ctx.out, reply);
         let outcome = match row {
             Some(row) => {
-                key_buffers.find(self.ctx, row.spec, args);
+                key_buffers.find(self.ctx, row.spec, args, self.args);
                 self.attempt(row, args.with_keys(&key_buffers.keys), &key_buffers.keys)
             }
             None => Err(Error::err("Unknown Redis command called from script")),
@@ -242,8 +244,10 @@ impl Host for Run<'_, '_> {
 }
 
 impl KeyBuffers {
+    /// Finds the keys of a command. `script_args` are the arguments of the EVAL or FCALL, whose first keys are
+    /// not hashed again.
     #[inline]
-    fn find(&mut self, ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
+    fn find(&mut self, ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, script_args: Args<'_>) {
         self.found.clear();
         self.keys.clear();
         if spec.accepts_argc(args.len()) {
@@ -251,7 +255,10 @@ impl KeyBuffers {
         }
         self.keys.extend(self.found.iter().map(|&arg| {
             let key = args.at(arg as usize);
-            KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.lanes().hash(key) }
+            match script_args.keys().take(COMPARED_KEYS_MAX).find(|declared| same(declared.bytes, key)) {
+                Some(declared) => KeyAt { arg, slot: declared.slot, hash: declared.hash },
+                None => KeyAt { arg, slot: Slot::of_key(key), hash: ctx.core.lanes().hash(key) },
+            }
         }));
     }
 }
