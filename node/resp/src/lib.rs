@@ -10,6 +10,7 @@ pub mod inline;
 pub mod key;
 pub mod numbers;
 pub mod parse;
+pub mod shared;
 pub(crate) mod write;
 
 pub use error::Error;

@@ -3,6 +3,7 @@
 
 use super::Error;
 use crate::numbers::double;
+use crate::shared::SharedValues;
 
 /// The protocol version that a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,6 +20,9 @@ pub enum Resp {
 pub struct Reply {
     bytes: Vec<u8>,
     resp: Resp,
+    /// Whether large values may be left out of `bytes`, and listed in `shared`.
+    may_share: bool,
+    shared: SharedValues,
 }
 
 impl Reply {
@@ -26,7 +30,15 @@ impl Reply {
     #[must_use]
     pub fn over(mut bytes: Vec<u8>, resp: Resp) -> Self {
         bytes.clear();
-        Self { bytes, resp }
+        Self { bytes, resp, may_share: false, shared: SharedValues::default() }
+    }
+
+    /// Lets [`Self::bulk_or_share`] refer to values instead of copying them.
+    #[inline]
+    #[must_use]
+    pub const fn sharing(mut self) -> Self {
+        self.may_share = true;
+        self
     }
 
     /// Returns the current protocol version.
@@ -41,13 +53,20 @@ impl Reply {
         self.resp = resp;
     }
 
-    /// Returns the bytes written so far.
+    /// Returns the bytes written so far, without shared values.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Returns the number of bytes written so far.
+    /// Returns the number of bytes that the client will receive, including shared values.
+    #[inline]
+    #[must_use]
+    pub fn total_len(&self) -> usize {
+        self.bytes.len() + self.shared.len()
+    }
+
+    /// Returns the length of [`Self::bytes`], which is a position for [`Self::truncate`].
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
@@ -61,14 +80,28 @@ impl Reply {
 
     /// Discards everything after the first `len` bytes, as for CLIENT REPLY OFF or a command that failed
     /// halfway.
+    #[inline]
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
+        if !self.shared.is_empty() {
+            self.shared.truncate(len);
+        }
     }
 
-    /// Returns the buffer, for sending and reuse.
+    /// Returns all bytes in one buffer, for sending and reuse.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
-        self.bytes
+        if self.shared.is_empty() {
+            return self.bytes;
+        }
+        self.shared.pieces(&self.bytes, 0).collect::<Vec<_>>().concat()
+    }
+
+    /// Returns the buffer and the values that it refers to.
+    #[inline]
+    #[must_use]
+    pub fn into_parts(self) -> (Vec<u8>, SharedValues) {
+        (self.bytes, self.shared)
     }
 
     /// Appends bytes that are already encoded as RESP, such as a cached reply.
@@ -111,6 +144,19 @@ impl Reply {
     pub fn bulk(&mut self, value: &[u8]) {
         self.header(b'$', value.len() as u64);
         self.bytes.extend_from_slice(value);
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    /// Writes `value` as a bulk string. If this writer may share values, and `share` returns a handle to the
+    /// same bytes, it keeps that handle instead of a copy.
+    #[inline]
+    pub fn bulk_or_share<S>(&mut self, value: &[u8], share: impl FnOnce() -> Option<S>)
+    where
+        S: AsRef<[u8]> + Send + Sync + 'static,
+    {
+        let Some(handle) = self.may_share.then(share).flatten() else { return self.bulk(value) };
+        self.header(b'$', value.len() as u64);
+        self.shared.push(self.bytes.len(), Box::new(handle));
         self.bytes.extend_from_slice(b"\r\n");
     }
 
@@ -193,14 +239,10 @@ impl Reply {
 
     /// Writes a double; in RESP2, a bulk string with the same digits.
     pub fn double(&mut self, value: f64) {
-        let mut write = |text: &[u8]| match self.resp {
+        double::with_text(value, |text| match self.resp {
             Resp::Two => self.bulk(text),
             Resp::Three => self.line(b',', text),
-        };
-        match double::as_integer(value) {
-            Some(number) => write(itoa::Buffer::new().format(number).as_bytes()),
-            None => write(&double::text(value)),
-        }
+        });
     }
 
     /// Writes a verbatim string with a three-letter format (`txt`, `mkd`); in RESP2, a bulk string.

@@ -265,7 +265,7 @@ impl Connection {
 
     /// Executes the complete commands and sends their replies. Returns whether all input has been processed.
     async fn turn(&mut self) -> Result<bool, End> {
-        let mut out = Reply::over(output::borrow(), self.session.resp);
+        let mut out = self.outbox.reply_writer(output::borrow(), self.session.resp);
         let mut ran = RunSummary::default();
         self.outbox.begin_turn();
         let Self { core, session, input, .. } = self;
@@ -273,6 +273,10 @@ impl Connection {
             Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
         });
         self.record_activity(&ran, &step);
+        if matches!(step, Step::Flush) && self.input.pending().len() <= LONG_INPUT_BYTES {
+            // Other connections run before this one continues, and each would allocate a buffer.
+            self.input.release_buffer();
+        }
         if !ran.reply_delay.is_zero() {
             tokio::time::sleep(ran.reply_delay).await;
         }
@@ -336,10 +340,10 @@ impl Connection {
             // blocking thread is done.
             let permit = call.semaphore(&self.core, &self.session).acquire().await;
             self.outbox.begin_turn();
-            let (core, call) = (self.core.clone(), call.clone());
+            let (core, call, outbox) = (self.core.clone(), call.clone(), self.outbox.clone());
             let mut session = std::mem::take(&mut self.session);
             let run = move || {
-                let mut out = Reply::over(Vec::new(), session.resp);
+                let mut out = outbox.reply_writer(Vec::new(), session.resp);
                 let ran = call.run(&core, &mut session, &mut out);
                 (session, out, ran)
             };
@@ -433,7 +437,7 @@ impl Connection {
         if std::mem::take(&mut self.session.has_subscribed) {
             Box::pin(self.core.pubsub.wait_until_announced()).await;
         }
-        if self.outbox.end_turn(&self.core.engine, out.into_bytes(), ran.stamp()) {
+        if self.outbox.end_turn(&self.core.engine, out, ran.stamp()) {
             return Ok(());
         }
         self.drain_output_to(PENDING_BYTES_MAX).await

@@ -330,7 +330,7 @@ fn pending_step(session: &mut Session, out: &Reply) -> Option<Step> {
         Some(Step::Close)
     } else if session.answers_later() {
         Some(Step::Later)
-    } else if out.len() >= FLUSH_BYTES {
+    } else if out.total_len() >= FLUSH_BYTES {
         Some(Step::Flush)
     } else if session.scripts.must_yield {
         session.scripts.must_yield = false;

@@ -20,6 +20,8 @@ const GATHERED_OUTBOXES_MAX: usize = 32;
 /// The longest reply whose write is deferred until the worker thread parks. A longer one is written
 /// immediately, because copying it would cost more than deferring saves.
 const GATHERED_REPLY_BYTES_MAX: usize = 4096;
+/// The same limit for the shared values of a reply, which take no room in its buffer.
+const GATHERED_SHARED_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of outboxes whose push messages a worker thread writes itself before it parks. Further
 /// outboxes are left to the background task of `FanOut`.
 const PUSH_OUTBOXES_MAX: usize = 8;
@@ -61,11 +63,13 @@ pub fn resume() {
     GATHERED.with_borrow_mut(|gathered| gathered.is_suspended = false);
 }
 
-/// Returns whether writing a reply of `len` bytes may be deferred until this thread parks.
+/// Returns whether writing a reply may be deferred until this thread parks. It has `len` bytes in its buffer,
+/// and `shared_len` bytes in shared values.
 #[inline]
 #[must_use]
-pub fn gathers(len: usize) -> bool {
+pub fn gathers(len: usize, shared_len: usize) -> bool {
     len <= GATHERED_REPLY_BYTES_MAX
+        && shared_len <= GATHERED_SHARED_BYTES_MAX
         && GATHERED.with_borrow(|gathered| gathered.is_enabled && !gathered.is_suspended)
 }
 

@@ -6,7 +6,7 @@
 //! ```text
 //! 0   kind | db | klen | vlen | access                        the header, one u64
 //! 8   expiry u64, milliseconds since 1970                     if kind has EXPIRES
-//! +   klen u32 | vlen u32                                     if kind has WIDE (the header's lengths are 0 then)
+//! +   klen u32 | vlen u32 | owners u64                        if kind has WIDE (the header's lengths are 0 then)
 //! +   the key's bytes, the value's bytes
 //! ```
 //!
@@ -22,7 +22,7 @@
 //! # Invariants
 //!
 //! * The pointer comes from `alloc` with the layout `(class(self.size()), 8)` and is owned by this `Entry`
-//!   alone.
+//!   alone, or together with [`SharedText`] handles. While it is shared, the value and the lengths stay unchanged.
 //! * The first `self.size()` bytes are initialised and consistent with the header.
 //! * If `kind` has POINTS, the value is exactly the pointer of a `Box<Object>` that this entry owns.
 #![allow(unsafe_code)]
@@ -31,7 +31,7 @@ use super::object::{Kind, Object};
 use super::prefault;
 use crate::key::same;
 use capstan_base::time::UnixMs;
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::alloc::{Layout, alloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 mod fetch;
@@ -39,6 +39,7 @@ mod header;
 #[cfg(not(miri))]
 mod heap;
 mod shape;
+mod shared;
 mod zeros;
 
 pub use fetch::{Lines, prefetch};
@@ -51,6 +52,7 @@ pub(super) use heap::{give_back_free_memory, tune_for_latency};
 pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};
+pub use shared::SharedText;
 
 const _: () = assert!(size_of::<u64>() == HEADER && align_of::<u64>() <= ALIGN);
 
@@ -69,7 +71,7 @@ const _: () = {
     moves_and_is_shared_between_threads::<Object>();
 };
 
-// SAFETY: an entry owns its allocation, which holds plain bytes and at most an object that is `Send`.
+// SAFETY: an entry's allocation holds plain bytes and at most an object that is `Send`. Other owners only read.
 unsafe impl Send for Entry {}
 // SAFETY: `&Entry` only reads, and the object is `Sync`; every change needs `&mut Entry`.
 unsafe impl Sync for Entry {}
@@ -193,6 +195,7 @@ impl Entry {
     /// Like `inline_value`, but mutable.
     #[inline]
     pub fn inline_value_mut(&mut self) -> Option<&mut [u8]> {
+        self.unshare();
         let (at, len) = (self.shape().value_at(), self.inline_value()?.len());
         // SAFETY: this is the range of `inline_value`, which is initialised and is not a pointer; `&mut self`
         // is the only access.
@@ -220,14 +223,14 @@ impl Entry {
         entry
     }
 
-    /// Writes header, expiry and wide lengths. The allocation must be large enough for `shape`.
+    /// Writes everything before the key. The allocation must be large enough for `shape`, and not shared.
     fn write_head(&mut self, shape: Shape, db: u8, access: u32, expires: Option<UnixMs>) {
         let wide = shape.kind & WIDE != 0;
         let (klen, vlen) = if wide { (0, 0) } else { (shape.klen as u8, shape.vlen as u16) };
         let header = Header { klen, vlen, kind: shape.kind, db, access };
         // SAFETY: the caller guarantees that the allocation holds at least `shape.size()` bytes, and header,
-        // expiry and wide lengths end at `shape.key_at() <= shape.size()`; the base is aligned to 8, and so
-        // are offsets 8 and 16.
+        // expiry, lengths and owners end at `shape.key_at() <= shape.size()`; the base is aligned to 8, and so
+        // are offsets 8, 16 and 24.
         unsafe {
             let base = self.0.as_ptr();
             base.cast::<u64>().write(header.pack());
@@ -239,6 +242,7 @@ impl Entry {
             if wide {
                 at.cast::<u32>().write(shape.klen as u32);
                 at.add(4).cast::<u32>().write(shape.vlen as u32);
+                at.add(8).cast::<u64>().write(1);
             }
         }
     }
@@ -341,7 +345,7 @@ impl Entry {
     pub fn replace(&mut self, key: &[u8], value: &[u8], expires: Option<UnixMs>) {
         let shape = Shape::new(key.len(), value.len(), 0, expires.is_some());
         let (header, old) = (self.header(), self.shape());
-        if class(shape.size()) == class(old.size()) && old.kind & POINTS == 0 {
+        if class(shape.size()) == class(old.size()) && old.kind & POINTS == 0 && !self.is_shared() {
             // The new shape has the same size class, so the following writes stay inside the allocation.
             self.write_head(shape, header.db, header.access, expires);
             if (shape.key_at(), shape.klen) == (old.key_at(), old.klen) {
@@ -385,6 +389,7 @@ impl Entry {
             // A value of another type is replaced by an empty string first.
             self.replace_with(Self::new(self.db(), self.key(), &[], None));
         }
+        self.unshare();
         let (old, end) = (self.shape(), offset + bytes.len());
         if end > old.vlen {
             self.open(old.vlen, 0, end - old.vlen);
@@ -409,6 +414,7 @@ impl Entry {
     /// Replaces `gone` bytes at offset `at` of the inline value with the concatenation of `parts`.
     #[inline]
     pub fn splice(&mut self, mut at: usize, gone: usize, parts: &[&[u8]]) {
+        self.unshare();
         self.open(at, gone, parts.iter().map(|part| part.len()).sum());
         for part in parts {
             self.write_value(at, part);
@@ -454,18 +460,6 @@ impl Entry {
             let at = self.0.as_ptr().add(shape.value_at() + offset);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len());
         }
-    }
-}
-
-impl Drop for Entry {
-    fn drop(&mut self) {
-        if let Some(object) = self.pointer() {
-            // SAFETY: from `Box::into_raw`, owned by this entry alone (third invariant), and never used
-            // again.
-            drop(unsafe { Box::from_raw(object) });
-        }
-        // SAFETY: allocated with exactly this layout (first invariant), and never used again.
-        unsafe { dealloc(self.0.as_ptr(), layout(self.shape().size())) }
     }
 }
 

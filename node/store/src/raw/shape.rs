@@ -36,7 +36,7 @@ impl Shape {
     }
 
     pub(super) const fn key_at(self) -> usize {
-        HEADER + 8 * (self.kind & EXPIRES != 0) as usize + 8 * (self.kind & WIDE != 0) as usize
+        HEADER + 8 * (self.kind & EXPIRES != 0) as usize + 16 * (self.kind & WIDE != 0) as usize
     }
 
     pub(super) const fn value_at(self) -> usize {

@@ -11,14 +11,17 @@
 //!
 //! When the socket is full, the connection's task takes over writing, and reads nothing meanwhile (I12). An
 //! empty outbox takes over a reply's buffer without copying, so the common case costs one uncontended lock.
+//! Large strings are not in that buffer: `shared.rs` writes them from their entries.
 
 mod pushes;
+mod shared;
 
 pub use pushes::FanOut;
 
 use super::output::FLUSH_BYTES;
 use super::{flush, output};
 use crate::engine::Engine;
+use crate::resp::shared::SharedValues;
 use crate::view::serving::{ReplyAction, Tenure};
 use capstan_io::tls::Session;
 use capstan_proto::rules::Rule;
@@ -102,6 +105,8 @@ struct PendingReplies {
 #[derive(Default)]
 struct Inner {
     buffer: Vec<u8>,
+    /// The large values that belong between the bytes of `buffer`.
+    shared: SharedValues,
     /// Bytes at the start of `buffer` that were written to the socket.
     sent: usize,
     /// Bytes at the start of `buffer` that are cleared for sending, including those already sent.
@@ -111,7 +116,7 @@ struct Inner {
     waker: Option<Waker>,
     /// The newest batch for which this outbox has an entry in the `ReleaseQueue`, or 0 if it needs none.
     queued_for: u64,
-    /// If set, the connection's task is woken once the buffer holds at most this many bytes.
+    /// If set, the connection's task is woken once at most this many bytes are unsent.
     wake_below_bytes: Option<usize>,
     pushes: Pushes,
 }
@@ -184,8 +189,7 @@ impl Outbox {
     /// Returns the number of unsent bytes.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        let inner = self.inner.lock();
-        inner.buffer.len() - inner.sent
+        self.inner.lock().unsent()
     }
 
     /// Queues complete replies. Returns `false` if the connection must handle an [`OutboxError`] before it
@@ -210,7 +214,7 @@ impl Outbox {
         if stamp.batch > 0 {
             drop(inner);
             core.releases.enlist(core, self, stamp.batch, is_new);
-        } else if is_first && flush::gathers(len) {
+        } else if is_first && flush::gathers(len, inner.shared.len()) {
             drop(inner);
             flush::enlist(core, self);
         } else {
@@ -262,7 +266,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         match inner.trouble {
             Some(trouble) => return Poll::Ready(Some(trouble)),
-            None if inner.buffer.len() - inner.sent <= most => return Poll::Ready(None),
+            None if inner.unsent() <= most => return Poll::Ready(None),
             None => {}
         }
         inner.wake_below_bytes = Some(most);
@@ -282,6 +286,11 @@ impl Outbox {
 }
 
 impl Inner {
+    #[inline]
+    fn unsent(&self) -> usize {
+        self.buffer.len() - self.sent + self.shared.len()
+    }
+
     /// Appends replies. Returns `true` if they wait for a newer batch than `queued_for`, so that the outbox
     /// needs a new entry in the `ReleaseQueue`.
     fn add(&mut self, bytes: Vec<u8>, stamp: ReplyConditions, wrote: u64) -> bool {
@@ -345,6 +354,7 @@ impl Inner {
         self.pushes.close();
         self.pushes.unsent = 0;
         (self.buffer, self.sent, self.ready) = (Vec::new(), 0, 0);
+        self.shared = SharedValues::default();
         self.wake();
     }
 
@@ -357,7 +367,12 @@ impl Inner {
 
     fn write(&mut self, core: &Engine, outbox: &Outbox) {
         while self.sent < self.ready {
-            match outbox.try_write(self.buffer.get(self.sent..self.ready).unwrap_or_default()) {
+            let written = if self.shared.is_empty() {
+                outbox.try_write(self.buffer.get(self.sent..self.ready).unwrap_or_default())
+            } else {
+                self.write_with_shared(core, outbox)
+            };
+            match written {
                 Ok(taken) => self.sent += taken,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.trouble = Some(OutboxError::Blocked);
@@ -373,7 +388,7 @@ impl Inner {
             }
         }
         self.drop_sent(core);
-        if self.wake_below_bytes.is_some_and(|most| self.buffer.len() <= most) {
+        if self.wake_below_bytes.is_some_and(|most| self.unsent() <= most) {
             self.wake();
         }
     }
@@ -388,6 +403,7 @@ impl Inner {
         } else if self.sent > 0 {
             self.buffer.drain(..self.sent);
             self.marks.iter_mut().for_each(|mark| mark.end -= self.sent);
+            self.shared.note_removed(self.sent);
         }
         (self.sent, self.ready) = (0, self.ready - self.sent);
         self.pushes.unsent = self.pushes.unsent.min(self.buffer.len());

@@ -153,6 +153,7 @@ impl Outbox {
         let at = inner.ready;
         inner.buffer.splice(at..at, bytes.iter().copied());
         inner.marks.iter_mut().for_each(|mark| mark.end += bytes.len());
+        inner.shared.note_inserted(at, bytes.len());
         inner.ready += bytes.len();
         if matches!(inner.trouble, None | Some(OutboxError::AwaitsLease)) {
             inner.write(core, self);
@@ -245,13 +246,13 @@ impl Outbox {
 
     /// Like [`Self::put`], for the replies of the commands that ran since [`Self::begin_turn`]. Push messages
     /// that were held back meanwhile follow them.
-    pub fn end_turn(
-        self: &Arc<Self>,
-        core: &Arc<Engine>,
-        mut bytes: Vec<u8>,
-        stamp: ReplyConditions,
-    ) -> bool {
+    pub fn end_turn(self: &Arc<Self>, core: &Arc<Engine>, replies: Reply, stamp: ReplyConditions) -> bool {
+        let (mut bytes, shared) = replies.into_parts();
         let mut inner = self.inner.lock();
+        if !shared.is_empty() {
+            let offset = inner.buffer.len();
+            inner.shared.append(shared, offset);
+        }
         self.is_in_turn.store(false, Relaxed);
         if !inner.pushes.set_aside.is_empty() {
             let pushes = self.take(&mut inner);

@@ -309,7 +309,8 @@ async fn other_threads_cannot_interleave_with_a_partly_written_reply() {
 async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait() {
     let mut scene = Fixture::new(Rules::ALL).await;
     flush::gather_on_this_thread();
-    assert!(flush::gathers(10) && !flush::gathers(100_000));
+    assert!(flush::gathers(10, 0) && !flush::gathers(100_000, 0));
+    assert!(flush::gathers(10, 10_000) && !flush::gathers(10, 100_000));
     let stamp = ReplyConditions { batch: 0, under_lease: true, tenure: FIRST };
     let outboxes: Vec<_> = (0..34).map(|_| Arc::new(Outbox::new(scene.outbox.stream.clone()))).collect();
     let waiting = || outboxes.iter().map(|outbox| outbox.waiting()).sum::<usize>();
@@ -387,4 +388,56 @@ async fn a_push_from_a_thread_that_never_parks_is_written() {
         tokio::time::timeout(std::time::Duration::from_secs(60), scene.client.read_exact(&mut bytes));
     reading.await.expect("it arrives").expect("the socket is open");
     assert_eq!(&bytes, b"*1\r\n:7\r\n");
+}
+
+impl Fixture {
+    /// Queues a bulk string whose bytes are shared.
+    fn answer_shared(&self, value: &[u8], stamp: ReplyConditions) {
+        let mut out = self.outbox.reply_writer(Vec::new(), crate::resp::Resp::Three);
+        out.bulk_or_share(value, || Some(value.to_vec()));
+        self.outbox.end_turn(&self.core, out, stamp);
+    }
+}
+
+#[tokio::test]
+async fn shared_values_wait_for_earlier_writes_and_follow_an_urgent_push() {
+    let mut scene = Fixture::new(Rules::ALL).await;
+    scene.outbox.set_resp(crate::resp::Resp::Three);
+    scene.write(b"a", b"1");
+    scene.answer_shared(b"first", ReplyConditions::default());
+    scene.answer_shared(b"next", ReplyConditions::default());
+    scene.outbox.push_ahead(&scene.core, b"push");
+    scene.reads(b"push").await;
+    scene.reads_nothing();
+    assert_eq!(scene.outbox.waiting(), 22);
+    scene.drain();
+    scene.reads(b"1$5\r\nfirst\r\n$4\r\nnext\r\n").await;
+    assert_eq!((scene.outbox.waiting(), scene.core.stats.bytes_out.load(Relaxed)), (0, 26));
+}
+
+#[tokio::test]
+async fn shared_value_is_dropped_unsent_when_the_lease_is_lost() {
+    let mut scene = Fixture::new(Rules::ALL).await;
+    scene.core.serving.set_lease(ShardEpoch(2), BootInstant(1000), BootInstant(0));
+    scene.answer_shared(b"stale", ReplyConditions { batch: 0, under_lease: true, tenure: FIRST });
+    assert_eq!((scene.trouble(), scene.outbox.waiting()), (Some(OutboxError::LeaseLost), 0));
+    scene.reads_nothing();
+}
+
+#[tokio::test]
+async fn shared_value_resumes_where_a_full_socket_stopped_it() {
+    let mut scene = Fixture::new(Rules::ALL).await;
+    let value: Vec<u8> = (0..16_000_000_u32).map(|at| (at % 251) as u8).collect();
+    scene.answer_shared(&value, ReplyConditions::default());
+    assert_eq!(scene.trouble(), Some(OutboxError::Blocked));
+    scene.answer_shared(b"last", ReplyConditions::default());
+    let wanted = [b"$16000000\r\n", &value[..], b"\r\n$4\r\nlast\r\n"].concat();
+    let mut received = vec![0; wanted.len()];
+    let write = async {
+        while !scene.outbox.write(&scene.core) {
+            scene.outbox.stream.writable().await.expect("a connection");
+        }
+    };
+    tokio::join!(scene.client.read_exact(&mut received), write).0.expect("replies");
+    assert!(received == wanted && scene.outbox.waiting() == 0);
 }

@@ -3,44 +3,85 @@
 //! Parsing rejects what Redis rejects: surrounding whitespace, NaN and trailing characters.
 
 mod grisu;
+mod shortest;
+
+use std::ops::Deref;
 
 /// Whole numbers below this, half of `i64::MAX`, are written without an exponent, as in Redis.
 const PLAIN_MAX: f64 = (i64::MAX / 2) as f64;
 
-/// Returns `value` as an integer if it is formatted as one. Returns `None` for negative zero.
-pub(crate) fn as_integer(value: f64) -> Option<i64> {
-    let number = value as i64;
-    ((number as f64).to_bits() == value.to_bits() && value.abs() < PLAIN_MAX).then_some(number)
+/// The longest text has a sign and 24 characters.
+const TEXT_BYTES_MAX: usize = 32;
+
+/// The text of a double, or a part of it, without an allocation.
+#[derive(Default)]
+struct Text {
+    bytes: [u8; TEXT_BYTES_MAX],
+    len: usize,
 }
 
-/// Appends a double in the format of replies (`fpconv_dtoa` in Redis 7.2): `3`, `0.1`, `1e+25`, `inf`,
-/// `-inf`, `nan`.
-pub(crate) fn write(out: &mut Vec<u8>, value: f64) {
+impl Text {
+    fn push(&mut self, part: &[u8]) {
+        self.bytes[self.len..][..part.len()].copy_from_slice(part);
+        self.len += part.len();
+    }
+
+    fn push_zeros(&mut self, count: i32) {
+        (0..count).for_each(|_| self.push(b"0"));
+    }
+
+    /// Returns the sign of `value`, which is empty unless it is negative.
+    fn sign_of(value: f64) -> Self {
+        let mut text = Self::default();
+        if value.is_sign_negative() {
+            text.push(b"-");
+        }
+        text
+    }
+}
+
+impl Deref for Text {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+/// Calls `consume` with `value` in the format of replies (`fpconv_dtoa` in Redis 7.2): `3`, `0.1`, `1e+25`,
+/// `inf`, `-inf`, `nan`.
+#[inline]
+pub(crate) fn with_text<R>(value: f64, consume: impl FnOnce(&[u8]) -> R) -> R {
+    let whole = value as i64;
+    if (whole as f64).to_bits() == value.to_bits() && value.abs() < PLAIN_MAX {
+        return consume(itoa::Buffer::new().format(whole).as_bytes());
+    }
+    match shortest::with_few_decimals(value, &mut [0; TEXT_BYTES_MAX]) {
+        Some(text) => consume(text),
+        None => consume(&general_text(value)),
+    }
+}
+
+/// Formats any double that is not written as an integer.
+fn general_text(value: f64) -> Text {
+    let mut text = if value.is_nan() { Text::default() } else { Text::sign_of(value) };
     if value.is_nan() {
-        out.extend_from_slice(b"nan");
-        return;
+        text.push(b"nan");
+    } else if value.is_infinite() {
+        text.push(b"inf");
+    } else if value == 0.0 {
+        text.push(b"0");
+    } else {
+        let (digits, scale) = shortest::digits(value.abs());
+        lay_out(&mut text, &digits, scale);
     }
-    if let Some(number) = as_integer(value) {
-        out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-        return;
-    }
-    if value.is_sign_negative() {
-        out.push(b'-');
-    }
-    if value.is_infinite() {
-        out.extend_from_slice(b"inf");
-        return;
-    }
-    let (digits, exponent) = shortest(value.abs());
-    lay_out(out, &digits, exponent);
+    text
 }
 
-/// Returns `value` as text, in the format of `write`.
+/// Returns `value` as text, in the format of replies.
 #[must_use]
 pub fn text(value: f64) -> Vec<u8> {
-    let mut out = Vec::with_capacity(24);
-    write(&mut out, value);
-    out
+    with_text(value, <[u8]>::to_vec)
 }
 
 /// Formats `value` with exactly the digits that Redis 8 produces. Used for strings that Redis has stored as
@@ -53,10 +94,9 @@ pub fn grisu_text(value: f64) -> Vec<u8> {
     if value.fract() == 0.0 && value.abs() <= PLAIN_MAX {
         return (value as i64).to_string().into_bytes();
     }
-    let (mut out, (digits, scale)) =
-        (Vec::from_iter((value < 0.0).then_some(b'-')), grisu::digits(value.abs()));
+    let (mut out, (digits, scale)) = (Text::sign_of(value), grisu::digits(value.abs()));
     lay_out(&mut out, &digits, scale);
-    out
+    out.to_vec()
 }
 
 /// Parses a double as Redis parses a score: the whole text, without whitespace. Accepts `inf`, `+inf` and
@@ -69,43 +109,32 @@ pub fn read(text: &[u8]) -> Option<f64> {
     (!value.is_nan() && (value.is_finite() || named && !text.iter().any(u8::is_ascii_digit))).then_some(value)
 }
 
-/// Returns the shortest `digits` and the `scale` for which `value` is `digits * 10^scale`.
-fn shortest(value: f64) -> (Vec<u8>, i32) {
-    let text = format!("{value:e}");
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let digits: Vec<u8> = mantissa.bytes().filter(u8::is_ascii_digit).collect();
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    let scale = exponent + 1 - digits.len() as i32;
-    (digits, scale)
-}
-
 /// Appends `digits * 10^scale` in plain notation if that is short, and otherwise with an exponent.
-fn lay_out(out: &mut Vec<u8>, digits: &[u8], scale: i32) {
+fn lay_out(out: &mut Text, digits: &[u8], scale: i32) {
     let count = digits.len() as i32;
     let exponent = scale + count - 1;
     if scale >= 0 && exponent.abs() < count + 7 {
-        out.extend_from_slice(digits);
-        out.extend(std::iter::repeat_n(b'0', scale as usize));
+        out.push(digits);
+        out.push_zeros(scale);
     } else if scale < 0 && (scale > -7 || exponent.abs() < 4) {
         let whole = count + scale;
         if whole <= 0 {
-            out.extend_from_slice(b"0.");
-            out.extend(std::iter::repeat_n(b'0', -whole as usize));
-            out.extend_from_slice(digits);
+            out.push(b"0.");
+            out.push_zeros(-whole);
+            out.push(digits);
         } else {
-            out.extend_from_slice(&digits[..whole as usize]);
-            out.push(b'.');
-            out.extend_from_slice(&digits[whole as usize..]);
+            out.push(&digits[..whole as usize]);
+            out.push(b".");
+            out.push(&digits[whole as usize..]);
         }
     } else {
-        out.push(digits[0]);
+        out.push(&digits[..1]);
         if count > 1 {
-            out.push(b'.');
-            out.extend_from_slice(&digits[1..]);
+            out.push(b".");
+            out.push(&digits[1..]);
         }
-        out.push(b'e');
-        out.push(if exponent < 0 { b'-' } else { b'+' });
-        out.extend_from_slice(exponent.abs().to_string().as_bytes());
+        out.push(if exponent < 0 { b"e-" } else { b"e+" });
+        out.push(itoa::Buffer::new().format(exponent.abs()).as_bytes());
     }
 }
 

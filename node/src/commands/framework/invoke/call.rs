@@ -191,7 +191,7 @@ pub(crate) fn call(
     args: Args<'_>,
 ) -> Result<(), Busy> {
     // Save `ctx.within`, because EXEC changes it and does not restore it.
-    let (before, within) = (ctx.out.len(), ctx.within);
+    let (before, total_before, within) = (ctx.out.len(), ctx.out.total_len(), ctx.within);
     ctx.data.set_touching(!ctx.session.no_touch);
     let is_monitored = ctx.core.monitors.any();
     if is_monitored {
@@ -218,7 +218,7 @@ pub(crate) fn call(
     if is_monitored {
         monitor::after(ctx, command.spec, args);
     }
-    let reply = ctx.out.len() - before;
+    let reply = ctx.out.total_len() - total_before;
     if let Some(began) = measured {
         hotkeys::note(ctx, command.spec, args, began, reply);
     }

@@ -6,8 +6,9 @@ use crate::commands::{Args, DataCtx, Outcome};
 /// `GET key`
 #[inline]
 pub(super) fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
-    match typed::text(ctx.data.read(args.key(0)))? {
-        Some(value) => ctx.out.bulk(value),
+    let entry = ctx.data.read(args.key(0));
+    match typed::text(entry)? {
+        Some(value) => ctx.out.bulk_or_share(value, || entry?.share_text()),
         None => ctx.out.null(),
     }
     Ok(())
@@ -17,7 +18,11 @@ pub(super) fn get(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn mget(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     ctx.out.array(args.key_count());
     for key in args.keys() {
-        ctx.out.bulk_or_null(ctx.data.read(key).and_then(|entry| entry.text()));
+        let entry = ctx.data.read(key);
+        match entry.and_then(|entry| entry.text()) {
+            Some(value) => ctx.out.bulk_or_share(value, || entry?.share_text()),
+            None => ctx.out.null(),
+        }
     }
     Ok(())
 }

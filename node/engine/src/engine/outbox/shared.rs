@@ -1,0 +1,42 @@
+//! Writes replies whose large strings are shared with the store, so that only the kernel copies them.
+//!
+//! A shared value belongs to the reply around it, and is sent under that reply's conditions. No lane is held
+//! meanwhile.
+
+use super::{Inner, Outbox};
+use crate::engine::Engine;
+use crate::resp::{Reply, Resp};
+use std::io::{self, IoSlice};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Maximum number of pieces in one system call.
+const PIECES_MAX: usize = 256;
+
+impl Outbox {
+    /// Returns a writer over `buffer` for the replies that [`Self::end_turn`] takes. It shares large values
+    /// unless the client uses TLS, where each piece would be a record and a system call of its own.
+    #[inline]
+    #[must_use]
+    pub fn reply_writer(&self, buffer: Vec<u8>, resp: Resp) -> Reply {
+        let writer = Reply::over(buffer, resp);
+        if self.tls.is_none() { writer.sharing() } else { writer }
+    }
+}
+
+impl Inner {
+    /// Writes once what is cleared for sending, and returns how many bytes of `buffer` the socket took.
+    pub(super) fn write_with_shared(&mut self, core: &Engine, outbox: &Outbox) -> io::Result<usize> {
+        let written = {
+            let mut pieces = self.shared.pieces(self.buffer.get(..self.ready).unwrap_or_default(), self.sent);
+            if outbox.tls.is_some() {
+                outbox.try_write(pieces.next().unwrap_or_default())?
+            } else {
+                let pieces: Vec<_> = pieces.take(PIECES_MAX).map(IoSlice::new).collect();
+                outbox.stream.try_write_vectored(&pieces)?
+            }
+        };
+        let from_buffer = self.shared.advance(self.sent, written) - self.sent;
+        core.stats.bytes_out.fetch_add((written - from_buffer) as u64, Relaxed);
+        Ok(from_buffer)
+    }
+}
