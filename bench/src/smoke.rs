@@ -1,11 +1,12 @@
 //! `capstan-bench smoke`: checks that the scenarios run.
 
+use crate::args::Args;
+use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say};
 use crate::pairs::Pair;
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{collections, kills, memory, ratios, replica, resync, tails, thousand};
 use crate::servers::{Configuration, Kind};
-use crate::{Args, finish, kills_plan, many_nodes, of_pairs, say};
 use std::io;
 use std::time::Duration;
 

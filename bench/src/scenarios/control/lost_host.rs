@@ -7,8 +7,8 @@
 use super::cluster::Primary;
 use crate::admin::Admin;
 use crate::engine::{now, pause};
+use crate::launch::say;
 use crate::report::Row;
-use crate::say;
 use crate::servers::{POLL_TIMEOUT, READY_TIMEOUT};
 use capstan_jepsen::hosts::{self, TestBed};
 use capstan_testkit::wait::try_until;

@@ -6,9 +6,10 @@ mod etcd;
 mod lost_host;
 mod reshard;
 
+use crate::args::Args;
+use crate::launch::{finish, valkey};
 use crate::report::Row;
 use crate::servers::{Configuration, Kind};
-use crate::{Args, finish, valkey};
 use capstan_testkit::process::capstan_binary;
 use std::io;
 

@@ -1,0 +1,164 @@
+//! The command line: the scenarios and their options.
+
+use crate::scenarios::{control, disk, import, moves, thousand};
+use clap::{Parser, Subcommand};
+use std::path::PathBuf;
+
+/// Benchmarks Capstan against Redis in the same run.
+#[derive(Parser)]
+#[command(name = "capstan-bench", long_about = None)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    pub(crate) scenario: Scenario,
+    /// Capstan's binary (default: CAPSTAN_BIN, else beside this program).
+    #[arg(long, global = true)]
+    pub(crate) capstan: Option<PathBuf>,
+    /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
+    #[arg(long, global = true)]
+    pub(crate) redis: Option<PathBuf>,
+    /// For `types`, `applications`, `security`, `strict` and `control`: Valkey's binary (default: Valkey 9.1
+    /// as `.ci/setup` installs it). Each figure is then compared with Valkey too.
+    #[arg(long, global = true)]
+    pub(crate) valkey: Option<PathBuf>,
+    /// Use a standalone node, which checks no lease, instead of a cluster node.
+    #[arg(long, global = true)]
+    pub(crate) emulated: bool,
+    /// Run Redis on both sides, to measure noise.
+    #[arg(long, global = true, conflicts_with = "emulated")]
+    pub(crate) null: bool,
+    /// Compare with this other build of Capstan instead of Redis. Its columns are still labelled redis.
+    #[arg(long, global = true, conflicts_with_all = ["null", "redis"])]
+    pub(crate) beside: Option<PathBuf>,
+    /// Meta servers of the cluster (default: 3, and 1 for `held`).
+    #[arg(long, global = true)]
+    pub(crate) meta: Option<u16>,
+    /// Number of rounds in which the servers alternate.
+    #[arg(long, global = true, default_value_t = 5)]
+    pub(crate) rounds: usize,
+    /// Scale factor for the number of operations in each run.
+    #[arg(long, global = true, default_value_t = 1.0)]
+    pub(crate) scale: f64,
+    /// For `failovers`, `types`, `applications` and `security`: measure only the figures whose name contains
+    /// this text.
+    #[arg(long, global = true, default_value = "")]
+    pub(crate) only: String,
+    /// Directory for NAME.json and NAME.svg.
+    #[arg(long, global = true, default_value = "target/bench")]
+    pub(crate) out: PathBuf,
+}
+
+#[derive(Subcommand, Clone, Copy)]
+pub(crate) enum Scenario {
+    /// Server CPU per SET and GET at pipeline 1, 16, 64; a million random keys, 32-byte values.
+    Ratios {
+        /// Number of keys.
+        #[arg(long, default_value_t = 1_000_000)]
+        keys: u64,
+        /// Measure only this pipeline depth.
+        #[arg(long)]
+        pipeline: Option<usize>,
+    },
+    /// Like `ratios` with 16-KiB values, and also SET with a replica.
+    Large {
+        /// SET with a replica only.
+        #[arg(long)]
+        replica: bool,
+    },
+    /// Small collections: resident bytes per key, and server CPU per HSET, LPUSH and similar commands.
+    Collections {
+        /// Number of keys of each type.
+        #[arg(long, default_value_t = 200_000)]
+        keys: u64,
+        /// Memory only.
+        #[arg(long, conflicts_with = "pipeline")]
+        memory: bool,
+        /// Measure only server CPU, at this pipeline depth.
+        #[arg(long)]
+        pipeline: Option<usize>,
+    },
+    /// Every data type: server CPU of 20 commands, resident bytes per key, and growth with the size of a
+    /// value.
+    Types {
+        /// All servers write a log, with one fsync a second.
+        #[arg(long)]
+        everysec: bool,
+    },
+    /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a
+    /// cache.
+    Applications,
+    /// Server CPU per SET and GET over TLS, and as a user with key patterns.
+    Security,
+    /// SET throughput with one replica in strict mode, compared with async mode and with `WAIT 1` after each
+    /// write.
+    Strict,
+    /// Resident bytes per key at 1 and at 5 million keys.
+    Memory,
+    /// Other clients' p99.9 while a table of 5 million keys grows.
+    Growth,
+    /// Other clients' p99.9 during FLUSHALL of 5 million keys.
+    Flushall,
+    /// Growth and FLUSHALL, one after the other.
+    Tails,
+    /// Server CPU per SET of a primary and of its replica at pipeline 1, 16, 64.
+    Replica {
+        /// Number of keys.
+        #[arg(long, default_value_t = 1_000_000)]
+        keys: u64,
+    },
+    /// Acknowledged writes missing at the replica when the primary is killed -9 at pipeline 1 and 16.
+    Kills {
+        /// Number of kills per server and pipeline depth.
+        #[arg(long, default_value_t = 20)]
+        trials: usize,
+        /// Seed for the timing of the kills.
+        #[arg(long)]
+        seed: Option<u64>,
+    },
+    /// How long failovers, slot migrations and hung disks keep clients waiting (ours only; needs the checkout
+    /// and cargo).
+    Failovers,
+    /// A full sync under load: its duration, the clients' p99, and the primary's memory.
+    Resync {
+        /// Number of keys.
+        #[arg(long, default_value_t = 1_000_000)]
+        keys: u64,
+        /// Client commands per second.
+        #[arg(long, default_value_t = 20_000.0)]
+        rate: f64,
+    },
+    /// Latency in other lanes while a write command holds one lane for seconds (Capstan only).
+    Held {
+        /// How long the lane is held.
+        #[arg(long, default_value_t = 9.0)]
+        seconds: f64,
+        /// Client commands per second.
+        #[arg(long, default_value_t = 20_000.0)]
+        rate: f64,
+    },
+    /// Persistence: the cost of the WAL, a checkpoint under load, and startup. `--scale` also scales the
+    /// number of keys.
+    Disk(disk::Plan),
+    /// Moves 1,000 slots back and forth under writes: lost writes, pauses, other clients' p99, and keys per
+    /// second.
+    Moves(moves::Plan),
+    /// `capstan import` compared with `redis-cli --cluster import`, and the pause of its cutover.
+    Import(import::Plan),
+    /// The control plane: a committed change, a key-by-key reshard, and a lost host.
+    Control { part: control::Part },
+    /// Consumes CPU time, as the baseline for `held`.
+    #[command(hide = true)]
+    Burn {
+        /// Seconds of CPU time.
+        seconds: f64,
+    },
+    /// A thousand nodes under three meta servers: idle load, propagation of a change, and killing half of all
+    /// primaries (Capstan only).
+    Thousand(thousand::Plan),
+    /// A quarter of the nodes of `thousand`.
+    #[command(hide = true)]
+    Crowd(thousand::crowd::Members),
+    /// Small versions of the scenarios, to check that they run. Bounds are shown but not enforced.
+    Smoke,
+    /// Run all scenarios.
+    All,
+}

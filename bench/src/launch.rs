@@ -1,0 +1,293 @@
+//! Starts the servers that a scenario needs, runs the scenario, and reports its rows.
+
+use crate::args::{Args, Scenario};
+use crate::pairs::Pair;
+use crate::report::{Report, Row};
+use crate::scenarios::tails::Phase;
+use crate::scenarios::{
+    applications, collections, control, disk, failovers, held, import, kills, memory, moves, ratios, replica,
+    resync, security, strict, tails, thousand, types,
+};
+use crate::servers::{Configuration, Kind};
+use crate::{proc, smoke};
+use capstan_proto::env::{Random, RealRandom};
+use capstan_testkit::newer::Newer;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Runs what the command line asks for. Returns whether every bound holds.
+pub(crate) fn run(args: &Args) -> io::Result<bool> {
+    if let Scenario::Burn { seconds } = args.scenario {
+        return held::burn(Duration::from_secs_f64(seconds)).map(|()| true);
+    }
+    if let Scenario::Moves(plan) = args.scenario {
+        let redis = (!plan.no_redis).then(|| Kind::redis(args.redis.clone())).transpose()?;
+        let (servers, rows) =
+            moves::run(&capstan(args, args.capstan.as_ref())?, redis.as_ref(), plan, &mut say)?;
+        return finish(args, "moves", servers, rows);
+    }
+    if let Scenario::Import(plan) = args.scenario {
+        return live_import(args, plan);
+    }
+    if let Scenario::Control { part } = args.scenario {
+        return control::run(args, part);
+    }
+    if let Scenario::Crowd(members) = args.scenario {
+        return thousand::crowd::live(members).map(|()| true);
+    }
+    if let Scenario::Thousand(plan) = args.scenario {
+        return many_nodes(args, plan);
+    }
+    if let Scenario::Failovers = args.scenario {
+        return failover_times(args);
+    }
+    let redis = match &args.beside {
+        Some(binary) => capstan(args, Some(binary))?,
+        None => Kind::redis(args.redis.clone())?,
+    };
+    let ours = if args.null { redis.clone() } else { capstan(args, args.capstan.as_ref())? };
+    let kinds = [&ours, &redis];
+    let scenarios = match args.scenario {
+        Scenario::Smoke => return smoke::run(args, kinds).map(|()| true),
+        Scenario::All => vec![
+            Scenario::Ratios { keys: 1_000_000, pipeline: None },
+            Scenario::Large { replica: false },
+            Scenario::Memory,
+            Scenario::Types { everysec: false },
+            Scenario::Types { everysec: true },
+            Scenario::Applications,
+            Scenario::Security,
+            Scenario::Strict,
+            Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
+            Scenario::Tails,
+            Scenario::Replica { keys: 1_000_000 },
+            Scenario::Kills { trials: 20, seed: None },
+            Scenario::Resync { keys: 1_000_000, rate: 20_000.0 },
+            Scenario::Held { seconds: 9.0, rate: 20_000.0 },
+            Scenario::Thousand(thousand::Plan::FULL),
+        ],
+        one => vec![one],
+    };
+    let mut holds = true;
+    for scenario in scenarios {
+        holds &= measure(args, kinds, scenario)?;
+    }
+    Ok(holds)
+}
+
+fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<bool> {
+    match scenario {
+        Scenario::Ratios { keys, pipeline } => {
+            let mut plan = ratios::Plan::small_values(args.rounds, keys, args.scale);
+            plan.cells.retain(|cell| pipeline.is_none_or(|only| cell.pipeline == only));
+            if args.beside.is_some() {
+                plan.beside_ourselves();
+            }
+            with_servers(args, "ratios", kinds, &plan)
+        }
+        Scenario::Large { replica } => {
+            let plan = ratios::Plan::large_values(args.rounds, args.scale);
+            let alone = replica || with_servers(args, "large", kinds, &plan)?;
+            if args.emulated {
+                return Ok(alone);
+            }
+            let plan = replica::Plan::large_values(args.rounds, args.scale);
+            Ok(with_replicas(args, "large-replica", kinds, plan)? && alone)
+        }
+        Scenario::Memory => {
+            let rows = memory::run(kinds, &[1_000_000, 5_000_000], &mut say)?;
+            finish(args, "memory", configurations(kinds)?, rows)
+        }
+        Scenario::Collections { keys, memory, pipeline } => {
+            let mut rows = Vec::new();
+            if pipeline.is_none() {
+                rows = collections::memory(kinds, keys, &mut say)?;
+            }
+            let running = [kinds[0].start()?, kinds[1].start()?];
+            let servers = [&running[0].server, &running[1].server];
+            if !memory {
+                let size = (keys, args.rounds, args.scale);
+                rows.extend(collections::commands(servers, size, pipeline, &mut say)?);
+            }
+            finish(args, "collections", vec![servers[0].configuration()?, servers[1].configuration()?], rows)
+        }
+        Scenario::Types { everysec } => every_type(args, kinds, everysec),
+        Scenario::Applications => for_applications(args, kinds),
+        Scenario::Security => secured(args, kinds),
+        Scenario::Strict => strict_mode(args, kinds),
+        Scenario::Growth => tails(args, "growth", kinds, vec![Phase::Growth]),
+        Scenario::Flushall => tails(args, "flushall", kinds, vec![Phase::Flush]),
+        Scenario::Tails => tails(args, "tails", kinds, vec![Phase::Growth, Phase::Flush]),
+        Scenario::Replica { keys } => {
+            let plan = replica::Plan::small_values(args.rounds, keys, args.scale);
+            with_replicas(args, "replica", kinds, plan)
+        }
+        Scenario::Kills { trials, seed } => {
+            let plan = kills_plan(trials, seed);
+            let configurations = of_pairs(&[Pair::start(kinds[0])?, Pair::start(kinds[1])?])?;
+            finish(args, "kills", configurations, kills::run(kinds, plan, &mut say)?)
+        }
+        Scenario::Resync { keys, rate } => {
+            let plan = resync::Plan { keys, rate, rounds: args.rounds, quiet: Duration::from_secs(5) };
+            let [mut ours, mut redis] = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
+            let rows = resync::run([&mut ours, &mut redis], plan, &mut say)?;
+            finish(args, "resync", of_pairs(&[ours, redis])?, rows)
+        }
+        Scenario::Held { seconds, rate } => held_lane(args, kinds[0], seconds, rate),
+        Scenario::Import(plan) => live_import(args, plan),
+        Scenario::Failovers => failover_times(args),
+        Scenario::Control { part } => control::run(args, part),
+        Scenario::Disk(plan) => on_disk(args, kinds, plan),
+        Scenario::Thousand(plan) => many_nodes(args, plan),
+        Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Crowd(_) | Scenario::Smoke | Scenario::All => {
+            Err(io::Error::other("made of other scenarios"))
+        }
+    }
+}
+
+fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
+    let binary = match named {
+        Some(path) => path.clone(),
+        None => capstan_testkit::process::capstan_binary()?,
+    };
+    let binary = std::fs::canonicalize(binary)?;
+    Ok(match args.emulated {
+        true => Kind::CapstanEmulated { binary },
+        false => Kind::CapstanCluster { binary, meta: args.meta.unwrap_or(3) },
+    })
+}
+
+pub(crate) fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
+    finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
+}
+
+fn held_lane(args: &Args, kind: &Kind, seconds: f64, rate: f64) -> io::Result<bool> {
+    let plan = held::Plan { held: Duration::from_secs_f64(seconds), rate, rounds: args.rounds };
+    let pair = Pair::start(&kind.with_meta(args.meta.unwrap_or(1)))?;
+    let rows = held::run(&pair, plan, &mut say)?;
+    finish(args, "held", pair.configurations()?.into(), rows)
+}
+
+fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
+    let redis = args.redis.clone().or_else(|| capstan_testkit::process::on_path("redis-server"));
+    let redis =
+        redis.ok_or_else(|| io::Error::other("no redis-server on the PATH: name one with --redis"))?;
+    let rows = import::run(
+        &std::fs::canonicalize(binary)?,
+        &std::path::absolute(redis)?,
+        plan,
+        args.rounds,
+        &mut say,
+    )?;
+    finish(args, "import", Vec::new(), rows)
+}
+
+fn failover_times(args: &Args) -> io::Result<bool> {
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
+    let rows = failovers::run(&std::fs::canonicalize(binary)?, args.rounds, &args.only, &mut say)?;
+    finish(args, "failovers", Vec::new(), rows)
+}
+
+fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool> {
+    let mut run =
+        disk::Run { kinds, rounds: args.rounds, scale: args.scale, print: say, servers: Vec::new() };
+    let rows = run.measure(plan)?;
+    finish(args, &format!("disk-{:?}", plan.part).to_lowercase(), run.servers, rows)
+}
+
+/// Valkey, unless two builds or two Redis are compared.
+pub(crate) fn valkey(args: &Args) -> Option<Kind> {
+    let installed =
+        || (args.beside.is_none() && !args.null).then(|| Newer::Valkey.installed("server")).flatten();
+    args.valkey.clone().or_else(installed).map(|binary| Kind::Redis { binary })
+}
+
+fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
+    let (servers, rows) = types::Plan { kinds: &kinds, everysec, rounds, scale, only, print: say }.run()?;
+    finish(args, if everysec { "types-everysec" } else { "types" }, servers, rows)
+}
+
+fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let plan = applications::Plan { kinds: &kinds, rounds: args.rounds, scale: args.scale, print: say };
+    let (servers, rows) = plan.run(&args.only)?;
+    finish(args, "applications", servers, rows)
+}
+
+fn secured(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
+    let plan = security::Plan { kinds: &kinds, binary: &binary, rounds: args.rounds, scale: args.scale };
+    let (servers, rows) = plan.run(&args.only)?;
+    finish(args, "security", servers, rows)
+}
+
+fn strict_mode(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let valkey = valkey(args);
+    let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
+    let (servers, rows) = strict::run(&kinds, args.rounds, args.scale, say)?;
+    finish(args, "strict", servers, rows)
+}
+
+pub(crate) fn kills_plan(trials: usize, seed: Option<u64>) -> kills::Plan {
+    let seed = seed.unwrap_or_else(|| RealRandom.u64());
+    say(format!("the moments of the kills: --seed {seed}"));
+    kills::Plan { trials, seed }
+}
+
+pub(crate) fn say(line: String) {
+    println!("{line}");
+}
+
+fn with_servers(args: &Args, name: &str, kinds: [&Kind; 2], plan: &ratios::Plan) -> io::Result<bool> {
+    let running = [kinds[0].start()?, kinds[1].start()?];
+    let servers = [&running[0].server, &running[1].server];
+    let rows = ratios::run(servers, plan, &mut say)?;
+    finish(args, name, vec![servers[0].configuration()?, servers[1].configuration()?], rows)
+}
+
+fn with_replicas(args: &Args, name: &str, kinds: [&Kind; 2], plan: replica::Plan) -> io::Result<bool> {
+    let pairs = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
+    let rows = replica::run([&pairs[0], &pairs[1]], plan, &mut say)?;
+    finish(args, name, of_pairs(&pairs)?, rows)
+}
+
+fn tails(args: &Args, name: &str, kinds: [&Kind; 2], phases: Vec<Phase>) -> io::Result<bool> {
+    let (keys, growth_rate, quiet) = (5_000_000, 200_000.0, Duration::from_secs(10));
+    let plan = tails::Plan { phases, keys, growth_rate, rounds: args.rounds, quiet };
+    let running = [kinds[0].start()?, kinds[1].start()?];
+    let servers = [&running[0].server, &running[1].server];
+    let rows = tails::run(servers, &plan, &mut say)?;
+    finish(args, name, vec![servers[0].configuration()?, servers[1].configuration()?], rows)
+}
+
+/// Of fresh servers of these kinds.
+fn configurations(kinds: [&Kind; 2]) -> io::Result<Vec<Configuration>> {
+    kinds.iter().map(|kind| kind.start()?.server.configuration()).collect()
+}
+
+pub(crate) fn of_pairs(pairs: &[Pair; 2]) -> io::Result<Vec<Configuration>> {
+    let both = pairs.iter().map(Pair::configurations).collect::<io::Result<Vec<_>>>()?;
+    Ok(both.into_iter().flatten().collect())
+}
+
+pub(crate) fn finish(
+    args: &Args,
+    name: &str,
+    servers: Vec<Configuration>,
+    rows: Vec<Row>,
+) -> io::Result<bool> {
+    let report = Report { scenario: name.to_owned(), machine: proc::Machine::look(), servers, rows };
+    println!("{}", report.text());
+    report.write(&args.out)?;
+    println!("written: {}", args.out.join(format!("{name}.{{json,svg}}")).display());
+    Ok(report.rows.iter().all(Row::holds))
+}
