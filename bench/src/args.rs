@@ -1,6 +1,6 @@
 //! The command line: the scenarios and their options.
 
-use crate::scenarios::{control, disk, import, moves, thousand};
+use crate::scenarios::{control, disk, import, memory, moves, thousand, types};
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
@@ -16,8 +16,9 @@ pub(crate) struct Args {
     /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
     #[arg(long, global = true)]
     pub(crate) redis: Option<PathBuf>,
-    /// For `types`, `applications`, `security`, `strict` and `control`: Valkey's binary (default: Valkey 9.1
-    /// as `.ci/setup` installs it). Each figure is then compared with Valkey too.
+    /// For `redis-benchmark`, `memory`, `types`, `applications`, `security`, `strict`, `tails`, `moves` and
+    /// `control`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then
+    /// compared with Valkey too.
     #[arg(long, global = true)]
     pub(crate) valkey: Option<PathBuf>,
     /// Use a standalone node, which checks no lease, instead of a cluster node.
@@ -38,17 +39,20 @@ pub(crate) struct Args {
     /// Scale factor for the number of operations in each run.
     #[arg(long, global = true, default_value_t = 1.0)]
     pub(crate) scale: f64,
-    /// For `failovers`, `types`, `applications` and `security`: measure only the figures whose name contains
-    /// this text.
+    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `applications` and `security`: measure only the
+    /// figures whose name contains this text.
     #[arg(long, global = true, default_value = "")]
     pub(crate) only: String,
-    /// Directory for NAME.json and NAME.svg.
+    /// Directory for NAME.json, which has every run with the versions and the hardware, and for NAME.svg.
     #[arg(long, global = true, default_value = "target/bench")]
     pub(crate) out: PathBuf,
 }
 
-#[derive(Subcommand, Clone, Copy)]
+#[derive(Subcommand, Clone)]
 pub(crate) enum Scenario {
+    /// Standalone servers under the real `redis-benchmark`: server CPU per command and requests per second.
+    /// `--only` takes `suite` (18 tests, beside an empty server), `defaults`, `workers`, or a test's name.
+    RedisBenchmark,
     /// Server CPU per SET and GET at pipeline 1, 16, 64; a million random keys, 32-byte values.
     Ratios {
         /// Number of keys.
@@ -82,6 +86,9 @@ pub(crate) enum Scenario {
         /// All servers write a log, with one fsync a second.
         #[arg(long)]
         everysec: bool,
+        /// Growth compares a value of at least this many elements with one ten times as large.
+        #[arg(long, default_value_t = types::ELEMENTS, value_parser = clap::value_parser!(u64).range(100..))]
+        elements: u64,
     },
     /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a
     /// cache.
@@ -91,8 +98,9 @@ pub(crate) enum Scenario {
     /// SET throughput with one replica in strict mode, compared with async mode and with `WAIT 1` after each
     /// write.
     Strict,
-    /// Resident bytes per key at 1 and at 5 million keys.
-    Memory,
+    /// Resident memory: per element of collections, per string, of an empty server, under `maxmemory`, after
+    /// deletions, and per key of a cluster node with 1 and 5 million keys.
+    Memory(memory::Options),
     /// Other clients' p99.9 while a table of 5 million keys grows.
     Growth,
     /// Other clients' p99.9 during FLUSHALL of 5 million keys.
@@ -145,6 +153,15 @@ pub(crate) enum Scenario {
     Import(import::Plan),
     /// The control plane: a committed change, a key-by-key reshard, and a lost host.
     Control { part: control::Part },
+    /// Writes Markdown tables and SVG charts into `--out`, from the JSON files of earlier runs.
+    Draw {
+        /// The files, in the order of their tables.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+    /// Answers every command with OK, as the floor for `redis-benchmark`.
+    #[command(hide = true)]
+    Floor { port: u16 },
     /// Consumes CPU time, as the baseline for `held`.
     #[command(hide = true)]
     Burn {

@@ -34,7 +34,7 @@ pub(crate) enum CommandKind {
 /// A small script, typical of rate limiters.
 pub(crate) const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n";
 /// The SHA-1 of `LIMITER`.
-const LIMITER_SHA: &str = "48c498783e0713464295b58efbb06f20970fe481";
+pub(crate) const LIMITER_SHA: &str = "48c498783e0713464295b58efbb06f20970fe481";
 
 impl CommandKind {
     /// As in Redis.

@@ -6,10 +6,10 @@ use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
     applications, collections, control, disk, failovers, held, import, kills, memory, moves, ratios, replica,
-    resync, security, strict, tails, thousand, types,
+    resync, security, standalone, strict, tails, thousand, types,
 };
 use crate::servers::{Configuration, Kind};
-use crate::{proc, smoke};
+use crate::{floor, page, servers, smoke};
 use capstan_proto::env::{Random, RealRandom};
 use capstan_testkit::newer::Newer;
 use std::io;
@@ -18,14 +18,19 @@ use std::time::Duration;
 
 /// Runs what the command line asks for. Returns whether every bound holds.
 pub(crate) fn run(args: &Args) -> io::Result<bool> {
+    if let Scenario::Floor { port } = args.scenario {
+        return floor::serve(port).map(|()| true);
+    }
+    if let Scenario::Draw { files } = &args.scenario {
+        page::draw(files, &args.out)?;
+        say(format!("written: {} and its charts", args.out.join("tables.md").display()));
+        return Ok(true);
+    }
     if let Scenario::Burn { seconds } = args.scenario {
         return held::burn(Duration::from_secs_f64(seconds)).map(|()| true);
     }
     if let Scenario::Moves(plan) = args.scenario {
-        let redis = (!plan.no_redis).then(|| Kind::redis(args.redis.clone())).transpose()?;
-        let (servers, rows) =
-            moves::run(&capstan(args, args.capstan.as_ref())?, redis.as_ref(), plan, &mut say)?;
-        return finish(args, "moves", servers, rows);
+        return slot_moves(args, plan);
     }
     if let Scenario::Import(plan) = args.scenario {
         return live_import(args, plan);
@@ -50,30 +55,35 @@ pub(crate) fn run(args: &Args) -> io::Result<bool> {
     let kinds = [&ours, &redis];
     let scenarios = match args.scenario {
         Scenario::Smoke => return smoke::run(args, kinds).map(|()| true),
-        Scenario::All => vec![
-            Scenario::Ratios { keys: 1_000_000, pipeline: None },
-            Scenario::Large { replica: false },
-            Scenario::Memory,
-            Scenario::Types { everysec: false },
-            Scenario::Types { everysec: true },
-            Scenario::Applications,
-            Scenario::Security,
-            Scenario::Strict,
-            Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
-            Scenario::Tails,
-            Scenario::Replica { keys: 1_000_000 },
-            Scenario::Kills { trials: 20, seed: None },
-            Scenario::Resync { keys: 1_000_000, rate: 20_000.0 },
-            Scenario::Held { seconds: 9.0, rate: 20_000.0 },
-            Scenario::Thousand(thousand::Plan::FULL),
-        ],
-        one => vec![one],
+        Scenario::All => all_scenarios(),
+        ref one => vec![one.clone()],
     };
     let mut holds = true;
     for scenario in scenarios {
         holds &= measure(args, kinds, scenario)?;
     }
     Ok(holds)
+}
+
+fn all_scenarios() -> Vec<Scenario> {
+    vec![
+        Scenario::RedisBenchmark,
+        Scenario::Ratios { keys: 1_000_000, pipeline: None },
+        Scenario::Large { replica: false },
+        Scenario::Memory(memory::Options::default()),
+        Scenario::Types { everysec: false, elements: types::ELEMENTS },
+        Scenario::Types { everysec: true, elements: types::ELEMENTS },
+        Scenario::Applications,
+        Scenario::Security,
+        Scenario::Strict,
+        Scenario::Collections { keys: 200_000, memory: false, pipeline: None },
+        Scenario::Tails,
+        Scenario::Replica { keys: 1_000_000 },
+        Scenario::Kills { trials: 20, seed: None },
+        Scenario::Resync { keys: 1_000_000, rate: 20_000.0 },
+        Scenario::Held { seconds: 9.0, rate: 20_000.0 },
+        Scenario::Thousand(thousand::Plan::FULL),
+    ]
 }
 
 fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<bool> {
@@ -95,24 +105,12 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             let plan = replica::Plan::large_values(args.rounds, args.scale);
             Ok(with_replicas(args, "large-replica", kinds, plan)? && alone)
         }
-        Scenario::Memory => {
-            let rows = memory::run(kinds, &[1_000_000, 5_000_000], &mut say)?;
-            finish(args, "memory", configurations(kinds)?, rows)
-        }
+        Scenario::RedisBenchmark => redis_benchmark(args, kinds),
+        Scenario::Memory(options) => resident_memory(args, kinds, &options),
         Scenario::Collections { keys, memory, pipeline } => {
-            let mut rows = Vec::new();
-            if pipeline.is_none() {
-                rows = collections::memory(kinds, keys, &mut say)?;
-            }
-            let running = [kinds[0].start()?, kinds[1].start()?];
-            let servers = [&running[0].server, &running[1].server];
-            if !memory {
-                let size = (keys, args.rounds, args.scale);
-                rows.extend(collections::commands(servers, size, pipeline, &mut say)?);
-            }
-            finish(args, "collections", vec![servers[0].configuration()?, servers[1].configuration()?], rows)
+            small_collections(args, kinds, keys, memory, pipeline)
         }
-        Scenario::Types { everysec } => every_type(args, kinds, everysec),
+        Scenario::Types { everysec, elements } => every_type(args, kinds, everysec, elements),
         Scenario::Applications => for_applications(args, kinds),
         Scenario::Security => secured(args, kinds),
         Scenario::Strict => strict_mode(args, kinds),
@@ -140,9 +138,13 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Control { part } => control::run(args, part),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
-        Scenario::Moves(_) | Scenario::Burn { .. } | Scenario::Crowd(_) | Scenario::Smoke | Scenario::All => {
-            Err(io::Error::other("made of other scenarios"))
-        }
+        Scenario::Moves(_)
+        | Scenario::Draw { .. }
+        | Scenario::Floor { .. }
+        | Scenario::Burn { .. }
+        | Scenario::Crowd(_)
+        | Scenario::Smoke
+        | Scenario::All => Err(io::Error::other("made of other scenarios")),
     }
 }
 
@@ -161,6 +163,16 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
 pub(crate) fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
     let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
     finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
+}
+
+fn slot_moves(args: &Args, plan: moves::Plan) -> io::Result<bool> {
+    let mut peers = Vec::new();
+    if !plan.no_redis {
+        peers.push(Kind::redis(args.redis.clone())?);
+        peers.extend(valkey(args));
+    }
+    let (servers, rows) = moves::run(&capstan(args, args.capstan.as_ref())?, &peers, plan, &mut say)?;
+    finish(args, "moves", servers, rows)
 }
 
 fn held_lane(args: &Args, kind: &Kind, seconds: f64, rate: f64) -> io::Result<bool> {
@@ -205,11 +217,57 @@ pub(crate) fn valkey(args: &Args) -> Option<Kind> {
     args.valkey.clone().or_else(installed).map(|binary| Kind::Redis { binary })
 }
 
-fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool) -> io::Result<bool> {
+/// Returns `kinds`, followed by Valkey if it takes part.
+pub(crate) fn with_valkey(args: &Args, kinds: [&Kind; 2]) -> Vec<Kind> {
+    kinds.into_iter().cloned().chain(valkey(args)).collect()
+}
+
+fn redis_benchmark(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {
+    let (client, kinds) = (standalone::Client::find(kinds[1])?, &with_valkey(args, kinds));
+    let (keys, rounds, scale, only) = (standalone::KEYS, args.rounds, args.scale, args.only.as_str());
+    let (servers, rows) = standalone::Plan { kinds, client, keys, rounds, scale, only }.run()?;
+    finish(args, "redis-benchmark", servers, rows)
+}
+
+fn resident_memory(args: &Args, kinds: [&Kind; 2], options: &memory::Options) -> io::Result<bool> {
+    let (kinds, cluster_keys) = (&with_valkey(args, kinds), &[1_000_000, 5_000_000]);
+    let plan = memory::Plan {
+        kinds,
+        options,
+        cluster_keys,
+        stable_polls: memory::STABLE_POLLS,
+        rounds: args.rounds,
+        only: &args.only,
+    };
+    let (servers, rows) = plan.run()?;
+    finish(args, "memory", servers, rows)
+}
+
+fn small_collections(
+    args: &Args,
+    kinds: [&Kind; 2],
+    keys: u64,
+    memory_only: bool,
+    pipeline: Option<usize>,
+) -> io::Result<bool> {
+    let mut rows = Vec::new();
+    if pipeline.is_none() {
+        rows = collections::memory(kinds, keys, &mut say)?;
+    }
+    let running = [kinds[0].start()?, kinds[1].start()?];
+    let servers = [&running[0].server, &running[1].server];
+    if !memory_only {
+        rows.extend(collections::commands(servers, (keys, args.rounds, args.scale), pipeline, &mut say)?);
+    }
+    finish(args, "collections", servers::configurations(&servers)?, rows)
+}
+
+fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool, elements: u64) -> io::Result<bool> {
     let valkey = valkey(args);
     let kinds: Vec<&Kind> = kinds.into_iter().chain(&valkey).collect();
     let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
-    let (servers, rows) = types::Plan { kinds: &kinds, everysec, rounds, scale, only, print: say }.run()?;
+    let (servers, rows) =
+        types::Plan { kinds: &kinds, everysec, elements, rounds, scale, only, print: say }.run()?;
     finish(args, if everysec { "types-everysec" } else { "types" }, servers, rows)
 }
 
@@ -263,15 +321,10 @@ fn with_replicas(args: &Args, name: &str, kinds: [&Kind; 2], plan: replica::Plan
 fn tails(args: &Args, name: &str, kinds: [&Kind; 2], phases: Vec<Phase>) -> io::Result<bool> {
     let (keys, growth_rate, quiet) = (5_000_000, 200_000.0, Duration::from_secs(10));
     let plan = tails::Plan { phases, keys, growth_rate, rounds: args.rounds, quiet };
-    let running = [kinds[0].start()?, kinds[1].start()?];
-    let servers = [&running[0].server, &running[1].server];
-    let rows = tails::run(servers, &plan, &mut say)?;
-    finish(args, name, vec![servers[0].configuration()?, servers[1].configuration()?], rows)
-}
-
-/// Of fresh servers of these kinds.
-fn configurations(kinds: [&Kind; 2]) -> io::Result<Vec<Configuration>> {
-    kinds.iter().map(|kind| kind.start()?.server.configuration()).collect()
+    let running = with_valkey(args, kinds).iter().map(Kind::start).collect::<io::Result<Vec<_>>>()?;
+    let servers = servers::of(&running);
+    let rows = tails::run(&servers, &plan, &mut say)?;
+    finish(args, name, servers::configurations(&servers)?, rows)
 }
 
 pub(crate) fn of_pairs(pairs: &[Pair; 2]) -> io::Result<Vec<Configuration>> {
@@ -285,7 +338,7 @@ pub(crate) fn finish(
     servers: Vec<Configuration>,
     rows: Vec<Row>,
 ) -> io::Result<bool> {
-    let report = Report { scenario: name.to_owned(), machine: proc::Machine::look(), servers, rows };
+    let report = Report::new(name, servers, rows);
     println!("{}", report.text());
     report.write(&args.out)?;
     println!("written: {}", args.out.join(format!("{name}.{{json,svg}}")).display());

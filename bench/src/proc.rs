@@ -1,6 +1,6 @@
 //! Reads process and machine statistics from the kernel.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -67,6 +67,13 @@ pub(crate) fn resident_bytes(pid: u32) -> io::Result<u64> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no Rss in {text:?}")))
 }
 
+/// The most resident bytes that a process has had since it started.
+pub(crate) fn peak_resident_bytes(pid: u32) -> io::Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    rollup_bytes(&text, "VmHWM:")
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("no VmHWM in {text:?}")))
+}
+
 /// Resident bytes of a process and of the copies of itself that it forked: what they share is counted once.
 pub(crate) fn family_bytes(pid: u32) -> io::Result<u64> {
     let mut bytes = resident_bytes(pid)?;
@@ -100,7 +107,7 @@ pub(crate) fn load_average() -> f64 {
 }
 
 /// A description of the machine that the benchmark ran on.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Machine {
     cpu: String,
     cores: usize,
@@ -126,29 +133,25 @@ impl Machine {
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             transparent_huge_pages: read("/sys/kernel/mm/transparent_hugepage/enabled").trim().to_owned(),
             load_average: load_average(),
-            profile: profile().unwrap_or_else(|| "unknown".to_owned()),
+            profile: profile(std::process::id()).unwrap_or_else(|| "unknown".to_owned()),
         }
+    }
+
+    /// Describes what stays the same from run to run.
+    pub(crate) fn hardware(&self) -> String {
+        let Self { cores, cpu, memory_mib, kernel, transparent_huge_pages, .. } = self;
+        format!("{cores} x {cpu}, {memory_mib} MiB, Linux {kernel}, huge pages {transparent_huge_pages}")
     }
 }
 
-/// The directory that cargo has built this program into: `debug`, `release` or `dist`.
-fn profile() -> Option<String> {
-    Some(std::env::current_exe().ok()?.parent()?.file_name()?.to_str()?.to_owned())
+/// The directory that cargo has built a process's program into: `debug`, `release` or `dist`.
+pub(crate) fn profile(pid: u32) -> Option<String> {
+    Some(std::fs::read_link(format!("/proc/{pid}/exe")).ok()?.parent()?.file_name()?.to_str()?.to_owned())
 }
 
 impl std::fmt::Display for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{} x {}, {} MiB, Linux {}, huge pages {}, load {}, generator built as {}",
-            self.cores,
-            self.cpu,
-            self.memory_mib,
-            self.kernel,
-            self.transparent_huge_pages,
-            self.load_average,
-            self.profile
-        )
+        write!(f, "{}, load {}, generator built as {}", self.hardware(), self.load_average, self.profile)
     }
 }
 

@@ -84,11 +84,18 @@ impl Scanner {
             self.missing = on_line(line, tally);
             return;
         };
-        match String::from_utf8_lossy(count).trim_end().parse::<usize>() {
-            Ok(0) | Err(_) => tally.nils += 1,
-            Ok(count) => self.elements = self.elements.saturating_add(count),
+        match length(count) {
+            Some(0) | None => tally.nils += 1,
+            Some(count) => self.elements = self.elements.saturating_add(count),
         }
     }
+}
+
+/// Parses the length in the header of an array or a bulk string.
+fn length(text: &[u8]) -> Option<usize> {
+    text.strip_suffix(b"\r").unwrap_or(text).iter().try_fold(0usize, |sum, digit| {
+        digit.is_ascii_digit().then(|| sum.saturating_mul(10).saturating_add(usize::from(digit - b'0')))
+    })
 }
 
 /// Counts a line; says how many bytes of a string follow it.
@@ -97,20 +104,14 @@ fn on_line(line: &[u8], tally: &mut Tally) -> usize {
     match kind {
         Some(b'$') if rest.starts_with(b"-1") => tally.nils += 1,
         Some(b'_') => tally.nils += 1,
-        Some(b'$') => {
-            let digits = rest.strip_suffix(b"\r").unwrap_or(rest);
-            let length = digits.iter().try_fold(0usize, |sum, d| {
-                d.is_ascii_digit().then(|| sum.saturating_mul(10).saturating_add(usize::from(d - b'0')))
-            });
-            match length {
-                None => tally.error(line),
-                Some(length) => {
-                    tally.bulks += 1;
-                    tally.bulk_bytes += length as u64;
-                    return length + 2;
-                }
+        Some(b'$') => match length(rest) {
+            None => tally.error(line),
+            Some(length) => {
+                tally.bulks += 1;
+                tally.bulk_bytes += length as u64;
+                return length + 2;
             }
-        }
+        },
         Some(b'+') => tally.statuses += 1,
         Some(b':') => tally.integers += 1,
         _error_or_unexpected => tally.error(line),

@@ -1,33 +1,120 @@
-//! Formats the results as text, JSON and bar charts.
+//! Formats the results as text, and saves them as JSON and as a chart.
 
 use crate::proc::Machine;
-use crate::servers::Configuration;
-use serde::Serialize;
+use crate::servers::{Configuration, Named};
+use crate::stats::{median, paired_ratio};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 
-/// One measurement on both servers, with all its runs.
-#[derive(Debug, Clone, Serialize)]
+/// Whether lower or higher figures are better.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Better {
+    Lower,
+    Higher,
+}
+
+/// One server's figures in a row.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Series {
+    pub(crate) server: String,
+    /// The value of each run.
+    #[serde(deserialize_with = "saved_figures")]
+    pub(crate) runs: Vec<f64>,
+}
+
+/// The unit of a row. The alias keeps serde from borrowing it from the JSON text.
+type Unit = &'static str;
+
+/// One measurement on the servers, with all its runs.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Row {
     /// The name of the measurement, such as `SET pipeline 16`.
     pub(crate) name: String,
     /// The unit of the values.
-    pub(crate) unit: &'static str,
+    #[serde(deserialize_with = "saved_unit")]
+    pub(crate) unit: Unit,
     /// Capstan's value in each run.
+    #[serde(deserialize_with = "saved_figures")]
     pub(crate) capstan: Vec<f64>,
-    /// The other server's value in each run, paired with `capstan`.
+    /// The better peer's value in each run, paired with `capstan`.
+    #[serde(deserialize_with = "saved_figures")]
     pub(crate) redis: Vec<f64>,
     /// The value that is compared with `bound`: the median of the paired ratios, or of Capstan's values if
     /// the bound is absolute.
+    #[serde(deserialize_with = "saved_figure")]
     pub(crate) result: f64,
     /// The highest acceptable `result`.
     pub(crate) bound: Option<f64>,
     /// Additional details, such as latencies and operations per second.
     pub(crate) notes: Vec<String>,
+    /// The figures of every server, Capstan's first. Empty if the scenario records only `capstan` and `redis`.
+    pub(crate) by_server: Vec<Series>,
+    /// How the better peer was chosen, if the row has `by_server`.
+    pub(crate) better: Option<Better>,
+}
+
+/// Reads a figure. JSON has `null` in place of a figure that is not finite.
+fn saved_figure<'de, D: Deserializer<'de>>(json: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(json)?.unwrap_or(f64::NAN))
+}
+
+fn saved_figures<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<f64>, D::Error> {
+    Ok(Vec::<Option<f64>>::deserialize(json)?.into_iter().map(|figure| figure.unwrap_or(f64::NAN)).collect())
+}
+
+/// Reads a unit, and leaks it: saved rows are needed until the program exits.
+fn saved_unit<'de, D: Deserializer<'de>>(json: D) -> Result<Unit, D::Error> {
+    Ok(String::deserialize(json)?.leak())
 }
 
 impl Row {
+    /// Compares the first server's runs with those of the best other server. `figures` has the runs of each
+    /// server, and the result is the median of the paired ratios.
+    pub(crate) fn compared(
+        name: String,
+        unit: Unit,
+        better: Better,
+        servers: &[impl Named],
+        figures: &[Vec<f64>],
+    ) -> Self {
+        let peers = figures[1..].iter().filter(|runs| !median(runs).is_nan());
+        let by_median = |a: &&Vec<f64>, b: &&Vec<f64>| median(a).total_cmp(&median(b));
+        let best = match better {
+            Better::Lower => peers.min_by(by_median),
+            Better::Higher => peers.max_by(by_median),
+        };
+        let (capstan, redis) = (figures[0].clone(), best.cloned().unwrap_or_default());
+        let result = paired_ratio(&capstan, &redis);
+        let row = Self { name, unit, capstan, redis, result, better: Some(better), ..Self::default() };
+        servers
+            .iter()
+            .zip(figures)
+            .fold(row, |row, (server, runs)| row.with_reference(server.label(), runs.clone()))
+    }
+
+    /// Adds a server's runs to the row without changing its result.
+    pub(crate) fn with_reference(mut self, server: &str, runs: Vec<f64>) -> Self {
+        // `--beside` and `--null` run two servers of one name.
+        let is_taken = self.by_server.iter().any(|series| series.server == server);
+        let server = if is_taken { format!("other {server}") } else { server.to_owned() };
+        self.notes.push(format!("{server}: {}", short(median(&runs))));
+        self.by_server.push(Series { server, runs });
+        self
+    }
+
+    /// Returns a row that sums up other rows, and has no runs of its own.
+    pub(crate) fn summary(name: String, result: f64, bound: Option<f64>) -> Self {
+        Self { name, result, bound, ..Self::default() }
+    }
+
+    /// Describes the row in one line, while the scenario is still running.
+    pub(crate) fn progress(&self) -> String {
+        format!("{}: {:.2} ({})", self.name, self.result, self.notes.join(", "))
+    }
+
     /// Whether it is within its bound.
     pub(crate) fn holds(&self) -> bool {
         self.bound.is_none_or(|bound| self.result <= bound)
@@ -35,9 +122,11 @@ impl Row {
 }
 
 /// The results of one invocation of the benchmark.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) scenario: String,
+    /// The command line of the benchmark.
+    pub(crate) command: String,
     pub(crate) machine: Machine,
     /// The configuration of each server.
     pub(crate) servers: Vec<Configuration>,
@@ -61,6 +150,24 @@ const SHOWN_SETTINGS: [&str; 12] = [
 ];
 
 impl Report {
+    /// Returns the report of this invocation, on this machine.
+    pub(crate) fn new(scenario: &str, servers: Vec<Configuration>, rows: Vec<Row>) -> Self {
+        let arguments = std::env::args_os().skip(1).map(|word| format!(" {}", word.display()));
+        let command = format!("capstan-bench{}", arguments.collect::<String>());
+        Self { scenario: scenario.to_owned(), command, machine: Machine::look(), servers, rows }
+    }
+
+    /// Reads the JSON file of an earlier invocation.
+    pub(crate) fn read(file: &Path) -> io::Result<Self> {
+        let report = std::fs::read(file).and_then(|json| Ok(serde_json::from_slice(&json)?));
+        report.map_err(|why| {
+            io::Error::other(format!(
+                "cannot read {}: {why}; name a JSON file that this version wrote",
+                file.display()
+            ))
+        })
+    }
+
     /// The table.
     pub(crate) fn text(&self) -> String {
         let mut out = format!("\n== {} ==\nmachine: {}\n", self.scenario, self.machine);
@@ -77,7 +184,7 @@ impl Report {
             );
         }
         let figures = |all: &[f64]| all.iter().map(|f| short(*f)).collect::<Vec<_>>().join(" ");
-        for row in &self.rows {
+        for row in self.rows.iter().filter(|row| !row.capstan.is_empty() || !row.notes.is_empty()) {
             let _ = writeln!(
                 out,
                 "{:<28} capstan [{}] redis [{}] {}",
@@ -91,13 +198,15 @@ impl Report {
             }
         }
         out.push('\n');
+        let width = self.rows.iter().map(|row| row.name.len()).fold(28, usize::max);
         for row in &self.rows {
             let verdict = match row.bound {
+                None if row.better == Some(Better::Higher) => "of the rate of the better peer".to_owned(),
                 None => String::new(),
                 Some(bound) if row.holds() => format!("at most {} asked: reached", short(bound)),
                 Some(bound) => format!("at most {} asked: MISSED", short(bound)),
             };
-            let _ = writeln!(out, "{:<28} {:>8}  {verdict}", row.name, short(row.result));
+            let _ = writeln!(out, "{:<width$} {:>8}  {verdict}", row.name, short(row.result));
         }
         out
     }
@@ -107,63 +216,7 @@ impl Report {
         std::fs::create_dir_all(dir)?;
         let json = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
         std::fs::write(dir.join(format!("{}.json", self.scenario)), json)?;
-        std::fs::write(dir.join(format!("{}.svg", self.scenario)), self.svg())
-    }
-
-    /// A bar a row: its result, the bound as a line, every run's own ratio as a dot.
-    fn svg(&self) -> String {
-        let (left, width, step) = (230.0, 520.0, 34.0);
-        let ratios = |row: &Row| -> Vec<f64> {
-            let pairs = row.capstan.iter().zip(&row.redis);
-            // Of nothing to nothing there is no ratio.
-            pairs.map(|(a, b)| a / b).filter(|ratio| ratio.is_finite()).collect()
-        };
-        let worst =
-            |row: &Row| ratios(row).into_iter().fold(row.bound.unwrap_or(0.0), f64::max).max(row.result);
-        let top = self.rows.iter().map(worst).filter(|f| f.is_finite()).fold(1.0, f64::max);
-        let x = |ratio: f64| left + width * (ratio / top).clamp(0.0, 1.0);
-        let height = 50.0 + step * self.rows.len() as f64;
-        let mut out = format!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"860\" height=\"{height}\" font-family=\"sans-serif\" font-size=\"13\">\n\
-             <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n<text x=\"10\" y=\"22\">{}: Capstan beside Redis in the same run; less is better</text>\n",
-            self.scenario
-        );
-        for (at, row) in self.rows.iter().enumerate() {
-            let y = 40.0 + step * at as f64;
-            let colour = if row.holds() { "#4a8f5b" } else { "#b5533c" };
-            let _ = writeln!(out, "<text x=\"10\" y=\"{}\">{}</text>", y + 15.0, row.name);
-            let _ = writeln!(
-                out,
-                "<rect x=\"{left}\" y=\"{y}\" width=\"{}\" height=\"20\" fill=\"{colour}\"/>",
-                x(row.result) - left
-            );
-            for ratio in ratios(row) {
-                let _ = writeln!(
-                    out,
-                    "<circle cx=\"{}\" cy=\"{}\" r=\"2.5\" fill=\"#222\"/>",
-                    x(ratio),
-                    y + 10.0
-                );
-            }
-            if let Some(bound) = row.bound {
-                let at = x(bound);
-                let _ = writeln!(
-                    out,
-                    "<line x1=\"{at}\" x2=\"{at}\" y1=\"{}\" y2=\"{}\" stroke=\"#222\" stroke-dasharray=\"3\"/>",
-                    y - 3.0,
-                    y + 23.0
-                );
-            }
-            let _ = writeln!(
-                out,
-                "<text x=\"{}\" y=\"{}\">{}</text>",
-                left + width + 12.0,
-                y + 15.0,
-                short(row.result)
-            );
-        }
-        out.push_str("</svg>\n");
-        out
+        std::fs::write(dir.join(format!("{}.svg", self.scenario)), crate::page::overview(self)?)
     }
 }
 
@@ -182,15 +235,33 @@ mod tests {
 
     fn row(result: f64, bound: f64) -> Row {
         let (capstan, redis) = (vec![1.0, 2.0], vec![2.0, 4.0]);
-        Row { name: "SET".into(), unit: "us", capstan, redis, result, bound: Some(bound), notes: vec![] }
+        Row {
+            name: "SET".into(),
+            unit: "us",
+            capstan,
+            redis,
+            result,
+            bound: Some(bound),
+            notes: vec![],
+            ..Row::default()
+        }
     }
 
     #[test]
     fn missed_bound_is_reported() {
         let rows = vec![row(0.5, 0.85), row(0.5, 0.4)];
-        let report = Report { scenario: "ratios".into(), machine: Machine::look(), servers: vec![], rows };
+        let report = Report::new("ratios", vec![], rows);
         let text = report.text();
         assert!(text.contains("reached") && text.contains("MISSED"), "{text}");
-        assert_eq!(report.svg().matches("<circle").count(), 4);
+    }
+
+    #[test]
+    fn the_better_peer_depends_on_the_direction() {
+        let kinds =
+            ["a", "b", "valkey-server"].map(|binary| crate::servers::Kind::Redis { binary: binary.into() });
+        let row =
+            |better| Row::compared("GET".into(), "", better, &kinds, &[vec![2.0], vec![4.0], vec![1.0]]);
+        assert_eq!([Better::Lower, Better::Higher].map(|better| row(better).result), [2.0, 0.5]);
+        assert_eq!(row(Better::Lower).notes, ["redis: 2.000", "other redis: 4.000", "valkey: 1.000"]);
     }
 }

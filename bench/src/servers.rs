@@ -5,9 +5,10 @@ use crate::engine::now;
 use crate::process::{Process, kill_9};
 use capstan_testkit::dev::Shape;
 use capstan_testkit::newer::Newer;
+use capstan_testkit::ports::local;
 use capstan_testkit::process::{free_port, on_path};
 use capstan_testkit::wire::{Value, info_field};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -34,12 +35,14 @@ pub(crate) enum Kind {
 }
 
 /// A server's version and settings, for the report.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Configuration {
-    /// `capstan` or `redis`.
+    /// `capstan`, `redis` or `valkey`.
     pub(crate) name: String,
     /// The version from `INFO server`.
     pub(crate) version: String,
+    /// For Capstan, the directory of its binary, which names the profile that it was built with.
+    pub(crate) profile: Option<String>,
     /// The command line.
     pub(crate) command: String,
     /// `CONFIG GET *` of the serving process.
@@ -68,6 +71,23 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Starts the [empty server](crate::floor), as another process of this program.
+    pub(crate) fn floor() -> io::Result<Self> {
+        let program = std::env::current_exe()?.display().to_string();
+        Self::start("floor", |port, _| vec![program, "floor".into(), port.to_string()])
+    }
+
+    /// Starts a server that is one process, and waits until it takes writes. `command` gets a free port and a
+    /// new directory.
+    fn start(name: &'static str, command: impl FnOnce(u16, &Path) -> Vec<String>) -> io::Result<Self> {
+        let (dir, port) = (tempfile::tempdir()?, free_port()?);
+        let mut process = Process::start(command(port, dir.path()), dir.path())?;
+        let address = local(port);
+        process.await_ready(READY_TIMEOUT, || Admin::patient(address, POLL_TIMEOUT)?.ok(&["FLUSHALL"]))?;
+        let server = Server { name, address, pid: process.pid(), command: process.line() };
+        Ok(Self { server, process, _dir: dir })
+    }
+
     /// kill -9 of a server that is one process; says how long its next start takes until it has as many keys.
     pub(crate) fn kill_and_start(&mut self, limit: Duration) -> io::Result<Duration> {
         let before = self.server.admin()?.keys()?;
@@ -149,6 +169,25 @@ impl Kind {
         }
     }
 
+    /// Starts it as a standalone server without snapshots, and with its defaults except for `settings`.
+    pub(crate) fn start_standalone(&self, settings: &[(&str, &str)]) -> io::Result<Running> {
+        Running::start(self.name(), |port, dir| {
+            let mut command: Vec<String> = match self {
+                // `Process` asks for one worker, which is not the default.
+                Self::CapstanCluster { binary, .. } | Self::CapstanEmulated { binary } => {
+                    ["env", "-u", "CAPSTAN_WORKER_THREADS", &binary.to_string_lossy(), "node"]
+                        .map(String::from)
+                        .into()
+                }
+                Self::Redis { binary } => vec![binary.display().to_string()],
+            };
+            let (port, dir) = (port.to_string(), dir.display().to_string());
+            let common = [("port", port.as_str()), ("bind", "127.0.0.1"), ("dir", &dir), ("save", "")];
+            command.extend(common.iter().chain(settings).flat_map(|(name, value)| flag(name, value)));
+            command
+        })
+    }
+
     /// Starts it and waits until it serves every slot.
     pub(crate) fn start(&self) -> io::Result<Running> {
         self.start_with(&[])
@@ -160,8 +199,7 @@ impl Kind {
         let port = self.free_base()?;
         let mut command = self.command(port, dir.path(), 0);
         if let Self::Redis { .. } = self {
-            command
-                .extend(settings.iter().flat_map(|(name, value)| [format!("--{name}"), (*value).to_owned()]));
+            command.extend(settings.iter().flat_map(|(name, value)| flag(name, value)));
         } else if !settings.is_empty() {
             // The nodes of `capstan dev` have its environment.
             let variables = settings
@@ -187,6 +225,42 @@ impl Kind {
     }
 }
 
+fn flag(name: &str, value: &str) -> [String; 2] {
+    [format!("--{name}"), value.to_owned()]
+}
+
+/// Starts a standalone server of each kind.
+pub(crate) fn start_standalone(kinds: &[Kind], settings: &[(&str, &str)]) -> io::Result<Vec<Running>> {
+    kinds.iter().map(|kind| kind.start_standalone(settings)).collect()
+}
+
+/// Returns the servers of `running`.
+pub(crate) fn of(running: &[Running]) -> Vec<&Server> {
+    running.iter().map(|running| &running.server).collect()
+}
+
+/// Asks each server for its version and settings.
+pub(crate) fn configurations(servers: &[&Server]) -> io::Result<Vec<Configuration>> {
+    servers.iter().map(|server| server.configuration()).collect()
+}
+
+/// Something that names a column of the report.
+pub(crate) trait Named {
+    fn label(&self) -> &'static str;
+}
+
+impl Named for Kind {
+    fn label(&self) -> &'static str {
+        self.name()
+    }
+}
+
+impl Named for &Server {
+    fn label(&self) -> &'static str {
+        self.name
+    }
+}
+
 /// Fails unless every slot is served and writes are taken.
 pub(crate) fn serves(admin: &mut Admin) -> io::Result<()> {
     let state = admin.text(&["CLUSTER", "INFO"])?;
@@ -207,12 +281,22 @@ impl Server {
         let mut admin = self.admin()?;
         let info = admin.text(&["INFO", "server"])?;
         let field = |name| info_field(&info, name);
-        let version =
-            field("capstan_version").or_else(|| field("redis_version")).unwrap_or_default().to_owned();
+        let version = ["capstan_version", "valkey_version", "redis_version"]
+            .into_iter()
+            .find_map(field)
+            .unwrap_or_default()
+            .to_owned();
+        let profile = field("capstan_version").and_then(|_| crate::proc::profile(self.pid));
         let settings = admin.call(&["CONFIG", "GET", "*"])?;
         let texts: Vec<String> =
             settings.items().unwrap_or_default().iter().filter_map(Value::text).collect();
         let settings = texts.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
-        Ok(Configuration { name: self.name.into(), version, command: self.command.clone(), settings })
+        Ok(Configuration {
+            name: self.name.into(),
+            version,
+            profile,
+            command: self.command.clone(),
+            settings,
+        })
     }
 }

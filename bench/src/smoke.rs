@@ -1,11 +1,11 @@
 //! `capstan-bench smoke`: checks that the scenarios run.
 
 use crate::args::Args;
-use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say};
+use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, with_valkey};
 use crate::pairs::Pair;
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
-use crate::scenarios::{collections, kills, memory, ratios, replica, resync, tails, thousand};
+use crate::scenarios::{collections, kills, memory, ratios, replica, resync, standalone, tails, thousand};
 use crate::servers::{Configuration, Kind};
 use std::io;
 use std::time::Duration;
@@ -17,20 +17,40 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     let mut servers = vec![both[0].configuration()?, both[1].configuration()?];
     let mut rows = ratios::run(both, &ratios::Plan::small_values(1, 200_000, 0.05), &mut say)?;
     rows.extend(ratios::run(both, &ratios::Plan::large_values(1, 0.05), &mut say)?);
-    rows.extend(memory::run(kinds, &[200_000], &mut say)?);
     rows.extend(collections::memory(kinds, 20_000, &mut say)?);
     rows.extend(collections::commands(both, (20_000, 1, 0.05), None, &mut say)?);
     let (keys, growth_rate, quiet) = (200_000, 100_000.0, Duration::from_secs(1));
     let plan = tails::Plan { phases: vec![Phase::Growth, Phase::Flush], keys, growth_rate, rounds: 1, quiet };
-    rows.extend(tails::run(both, &plan, &mut say)?);
+    rows.extend(tails::run(&both, &plan, &mut say)?);
     drop(running);
+    rows.extend(smoke_of_standalone(&with_valkey(args, kinds))?);
     if args.emulated {
         say("SKIPPED: a node alone has no replica".into());
     } else {
         rows.extend(smoke_of_pairs(kinds, &mut servers)?);
     }
     many_nodes(args, thousand::Plan::SMALL)?;
-    finish(args, "smoke", servers, rows).map(|_| ())
+    finish(args, "smoke", servers, rows)?;
+    crate::page::draw(&[args.out.join("smoke.json")], &args.out)
+}
+
+fn smoke_of_standalone(kinds: &[Kind]) -> io::Result<Vec<Row>> {
+    let client = standalone::Client::find(&kinds[1])?;
+    let (_, mut rows) =
+        standalone::Plan { kinds, client, keys: 1000, rounds: 1, scale: 0.001, only: "" }.run()?;
+    let options = &memory::Options {
+        elements: 20_000,
+        sizes: vec![400],
+        maxmemory_mib: 8,
+        idle_seconds: 0,
+        ..memory::Options::default()
+    };
+    rows.extend(
+        memory::Plan { kinds, options, cluster_keys: &[200_000], stable_polls: 10, rounds: 1, only: "" }
+            .run()?
+            .1,
+    );
+    Ok(rows)
 }
 
 fn smoke_of_pairs(kinds: [&Kind; 2], servers: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {

@@ -56,6 +56,7 @@ pub(crate) fn memory(kinds: [&Kind; 2], count: u64, say: &mut dyn FnMut(String))
             result: ours / theirs,
             bound: Some(bound(shape)),
             notes: vec![],
+            ..Row::default()
         });
     }
     Ok(rows)

@@ -124,6 +124,7 @@ fn row(name: &str, target_ms: u64, output: &str) -> io::Result<Row> {
         capstan: times,
         redis: Vec::new(),
         notes: Vec::new(),
+        ..Row::default()
     })
 }
 

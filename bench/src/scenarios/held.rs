@@ -89,6 +89,7 @@ pub(crate) fn run(pair: &Pair, plan: Plan, say: &mut dyn FnMut(String)) -> io::R
         )],
         capstan: beside_held,
         redis: beside_burner,
+        ..Row::default()
     }])
 }
 

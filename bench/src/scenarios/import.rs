@@ -72,6 +72,7 @@ pub(crate) fn run(
         notes: vec![format!(
             "from Redis {version} into 3 shards; includes the source's repl-diskless-sync-delay"
         )],
+        ..Row::default()
     };
     let pause = Row {
         name: format!("cutover at {} writes a second", plan.rate),
@@ -81,6 +82,7 @@ pub(crate) fn run(
         redis: Vec::new(),
         bound: Some(PAUSE_BOUND_MS),
         notes: vec!["the longest of all rounds".into()],
+        ..Row::default()
     };
     Ok(vec![time, pause])
 }

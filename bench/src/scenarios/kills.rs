@@ -94,6 +94,7 @@ fn row(pipeline: usize, losses: &[Vec<Loss>; 2]) -> Row {
         notes,
         capstan,
         redis,
+        ..Row::default()
     }
 }
 

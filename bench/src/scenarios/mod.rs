@@ -14,6 +14,7 @@ pub(crate) mod ratios;
 pub(crate) mod replica;
 pub(crate) mod resync;
 pub(crate) mod security;
+pub(crate) mod standalone;
 pub(crate) mod strict;
 pub(crate) mod tails;
 pub(crate) mod thousand;
@@ -22,6 +23,7 @@ pub(crate) mod types;
 use crate::admin::Admin;
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{ClosedLoopResult, Engine};
+use crate::replies::Tally;
 use crate::servers::Server;
 use bytes::Bytes;
 use capstan_jepsen::resp::Value;
@@ -47,6 +49,27 @@ pub(crate) fn load(server: &Server, letters: &str, count: u64, value_bytes: usiz
         return Err(io::Error::other(format!("{} holds {there} new keys after {count} SETs", server.name)));
     }
     Ok(())
+}
+
+/// Sends `count` commands of one pattern of [`Commands::like`].
+pub(crate) fn send(
+    server: &Server,
+    pattern: &str,
+    keys: Keys,
+    value_bytes: usize,
+    count: u64,
+) -> io::Result<()> {
+    let mut commands = Commands::like(pattern, keys, value_bytes);
+    let closed = Engine::connect(server.address, 4)?.closed(&mut commands, 64, count)?;
+    answered(server, pattern, &closed.tally)
+}
+
+/// No reply was an error or empty: a fast wrong answer is no result.
+pub(crate) fn answered(server: &Server, pattern: &str, tally: &Tally) -> io::Result<()> {
+    if tally.errors == 0 && tally.nils == 0 {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("{} answered `{pattern}` with {tally:?}", server.name)))
 }
 
 /// Every command was answered as it should be: a fast wrong answer is no result.

@@ -201,5 +201,6 @@ fn row(plan: &Plan, cell: &Cell, [ours, theirs]: &[Runs; 2]) -> Row {
         notes: vec![note("capstan", ours), note("redis  ", theirs)],
         capstan: ours.cpu_us.clone(),
         redis: theirs.cpu_us.clone(),
+        ..Row::default()
     }
 }

@@ -125,6 +125,7 @@ fn rows(plan: Plan, (pipeline, _, of_primary, of_replica): Depth, runs: [PairRun
         notes,
         capstan: ours,
         redis: theirs,
+        ..Row::default()
     };
     [
         row("primary", ours.primary.cpu_us, theirs.primary.cpu_us, of_primary, notes),

@@ -108,6 +108,7 @@ fn rows(plan: Plan, copies: &[Vec<SyncMeasurement>; 2]) -> Vec<Row> {
         notes,
         capstan,
         redis,
+        ..Row::default()
     };
     let seconds = figures(|c| c.seconds);
     let p99 = figures(|c| c.meanwhile.p99);

@@ -131,5 +131,6 @@ fn row(strict: &Side<'_>, other: &Side<'_>, least: f64) -> Row {
         result,
         bound: Some(1.0 / least),
         notes,
+        ..Row::default()
     }
 }

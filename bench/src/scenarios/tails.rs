@@ -5,7 +5,7 @@ use super::{CONNECTIONS, VALUE_BYTES, load, no_errors};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::paced::{self, Sample, Source, StopCondition, Stream};
-use crate::report::Row;
+use crate::report::{Better, Row};
 use crate::servers::Server;
 use crate::stats::{Latency, median};
 use capstan_jepsen::resp::encode_command;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const PROBE_KEYS: u64 = 100_000;
 /// The bound is 1.2 times Redis' undisturbed p99.9, plus this slack.
 const SLACK_US: f64 = 1000.0;
+/// The bound of the p99.9 during growth that does not depend on Redis, in milliseconds.
+const GROWTH_BOUND_MS: f64 = 7.0;
 /// How long the load runs before a flush and after its reply.
 const MARGIN: Duration = Duration::from_secs(2);
 
@@ -50,12 +52,12 @@ struct Runs {
     flush: Vec<Latency>,
 }
 
-/// Measures.
-pub(crate) fn run(servers: [&Server; 2], plan: &Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
+/// Measures. `servers` are Capstan, Redis, and any further peers.
+pub(crate) fn run(servers: &[&Server], plan: &Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
     let peak = peak(servers[1])?;
     let rate = peak / 2.0;
     say(format!("redis serves {peak:.0} commands a second at its peak: the open loop runs at {rate:.0}"));
-    let mut runs = <[Runs; 2]>::default();
+    let mut runs = Vec::from_iter(servers.iter().map(|_| Runs::default()));
     for round in 0..plan.rounds {
         for (server, runs) in servers.iter().zip(&mut runs) {
             one_round(server, plan, rate, runs)?;
@@ -70,27 +72,25 @@ pub(crate) fn run(servers: [&Server; 2], plan: &Plan, say: &mut dyn FnMut(String
     }
     let p999 = |all: &[Latency]| all.iter().map(|l| l.p999).collect::<Vec<_>>();
     let quiet = median(&p999(&runs[1].quiet));
-    let row = |name: &str, ours: &[Latency], theirs: &[Latency], bound| Row {
-        name: name.to_owned(),
-        unit: "us, p99.9 of other clients",
-        result: median(&p999(ours)),
-        bound,
-        notes: vec![format!(
-            "worst single command: capstan {:.0}, redis {:.0} us",
-            ours.iter().map(|l| l.max).fold(0.0, f64::max),
-            theirs.iter().map(|l| l.max).fold(0.0, f64::max)
-        )],
-        capstan: p999(ours),
-        redis: p999(theirs),
+    let row = |name: String, phase: fn(&Runs) -> &[Latency], bound| {
+        let figures: Vec<Vec<f64>> = runs.iter().map(|runs| p999(phase(runs))).collect();
+        let mut row = Row::compared(name, "us, p99.9 of other clients", Better::Lower, servers, &figures);
+        let worst = servers.iter().zip(&runs).map(|(server, runs)| {
+            format!("{} {:.0}", server.name, phase(runs).iter().map(|l| l.max).fold(0.0, f64::max))
+        });
+        row.notes.push(format!("worst single command: {} us", worst.collect::<Vec<_>>().join(", ")));
+        Row { result: median(&row.capstan), bound, ..row }
     };
     let bound = Some(1.2 * quiet + SLACK_US);
-    let [ours, theirs] = &runs;
-    let mut rows = vec![row("quiet", &ours.quiet, &theirs.quiet, None)];
+    let mut rows = vec![row("quiet".into(), |runs| &runs.quiet, None)];
     if plan.phases.contains(&Phase::Growth) {
-        rows.push(row(&format!("growing to {} keys", plan.keys), &ours.growth, &theirs.growth, bound));
+        let growth = row(format!("growing to {} keys", plan.keys), |runs| &runs.growth, bound);
+        let in_ms =
+            Row::summary("p99.9 while growing, ms".into(), growth.result / 1e3, Some(GROWTH_BOUND_MS));
+        rows.extend([growth, in_ms]);
     }
     if plan.phases.contains(&Phase::Flush) {
-        rows.push(row(&format!("FLUSHALL of {} keys", plan.keys), &ours.flush, &theirs.flush, bound));
+        rows.push(row(format!("FLUSHALL of {} keys", plan.keys), |runs| &runs.flush, bound));
     }
     Ok(rows)
 }

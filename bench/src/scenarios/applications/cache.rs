@@ -58,6 +58,7 @@ pub(super) fn evicting(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<R
         capstan: vec![resident[0]],
         redis: vec![resident[1..].iter().copied().fold(f64::INFINITY, f64::min)],
         notes: Vec::new(),
+        ..Row::default()
     };
     Ok(vec![cpu, memory])
 }
@@ -83,6 +84,7 @@ pub(super) fn hits(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>>
             capstan: vec![rates[0]],
             redis: vec![best],
             notes: Vec::new(),
+            ..Row::default()
         });
     }
     Ok(rows)

@@ -6,9 +6,8 @@ mod publish;
 use super::VALUE_BYTES;
 use super::ratios::{self, Cell, Runs};
 use crate::commands::{CommandKind, LIMITER};
-use crate::report::{Row, short};
+use crate::report::{Better, Row};
 use crate::servers::{Configuration, Kind, Running, Server};
-use crate::stats::{median, paired_ratio};
 use std::io;
 
 /// The parameters of the scenario.
@@ -82,17 +81,5 @@ fn scripts(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> {
 
 /// Compares the first server's figures with those of the cheapest other one.
 pub(super) fn cpu_row(name: String, servers: &[&Server], figures: &[Vec<f64>], bound: Option<f64>) -> Row {
-    let best =
-        figures[1..].iter().min_by(|a, b| median(a).total_cmp(&median(b))).cloned().unwrap_or_default();
-    let note =
-        |(server, figures): (&&Server, &Vec<f64>)| format!("{}: {}", server.name, short(median(figures)));
-    Row {
-        name,
-        unit: "us of server CPU an operation",
-        result: paired_ratio(&figures[0], &best),
-        bound,
-        notes: servers.iter().zip(figures).map(note).collect(),
-        capstan: figures[0].clone(),
-        redis: best,
-    }
+    Row { bound, ..Row::compared(name, "us of server CPU an operation", Better::Lower, servers, figures) }
 }

@@ -45,6 +45,7 @@ pub(super) fn run(capstan: &Kind, rounds: usize, scale: f64) -> io::Result<Measu
         capstan: ours,
         redis: theirs,
         notes: vec!["the figures labelled redis are those of etcd".to_owned()],
+        ..Row::default()
     };
     Ok((vec![cluster.configuration.clone(), etcd.configuration.clone()], vec![row]))
 }

@@ -63,7 +63,7 @@ impl Etcd {
             Gateway::connect(*port)?.watch(Arc::clone(&watched))?;
         }
         let (name, command) = ("etcd".to_owned(), members[0].0.line());
-        let configuration = Configuration { name, version, command, settings: Vec::new() };
+        let configuration = Configuration { name, version, profile: None, command, settings: Vec::new() };
         Ok(Self { configuration, leader, puts: 0, watched, _members: members })
     }
 

@@ -84,6 +84,7 @@ pub(super) fn run(binary: &Path, rounds: usize) -> io::Result<Vec<Row>> {
             capstan: silences,
             redis: Vec::new(),
             notes: Vec::new(),
+            ..Row::default()
         });
     }
     Ok(rows)

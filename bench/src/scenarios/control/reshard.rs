@@ -47,6 +47,7 @@ pub(super) fn run(capstan: &Kind, peers: &[Kind], rounds: usize, scale: f64) -> 
         capstan: seconds[0].clone(),
         redis: seconds[1 + index].clone(),
         notes: Vec::new(),
+        ..Row::default()
     };
     let servers = clusters.iter().map(|cluster| cluster.configuration.clone()).collect();
     Ok((servers, peers.iter().enumerate().map(row).collect()))

@@ -109,5 +109,6 @@ fn row(name: String, unit: &'static str, [capstan, redis]: [Vec<f64>; 2], bound:
         notes: Vec::new(),
         capstan,
         redis,
+        ..Row::default()
     }
 }

@@ -13,7 +13,7 @@ use super::{VALUE_BYTES, no_errors};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
 use crate::paced::{self, Sample, Source, StopCondition, Stream};
-use crate::report::Row;
+use crate::report::{Better, Row};
 use crate::servers::{Configuration, Kind, Server};
 use crate::stats::{Latency, median};
 use capstan_proto::slot::{SLOTS, Slot};
@@ -38,6 +38,9 @@ const QUIET: Duration = Duration::from_millis(1500);
 /// of the move.
 const CLEANUP_TIME: Duration = Duration::from_millis(150);
 
+/// The highest acceptable p99 during moves, in the moving slots and in the others, in microseconds.
+const P99_BOUND_US: f64 = 5000.0;
+
 /// The options of the `moves` scenario.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Plan {
@@ -57,7 +60,7 @@ pub(crate) struct Plan {
     /// Enable the WAL on Capstan's nodes; Redis has no log.
     #[arg(long)]
     log: bool,
-    /// Skip the comparison with Redis.
+    /// Skip the comparison with Redis and Valkey.
     #[arg(long)]
     pub(crate) no_redis: bool,
     /// Run one Redis move at every rate, which takes minutes.
@@ -74,12 +77,14 @@ struct Series {
     /// Latency of the clients of other slots without a move. `moving` is their latency during moves.
     quiet: Latency,
     moving: Latency,
+    /// Latency of the writes to the moving slots during moves.
+    writers: Latency,
 }
 
 /// Measures ours, then theirs. Whatever is not as it was written is an error.
 pub(crate) fn run(
     ours: &Kind,
-    redis: Option<&Kind>,
+    peers: &[Kind],
     plan: Plan,
     say: &mut dyn FnMut(String),
 ) -> io::Result<(Vec<Configuration>, Vec<Row>)> {
@@ -97,11 +102,17 @@ pub(crate) fn run(
         });
         each.collect::<io::Result<Vec<Series>>>()
     };
+    let kinds = [std::slice::from_ref(ours), peers].concat();
     let ours = measure(ours, &rates, plan.moves)?;
     let their_rates = if plan.redis_at_every_rate { &rates[..] } else { &rates[..1] };
-    let theirs = redis.map(|redis| measure(redis, their_rates, 1)).transpose()?.unwrap_or_default();
-    let mut rows: Vec<Row> =
-        ours.iter().enumerate().flat_map(|(at, ours)| rows(ours, theirs.get(at))).collect();
+    let theirs = peers.iter().map(|peer| measure(peer, their_rates, 1)).collect::<io::Result<Vec<_>>>()?;
+    let mut rows = Vec::new();
+    for (index, ours) in ours.iter().enumerate() {
+        let all: Vec<&Series> =
+            [ours].into_iter().chain(theirs.iter().filter_map(|peer| peer.get(index))).collect();
+        rows.extend(self::rows(ours, all.get(1).copied()));
+        rows.extend(tails(&kinds, &all));
+    }
     let holds: Vec<f64> = ours.into_iter().flat_map(|series| series.holds_ms).collect();
     let longest = holds.iter().copied().fold(0.0, f64::max);
     rows.push(Row { bound: Some(10.0), ..row("median hold".to_owned(), "ms", vec![median(&holds)]) });
@@ -110,7 +121,16 @@ pub(crate) fn run(
 }
 
 fn row(name: String, unit: &'static str, capstan: Vec<f64>) -> Row {
-    Row { name, unit, result: median(&capstan), capstan, redis: Vec::new(), bound: None, notes: Vec::new() }
+    Row {
+        name,
+        unit,
+        result: median(&capstan),
+        capstan,
+        redis: Vec::new(),
+        bound: None,
+        notes: Vec::new(),
+        ..Row::default()
+    }
 }
 
 fn rows(ours: &Series, theirs: Option<&Series>) -> [Row; 3] {
@@ -130,6 +150,18 @@ fn rows(ours: &Series, theirs: Option<&Series>) -> [Row; 3] {
         pace = Row { name: name("time beside Redis"), redis, result, bound: Some(0.1), notes, ..pace };
     }
     [holds, others, pace]
+}
+
+/// Returns the p99 during moves at one rate, in the moving and in the other slots. `all` has Capstan's series
+/// first.
+fn tails(kinds: &[Kind], all: &[&Series]) -> [Row; 2] {
+    let row = |slots: &str, p99: fn(&Series) -> f64| {
+        let name = format!("{}/s: p99 in {slots} slots", all[0].rate);
+        let figures: Vec<Vec<f64>> = all.iter().map(|series| vec![p99(series)]).collect();
+        let row = Row::compared(name, "us, p99 during a migration", Better::Lower, kinds, &figures);
+        Row { result: p99(all[0]), bound: Some(P99_BOUND_US), ..row }
+    };
+    [row("moving", |series| series.writers.p99), row("other", |series| series.moving.p99)]
 }
 
 /// Lets the clients run for so long, unless they have failed.
@@ -165,7 +197,8 @@ fn series(shards: &mut Shards, contents: &mut Contents, rate: u64, moves: u64) -
         let (moving, quiet): (Vec<_>, Vec<_>) =
             first?.into_iter().chain(second?).partition(|sample| during.contains(&sample.due));
         let [moving, quiet] = [moving, quiet].map(|samples| Latency::within(&samples, 0..u64::MAX));
-        Ok(Series { rate, holds_ms, keys_per_second, written, quiet, moving })
+        let writers = written.latency(rate, &during);
+        Ok(Series { rate, holds_ms, keys_per_second, written, quiet, moving, writers })
     })
 }
 

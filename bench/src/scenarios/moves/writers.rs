@@ -6,10 +6,12 @@
 use super::MOVING_SLOTS;
 use super::contents::{Contents, Write};
 use crate::admin::Admin;
-use crate::engine::now;
+use crate::engine::{histogram, now};
 use crate::servers::Server;
+use crate::stats::Latency;
 use capstan_jepsen::resp::encode_command;
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -28,6 +30,26 @@ pub(super) struct Written {
     took: Duration,
     /// The longest time from sending a write to its acknowledgement, including redirects.
     slowest: Duration,
+    /// The time at which the first write was due, by [`now`].
+    began: u64,
+    /// For each pipeline, the numbers of its writes and the time of its last acknowledgement.
+    pipelines: Vec<(Range<u64>, u64)>,
+}
+
+impl Written {
+    /// Returns the latency of the writes that were due in `window`, at `rate` per second. It counts from the
+    /// time when a write was due, so it includes up to one [`TICK`] before the write was sent.
+    pub(super) fn latency(&self, rate: u64, window: &Range<u64>) -> Latency {
+        let mut latencies = histogram();
+        for (writes, acknowledged) in &self.pipelines {
+            let due =
+                writes.clone().map(|write| self.began + ((write + 1) as f64 * 1e9 / rate as f64) as u64);
+            for due in due.filter(|due| window.contains(due)) {
+                latencies.saturating_record(acknowledged.saturating_sub(due).max(1));
+            }
+        }
+        Latency::of(&latencies)
+    }
 }
 
 impl std::fmt::Display for Written {
@@ -58,7 +80,8 @@ pub(super) fn run(
 ) -> io::Result<Written> {
     let links = (0..2 * CLIENTS).map(|at| servers[at / CLIENTS].admin()).collect::<io::Result<_>>()?;
     let mut clients = Clients { links, owners: vec![owner; MOVING_SLOTS.into()], contents };
-    let (began, mut written) = (now(), Written::default());
+    let began = now();
+    let mut written = Written { began, ..Written::default() };
     let passed = || Duration::from_nanos(now() - began);
     while !done.load(Ordering::Acquire) {
         written.took = passed();
@@ -72,6 +95,7 @@ pub(super) fn run(
             open = clients.exchange(&open)?;
         }
         let took = passed() - written.took;
+        written.pipelines.push((written.writes..written.writes + due, now()));
         (written.writes, written.slowest) = (written.writes + due, written.slowest.max(took));
         std::thread::park_timeout(TICK.saturating_sub(took));
     }
@@ -108,5 +132,19 @@ impl Clients<'_> {
             }
         }
         Ok(sent_on)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_counts_for_every_write_that_was_due_in_it() {
+        const MS: u64 = 1_000_000;
+        let written = Written { pipelines: vec![(0..1, MS), (1..11, 12 * MS)], ..Written::default() };
+        let latency = written.latency(1000, &(2 * MS..20 * MS));
+        assert_eq!(latency.count, 10);
+        assert!((latency.max - 10_000.0).abs() < 20.0, "{latency}");
     }
 }

@@ -220,5 +220,14 @@ fn seconds(since: BootInstant) -> f64 {
 
 fn row(name: &str, unit: &'static str, result: f64, bound: f64) -> Row {
     let (name, capstan) = (name.to_owned(), vec![result]);
-    Row { name, unit, capstan, redis: Vec::new(), result, bound: Some(bound), notes: Vec::new() }
+    Row {
+        name,
+        unit,
+        capstan,
+        redis: Vec::new(),
+        result,
+        bound: Some(bound),
+        notes: Vec::new(),
+        ..Row::default()
+    }
 }

@@ -5,7 +5,7 @@ use super::{Plan, answered, send};
 use crate::commands::{Commands, Keys};
 use crate::engine::Engine;
 use crate::proc::Cpu;
-use crate::report::Row;
+use crate::report::{Better, Row};
 use crate::scenarios::CONNECTIONS;
 use crate::scenarios::applications::cpu_row;
 use crate::servers::Server;
@@ -93,15 +93,7 @@ pub(super) fn run(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> 
     if !rows.is_empty() {
         let results: Vec<f64> = rows.iter().map(|row| row.result).collect();
         let (name, result) = (format!("median of {} cells", results.len()), median(&results));
-        rows.push(Row {
-            name,
-            unit: "",
-            capstan: vec![],
-            redis: vec![],
-            result,
-            bound: Some(0.6),
-            notes: vec![],
-        });
+        rows.push(Row::summary(name, result, Some(0.6)));
     }
     let cells =
         [(1, 200_000, 0.85), (16, 1_000_000, 0.45), (64, 2_000_000, 0.3)].map(|(pipeline, ops, bound)| {
@@ -132,20 +124,34 @@ fn measure(
     }
     let mut rows = Vec::new();
     for cell in cells {
-        let mut figures = vec![Vec::new(); servers.len()];
+        let (mut cpu, mut rates) = (vec![Vec::new(); servers.len()], vec![Vec::new(); servers.len()]);
         for round in 0..plan.rounds {
-            let cpu = one_round(servers, case, cell, round as u64)?;
-            figures.iter_mut().zip(cpu).for_each(|(figures, cpu)| figures.push(cpu));
+            for (index, (cpu_us, rate)) in
+                one_round(servers, case, cell, round as u64)?.into_iter().enumerate()
+            {
+                cpu[index].push(cpu_us);
+                rates[index].push(rate);
+            }
         }
-        let row = cpu_row(format!("{name} pipeline {}", cell.pipeline), servers, &figures, Some(cell.bound));
+        let name = format!("{name} pipeline {}", cell.pipeline);
+        let row = cpu_row(name.clone(), servers, &cpu, Some(cell.bound));
         plan.tell(&row);
         rows.push(row);
+        if part == "million" {
+            rows.push(Row::compared(
+                format!("{name}: rate"),
+                "requests per second",
+                Better::Higher,
+                servers,
+                &rates,
+            ));
+        }
     }
     Ok(rows)
 }
 
-/// Microseconds of CPU a command, for each server.
-fn one_round(servers: &[&Server], case: &Case, cell: &Cell, seed: u64) -> io::Result<Vec<f64>> {
+/// Returns each server's microseconds of CPU per command, and its commands per second.
+fn one_round(servers: &[&Server], case: &Case, cell: &Cell, seed: u64) -> io::Result<Vec<(f64, f64)>> {
     let (keys, slice) = (Keys::random(cell.keys, seed), cell.ops / SLICES);
     let mut runs = Vec::new();
     for server in servers {
@@ -155,11 +161,17 @@ fn one_round(servers: &[&Server], case: &Case, cell: &Cell, seed: u64) -> io::Re
         let commands = Commands::like(case.command, keys.clone(), cell.value_bytes);
         runs.push((server, Engine::connect(server.address, CONNECTIONS)?, commands, Cpu::of(server.pid)?));
     }
+    let mut seconds = vec![0.0; servers.len()];
     for _ in 0..SLICES {
-        for (server, engine, commands, _) in &mut runs {
-            answered(server, case.command, &engine.closed(commands, cell.pipeline, slice)?.tally)?;
+        for ((server, engine, commands, _), seconds) in runs.iter_mut().zip(&mut seconds) {
+            let closed = engine.closed(commands, cell.pipeline, slice)?;
+            answered(server, case.command, &closed.tally)?;
+            *seconds += closed.took.as_secs_f64();
         }
     }
-    let per_command = |nanoseconds: u64| nanoseconds as f64 / 1e3 / (slice * SLICES) as f64;
-    runs.iter().map(|(server, .., before)| Ok(per_command(Cpu::of(server.pid)?.since(before)))).collect()
+    let commands = (slice * SLICES) as f64;
+    let figures = runs.iter().zip(seconds).map(|((server, .., before), seconds)| {
+        Ok((Cpu::of(server.pid)?.since(before) as f64 / 1e3 / commands, commands / seconds))
+    });
+    figures.collect()
 }

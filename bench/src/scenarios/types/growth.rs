@@ -11,10 +11,10 @@ use crate::scenarios::memory::at_rest;
 use crate::servers::Server;
 use std::io;
 
-/// Element counts of the smaller value, spread evenly over one doubling. Bytes per element vary with a
+/// Element counts of the smaller value as multiples of [`Plan::elements`], spread evenly over one doubling. Bytes per element vary with a
 /// table's load factor, and each server's tables double at different sizes, so a single size would compare
 /// load factors and not growth.
-const ELEMENTS: [u64; 4] = [120_000, 143_000, 170_000, 202_000];
+const STEPS: [f64; 4] = [1.0, 1.19, 1.42, 1.68];
 /// Number of times that the two values and the servers alternate, since a shared machine's speed changes from
 /// second to second.
 const SLICES: u64 = 8;
@@ -29,8 +29,11 @@ const SHAPES: [(&str, &str, &str); 5] = [
     ("stream", "XADD <it> 1-* f <value>", "XRANGE <it> 1-<number> + COUNT 1"),
 ];
 
-/// The keys of the two values, with their final element counts.
-const VALUES: [(&str, u64); 2] = [("small", ELEMENTS[3]), ("large", 10 * ELEMENTS[3])];
+/// The keys of the two values, with the factors of their element counts.
+const VALUES: [(&str, u64); 2] = [("small", 1), ("large", 10)];
+
+/// For each server, a figure of the small and of the large value.
+type Pairs = Vec<[f64; 2]>;
 
 pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     let mut rows = Vec::new();
@@ -41,48 +44,73 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         }
         let running = plan.start_all()?;
         let servers: Vec<&Server> = running.iter().map(|running| &running.server).collect();
-        let bytes = servers.iter().map(|server| fill(server, adding)).collect::<io::Result<Vec<_>>>()?;
-        for (what, pairs) in [("us of CPU", cpu(plan, &servers, reading)?), ("bytes", bytes)] {
-            let factors: Vec<Vec<f64>> = pairs.iter().map(|[small, large]| vec![large / small]).collect();
+        let filled = servers.iter().map(|server| fill(plan, server, adding));
+        let (bytes, additions): (Pairs, Pairs) = filled.collect::<io::Result<_>>()?;
+        let measures = [
+            ("us of CPU", "us of server CPU per read", cpu(plan, &servers, reading)?, Some(1.0)),
+            ("us of CPU per addition", "us of server CPU per addition", additions, None),
+            ("bytes", "resident bytes per element", bytes, Some(1.0)),
+        ];
+        for (what, unit, pairs, bound) in measures {
+            let of_each = |figure: &dyn Fn(&[f64; 2]) -> f64| {
+                Vec::from_iter(pairs.iter().map(|pair| vec![figure(pair)]))
+            };
             let note = |(server, [small, large]): (&&Server, &[f64; 2])| {
                 format!("{}: {} to {}", server.name, short(*small), short(*large))
             };
             let row = Row {
                 unit: "times as much at ten times the elements",
                 notes: servers.iter().zip(&pairs).map(note).collect(),
-                ..cpu_row(format!("{name}: {what}"), &servers, &factors, Some(1.0))
+                ..cpu_row(
+                    format!("{name}: {what}"),
+                    &servers,
+                    &of_each(&|[small, large]| large / small),
+                    bound,
+                )
             };
             plan.tell(&row);
             rows.push(row);
+            for (index, (_, factor)) in VALUES.into_iter().enumerate() {
+                let name = format!("{shape} of up to {}", factor * counts(plan)[STEPS.len() - 1]);
+                rows.push(Row { unit, ..cpu_row(name, &servers, &of_each(&|pair| pair[index]), None) });
+            }
         }
     }
     Ok(rows)
 }
 
-/// Makes both values. Returns the mean bytes per element at the sizes of [`ELEMENTS`], and at ten times
-/// those.
-fn fill(server: &Server, adding: &str) -> io::Result<[f64; 2]> {
+/// Returns the element counts of the smaller value.
+fn counts(plan: &Plan<'_>) -> [u64; STEPS.len()] {
+    STEPS.map(|step| (step * plan.elements as f64).round() as u64)
+}
+
+/// Makes both values. Returns the mean bytes per element at the sizes of [`counts`] and at ten times those,
+/// and the microseconds of CPU per element that it took to build each value.
+fn fill(plan: &Plan<'_>, server: &Server, adding: &str) -> io::Result<([f64; 2], [f64; 2])> {
     let add = |key, from, to: u64| {
-        send(server, &adding.replace("<it>", key), Keys::Sequence(from), VALUE_BYTES, to - from)
+        let before = Cpu::of(server.pid)?;
+        send(server, &adding.replace("<it>", key), Keys::Sequence(from), VALUE_BYTES, to - from)?;
+        io::Result::Ok(Cpu::of(server.pid)?.since(&before) as f64 / 1e3)
     };
-    let (empty, mut from, mut means) = (at_rest(server)?, 0, [0.0; 2]);
-    for (mean, times) in means.iter_mut().zip([1, 10]) {
-        for to in ELEMENTS.map(|count| count * times) {
-            add(VALUES[1].0, from, to)?;
-            *mean += at_rest(server)?.saturating_sub(empty) as f64 / to as f64 / ELEMENTS.len() as f64;
-            from = to;
+    let (empty, mut added, mut bytes, mut large_us) = (at_rest(server)?, 0, [0.0; 2], 0.0);
+    for (mean, (_, factor)) in bytes.iter_mut().zip(VALUES) {
+        for to in counts(plan).map(|count| count * factor) {
+            large_us += add(VALUES[1].0, added, to)?;
+            *mean += at_rest(server)?.saturating_sub(empty) as f64 / to as f64 / STEPS.len() as f64;
+            added = to;
         }
     }
-    add(VALUES[0].0, 0, VALUES[0].1)?;
-    Ok(means)
+    let small = added / VALUES[1].1;
+    Ok((bytes, [add(VALUES[0].0, 0, small)? / small as f64, large_us / added as f64]))
 }
 
 /// For each server, the microseconds per command on the small and on the large value.
-fn cpu(plan: &Plan<'_>, servers: &[&Server], reading: &str) -> io::Result<Vec<[f64; 2]>> {
+fn cpu(plan: &Plan<'_>, servers: &[&Server], reading: &str) -> io::Result<Pairs> {
     let (mut all, count) = (vec![[0.0; 2]; servers.len()], plan.scaled(1_000_000 / SLICES));
     for slice in 0..SLICES {
         for (server, figures) in servers.iter().zip(&mut all) {
-            for ((key, elements), figure) in VALUES.into_iter().zip(figures) {
+            for ((key, factor), figure) in VALUES.into_iter().zip(figures) {
+                let elements = factor * counts(plan)[STEPS.len() - 1];
                 let before = Cpu::of(server.pid)?;
                 send(
                     server,

@@ -5,12 +5,13 @@ mod cpu;
 mod growth;
 mod memory;
 
-use crate::commands::{Commands, Keys};
-use crate::engine::Engine;
-use crate::replies::Tally;
+use super::{answered, send};
 use crate::report::Row;
 use crate::servers::{Configuration, Kind, Running, Server};
 use std::io;
+
+/// The default of [`Plan::elements`].
+pub(crate) const ELEMENTS: u64 = 120_000;
 
 /// The parameters of the scenario.
 pub(crate) struct Plan<'a> {
@@ -18,6 +19,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) kinds: &'a [&'a Kind],
     /// Whether all servers write a log, with one fsync a second.
     pub(crate) everysec: bool,
+    /// The number of elements at which the measurement of growth starts.
+    pub(crate) elements: u64,
     /// Number of rounds in which the servers alternate.
     pub(crate) rounds: usize,
     /// Scale factor for the number of operations in each run.
@@ -58,21 +61,6 @@ impl Plan<'_> {
     }
 
     fn tell(&self, row: &Row) {
-        (self.print)(format!("{}: {:.2} ({})", row.name, row.result, row.notes.join(", ")));
+        (self.print)(row.progress());
     }
-}
-
-/// Sends so many commands of one pattern.
-fn send(server: &Server, pattern: &str, keys: Keys, value_bytes: usize, count: u64) -> io::Result<()> {
-    let mut commands = Commands::like(pattern, keys, value_bytes);
-    let closed = Engine::connect(server.address, 4)?.closed(&mut commands, 64, count)?;
-    answered(server, pattern, &closed.tally)
-}
-
-/// No reply was an error or empty: a fast wrong answer is no result.
-fn answered(server: &Server, pattern: &str, tally: &Tally) -> io::Result<()> {
-    if tally.errors == 0 && tally.nils == 0 {
-        return Ok(());
-    }
-    Err(io::Error::other(format!("{} answered `{pattern}` with {tally:?}", server.name)))
 }

@@ -1,0 +1,174 @@
+//! Turns saved results into the Markdown tables and SVG charts of the benchmark page. They show no targets.
+
+mod chart;
+mod markdown;
+
+use crate::report::{Better, Report, Row};
+use crate::stats::{median, paired_ratio};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The rows of one report that have the same unit.
+struct Table<'a> {
+    unit: &'a str,
+    rows: Vec<&'a Row>,
+}
+
+impl<'a> Table<'a> {
+    /// Groups the rows that have figures, in the order in which their units first appear.
+    fn all(report: &'a Report) -> Vec<Self> {
+        let mut tables: Vec<Self> = Vec::new();
+        for row in report.rows.iter().filter(|row| !row.capstan.is_empty()) {
+            match tables.iter_mut().find(|table| table.unit == row.unit) {
+                Some(table) => table.rows.push(row),
+                None => tables.push(Self { unit: row.unit, rows: vec![row] }),
+            }
+        }
+        tables
+    }
+
+    fn title(&self) -> String {
+        let unit = self.unit.strip_prefix("us").filter(|rest| !rest.starts_with(char::is_alphabetic));
+        let unit = unit.map_or_else(|| capitalized(self.unit), |rest| format!("Microseconds{rest}"));
+        match self.rows[0].better {
+            Some(Better::Lower) => format!("{unit} (lower is better)"),
+            Some(Better::Higher) => format!("{unit} (higher is better)"),
+            None => unit,
+        }
+    }
+
+    /// Returns the names of the servers that have a figure in any row.
+    fn servers(&self) -> Vec<String> {
+        distinct(self.rows.iter().flat_map(|row| medians(row)).map(|(server, _)| server))
+    }
+
+    /// Returns the name of a row, without an ending such as `, pipeline 16` that the title has already.
+    fn label(&self, row: &'a Row) -> &'a str {
+        row.name
+            .rsplit_once(", ")
+            .filter(|(_, ending)| self.unit.ends_with(ending))
+            .map_or(&row.name, |(label, _)| label)
+    }
+
+    fn chart_file(&self, report_name: &str) -> String {
+        let words = self.unit.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        format!("{report_name}-{}.svg", words.collect::<Vec<_>>().join("-").to_lowercase())
+    }
+}
+
+/// Returns the name and the median of each server that has figures in the row.
+fn medians(row: &Row) -> Vec<(String, f64)> {
+    let mut all: Vec<(&str, &[f64])> =
+        row.by_server.iter().map(|s| (s.server.as_str(), &s.runs[..])).collect();
+    if all.is_empty() {
+        all = vec![("capstan", &row.capstan), ("peer", &row.redis)];
+    }
+    all.retain(|(_, runs)| !runs.is_empty());
+    all.into_iter().map(|(server, runs)| (capitalized(server), median(runs))).collect()
+}
+
+/// Returns Capstan's figure divided by the better peer's, if there is one.
+fn ratio(row: &Row) -> Option<f64> {
+    Some(paired_ratio(&row.capstan, &row.redis)).filter(|ratio| ratio.is_finite())
+}
+
+fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+fn distinct(texts: impl Iterator<Item = String>) -> Vec<String> {
+    texts.fold(Vec::new(), |mut distinct, text| {
+        if !distinct.contains(&text) {
+            distinct.push(text);
+        }
+        distinct
+    })
+}
+
+/// Formats a figure with three significant digits, or as a whole number with separators.
+fn figure(value: f64) -> String {
+    match value.abs() {
+        _ if !value.is_finite() => "-".into(),
+        1000.0.. => {
+            let mut digits = format!("{:.0}", value.abs());
+            (1..digits.len()).rev().skip(2).step_by(3).for_each(|at| digits.insert(at, ','));
+            if value < 0.0 { format!("-{digits}") } else { digits }
+        }
+        100.0.. => format!("{value:.0}"),
+        10.0.. => format!("{value:.1}"),
+        _small => format!("{value:.2}"),
+    }
+}
+
+/// Draws all tables of a report into one SVG image.
+pub(crate) fn overview(report: &Report) -> io::Result<String> {
+    chart::draw(&Table::all(report))
+}
+
+/// Reads the JSON `files` of earlier runs, and writes `tables.md` and a chart for each table into `out`.
+pub(crate) fn draw(files: &[PathBuf], out: &Path) -> io::Result<()> {
+    let reports = files.iter().map(|file| Report::read(file)).collect::<io::Result<Vec<_>>>()?;
+    std::fs::create_dir_all(out)?;
+    let mut page = markdown::setup(&reports);
+    for (file, report) in files.iter().zip(&reports) {
+        let name = file.file_stem().unwrap_or_default().to_string_lossy();
+        page += &markdown::section(&name, report);
+        for table in Table::all(report) {
+            std::fs::write(out.join(table.chart_file(&name)), chart::draw(&[table])?)?;
+        }
+    }
+    std::fs::write(out.join("tables.md"), page)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::servers::Kind;
+
+    #[test]
+    fn figures_have_three_digits_or_separators() {
+        let figures = [0.456, 12.34, 123.4, 1234.0, 123_456.0, 1_234_567.0, f64::NAN].map(figure);
+        assert_eq!(figures, ["0.46", "12.3", "123", "1,234", "123,456", "1,234,567", "-"]);
+    }
+
+    #[test]
+    fn saved_results_become_tables_and_charts() {
+        let peer = |binary: &str| Kind::Redis { binary: binary.into() };
+        let kinds =
+            [Kind::CapstanEmulated { binary: "capstan".into() }, peer("redis"), peer("valkey-server")];
+        let row = |name: &str, figures: [f64; 3]| {
+            Row::compared(
+                name.into(),
+                "us per GET",
+                Better::Lower,
+                &kinds,
+                &figures.map(|figure| vec![figure]),
+            )
+        };
+        let rows = vec![
+            row("a < b", [1.0, 4.0, 2.0]),
+            row("none", [0.0, 0.0, f64::NAN]),
+            Row::summary("median".into(), 0.5, None),
+        ];
+        let dir = tempfile::tempdir().unwrap();
+        Report::new("reads", Vec::new(), rows).write(dir.path()).unwrap();
+        draw(&[dir.path().join("reads.json")], dir.path()).unwrap();
+        let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        let (page, chart) = (read("tables.md"), read("reads-us-per-get.svg"));
+        assert!(page.contains("| a < b | 1.00 | 4.00 | 2.00 | 0.50 |"), "{page}");
+        assert!(
+            page.contains("| none | 0.00 | 0.00 | - | - |") && page.contains("| median | 0.50 |"),
+            "{page}"
+        );
+        assert!(chart.contains("a &lt; b") && chart.contains("Valkey 2.00"), "{chart}");
+    }
+
+    #[test]
+    fn a_file_that_is_no_report_is_named_in_the_error() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("other.json"), "{}").unwrap();
+        let error = draw(&[dir.path().join("other.json")], dir.path()).unwrap_err();
+        assert!(error.to_string().contains("other.json"), "{error}");
+    }
+}
