@@ -9,8 +9,8 @@ use super::etcd::Etcd;
 use super::{Measured, scaled};
 use crate::admin::Admin;
 use crate::engine::now;
+use crate::launch::say;
 use crate::report::Row;
-use crate::say;
 use crate::servers::Kind;
 use crate::stats::{median, paired_ratio};
 use std::io;
@@ -45,6 +45,7 @@ pub(super) fn run(capstan: &Kind, rounds: usize, scale: f64) -> io::Result<Measu
         capstan: ours,
         redis: theirs,
         notes: vec!["the figures labelled redis are those of etcd".to_owned()],
+        ..Row::default()
     };
     Ok((vec![cluster.configuration.clone(), etcd.configuration.clone()], vec![row]))
 }
