@@ -4,6 +4,10 @@ use super::{Table, capitalized, distinct, figure, medians, ratio};
 use crate::report::{Report, Row};
 use crate::servers::Configuration;
 
+const METHOD: &str = "Each figure is the median of its rounds. A ratio is Capstan's figure divided by the \
+                      better peer's in the same round, and the median of those, so it can differ from the \
+                      quotient of two columns.";
+
 /// Describes the machines and the builds. A page from one machine and one build names each of them once.
 pub(super) fn setup(reports: &[Report]) -> String {
     let build = |server: &Configuration| {
@@ -12,7 +16,8 @@ pub(super) fn setup(reports: &[Report]) -> String {
     };
     let machines = distinct(reports.iter().map(|report| report.machine.hardware()));
     let builds = distinct(reports.iter().flat_map(|report| &report.servers).map(build));
-    format!("# Results\n\n**Hardware:** {}.\n\n**Servers:** {}.\n", machines.join("; "), builds.join(", "))
+    let (machines, builds) = (machines.join("; "), builds.join(", "));
+    format!("# Results\n\n**Hardware:** {machines}.\n\n**Servers:** {builds}.\n\n**Method:** {METHOD}\n")
 }
 
 /// Formats one report: its command, its summary, and each table below a link to its chart.

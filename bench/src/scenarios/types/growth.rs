@@ -70,8 +70,9 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
             };
             plan.tell(&row);
             rows.push(row);
+            let per = &unit[unit.find("per ").unwrap_or(0)..];
             for (index, (_, factor)) in VALUES.into_iter().enumerate() {
-                let name = format!("{shape} of up to {}", factor * counts(plan)[STEPS.len() - 1]);
+                let name = format!("{shape} of up to {}, {per}", factor * counts(plan)[STEPS.len() - 1]);
                 rows.push(Row { unit, ..cpu_row(name, &servers, &of_each(&|pair| pair[index]), None) });
             }
         }
