@@ -1,4 +1,4 @@
-//! Moves entries and tables out of sparsely used pages, so that the allocator can return those pages.
+//! Moves entries, tables and large collections out of sparsely used pages, so that the allocator can return those pages.
 //!
 //! A [`Pass`] walks all tables twice, in short steps under one lane's lock each. The first walk counts how full
 //! each page is, and the second copies the blocks of sparse pages to new allocations.
@@ -10,6 +10,7 @@
 mod census;
 
 use super::Lanes;
+use super::entries::TableCursor;
 use super::lane::Lane;
 use super::raw::{Entry, class};
 use census::Census;
@@ -83,6 +84,16 @@ impl Relocator {
         });
     }
 
+    /// Visits the allocation of a vector, which keeps its capacity.
+    pub(crate) fn visit_vec<T>(&mut self, items: &mut Vec<T>) {
+        self.visit(items.as_ptr().addr(), class(items.capacity() * size_of::<T>()), || {
+            let mut moved = Vec::with_capacity(items.capacity());
+            moved.append(items);
+            *items = moved;
+            items.as_ptr().addr()
+        });
+    }
+
     /// Visits the block of `bytes` at `address`. `relocate` allocates a new block, then frees the old one, and
     /// returns the new address.
     #[inline]
@@ -106,8 +117,7 @@ struct Cursor {
     lane: usize,
     /// The index among the lane's slots.
     slot: usize,
-    /// The group in the slot's table.
-    group: usize,
+    within_table: TableCursor,
 }
 
 /// One compaction of all lanes.
@@ -159,9 +169,12 @@ impl Pass {
         while self.relocator.has_time() {
             let Some(table) = lane.slots.get_mut(self.cursor.slot) else { return Progress::Done };
             self.relocator.work += 1;
-            match table.entries.visit_blocks(self.cursor.group, &mut self.relocator) {
-                Some(group) => self.cursor.group = group,
-                None => (self.cursor.slot, self.cursor.group) = (self.cursor.slot + 1, 0),
+            match table.entries.visit_blocks(self.cursor.within_table, &mut self.relocator) {
+                Some(next) => self.cursor.within_table = next,
+                None => {
+                    (self.cursor.slot, self.cursor.within_table) =
+                        (self.cursor.slot + 1, TableCursor::default())
+                }
             }
         }
         Progress::More

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::effect::KeyChange;
+use crate::object::{End, Score, Value, hash, list, set, zset};
 use crate::{Access, Change, Effect, Entry};
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
@@ -123,4 +124,53 @@ fn a_relocated_entry_keeps_its_stamp_and_its_encoding() {
     assert_ne!(entry.address(), address);
     assert_eq!((entry.db(), entry.key(), entry.value()), (3, &b"key"[..], &b"new"[..]));
     assert_eq!((entry.expires(), entry.access(), entry.was_written()), (Some(UnixMs(9)), 77, true));
+}
+
+/// Returns the elements of every collection in the order in which a copy visits them, and their addresses.
+fn collections(lanes: &Lanes) -> (Vec<String>, Vec<usize>) {
+    let (mut described, mut addresses) = (Vec::new(), Vec::new());
+    for lane in (0..lanes.count()).map(|number| lanes.lock(number)) {
+        for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
+            described.push(format!("{:?} {}", entry.key(), entry.allocated()));
+            crate::rebuild::all(entry, |change| described.push(format!("{change:?}")));
+            let first: Option<&[u8]> = match Value::of(entry) {
+                Value::Hash(hash) => hash.iter().next().map(|(_, value)| value),
+                Value::List(list) => list.get(0),
+                Value::Zset(zset) => zset.iter().next().map(|(member, _)| member),
+                Value::Set(_) | Value::Text(_) | Value::Stream(_) | Value::Array(_) => None,
+            };
+            addresses.extend(first.map(|bytes| bytes.as_ptr().addr()));
+        }
+    }
+    (described, addresses)
+}
+
+#[test]
+fn a_pass_moves_the_contents_of_large_collections_in_steps_and_changes_none() {
+    let lanes = Lanes::new(1, 1, 7);
+    lanes.set_access(|_| Access::Mine);
+    let keys = || (0..60).map(|number| (number, format!("{{shared}}{number}").into_bytes()));
+    for (number, key) in keys() {
+        for element in 0..if number < 4 { 12_000 } else { 600 } {
+            let text = &format!("{element:0width$}", width = [20, 20, 200][element % 3]).into_bytes();
+            let changes = [
+                Change::Hash(hash::Change::Set { field: text, value: text }),
+                Change::List(list::Change::Push { end: End::Right, value: text }),
+                Change::Set(set::Change::Add { member: text }),
+                Change::Zset(zset::Change::Set { member: text, score: Score::ONE }),
+            ];
+            apply(&lanes, &key, changes[number % 4]);
+        }
+    }
+    keys()
+        .filter(|(number, _)| *number >= 4 && number % 5 > 0)
+        .for_each(|(_, key)| apply(&lanes, &key, Change::DELETE));
+    let (before, old_addresses) = collections(&lanes);
+    let mut pass = Pass::new(0, 0);
+    while pass.step(&lanes) == Progress::More {
+        assert!(pass.relocator.work < 4 * STEP_WORK, "a step did {} units of work", pass.relocator.work);
+    }
+    let (after, new_addresses) = collections(&lanes);
+    assert!(before == after && old_addresses != new_addresses);
+    assert!(pass.counts().moved + pass.counts().kept > 3 * 4000, "every long element is visited");
 }

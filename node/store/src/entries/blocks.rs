@@ -2,22 +2,50 @@
 
 use super::{Entries, Lines};
 use crate::compaction::Relocator;
+use crate::object::blocks::visit_collection;
+
+/// Where the visit of a table continues.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TableCursor {
+    group: usize,
+    /// The bucket in that group, and the step within its large collection, if the visit stopped there.
+    collection: Option<(usize, usize)>,
+}
 
 impl Entries {
-    /// Visits the table's blocks and entries, beginning with group `first`. Returns the group at which to
-    /// continue, or `None` at the end of the table. No entry changes its bucket.
-    pub(crate) fn visit_blocks(&mut self, first: usize, relocator: &mut Relocator) -> Option<usize> {
-        if first == 0 && !self.groups.is_empty() {
+    /// Visits the table's blocks, entries and collections, beginning at `from`. Returns where to continue, or
+    /// `None` at the end of the table. No entry changes its bucket.
+    pub(crate) fn visit_blocks(
+        &mut self,
+        from: TableCursor,
+        relocator: &mut Relocator,
+    ) -> Option<TableCursor> {
+        if from == TableCursor::default() && !self.groups.is_empty() {
             relocator.visit_slice(&mut self.groups);
         }
-        for at in first..self.groups.len() {
+        let mut resumed = from.collection;
+        for group in from.group..self.groups.len() {
             // Visit at least one group, so that the walk advances.
-            if at > first && !relocator.has_time() {
-                return Some(at);
+            if group > from.group && !relocator.has_time() {
+                return Some(TableCursor { group, collection: None });
             }
-            self.prefetch_after(at);
-            relocator.visit_box(&mut self.groups[at]);
-            self.groups[at].entries.iter_mut().flatten().for_each(|entry| relocator.visit_entry(entry));
+            if resumed.is_none() {
+                self.prefetch_after(group);
+                relocator.visit_box(&mut self.groups[group]);
+                self.groups[group]
+                    .entries
+                    .iter_mut()
+                    .flatten()
+                    .for_each(|entry| relocator.visit_entry(entry));
+            }
+            let (first_bucket, mut first_step) = resumed.take().unwrap_or_default();
+            for (bucket, entry) in self.groups[group].entries.iter_mut().enumerate().skip(first_bucket) {
+                let first = std::mem::take(&mut first_step);
+                if let Some(step) = entry.as_mut().and_then(|entry| visit_collection(entry, first, relocator))
+                {
+                    return Some(TableCursor { group, collection: Some((bucket, step)) });
+                }
+            }
         }
         None
     }

@@ -12,6 +12,8 @@
 
 mod blocks;
 
+pub(crate) use blocks::TableCursor;
+
 use super::raw::{Entry, Lines, class};
 
 const GROUP_BUCKETS: usize = 7;

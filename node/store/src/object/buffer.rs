@@ -1,5 +1,6 @@
 //! A byte buffer whose capacity follows its contents in the allocator's size classes.
 
+use crate::compaction::Relocator;
 use crate::raw::class;
 use std::ops::{Deref, DerefMut, Range};
 
@@ -23,6 +24,11 @@ impl Buffer {
     #[inline]
     pub(super) const fn memory(&self) -> usize {
         self.0.capacity()
+    }
+
+    /// Shows the allocation to compaction.
+    pub(super) fn visit(&mut self, relocator: &mut Relocator) {
+        relocator.visit_vec(&mut self.0);
     }
 
     /// Replaces the bytes in `range` with the concatenation of `parts`.

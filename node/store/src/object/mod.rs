@@ -9,6 +9,7 @@
 //! are plain data structures; `store::effect` and `store::edit` change them under the lane lock.
 
 pub mod array;
+pub(crate) mod blocks;
 mod buffer;
 pub(crate) mod encoded;
 pub mod hash;

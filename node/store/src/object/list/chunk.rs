@@ -1,6 +1,7 @@
 //! A chunk of a large list: a [`Run`] in a buffer of its own.
 
 use super::run::{self, RUN_BYTES_MAX, Run, Shape};
+use crate::compaction::Relocator;
 use crate::object::buffer::Buffer;
 use std::ops::Range;
 
@@ -53,6 +54,11 @@ impl Chunk {
     #[inline]
     pub(super) const fn memory(&self) -> usize {
         self.bytes.memory()
+    }
+
+    /// Shows the allocation to compaction.
+    pub(super) fn visit(&mut self, relocator: &mut Relocator) {
+        self.bytes.visit(relocator);
     }
 
     /// Replaces the elements at `indexes` with `new`, or removes them. Returns `false`, and changes nothing,

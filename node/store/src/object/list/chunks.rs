@@ -4,8 +4,10 @@
 use super::chunk::Chunk;
 use super::run::{RUN_BYTES_MAX, Run};
 use super::{Change, ChangeCounters, End};
+use crate::compaction::Relocator;
 use crate::effect::Indices;
 use crate::object::Done;
+use crate::object::blocks::Blocks;
 use std::collections::{VecDeque, vec_deque};
 
 /// OBJECT ENCODING shows `quicklist` once a list has more bytes than this (Redis' `list-max-listpack-size -2`).
@@ -278,6 +280,16 @@ impl Chunks {
             chunk = joined;
         }
         self.place(self.chunks.len(), chunk);
+    }
+}
+
+impl Blocks for Chunks {
+    fn steps(&self) -> usize {
+        self.chunks.len()
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        self.chunks[step].visit(relocator);
     }
 }
 

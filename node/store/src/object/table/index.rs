@@ -1,25 +1,27 @@
 //! The index of a [`Table`](super::Table), which finds an element's id by the hash of its key. It takes about
 //! eight bytes per element.
 //!
-//! The index consists of segments of one or two thousand ids. It grows by splitting one segment and shrinks by
-//! merging two (linear hashing), so no change rehashes more than a few thousand keys. Each segment is a hash
+//! The index consists of segments of a few hundred ids. It grows by splitting one segment and shrinks by
+//! merging two (linear hashing), so no change rehashes more than about a thousand keys. Each segment is a hash
 //! table with a size of its own, made of groups that fill one cache line.
 //!
 //! A hash supplies a bucket's tag in bits 0 to 7, the segment in bits 8 to 31, and the group in bits 32 to 63.
 
 use super::ElementId;
+use crate::compaction::Relocator;
+use crate::object::blocks::Blocks;
 use crate::raw::class;
 
 const GROUP_BUCKETS: usize = 12;
 /// A segment grows when its groups hold this many ids on average.
 const GROUP_LOAD_MAX: usize = 10;
 /// A segment is split off when the segments hold more than this many ids on average.
-const SEGMENT_LOAD_MAX: usize = 1024;
+const SEGMENT_LOAD_MAX: usize = 256;
 /// Two segments are merged when the segments hold fewer than this many ids on average.
 const SEGMENT_LOAD_MIN: usize = SEGMENT_LOAD_MAX / 4;
 
 /// A mask with the lowest bit of each bucket's byte in `Group::control`.
-const ONES: u128 = u128::MAX / 0xff >> (u128::BITS as usize - 8 * GROUP_BUCKETS);
+const ONES: u128 = (u128::MAX / 0xff) >> (u128::BITS as usize - 8 * GROUP_BUCKETS);
 /// The value in `Group::control` of one id that has overflowed.
 const OVERFLOW: u128 = 1 << (8 * GROUP_BUCKETS);
 
@@ -245,6 +247,19 @@ impl Index {
         let old = std::mem::replace(&mut self.segments[number], Segment::of(elements));
         self.group_bytes += size_of_val(&*self.segments[number].groups);
         self.group_bytes -= size_of_val(&*old.groups);
+    }
+}
+
+impl Blocks for Index {
+    fn steps(&self) -> usize {
+        self.segments.len()
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        if step == 0 {
+            relocator.visit_vec(&mut self.segments);
+        }
+        relocator.visit_slice(&mut self.segments[step].groups);
     }
 }
 

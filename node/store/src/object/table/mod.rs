@@ -19,6 +19,8 @@ mod tests;
 pub(crate) use page::{Element, Page};
 
 use super::Places;
+use super::blocks::Blocks;
+use crate::compaction::Relocator;
 use crate::hash::Hasher;
 use crate::key::same;
 use index::Index;
@@ -318,6 +320,23 @@ fn hashes(pages: &[Page], hasher: &Hasher, ids: &[ElementId]) -> Vec<u64> {
 pub(super) fn release_spare_capacity<T>(items: &mut Vec<T>) {
     if items.len() < items.capacity() / 4 {
         items.shrink_to(items.len() + items.len() / 2);
+    }
+}
+
+impl Blocks for Table {
+    fn steps(&self) -> usize {
+        self.pages.len() + self.index.as_ref().map_or(0, Index::steps)
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        if step == 0 {
+            relocator.visit_vec(&mut self.pages);
+            relocator.visit_vec(&mut self.open_pages);
+        }
+        match step.checked_sub(self.pages.len()).zip(self.index.as_mut()) {
+            Some((segment, index)) => index.visit_step(segment, relocator),
+            None => self.pages[step].visit(relocator),
+        }
     }
 }
 

@@ -9,6 +9,7 @@
 //! key or value of more than [`INLINE_MAX`] bytes has an allocation of its own, and is empty in the record.
 //! That bounds the bytes that a change moves.
 
+use crate::compaction::Relocator;
 use crate::object::buffer::Buffer;
 use crate::raw::{class, prefetch};
 use std::ops::Range;
@@ -100,6 +101,16 @@ impl Page {
             class(size_of::<LongTexts>()) + class(size_of_val(&*long.texts)) + long.text_bytes
         };
         self.bytes.memory() + self.long.as_deref().map_or(0, of_long)
+    }
+
+    /// Shows the allocations to compaction.
+    pub(super) fn visit(&mut self, relocator: &mut Relocator) {
+        self.bytes.visit(relocator);
+        if let Some(long) = &mut self.long {
+            relocator.visit_box(long);
+            relocator.visit_vec(&mut long.texts);
+            long.texts.iter_mut().for_each(|text| relocator.visit_slice(text));
+        }
     }
 
     /// Returns the bytes that the record of `slot` occupies in the buffer, which are none if the slot is free.

@@ -3,7 +3,9 @@
 //! The tree has a copy of each score, so a search reads a member only to break a tie.
 
 use super::Element;
+use crate::compaction::Relocator;
 use crate::hash::Hasher;
+use crate::object::blocks::Blocks;
 use crate::object::ranked::Ranked;
 use crate::object::table::{self, ElementId, Renumbered, Table};
 use crate::object::{Done, Places, Score};
@@ -128,6 +130,19 @@ impl Indexed {
     #[inline]
     fn element(&self, ranked: RankedMember) -> Element<'_> {
         (self.members.key(ranked.id), ranked.score)
+    }
+}
+
+impl Blocks for Indexed {
+    fn steps(&self) -> usize {
+        self.members.steps() + self.ranks.steps()
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        match step.checked_sub(self.members.steps()) {
+            Some(step) => self.ranks.visit_step(step, relocator),
+            None => self.members.visit_step(step, relocator),
+        }
     }
 }
 

@@ -9,6 +9,8 @@
 //! * All leaves have the same depth. No node is empty, except the root of an empty tree.
 //! * A `Child` has the first element and the number of the elements below it.
 
+use super::blocks::Blocks;
+use crate::compaction::Relocator;
 use crate::raw::class;
 
 /// The maximum number of elements in a leaf, and of children in an inner node.
@@ -88,9 +90,9 @@ impl<T: Copy> Ranked<T> {
             // Count from the nearer end, because most ranges start at one.
             let child;
             if rank <= after {
-                child = child_at(children.iter(), &mut rank)?;
+                child = children.iter().find(|child| child.contains(&mut rank))?;
             } else {
-                child = child_at(children.iter().rev(), &mut after)?;
+                child = children.iter().rfind(|child| child.contains(&mut after))?;
                 rank = child.count - 1 - after;
             }
             (node, count) = (&child.node, child.count);
@@ -123,18 +125,34 @@ impl<T: Copy> Ranked<T> {
     }
 }
 
+/// Each step follows the path to one of every [`NARROW`] ranks, and visits the nodes that no earlier step has
+/// reached. A node with fewer elements than that may be missed.
+impl<T> Blocks for Ranked<T> {
+    fn steps(&self) -> usize {
+        self.len.div_ceil(NARROW)
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        let (mut node, mut rank) = (&mut self.root, step * NARROW);
+        while let Node::Inner(children) = node {
+            if rank < NARROW {
+                relocator.visit_vec(children);
+            }
+            let Some(at) = children.iter().position(|child| child.contains(&mut rank)) else { return };
+            node = &mut children[at].node;
+        }
+        if let Node::Leaf(elements) = node
+            && rank < NARROW
+        {
+            relocator.visit_vec(elements);
+        }
+    }
+}
+
 /// Returns the index of the last child whose first element `leads`, or 0 if there is none.
 #[inline]
 fn last_leading_child<T: Copy>(children: &[Child<T>], leads: &mut impl FnMut(T) -> bool) -> usize {
     children.partition_point(|child| leads(child.first)).saturating_sub(1)
-}
-
-/// Returns the child that is reached after `skipped` elements, and makes `skipped` relative to that child.
-fn child_at<'a, T>(
-    mut children: impl Iterator<Item = &'a Child<T>>,
-    skipped: &mut usize,
-) -> Option<&'a Child<T>> {
-    children.find(|child| skipped.checked_sub(child.count).map(|rest| *skipped = rest).is_none())
 }
 
 const fn memory_of<I>(items: &Vec<I>) -> usize {
@@ -173,6 +191,14 @@ fn insert_or_split<I>(
         right.insert(at - left_len, item);
     }
     Some(right)
+}
+
+impl<T> Child<T> {
+    /// Returns whether the element at `offset` is below this child. If not, makes `offset` relative to the next.
+    #[inline]
+    fn contains(&self, offset: &mut usize) -> bool {
+        offset.checked_sub(self.count).map(|rest| *offset = rest).is_none()
+    }
 }
 
 impl<T: Copy> Child<T> {
@@ -320,80 +346,4 @@ fn append<I>(left: &mut Vec<I>, right: Vec<I>, bytes: &mut usize) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    /// Checks the invariants below `node`, and returns its depth.
-    fn check_node(node: &Node<u32>) -> usize {
-        assert!(node.width() <= WIDTH);
-        let Node::Inner(children) = node else { return 0 };
-        let depths = children.iter().map(|child| {
-            let expected = Child::of(child.node.clone()).expect("no node is empty");
-            assert_eq!((child.first, child.count), (expected.first, expected.count));
-            check_node(&child.node)
-        });
-        let depths: std::collections::BTreeSet<_> = depths.collect();
-        assert_eq!(depths.len(), 1, "all leaves are equally deep");
-        1 + depths.first().expect("one depth")
-    }
-
-    fn check(tree: &Ranked<u32>, model: &[u32]) {
-        check_node(&tree.root);
-        assert_eq!((tree.len, tree.memory()), (model.len(), tree.root.total_memory()));
-        for rank in 0..=model.len() {
-            assert_eq!(tree.leaf(rank).map(|(leaf, at)| &leaf[at]), model.get(rank));
-        }
-    }
-
-    fn tree_of(values: impl Iterator<Item = u32>) -> Ranked<u32> {
-        let mut tree = Ranked::default();
-        values.for_each(|value| tree.insert(value, |there| there <= value));
-        tree
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 48 }, ..Default::default() })]
-        #[test]
-        fn a_ranked_tree_holds_what_a_sorted_vector_would_hold(
-            steps in proptest::collection::vec((0u8..8, 0u32..20_000), 0..9000), removals_in_eight in 0u8..6
-        ) {
-            let (mut tree, mut model) = (Ranked::default(), Vec::<u32>::new());
-            for (step, (choice, value)) in steps.into_iter().enumerate() {
-                let leading = model.partition_point(|there| *there <= value);
-                prop_assert_eq!(tree.partition(|there| there <= value), leading);
-                if choice < removals_in_eight {
-                    tree.remove(|there| there <= value);
-                    leading.checked_sub(1).map(|at| model.remove(at));
-                } else if choice == 7 && leading > 0 {
-                    tree.replace(value, |there| there <= value);
-                    model[leading - 1] = value;
-                } else {
-                    tree.insert(value, |there| there <= value);
-                    model.insert(leading, value);
-                }
-                if step % 3000 == 2999 {
-                    tree = tree.clone();
-                }
-            }
-            check(&tree, &model);
-        }
-    }
-
-    #[test]
-    fn leaves_are_full_after_rising_or_falling_values_and_half_full_after_any_run() {
-        let bytes_per_value = |tree: Ranked<u32>| tree.memory() as f64 / tree.len as f64;
-        assert!(bytes_per_value(tree_of(0..20_000)) < 6.0);
-        assert!(bytes_per_value(tree_of((0..20_000).rev())) < 6.0);
-        // Each value of the second run belongs at the end of a leaf that was full.
-        assert!(bytes_per_value(tree_of((0..64).chain((64..20_000).rev()))) < 12.0);
-    }
-
-    #[test]
-    fn a_tree_that_is_emptied_gives_its_nodes_back() {
-        let mut tree = tree_of(0..100_000);
-        (5..99_995).for_each(|value| tree.remove(|there| there <= value));
-        check(&tree, &[0, 1, 2, 3, 4, 99_995, 99_996, 99_997, 99_998, 99_999]);
-        assert!(tree.memory() <= WIDTH * size_of::<u32>(), "{} bytes", tree.memory());
-    }
-}
+mod tests;
