@@ -82,10 +82,10 @@ impl Score {
         if first == CODE_DOUBLE {
             return Some((Self::new(f64::from_le_bytes(number.try_into().ok()?))?, rest));
         }
-        let sign = if number.last()? & 0x80 == 0 { 0 } else { 0xff };
-        let mut wide = [sign; 8];
-        wide.get_mut(..number.len())?.copy_from_slice(number);
-        Some((Self(i64::from_le_bytes(wide) as f64), rest))
+        let (highest, lower) = number.split_last().filter(|_| first < CODE_DOUBLE)?;
+        let whole =
+            lower.iter().rfold(i64::from(*highest as i8), |whole, byte| whole << 8 | i64::from(*byte));
+        Some((Self(whole as f64), rest))
     }
 
     /// Adds two scores. NaN (from opposite infinities) becomes 0, as in Redis' aggregations.
@@ -102,6 +102,7 @@ impl Score {
 }
 
 impl PartialEq for Score {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
@@ -110,6 +111,7 @@ impl PartialEq for Score {
 impl Eq for Score {}
 
 impl PartialOrd for Score {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

@@ -26,10 +26,10 @@ impl Lines {
         Self { first: thing.addr(), count: 1 }
     }
 
-    /// Returns the lines of `bytes`.
+    /// Returns the lines of `items`.
     #[inline]
-    pub(crate) fn of(bytes: &[u8]) -> Self {
-        Self { first: bytes.as_ptr().addr(), count: bytes.len().div_ceil(LINE) }
+    pub(crate) fn of<T>(items: &[T]) -> Self {
+        Self { first: items.as_ptr().addr(), count: size_of_val(items).div_ceil(LINE) }
     }
 
     /// Prefetches the lines.

@@ -11,7 +11,7 @@
 
 use super::blocks::Blocks;
 use crate::compaction::Relocator;
-use crate::raw::class;
+use crate::raw::{Lines, class};
 
 /// The maximum number of elements in a leaf, and of children in an inner node.
 const WIDTH: usize = 64;
@@ -67,7 +67,7 @@ impl<T: Copy> Ranked<T> {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
-                Node::Leaf(elements) => return rank + elements.partition_point(|there| leads(*there)),
+                Node::Leaf(elements) => return rank + leading(elements, &mut leads),
                 Node::Inner(children) => {
                     let at = last_leading_child(children, &mut leads);
                     rank += children[..at].iter().map(|child| child.count).sum::<usize>();
@@ -147,6 +147,14 @@ impl<T> Blocks for Ranked<T> {
             relocator.visit_vec(elements);
         }
     }
+}
+
+/// Returns the number of elements of a leaf for which `leads` is true.
+#[inline]
+fn leading<T: Copy>(elements: &[T], leads: &mut impl FnMut(T) -> bool) -> usize {
+    // Otherwise each step of the binary search would wait for its own cache miss.
+    Lines::of(elements).fetch();
+    elements.partition_point(|there| leads(*there))
 }
 
 /// Returns the index of the last child whose first element `leads`, or 0 if there is none.
@@ -256,7 +264,7 @@ impl<T: Copy> Node<T> {
     ) -> Option<Self> {
         match self {
             Self::Leaf(elements) => {
-                let at = elements.partition_point(|there| leads(*there));
+                let at = leading(elements, leads);
                 // Scores often rise or fall steadily, as timestamps do. A split at either end of the sequence
                 // therefore leaves the old leaf full.
                 let left_len = match at {
@@ -284,7 +292,7 @@ impl<T: Copy> Node<T> {
     fn remove(&mut self, leads: &mut impl FnMut(T) -> bool, bytes: &mut usize) -> bool {
         match self {
             Self::Leaf(elements) => {
-                let at = elements.partition_point(|there| leads(*there)).checked_sub(1);
+                let at = leading(elements, leads).checked_sub(1);
                 at.map(|at| elements.remove(at)).is_some()
             }
             Self::Inner(children) => {
@@ -304,7 +312,7 @@ impl<T: Copy> Node<T> {
     fn replace(&mut self, element: T, leads: &mut impl FnMut(T) -> bool) {
         match self {
             Self::Leaf(elements) => {
-                if let Some(at) = elements.partition_point(|there| leads(*there)).checked_sub(1) {
+                if let Some(at) = leading(elements, leads).checked_sub(1) {
                     elements[at] = element;
                 }
             }

@@ -1,5 +1,5 @@
 //! The index of a [`Table`](super::Table), which finds an element's id by the hash of its key. It takes about
-//! eight bytes per element.
+//! ten bytes per element.
 //!
 //! The index consists of segments of a few hundred ids. It grows by splitting one segment and shrinks by
 //! merging two (linear hashing), so no change rehashes more than about a thousand keys. Each segment is a hash
@@ -74,9 +74,9 @@ struct Segment {
 }
 
 impl Segment {
-    /// Builds a segment from hashes and ids, with capacity for half as many again.
-    fn of(elements: &[(u64, ElementId)]) -> Self {
-        let wanted = (1 + elements.len() * 3 / 2).div_ceil(GROUP_LOAD_MAX);
+    /// Builds a segment from hashes and ids, with room for at least `spare` more.
+    fn of(elements: &[(u64, ElementId)], spare: usize) -> Self {
+        let wanted = (elements.len() + spare.max(1)).div_ceil(GROUP_LOAD_MAX);
         let count = class(wanted * size_of::<Group>()) / size_of::<Group>();
         let mut segment = Self { groups: vec![Group::default(); count].into(), len: 0 };
         elements.iter().for_each(|(hash, id)| segment.put(*hash, *id));
@@ -227,8 +227,11 @@ impl Index {
         self.segments.push(Segment::default());
         let elements = self.segments[parent_of(child)].elements(rehash).into_iter();
         let (moved, kept): (Vec<_>, Vec<_>) = elements.partition(|(hash, _)| self.segment_of(*hash) == child);
-        self.rebuild(parent_of(child), &kept);
-        self.rebuild(child, &moved);
+        // Both parts get room to last until their own split. Segments are then freed in the order in which they
+        // were allocated, which leaves no fragments.
+        let spare = (kept.len() + moved.len()) / 2;
+        self.replace(parent_of(child), Segment::of(&kept, spare));
+        self.replace(child, Segment::of(&moved, spare));
     }
 
     /// Returns the ids of the last segment to its parent.
@@ -241,10 +244,14 @@ impl Index {
         super::release_spare_capacity(&mut self.segments);
     }
 
-    /// Replaces the segment `number` with one that holds `elements`.
+    /// Replaces the segment `number` with one that holds `elements`, and has room for half as many again.
     #[cold]
     fn rebuild(&mut self, number: usize, elements: &[(u64, ElementId)]) {
-        let old = std::mem::replace(&mut self.segments[number], Segment::of(elements));
+        self.replace(number, Segment::of(elements, elements.len() / 2));
+    }
+
+    fn replace(&mut self, number: usize, segment: Segment) {
+        let old = std::mem::replace(&mut self.segments[number], segment);
         self.group_bytes += size_of_val(&*self.segments[number].groups);
         self.group_bytes -= size_of_val(&*old.groups);
     }

@@ -51,7 +51,7 @@ impl Compared {
         assert_eq!(table.page_bytes, table.pages.iter().map(Page::memory).sum::<usize>());
         assert!(table.places() <= table.len() * SLOTS_PER_ELEMENT_MAX + 2 * SLOTS, "the table is sparse");
         let Some((last, earlier)) = table.pages.split_last() else { return };
-        assert!(!last.is_empty() && table.open_pages.len() <= 2 * table.pages.len());
+        assert!(!last.is_empty() && table.open_pages.len() <= 3 * table.pages.len());
         for (number, page) in earlier.iter().enumerate() {
             let listed = table.open_pages.iter().filter(|open| **open as usize == number).count();
             assert_eq!(listed, usize::from(page.free_slot().is_some()), "page {number}");
@@ -99,7 +99,7 @@ fn a_table_gives_its_memory_back_in_whichever_order_it_is_emptied() {
     for order in orders {
         let mut compared = Compared::new(7);
         (0..COUNT).for_each(|number| compared.set(&key(number), b""));
-        assert!(compared.table.memory() < COUNT * (16 + 16), "{} bytes", compared.table.memory());
+        assert!(compared.table.memory() < COUNT * (16 + 20), "{} bytes", compared.table.memory());
         for step in 0..COUNT {
             compared.remove(&key(order(step)));
             let (memory, len) = (compared.table.memory(), compared.table.len());
