@@ -7,6 +7,8 @@
 //!
 //! The result does not depend on how the bytes were split into reads; a property test checks this.
 
+pub mod short;
+
 use super::inline;
 use crate::key::Span;
 
@@ -127,7 +129,30 @@ impl Parser {
 
     /// Parses the command at the start of `bytes`. After [`Parsed::Unfinished`], call this again with the
     /// same bytes plus more. After any other result, call it with the bytes that follow the command.
+    #[inline]
     pub fn next(
+        &mut self,
+        bytes: &[u8],
+        limits: &Limits,
+        spans: &mut Vec<Span>,
+        inline: &mut Vec<u8>,
+    ) -> Result<Parsed, ProtocolError> {
+        if self.at == 0 && limits.authenticated {
+            let first = spans.len();
+            match short::command(bytes, |span| spans.push(span)) {
+                // No argument is longer than its command.
+                Some(len) if len <= limits.request_max && len as i64 <= limits.bulk_max => {
+                    return Ok(Parsed::Command { len });
+                }
+                None if bytes.is_empty() => return Ok(Parsed::Unfinished { needs: 1 }),
+                Some(_) | None => spans.truncate(first),
+            }
+        }
+        self.resume(bytes, limits, spans, inline)
+    }
+
+    /// Like `next`, for any input. Continues where the last call stopped.
+    fn resume(
         &mut self,
         bytes: &[u8],
         limits: &Limits,
