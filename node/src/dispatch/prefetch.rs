@@ -8,6 +8,7 @@
 //! turn. This also keeps the code of each phase in the instruction cache. An announced key is only a hint:
 //! losing one costs time, not correctness.
 
+use crate::resp::parse::short;
 use crate::store::Lanes;
 use crate::store::entries::PrefetchDepth;
 use capstan_proto::slot::Slot;
@@ -16,33 +17,70 @@ use std::cell::RefCell;
 /// Maximum number of keys that wait on one thread to be prefetched together. More would evict each other from
 /// the CPU cache.
 const ANNOUNCED_KEYS_MAX: usize = 64;
+/// A prefetch of fewer keys is *small*: it saves less than the yields cost. With several worker threads, a
+/// yield also wakes an idle one.
+const USEFUL_KEYS_MIN: usize = 4;
+/// After this many small prefetches in a row, the thread stops announcing keys.
+const SMALL_PREFETCHES_MAX: u32 = 8;
+/// The number of commands that are then executed at once, before the thread tries announcing again.
+const UNANNOUNCED_COMMANDS: u32 = 32;
+
+/// The keys that one thread is about to look up.
+struct Announced {
+    keys: Vec<(Slot, u64)>,
+    /// The hash of the key that was announced last.
+    last_hash: Option<u64>,
+    /// The number of consecutive small prefetches.
+    small_prefetches: u32,
+    /// The number of commands still to execute without announcing their keys.
+    to_skip: u32,
+}
 
 thread_local! {
-    static SOON: RefCell<Vec<(Slot, u64)>> = const { RefCell::new(Vec::new()) };
+    static ANNOUNCED: RefCell<Announced> =
+        const { RefCell::new(Announced { keys: Vec::new(), last_hash: None, small_prefetches: 0, to_skip: 0 }) };
 }
 
 /// Adds the key of the command in `bytes` to those that this thread will prefetch together. Returns `false`
 /// if yielding to other connections would gain nothing: `bytes` is not exactly one command (a pipeline
-/// overlaps its own cache misses), the command has no argument, or the list is full.
+/// overlaps its own cache misses), the command has no argument or repeats the last key, the list is full, or
+/// few connections have been ready together lately.
 pub(crate) fn announce(lanes: &Lanes, bytes: &[u8]) -> bool {
-    let Some(key) = key_of_single(bytes) else { return false };
-    SOON.with_borrow_mut(|soon| {
-        let room = soon.len() < ANNOUNCED_KEYS_MAX;
-        if room {
-            let slot = Slot::of_key(key);
-            lanes.prefetch_slot(slot);
-            soon.push((slot, lanes.hash(key)));
+    ANNOUNCED.with_borrow_mut(|announced| {
+        if announced.to_skip > 0 {
+            announced.to_skip -= 1;
+            return false;
         }
-        room
+        let Some(key) = key_of_single(bytes) else { return false };
+        let hash = lanes.hash(key);
+        if announced.keys.len() >= ANNOUNCED_KEYS_MAX || announced.last_hash.replace(hash) == Some(hash) {
+            return false;
+        }
+        let slot = Slot::of_key(key);
+        lanes.prefetch_slot(slot);
+        announced.keys.push((slot, hash));
+        true
     })
 }
 
 /// Prefetches the keys that `announce` has collected on this thread since the last call, and returns their
 /// number.
 pub(crate) fn prefetch(lanes: &Lanes) -> usize {
-    SOON.with_borrow_mut(|soon| {
-        lanes.prefetch(None, PrefetchDepth::Entry, soon, |place| *place);
-        soon.drain(..).count()
+    ANNOUNCED.with_borrow_mut(|announced| {
+        let count = announced.keys.len();
+        if count > 1 {
+            lanes.prefetch(None, PrefetchDepth::Entry, &announced.keys, |place| *place);
+        }
+        if count >= USEFUL_KEYS_MIN {
+            announced.small_prefetches = 0;
+        } else if count > 0 {
+            announced.small_prefetches = announced.small_prefetches.saturating_add(1);
+            if announced.small_prefetches >= SMALL_PREFETCHES_MAX {
+                announced.to_skip = UNANNOUNCED_COMMANDS;
+            }
+        }
+        announced.keys.clear();
+        count
     })
 }
 
@@ -50,34 +88,13 @@ pub(crate) fn prefetch(lanes: &Lanes) -> usize {
 /// `bytes` is exactly one complete command.
 #[inline]
 fn key_of_single(bytes: &[u8]) -> Option<&[u8]> {
-    let (args, mut rest) = number(bytes, b'*')?;
-    let mut key = None;
-    for arg in 0..args {
-        let (len, text) = number(rest, b'$')?;
-        rest = text.get(len + 2..)?;
-        if arg == 1 {
-            key = text.get(..len);
-        }
-    }
-    key.filter(|_| rest.is_empty())
-}
-
-/// Parses a line that consists of `mark` and a number of at most four digits. Returns the number and the
-/// bytes after the line.
-#[inline]
-fn number(bytes: &[u8], mark: u8) -> Option<(usize, &[u8])> {
-    let (first, rest) = bytes.split_first()?;
-    let mut value = 0;
-    for (at, byte) in rest.iter().enumerate().take(5) {
-        match byte {
-            b'0'..=b'9' => value = value * 10 + usize::from(byte - b'0'),
-            b'\r' => {
-                return rest.get(at + 2..).filter(|_| *first == mark && at > 0).map(|rest| (value, rest));
-            }
-            _ => return None,
-        }
-    }
-    None
+    let (mut key, mut args) = (None, 0);
+    let len = short::command(bytes, |span| {
+        key = if args == 1 { Some(span) } else { key };
+        args += 1;
+    })?;
+    let key = key.filter(|_| len == bytes.len())?;
+    bytes.get(key.at as usize..)?.get(..key.len as usize)
 }
 
 #[cfg(test)]
@@ -98,14 +115,37 @@ mod tests {
         bytes
     }
 
+    fn get(key: impl std::fmt::Display) -> Vec<u8> {
+        encoded(&[b"GET".to_vec(), key.to_string().into_bytes()])
+    }
+
     #[test]
     fn announced_keys_are_bounded_and_prefetched_once() {
         let core = NodeCore::new(Env::real(), Config::default());
-        let get = |key: usize| encoded(&[b"GET".to_vec(), key.to_string().into_bytes()]);
         assert_eq!((0..100).filter(|key| announce(core.lanes(), &get(*key))).count(), ANNOUNCED_KEYS_MAX);
         assert_eq!((prefetch(core.lanes()), prefetch(core.lanes())), (ANNOUNCED_KEYS_MAX, 0));
         assert!(announce(core.lanes(), &get(7)), "there is room again");
         assert_eq!(prefetch(core.lanes()), 1);
+    }
+
+    #[test]
+    fn repeated_key_is_announced_once() {
+        let core = NodeCore::new(Env::real(), Config::default());
+        let announced = ["a", "a", "b", "a"].map(|key| announce(core.lanes(), &get(key)));
+        assert_eq!(announced, [true, false, true, true]);
+    }
+
+    #[test]
+    fn announcing_pauses_while_commands_arrive_one_by_one() {
+        let core = NodeCore::new(Env::real(), Config::default());
+        let mut keys = 0..;
+        let mut round = |commands: u32| {
+            keys.by_ref().take(commands as usize).for_each(|key| _ = announce(core.lanes(), &get(key)));
+            prefetch(core.lanes())
+        };
+        assert!((0..SMALL_PREFETCHES_MAX).all(|_| round(1) == 1));
+        assert_eq!([round(UNANNOUNCED_COMMANDS), round(1), round(UNANNOUNCED_COMMANDS)], [0, 1, 0]);
+        assert_eq!([round(10), round(1), round(1)], [10, 1, 1], "many ready connections end the pauses");
     }
 
     #[test]
