@@ -7,7 +7,7 @@
 use super::input::Input;
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::key_specs::Shape;
-use crate::commands::framework::lookup::Command;
+use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::{Group, table};
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
@@ -40,6 +40,8 @@ pub struct Scratch {
     requests: Vec<Request>,
     spans: Vec<Span>,
     keys: Vec<KeyAt>,
+    /// The slots and hashes of the keys to prefetch. A run of commands on one key contributes it once.
+    to_prefetch: Vec<(Slot, u64)>,
     found: Vec<u32>,
     inline: Vec<u8>,
 }
@@ -77,20 +79,18 @@ impl Scratch {
         // before authentication.
         let most = if limits.authenticated { CHUNK_COMMANDS_MAX } else { 1 };
         let (parser, bytes) = input.parts();
+        let (table, lanes) = (table(), core.lanes());
         let (mut at, mut end, mut needs) = (0, End::Full, 0);
         while self.requests.len() < most {
             let first = self.spans.len();
             let inline = self.inline.len();
-            match parser.next(&bytes[at..], limits, &mut self.spans, &mut self.inline) {
-                Ok(Parsed::Command { len }) => {
-                    self.push(core, first, Source { bytes, base: at, is_inline: false, end: at + len });
+            let source = match parser.next(&bytes[at..], limits, &mut self.spans, &mut self.inline) {
+                Ok(Parsed::Command { len }) => Source { bytes, base: at, is_inline: false, end: at + len },
+                Ok(Parsed::Inline { len }) => Source { bytes, base: inline, is_inline: true, end: at + len },
+                Ok(Parsed::Nothing { len }) => {
                     at += len;
+                    continue;
                 }
-                Ok(Parsed::Inline { len }) => {
-                    self.push(core, first, Source { bytes, base: inline, is_inline: true, end: at + len });
-                    at += len;
-                }
-                Ok(Parsed::Nothing { len }) => at += len,
                 Ok(Parsed::Unfinished { needs: more }) => {
                     (end, needs) = (End::Unfinished, more);
                     break;
@@ -99,7 +99,9 @@ impl Scratch {
                     end = End::Failed(error);
                     break;
                 }
-            }
+            };
+            at = source.end;
+            self.push(table, lanes, first, source);
         }
         input.expect(needs);
         (at, end)
@@ -109,30 +111,33 @@ impl Scratch {
         self.requests.clear();
         self.spans.clear();
         self.keys.clear();
+        self.to_prefetch.clear();
         self.inline.clear();
         self.spans.shrink_to(RETAINED_CAPACITY);
         self.keys.shrink_to(RETAINED_CAPACITY);
+        self.to_prefetch.shrink_to(RETAINED_CAPACITY);
         self.found.shrink_to(RETAINED_CAPACITY);
         self.inline.shrink_to(RETAINED_CAPACITY);
     }
 
-    #[inline]
-    fn push(&mut self, core: &NodeCore, first: usize, source: Source<'_>) {
+    /// Adds the command whose arguments begin at index `first` of `spans`.
+    #[inline(always)]
+    fn push(&mut self, table: &CommandTable, lanes: &Lanes, first: usize, source: Source<'_>) {
         let bytes = if source.is_inline { &self.inline[..] } else { source.bytes };
         let args = Args::new(&bytes[source.base..], &self.spans[first..], &[]);
-        let command = resolve(args);
+        let command = resolve(table, args);
         let keys = self.keys.len();
         if let Some(command) = command
             && command.spec.accepts_argc(args.len())
         {
             match command.spec.keys.shape() {
                 Shape::None => {}
-                Shape::First => add_key(core.lanes(), &mut self.keys, args, 1),
+                Shape::First => self.keys.push(locate(lanes, &mut self.to_prefetch, args, 1)),
                 Shape::Other => {
                     self.found.clear();
                     command.spec.keys.find(args, &mut self.found);
                     for arg in &self.found {
-                        add_key(core.lanes(), &mut self.keys, args, *arg);
+                        self.keys.push(locate(lanes, &mut self.to_prefetch, args, *arg));
                     }
                 }
             }
@@ -163,21 +168,26 @@ struct Source<'a> {
 }
 
 /// Looks up the row of a command. For a container command, returns the row of its subcommand if that exists.
-#[inline]
-fn resolve(args: Args<'_>) -> Option<Command> {
-    let command = table().command(args.at(0))?;
+#[inline(always)]
+fn resolve(table: &CommandTable, args: Args<'_>) -> Option<Command> {
+    let command = table.command(args.at(0))?;
     if command.spec.subcommands.is_empty() {
         return Some(command);
     }
-    Some(args.get(1).and_then(|name| table().subcommand(command, name)).unwrap_or(command))
+    Some(args.get(1).and_then(|name| table.subcommand(command, name)).unwrap_or(command))
 }
 
+/// Finds the slot and the hash of the key in argument `arg`. Unless they repeat those of the previous key,
+/// prefetches the slot's header and adds them to `to_prefetch`.
 #[inline(always)]
-fn add_key(lanes: &Lanes, keys: &mut Vec<KeyAt>, args: Args<'_>, arg: u32) {
+fn locate(lanes: &Lanes, to_prefetch: &mut Vec<(Slot, u64)>, args: Args<'_>, arg: u32) -> KeyAt {
     let key = args.at(arg as usize);
-    let slot = Slot::of_key(key);
-    lanes.prefetch_slot(slot);
-    keys.push(KeyAt { arg, slot, hash: lanes.hash(key) });
+    let (slot, hash) = (Slot::of_key(key), lanes.hash(key));
+    if to_prefetch.last().is_none_or(|(_, previous)| *previous != hash) {
+        lanes.prefetch_slot(slot);
+        to_prefetch.push((slot, hash));
+    }
+    KeyAt { arg, slot, hash }
 }
 
 /// A chunk of parsed client commands that are ready to be executed. It is unrelated to the batches of the
@@ -215,13 +225,14 @@ impl<'a> Chunk<'a> {
     /// Prefetches the memory that the commands will access. A lookup follows several pointers, and each step
     /// is done for all keys before the next, so that their cache misses overlap. The slots' headers were
     /// prefetched during parsing. A single key gains nothing and is skipped.
+    #[inline]
     pub fn prefetch(&self, lanes: &Lanes) {
-        let keys = &self.scratch.keys;
+        let keys = &self.scratch.to_prefetch;
         if keys.len() > 1 {
             let mut commands = self.scratch.requests.iter().filter_map(|request| request.command);
             let strings = commands.all(|command| matches!(command.spec.group, Group::String));
             let reach = if strings { PrefetchDepth::Entry } else { PrefetchDepth::Value };
-            lanes.prefetch(None, reach, keys, |key| (key.slot, key.hash));
+            lanes.prefetch(None, reach, keys, |key| *key);
         }
     }
 }

@@ -112,7 +112,7 @@ pub(super) struct Runner<'c> {
 
 /// Runs, queues or refuses one command, and writes its reply. Handles CLIENT REPLY SKIP and ASKING, which
 /// apply to one command. Returns whether the command accessed data under the lease.
-#[inline]
+#[inline(always)]
 pub(super) fn run_command(
     core: &NodeCore,
     session: &mut Session,
@@ -184,7 +184,7 @@ fn depends_on_lease(
     }
 }
 
-#[inline]
+#[inline(always)]
 fn attempt(
     core: &NodeCore,
     session: &mut Session,
@@ -205,6 +205,58 @@ fn attempt(
         spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::runs_script(session, spec);
     let (_gate, routed) =
         if runs_scripts { script::before(core, session, spec, call, wait_policy)? } else { (None, spec) };
+    // The context is built first and the lane is locked into it, because moving a lock's guard is costly.
+    let (table, data) =
+        (table(), Data::new(core.lanes(), Locked::nothing(wait_policy), session.db, now.wall));
+    let mut ctx = Ctx { core, table, session, out, data, now: now.wall, within: Within::Connection };
+    let access = if let ([key], WaitPolicy::Worker) = (call.keys, wait_policy)
+        && let Some(held) = ctx.data.try_lock(core.lanes().of(key.slot))
+    {
+        locks::may_touch(core, ctx.session, routed, held, key, *now)?
+    } else {
+        lock(&mut ctx, (spec, routed), call, now, wait_policy)?
+    };
+    let _keep_expired = pause::check(core, ctx.session, (spec, call.args), now.boot)?;
+    let locked = ctx.data.locked();
+    if runs_scripts {
+        locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
+    }
+    if access.is_open() {
+        open_slot::may_run(core, ctx.session, Some(spec), locked, call.args.keys(), *now)?;
+    }
+    let mut under_lease = depends_on_lease(core, (spec, call), locked, (*now, leased))?;
+    match wait_policy {
+        WaitPolicy::Worker => {
+            let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
+            if work::may_be_long(spec, call.args)
+                && work::of(spec, call.args, ctx.session.db, lane) > work::LARGE
+            {
+                return Err(WaitReason::Long.into());
+            }
+        }
+        WaitPolicy::Blocks => account.restart_timer(now.boot),
+    }
+    call::call(&mut ctx, account, command, call.args)?;
+    if runs_scripts {
+        under_lease |= script::after(&mut ctx, *now);
+    }
+    if ctx.data.has_ready() {
+        blocking::serve(core.lanes(), core.engine.serving.tenure(now.boot), ctx.data);
+    }
+    Ok(under_lease)
+}
+
+/// Locks the lanes of any command into `ctx`, and returns this node's access to the slots of its keys. `routed`
+/// is the row that decides whether this node may serve them.
+#[inline(never)]
+fn lock(
+    ctx: &mut Ctx<'_>,
+    (spec, routed): (&'static Spec, &'static Spec),
+    call: &Call<'_>,
+    now: &mut Now,
+    wait_policy: WaitPolicy,
+) -> Result<Access, Refused> {
+    let (core, session) = (ctx.core, &*ctx.session);
     let (locked, access) = match call.keys {
         [] => (lock_keyless(core, session, spec, now, wait_policy)?, Access::Mine),
         [key] if !takes_all_lanes(core, spec, call, wait_policy) => {
@@ -215,34 +267,8 @@ fn attempt(
         }
         _ => lock_multi_key(core, session, routed, call, now, wait_policy)?,
     };
-    let _keep_expired = pause::check(core, session, (spec, call.args), now.boot)?;
-    if runs_scripts {
-        locked.all().try_for_each(|lane| locks::has_no_moving_keys(lane, *now))?;
-    }
-    if access.is_open() {
-        open_slot::may_run(core, session, Some(spec), &locked, call.args.keys(), *now)?;
-    }
-    let mut under_lease = depends_on_lease(core, (spec, call), &locked, (*now, leased))?;
-    match wait_policy {
-        WaitPolicy::Worker => {
-            let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
-            if work::may_be_long(spec, call.args) && work::of(spec, call.args, session.db, lane) > work::LARGE
-            {
-                return Err(WaitReason::Long.into());
-            }
-        }
-        WaitPolicy::Blocks => account.restart_timer(now.boot),
-    }
-    let data = Data::new(core.lanes(), locked, session.db, now.wall);
-    let mut ctx = Ctx { core, table: table(), session, out, data, now: now.wall, within: Within::Connection };
-    call::call(&mut ctx, account, command, call.args)?;
-    if runs_scripts {
-        under_lease |= script::after(&mut ctx, *now);
-    }
-    if ctx.data.has_ready() {
-        blocking::serve(core.lanes(), core.engine.serving.tenure(now.boot), ctx.data);
-    }
-    Ok(under_lease)
+    (ctx.data, ctx.now) = (Data::new(core.lanes(), locked, session.db, now.wall), now.wall);
+    Ok(access)
 }
 
 /// Returns whether a command with keys locks every lane, which some forms of SORT need. That happens only on

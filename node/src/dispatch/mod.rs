@@ -140,7 +140,8 @@ pub fn run(
         let limits = limits(core, session);
         let (read, end) = scratch.read(core, input, &limits);
         let batch = scratch.batch(input.pending());
-        let (all, (done, step)) = (batch.len(), run_chunk(core, session, out, batch, ran));
+        let all = batch.len();
+        let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, batch, ran) };
         ran.note_logged(session);
         if done == all {
             input.consume(read);
@@ -215,8 +216,8 @@ fn protocol_error(
     Step::Close
 }
 
-/// Executes the parsed commands in `batch`. Returns how many were consumed, and the step for the connection
-/// to take, if any.
+/// Executes the parsed commands in `batch`, which is not empty. Returns how many were consumed, and the step
+/// for the connection to take, if any.
 fn run_chunk(
     core: &NodeCore,
     session: &mut Session,
@@ -224,9 +225,6 @@ fn run_chunk(
     batch: Chunk<'_>,
     ran: &mut RunSummary,
 ) -> (usize, Option<Step>) {
-    if batch.len() == 0 {
-        return (0, None);
-    }
     let now = Now::read(core);
     crate::commands::framework::login::refresh(core, session, now.boot);
     if ran.at == BootInstant::default() {
@@ -273,7 +271,9 @@ fn run_chunk(
     session.lock_attempts = if matches!(step, Some(Step::Busy(_))) { tries_before + 1 } else { 0 };
     let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
-    touched.into_iter().for_each(TracedChunk::end);
+    if let Some(touched) = touched {
+        touched.end();
+    }
     // A long command has not run yet, but it leaves the input like the executed ones.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =

@@ -155,6 +155,16 @@ impl<'a> Data<'a> {
         self.lanes
     }
 
+    /// Locks lane `number` if it is free, and makes it the only lane of the command, which must hold none yet.
+    #[inline(always)]
+    pub fn try_lock(&mut self, number: usize) -> Option<&LaneGuard<'a>> {
+        self.locked = Locked::One(self.lanes.try_lock(number)?);
+        match &self.locked {
+            Locked::One(held) => Some(held),
+            Locked::Many(_) | Locked::Visiting(_) => None,
+        }
+    }
+
     /// Returns the number of the current database.
     #[inline]
     #[must_use]

@@ -56,6 +56,9 @@ impl Moving {
     #[inline]
     #[must_use]
     pub fn transfer_of(&self, hash: u64, now: BootInstant) -> Option<&Arc<KeyTransfer>> {
+        if self.is_empty() {
+            return None;
+        }
         self.by_hash.get(&hash).filter(|transfer| transfer.is_waited_for(now))
     }
 

@@ -24,7 +24,7 @@ type Named = ([u64; 3], usize);
 /// The rows of all commands, by name and by id.
 #[derive(Debug)]
 pub struct CommandTable {
-    buckets: Box<[Option<Named>]>,
+    buckets: Box<[Option<([u64; 3], Command)>]>,
     commands: Vec<Command>,
     /// The lower-cased, packed names and the ids of each command's subcommands, indexed by the command's id.
     subcommands: Vec<Vec<Named>>,
@@ -46,7 +46,7 @@ impl CommandTable {
                 while table.buckets[at].is_some() {
                     at = (at + 1) % BUCKETS;
                 }
-                table.buckets[at] = Some((folded, id));
+                table.buckets[at] = Some((folded, Command { spec, id }));
             }
         }
         table
@@ -59,15 +59,14 @@ impl CommandTable {
     }
 
     /// Looks up a top-level command by name.
+    #[inline]
     #[must_use]
     pub(crate) fn command(&self, name: &[u8]) -> Option<Command> {
         let folded = fold(name)?;
         let mut at = bucket(&folded);
         loop {
             match self.buckets[at] {
-                Some((there, id)) if there.iter().zip(folded).all(|(a, b)| *a == b) => {
-                    return Some(self.commands[id]);
-                }
+                Some(([a, b, c], command)) if (a, b, c) == folded.into() => return Some(command),
                 Some(_) => at = (at + 1) % BUCKETS,
                 None => return None,
             }
@@ -96,6 +95,9 @@ fn fold(name: &[u8]) -> Option<[u64; 3]> {
     if name.len() > NAME_MAX || name.last() == Some(&0) {
         return None;
     }
+    if name.len() <= 8 {
+        return Some([lower(first_word(name)), 0, 0]);
+    }
     let word = |at: usize| name.get(at..).map_or(0, |rest| lower(first_word(rest)));
     Some([word(0), word(8), word(16)])
 }
@@ -111,7 +113,12 @@ fn first_word(bytes: &[u8]) -> u64 {
             u64::from(u32::from_le_bytes(*low))
                 | u64::from(u32::from_le_bytes(*high)) << (8 * (bytes.len() - 4))
         }
-        (None, _) | (_, None) => bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
+        (None, _) | (_, None) => match *bytes {
+            [a, b, c] => u32::from_le_bytes([a, b, c, 0]).into(),
+            [a, b] => u16::from_le_bytes([a, b]).into(),
+            [a] => a.into(),
+            _ => 0,
+        },
     }
 }
 

@@ -98,7 +98,7 @@ impl Session {
 
     /// Appends the pushes that arrived while the client's commands ran to `out`, which must end with a
     /// complete reply.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_pushes(&self, out: &mut Reply) {
         if self.receives_pushes
             && !self.closing
@@ -110,6 +110,7 @@ impl Session {
     }
 
     /// Returns whether the reply to the last command is still outstanding.
+    #[inline]
     #[must_use]
     pub const fn answers_later(&self) -> bool {
         self.later.is_some() || self.rdb_transfer.is_some()
