@@ -21,6 +21,7 @@ mod functions;
 mod generated;
 mod hotkeys;
 mod import;
+mod large_strings;
 mod live_import;
 mod lua;
 mod lua_node;
