@@ -7,8 +7,8 @@ use super::cluster::{Cluster, cluster_tool};
 use super::{Measured, scaled};
 use crate::admin::Admin;
 use crate::engine::now;
+use crate::launch::say;
 use crate::report::Row;
-use crate::say;
 use crate::servers::Kind;
 use crate::stats::paired_ratio;
 use std::io;
@@ -47,6 +47,7 @@ pub(super) fn run(capstan: &Kind, peers: &[Kind], rounds: usize, scale: f64) -> 
         capstan: seconds[0].clone(),
         redis: seconds[1 + index].clone(),
         notes: Vec::new(),
+        ..Row::default()
     };
     let servers = clusters.iter().map(|cluster| cluster.configuration.clone()).collect();
     Ok((servers, peers.iter().enumerate().map(row).collect()))
