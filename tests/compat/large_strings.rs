@@ -12,7 +12,7 @@ fn reply_keeps_the_value_that_its_command_read() {
                  GET k; RENAME k other; GET other; SET other short; GET other; DEL other";
     let words = |line: &str| line.split(' ').map(Vec::from).collect();
     let commands: Vec<Vec<Vec<u8>>> = lines.split("; ").map(words).collect();
-    for len in [4095, 4096, 16_384, 70_000, 3_000_000] {
+    for len in [8191, 8192, 16_384, 70_000, 3_000_000] {
         let value: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
         both.ask(&[b"SET".as_slice(), b"k", &value]);
         for (command, replies) in commands.iter().zip(both.pipeline(&commands)) {

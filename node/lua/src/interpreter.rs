@@ -148,7 +148,7 @@ impl Interpreter {
         let (lua, run, start) = (&self.lua, &*self.run, reply.len());
         let failure = run.with_host(host, || {
             let (keys, arguments) = self.tables(input)?;
-            match self.enter(target.entry, (target.function, keys, arguments))? {
+            match self.enter(target.entry, (target.function, &keys, &arguments))? {
                 (true, value) => to_resp::convert(run, &value, reply).map(|()| None),
                 (false, error) => errors::reply_text(lua, run, error).map(Some),
             }

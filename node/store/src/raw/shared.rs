@@ -4,12 +4,14 @@
 //! several, a change of the value goes to a new allocation. The header and the expiry may still change in
 //! place, because a `SharedText` reads neither.
 
-use super::header::NARROW_VALUE_MAX;
 use super::shape::{TYPE, WIDE};
 use super::{Entry, layout};
 use std::alloc::dealloc;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A shorter string costs less to copy than to share.
+const SHARED_BYTES_MIN: usize = 8 * 1024;
 
 /// The value that a string had when [`Entry::share_text`] was called. It needs no lock.
 #[derive(Debug)]
@@ -31,7 +33,7 @@ impl Entry {
     #[must_use]
     pub fn share_text(&self) -> Option<SharedText> {
         let (owners, shape) = (self.owners()?, self.shape());
-        (shape.kind & TYPE == 0 && shape.vlen > NARROW_VALUE_MAX).then(|| {
+        (shape.kind & TYPE == 0 && shape.vlen >= SHARED_BYTES_MIN).then(|| {
             owners.fetch_add(1, Ordering::Relaxed);
             let (owners_at, value_at) = (self.owners_at(), shape.value_at());
             SharedText { allocation: self.0, owners_at, value_at, len: shape.vlen }
@@ -111,7 +113,7 @@ mod tests {
     use crate::object::Kind;
     use capstan_base::time::UnixMs;
 
-    const OLD: [u8; 5000] = [b'o'; 5000];
+    const OLD: [u8; 9000] = [b'o'; 9000];
 
     #[test]
     fn shared_text_keeps_its_value_through_every_change_of_the_entry() {
@@ -152,7 +154,7 @@ mod tests {
 
     #[test]
     fn short_strings_and_collections_are_not_shared() {
-        assert!(Entry::new(0, b"key", &OLD[..NARROW_VALUE_MAX], None).share_text().is_none());
+        assert!(Entry::new(0, b"key", &OLD[..SHARED_BYTES_MIN - 1], None).share_text().is_none());
         assert!(Entry::new(0, &OLD, b"short", None).share_text().is_none());
         assert!(Entry::packed(0, b"key", Kind::List, &OLD, None).share_text().is_none());
     }

@@ -6,11 +6,14 @@
 use super::{Inner, Outbox};
 use crate::engine::Engine;
 use crate::resp::{Reply, Resp};
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering::Relaxed;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
 
 /// Maximum number of pieces in one system call.
-const PIECES_MAX: usize = 256;
+const PIECES_MAX: usize = 64;
 
 impl Outbox {
     /// Returns a writer over `buffer` for the replies that [`Self::end_turn`] takes. It shares large values
@@ -31,12 +34,21 @@ impl Inner {
             if outbox.tls.is_some() {
                 outbox.try_write(pieces.next().unwrap_or_default())?
             } else {
-                let pieces: Vec<_> = pieces.take(PIECES_MAX).map(IoSlice::new).collect();
-                outbox.stream.try_write_vectored(&pieces)?
+                send_pieces(&outbox.stream, pieces)?
             }
         };
         let from_buffer = self.shared.advance(self.sent, written) - self.sent;
         core.stats.bytes_out.fetch_add((written - from_buffer) as u64, Relaxed);
         Ok(from_buffer)
     }
+}
+
+/// Sends up to [`PIECES_MAX`] pieces with sendmsg(2), which is cheaper than writev(2) on a socket.
+fn send_pieces<'a>(stream: &TcpStream, pieces: impl Iterator<Item = &'a [u8]>) -> io::Result<usize> {
+    let (mut slices, mut count) = ([IoSlice::new(&[]); PIECES_MAX], 0);
+    for (slice, piece) in slices.iter_mut().zip(pieces) {
+        (*slice, count) = (IoSlice::new(piece), count + 1);
+    }
+    let send = || sendmsg(stream, &slices[..count], &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL);
+    stream.try_io(Interest::WRITABLE, || Ok(rustix::io::retry_on_intr(send)?))
 }

@@ -31,7 +31,7 @@ pub(super) struct FoundScript {
 struct ThreadCache {
     /// The node that the cached scripts belong to. One process may run several nodes.
     node: Weak<NodeCore>,
-    scripts: HashMap<Sha, Rc<FoundScript>>,
+    scripts: HashMap<Sha, Rc<FoundScript>, foldhash::fast::RandomState>,
     bytes: usize,
     libraries: Vec<(Arc<Library>, Rc<lua::Library>)>,
 }
