@@ -119,7 +119,6 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
             Err(ended) => return ended,
         };
         let dir = config.text(Key::Dir).as_str().into();
-        huge_pages::restore();
         return Supervisor { env, secret, meta, dir, args, respawn, announce }.run();
     }
     config.log_warnings();

@@ -51,7 +51,7 @@ impl Worker {
         command.as_std_mut().arg0("capstan").env_remove(notify::SOCKET);
         // The worker must not write to our stdout, which `capstan dev` reads.
         command.args(args).stdin(Stdio::from(OwnedFd::from(theirs))).stdout(Stdio::from(io::stderr()));
-        let child = command.spawn()?;
+        let child = capstan_node::store::huge_pages::while_restored(|| command.spawn())?;
         // Close our copy of the worker's end of the pipe.
         drop(command);
         Ok(Self { child, pipe: UnixStream::from_std(ours)?, open: true, line: Vec::new() })

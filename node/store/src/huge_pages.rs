@@ -32,11 +32,19 @@ pub extern "C" fn suspend() {
     }
 }
 
-/// Undoes [`suspend`] for good. A process must call this before it starts another program.
+/// Undoes [`suspend`]. A process must call this before it starts another program.
 pub fn restore() {
     if IS_MANAGED.swap(false, Relaxed) {
         pages::limit_page_size(PageSize::Huge);
     }
+}
+
+/// Undoes [`suspend`] while `start_program` runs, in a process that otherwise keeps its small pages.
+pub fn while_restored<T>(start_program: impl FnOnce() -> T) -> T {
+    restore();
+    let started = start_program();
+    suspend();
+    started
 }
 
 /// Sets which pages the heap gets from now on. Huge pages are faulted in ahead of use. Blocking.
