@@ -69,11 +69,13 @@ fn memory_comes_back_after_most_keys_are_deleted_once_activedefrag_is_on() {
     for_each_key(&node, THIN_OUT);
     let mut watcher = node.connect().expect("a connection");
     watcher.tell("WATCH key:0 key:10 key:20 key:30 hash").expect("a reply");
-    assert!(heap_bytes(&node) > 90 * MIB && info(&node, "active_defrag_hits") == 0);
+    let fragmented = heap_bytes(&node);
+    assert!(fragmented > 90 * MIB && info(&node, "active_defrag_hits") == 0);
 
     assert_eq!(tell(&node, "CONFIG SET activedefrag yes"), "+OK");
-    until("the heap has shrunk", || heap_bytes(&node) < 40 * MIB);
-    assert!(info(&node, "active_defrag_hits") > 0);
+    // Beside the data, about 30 MiB stay resident in the pages that hold the buffers of threads.
+    until("the heap has halved", || heap_bytes(&node) < fragmented / 2);
+    assert!(info(&node, "active_defrag_key_hits") > 0);
     for_each_key(
         &node,
         "assert(redis.call('get', 'key:' .. i) == (i % 10 == 0 and i .. string.rep('x', 990)))",

@@ -98,7 +98,7 @@ async fn compact(core: &NodeCore, pass: &mut Pass, interval: Duration) -> Progre
             progress = pass.step(core.lanes());
         }
         let (worked, after) = (core.now().since(slice_began), pass.counts());
-        core.gauges.compaction.record(after.moved - before.moved, after.kept - before.kept, worked);
+        core.gauges.compaction.record(before, after, worked);
         if progress == Progress::Done {
             // Memory that is merely free stays for a while, because a node that was emptied is often refilled.
             if after.moved > 0 {

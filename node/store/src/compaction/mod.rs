@@ -39,6 +39,10 @@ pub struct Counts {
     pub moved: u64,
     /// Blocks that stayed where they were.
     pub kept: u64,
+    /// The part of `moved` that is entries.
+    pub moved_entries: u64,
+    /// The part of `kept` that is entries.
+    pub kept_entries: u64,
 }
 
 /// Visits blocks for a [`Pass`]: counts them in the first walk, and may move them in the second.
@@ -59,10 +63,13 @@ impl Relocator {
 
     /// Visits an entry, but not the large collection that it may point to.
     pub(crate) fn visit_entry(&mut self, entry: &mut Entry) {
+        let before = self.counts;
         self.visit(entry.address(), entry.block_bytes(), || {
             entry.relocate();
             entry.address()
         });
+        self.counts.moved_entries += self.counts.moved - before.moved;
+        self.counts.kept_entries += self.counts.kept - before.kept;
     }
 
     /// Visits the allocation of a boxed value.

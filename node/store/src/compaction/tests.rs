@@ -70,6 +70,7 @@ fn a_pass_changes_only_addresses() {
     let counts = run(&lanes, 0);
     let (after, new_addresses) = entries(&lanes);
     assert_eq!(before, after);
+    assert_eq!(counts.moved_entries + counts.kept_entries, after.len() as u64);
     assert!(counts.moved > 0 && old_addresses != new_addresses);
 }
 

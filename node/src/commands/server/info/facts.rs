@@ -69,7 +69,7 @@ pub(crate) struct MemoryFacts {
 
 /// An allowance, in bytes, for what an idle node allocates besides its data: stacks, buffers and the
 /// allocator's first pages. It is not reported as fragmentation.
-const IDLE_HEAP: u64 = 64 << 20;
+const IDLE_HEAP: u64 = 16 << 20;
 
 impl MemoryFacts {
     /// Compares the resident size with the expected size. Returns their ratio, and their difference in bytes.

@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn fragmentation_excludes_data_and_idle_overhead() {
-        for (used_mib, resident_mib, ratio) in [(0, 40, "1.00"), (1000, 2148, "2.00"), (1000, 500, "0.50")] {
+        for (used_mib, resident_mib, ratio) in [(0, 20, "1.00"), (1000, 2052, "2.00"), (1000, 500, "0.50")] {
             let mut facts = Facts::default();
             (facts.memory.used, facts.process.resident, facts.process.code) =
                 (used_mib << 20, resident_mib << 20, 10 << 20);
