@@ -22,6 +22,7 @@ mod generated;
 mod hotkeys;
 mod import;
 mod large_collections;
+mod large_strings;
 mod live_import;
 mod lua;
 mod lua_node;
