@@ -49,7 +49,7 @@ pub(crate) fn resident_heap() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = |field| statm.split(' ').nth(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
     let (resident, shared) = (pages(1), pages(2));
-    resident.saturating_sub(shared) * rustix::param::page_size() as u64
+    resident.saturating_sub(shared) * crate::store::raw::small_page_bytes() as u64
 }
 
 /// Parses the CPU times in fields 14 to 17 (counted from 1) of `/proc/PID/stat`. Field 2 is the process name

@@ -51,6 +51,7 @@ use header::Header;
 pub use heap::Heap;
 #[cfg(not(miri))]
 pub(super) use heap::tune_for_latency;
+pub use pages::small_page_bytes;
 pub use shape::LENGTH_MAX;
 pub(super) use shape::class;
 use shape::{ALIGN, EXPIRES, HEADER, POINTS, Shape, TYPE, WIDE, WRITTEN, form};

@@ -14,9 +14,10 @@ const PR_SET_THP_DISABLE: c_int = 41;
 const PR_GET_THP_DISABLE: c_int = 42;
 const MADV_COLLAPSE: c_int = 25;
 
-// These calls of the C library have no counterpart in the parts of rustix that the project uses.
+// These calls of the C library have no usable counterpart in the parts of rustix that the project builds.
 unsafe extern "C" {
     fn prctl(option: c_int, ...) -> c_int;
+    safe fn getpagesize() -> c_int;
     fn madvise(address: *mut c_void, len: usize, advice: c_int) -> c_int;
     fn mincore(address: *mut c_void, len: usize, resident: *mut u8) -> c_int;
 }
@@ -42,6 +43,12 @@ macro_rules! start_with_small_pages {
         #[used]
         static SUSPEND_HUGE_PAGES: extern "C" fn() = $crate::huge_pages::suspend;
     };
+}
+
+/// Returns the size of a small page. rustix's function for this crashes under valgrind.
+#[must_use]
+pub fn small_page_bytes() -> usize {
+    getpagesize() as usize
 }
 
 /// Returns whether this process may get huge pages, without any restriction from `prctl`.
@@ -98,7 +105,7 @@ pub(crate) fn resident_bytes(address: usize) -> usize {
     if unsafe { mincore(without_provenance_mut(address), HUGE_PAGE_BYTES, pages.as_mut_ptr()) } != 0 {
         return 0;
     }
-    pages.iter().filter(|page| *page & 1 != 0).count() * rustix::param::page_size()
+    pages.iter().filter(|page| *page & 1 != 0).count() * small_page_bytes()
 }
 
 #[cfg(all(test, not(miri)))]
@@ -107,14 +114,14 @@ mod tests {
 
     #[test]
     fn populating_and_collapsing_make_pages_resident_and_keep_their_contents() {
-        let mut memory = vec![0u8; 32 * HUGE_PAGE_BYTES];
+        let mut memory = Vec::<u8>::with_capacity(32 * HUGE_PAGE_BYTES);
         let region = memory.as_ptr().addr().next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES;
         let offset = region - memory.as_ptr().addr();
         assert_eq!(resident_bytes(region), 0);
-        memory[offset] = 7;
+        memory.resize(offset + 2, 7);
         populate(region, HUGE_PAGE_BYTES);
         collapse(region);
-        assert_eq!((resident_bytes(region), &memory[offset..offset + 2]), (HUGE_PAGE_BYTES, &[7, 0][..]));
+        assert_eq!((resident_bytes(region), &memory[offset..offset + 2]), (HUGE_PAGE_BYTES, &[7, 7][..]));
     }
 
     #[test]
