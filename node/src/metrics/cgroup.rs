@@ -1,6 +1,8 @@
 //! Finds how much memory this process may use: the smallest limit of its cgroup (v1 or v2) and that cgroup's
 //! ancestors, or else the machine's memory.
 
+use std::cell::Cell;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// A version of the kernel's cgroup interface. A host may have both.
@@ -26,11 +28,26 @@ impl Version {
     }
 }
 
-/// Returns the bytes of memory that this process may use.
-pub(crate) fn available_memory() -> u64 {
+/// Returns the bytes of memory of the machine.
+pub(crate) fn physical_memory() -> u64 {
     let system = rustix::system::sysinfo();
-    let physical = (system.totalram as u64).saturating_mul(system.mem_unit.into());
-    smallest_limit(|path| std::fs::read_to_string(path).ok()).map_or(physical, |limit| limit.min(physical))
+    (system.totalram as u64).saturating_mul(system.mem_unit.into())
+}
+
+/// Returns the bytes of memory that this process may use. Returns `None` if a file cannot be read just now, as
+/// when no file descriptor is free, because that file may hold the limit.
+pub(crate) fn available_memory() -> Option<u64> {
+    limit_within(physical_memory(), |path| std::fs::read_to_string(path))
+}
+
+fn limit_within(physical: u64, read: impl Fn(&Path) -> io::Result<String>) -> Option<u64> {
+    let has_failed = Cell::new(false);
+    let note = |error: &io::Error| {
+        let is_lasting = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied);
+        has_failed.set(has_failed.get() || !is_lasting);
+    };
+    let limit = smallest_limit(|path| read(path).inspect_err(note).ok());
+    (!has_failed.get()).then(|| limit.map_or(physical, |limit| limit.min(physical)))
 }
 
 /// Returns the smallest memory limit of the process's cgroups. `read` returns the contents of a file.
@@ -92,6 +109,12 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_file_means_no_limit_but_another_error_means_an_unknown_one() {
+        assert_eq!(limit_within(9000, |_| Err(io::ErrorKind::NotFound.into())), Some(9000));
+        assert_eq!(limit_within(9000, |_| Err(rustix::io::Errno::MFILE.into())), None);
+    }
+
+    #[test]
     fn the_smallest_limit_of_a_v2_cgroup_and_its_ancestors_counts() {
         let limits = [
             ("/sys/fs/cgroup/pods/memory.max", "9000\n"),
@@ -120,6 +143,6 @@ mod tests {
     fn malformed_files_give_no_limit() {
         assert_eq!(limit("nonsense\n0::/\n", "x - \n - cgroup2", &[("/sys/fs/cgroup/memory.max", "")]), None);
         assert_eq!(smallest_limit(|_| None), None);
-        assert!(available_memory() > 0);
+        assert!(available_memory() > Some(0));
     }
 }

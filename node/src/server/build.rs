@@ -6,6 +6,7 @@ use crate::control::Control;
 use crate::core::NodeCore;
 use crate::engine::Engine;
 use crate::engine::stats::Stats;
+use crate::metrics::cgroup;
 use crate::metrics::histogram::Histograms;
 use crate::metrics::sampled::SampledTimes;
 use crate::persistence::Frontend;
@@ -27,7 +28,7 @@ impl NodeCore {
     /// Creates a node without data. Starts no task and opens no data file.
     #[must_use]
     pub fn new(env: Env, config: Config) -> Arc<Self> {
-        config.set_available_memory(crate::metrics::cgroup::available_memory());
+        config.set_available_memory(cgroup::available_memory().unwrap_or_else(cgroup::physical_memory));
         let table = crate::commands::table();
         let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.contains(Flags::WRITE)));
         let engine = Engine::new(env, config, stats);

@@ -54,8 +54,10 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         }
         if count.is_multiple_of(RECLAIM_TICKS) {
             core.lanes().reclaim_tick();
-            if core.config().is_maxmemory_a_share() {
-                core.config().set_available_memory(crate::metrics::cgroup::available_memory());
+            if core.config().is_maxmemory_a_share()
+                && let Some(bytes) = crate::metrics::cgroup::available_memory()
+            {
+                core.config().set_available_memory(bytes);
             }
         }
     }

@@ -4,33 +4,46 @@
 use foldhash::SharedSeed;
 use foldhash::fast::SeedableRandomState;
 use std::hash::{BuildHasher, Hasher as _};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Hashes keys. Cheap to copy.
 #[derive(Clone)]
-pub struct Hasher(SeedableRandomState);
+pub struct Hasher {
+    state: SeedableRandomState,
+    /// The number of collection tables that have been created with this hasher and its copies.
+    tables: &'static AtomicU32,
+}
 
 impl Hasher {
     /// Creates a hasher from a random seed. Create only one per process: the shared seed is leaked.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         let shared: &'static SharedSeed = Box::leak(Box::new(SharedSeed::from_u64(seed)));
-        Self(SeedableRandomState::with_seed(seed.rotate_left(32), shared))
+        Self {
+            state: SeedableRandomState::with_seed(seed.rotate_left(32), shared),
+            tables: Box::leak(Box::default()),
+        }
     }
 
     #[inline]
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> u64 {
-        let mut hasher = self.0.build_hasher();
+        let mut hasher = self.state.build_hasher();
         hasher.write(key);
         hasher.finish()
     }
 
-    /// Returns a number that identifies the bucket order of a table that has been rebuilt `moves` times, so
-    /// that a scan can notice a rebuild. It repeats only after 65,536 rebuilds, and its starting value
-    /// depends on the process's seed.
+    /// Returns a serial number for the table of a new collection.
+    pub(crate) fn next_serial(&self) -> u32 {
+        self.tables.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns a number by which a scan can notice that the order of a table has changed. `layout` is how often
+    /// a slot's table has been rebuilt, or the serial number of a collection's table. The result repeats only
+    /// after 65,536 layouts, and its starting value depends on the process's seed.
     #[must_use]
-    pub fn tag(&self, moves: u32) -> u16 {
-        (self.hash(b"") as u16).wrapping_add(moves as u16)
+    pub fn tag(&self, layout: u32) -> u16 {
+        (self.hash(b"") as u16).wrapping_add(layout as u16)
     }
 }
 

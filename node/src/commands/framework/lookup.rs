@@ -21,10 +21,13 @@ const BUCKETS: usize = 1024;
 /// A command's name, lower-cased and packed into three words, and the id of its row.
 type Named = ([u64; 3], usize);
 
+/// A place in the hash table of names, with a packed name as in `Named`.
+type Bucket = Option<([u64; 3], Command)>;
+
 /// The rows of all commands, by name and by id.
 #[derive(Debug)]
 pub struct CommandTable {
-    buckets: Box<[Option<([u64; 3], Command)>]>,
+    buckets: Box<[Bucket]>,
     commands: Vec<Command>,
     /// The lower-cased, packed names and the ids of each command's subcommands, indexed by the command's id.
     subcommands: Vec<Vec<Named>>,

@@ -194,6 +194,19 @@ mod tests {
     }
 
     #[test]
+    fn scan_restarts_in_a_set_that_was_rebuilt_in_another_order_or_copied() {
+        let (hasher, mut first, mut rebuilt) = (Hasher::seeded(5), empty(), empty());
+        (0..1000).for_each(|i| add(&mut first, &hasher, format!("m{i}").as_bytes()));
+        (0..1000).rev().for_each(|i| add(&mut rebuilt, &hasher, format!("m{i}").as_bytes()));
+        let halfway = walk(view(&first), Cursor::default(), 500, |_| {}).expect("more follows");
+        for (set, remaining) in [(&first, 500), (&rebuilt, 1000), (&first.copied(0, b"copy"), 1000)] {
+            let mut seen = 0;
+            assert_eq!(walk(view(set), halfway, 2000, |_| seen += 1), None);
+            assert_eq!(seen, remaining);
+        }
+    }
+
+    #[test]
     fn small_collection_is_returned_in_one_call_for_any_cursor() {
         let (hasher, mut set) = (Hasher::seeded(5), empty());
         (0..100).for_each(|i| add(&mut set, &hasher, i.to_string().as_bytes()));

@@ -48,14 +48,63 @@ fn place_among<P: Places>(places: P, (len, total): (usize, usize), random: &mut 
     }
 }
 
+/// Returns `count` random elements. No item is `None`; the option only keeps the number of items known.
+pub(super) fn elements<P: Places<Item: Copy>>(
+    collection: P,
+    count: Count,
+    random: &mut SplitMix64,
+) -> impl ExactSizeIterator<Item = Option<P::Item>> + use<P> {
+    // Finding a position in a small collection takes a scan, so list its elements once.
+    let is_listed = collection.layout_tag().is_none() && count != Count::Distinct(1);
+    let mut listed = Vec::new();
+    let chosen = if is_listed {
+        collection.each(|element| listed.push(element));
+        places(Listed(&listed), count, random)
+    } else {
+        places(collection, count, random)
+    };
+    chosen
+        .into_iter()
+        .map(move |at| if is_listed { listed.get(at).copied() } else { collection.at_place(at) })
+}
+
+/// Elements whose storage positions are their indexes.
+#[derive(Clone, Copy)]
+struct Listed<'a, T>(&'a [T]);
+
+impl<T: Copy> Places for Listed<'_, T> {
+    type Item = T;
+
+    fn count(self) -> usize {
+        self.0.len()
+    }
+
+    fn places(self) -> usize {
+        self.0.len()
+    }
+
+    fn at_place(self, place: usize) -> Option<T> {
+        self.0.get(place).copied()
+    }
+
+    fn each(self, show: impl FnMut(T)) {
+        self.0.iter().copied().for_each(show);
+    }
+
+    fn layout_tag(self) -> Option<u16> {
+        None
+    }
+}
+
 /// Returns the storage positions (see `Places`) of `count` random elements.
-pub(super) fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64) -> Vec<usize> {
+fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64) -> Vec<usize> {
     let (len, total) = (places.count(), places.places());
     if len == 0 {
         return Vec::new();
     }
     match count {
         Count::Repeated(count) => (0..count).map(|_| place_among(places, (len, total), random)).collect(),
+        Count::Distinct(1) => vec![place_among(places, (len, total), random)],
         Count::Distinct(count) if count >= len => occupied(places).collect(),
         Count::Distinct(count) if count > len / 4 => {
             let mut all: Vec<usize> = occupied(places).collect();
@@ -80,10 +129,7 @@ pub(super) fn places<P: Places>(places: P, count: Count, random: &mut SplitMix64
 }
 
 fn occupied<P: Places>(places: P) -> impl Iterator<Item = usize> {
-    // Checking whether a position is occupied needs a linear scan in a small collection, so skip the check if
-    // all are occupied. In a small collection they are, unless hash fields have expired.
-    let is_full = places.count() == places.places();
-    (0..places.places()).filter(move |at| is_full || places.at_place(*at).is_some())
+    (0..places.places()).filter(move |at| places.at_place(*at).is_some())
 }
 
 #[cfg(test)]
@@ -103,15 +149,16 @@ mod tests {
             }
             let set = Set::of(Value::of(&set)).expect("a set");
             for count in [0, 1, len / 8, len / 2, len, len + 7] {
-                let chosen = places(set, Count::Distinct(count), &mut SplitMix64(count as u64));
-                let distinct: BTreeSet<_> = chosen.iter().collect();
+                let random = &mut SplitMix64(count as u64);
+                let chosen = Vec::from_iter(elements(set, Count::Distinct(count), random).flatten());
+                let distinct: BTreeSet<_> = chosen.iter().map(|member| member.to_vec()).collect();
                 assert_eq!(
                     (chosen.len(), distinct.len()),
                     (count.min(len), count.min(len)),
                     "{count} of {len}"
                 );
-                assert!(chosen.iter().all(|at| set.at_place(*at).is_some()));
-                assert_eq!(places(set, Count::Repeated(count), &mut SplitMix64(count as u64)).len(), count);
+                assert!(chosen.iter().all(|member| set.contains(member)));
+                assert_eq!(elements(set, Count::Repeated(count), random).flatten().count(), count);
             }
         }
     }

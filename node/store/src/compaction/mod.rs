@@ -76,7 +76,8 @@ impl Relocator {
     /// Visits the allocation of a boxed value.
     pub(crate) fn visit_box<T: Default>(&mut self, boxed: &mut Box<T>) {
         self.visit((&raw const **boxed).addr(), class(size_of::<T>()), || {
-            *boxed = Box::new(std::mem::take(&mut **boxed));
+            let moved = Box::new(std::mem::take(&mut **boxed));
+            drop(std::mem::replace(boxed, moved));
             (&raw const **boxed).addr()
         });
     }

@@ -143,9 +143,6 @@ pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) 
         insert(lane, location, entry);
         return;
     };
-    if let (Some(new), Some(old)) = (entry.object_mut(), there.object()) {
-        new.follow(old);
-    }
     let new = Footprint::of(&entry);
     let gone = std::mem::replace(there, entry);
     let old = Footprint::of(&gone);

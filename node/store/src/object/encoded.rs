@@ -66,7 +66,7 @@ impl<'a> EncodedCollection<'a> {
             Kind::Text | Kind::Stream | Kind::Array => None,
             Kind::Hash => (can_be_packed(|| all().step_by(2), PACKED_FIELDS_MAX, hasher)
                 && all().all(|text| text.len() <= PACKED_TEXT_MAX))
-            .then(|| self.bytes().into()),
+            .then(|| hash::inline_value(self.elements)),
             Kind::List => list::inline_value(all()).map(Cow::from),
             Kind::Set => set::of_texts(self.elements, || can_be_packed(all, PACKED_ELEMENTS_MAX, hasher))
                 .map(Cow::from),

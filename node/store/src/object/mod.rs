@@ -259,25 +259,14 @@ impl Object {
         class(size_of::<Self>()) + inside
     }
 
-    /// Returns how many values this one has replaced under its key, one after another. Returns `None` for a
-    /// list, stream or array, which have no table.
+    /// Returns the serial number of the value's table, which no other table of this node has. Returns `None`
+    /// for a list, stream or array, which have no table.
     #[must_use]
-    pub const fn generation(&self) -> Option<u32> {
+    pub const fn serial(&self) -> Option<u32> {
         match self {
-            Self::Hash(hash::Large { table, .. }) | Self::Set(table) => Some(table.generation()),
-            Self::Zset(large) => Some(large.members.generation()),
+            Self::Hash(hash::Large { table, .. }) | Self::Set(table) => Some(table.serial()),
+            Self::Zset(large) => Some(large.members.serial()),
             Self::List(_) | Self::Stream(_) | Self::Array(_) => None,
-        }
-    }
-
-    /// Sets this value's generation to one more than that of `old`, which it replaces. A scan or copy in
-    /// progress then notices that the elements have other places.
-    pub fn follow(&mut self, old: &Self) {
-        let Some(generation) = old.generation() else { return };
-        match self {
-            Self::Hash(hash::Large { table, .. }) | Self::Set(table) => table.follow(generation),
-            Self::Zset(large) => large.members.follow(generation),
-            Self::List(_) | Self::Stream(_) | Self::Array(_) => {}
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Parts {
 
 #[derive(Debug, Clone, Copy)]
 enum Seen {
-    Generation(Option<u32>),
+    Serial(Option<u32>),
     List(ChangeCounters),
 }
 
@@ -103,15 +103,15 @@ impl Parts {
             }
             Some(Object::List(list)) => Seen::List(list.changes),
             Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => {
-                Seen::Generation(table.generation())
+                Seen::Serial(table.serial())
             }
         };
         let from = match (self.seen, seen) {
-            (Some(Seen::Generation(then)), Seen::Generation(now)) => {
+            (Some(Seen::Serial(then)), Seen::Serial(now)) => {
                 (then == now).then_some((self.at, InvalidTail::Exactly(0)))
             }
             (Some(Seen::List(then)), Seen::List(now)) => now.since(then, self.at),
-            (None | Some(Seen::Generation(_) | Seen::List(_)), _) => None,
+            (None | Some(Seen::Serial(_) | Seen::List(_)), _) => None,
         };
         let left = entry.object().map_or(0, Object::len).saturating_sub(from.map_or(0, |(at, _)| at));
         // A list that changes faster than it is copied gets larger parts, so that the copy ends.

@@ -81,10 +81,10 @@ pub(super) fn hrandfield(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     };
     let hash = Pool::dense(hash, &mut list);
-    let chosen = sample::places(hash, count, random);
+    let chosen = sample::elements(hash, count, random);
     let nested = ctx.out.resp() == Resp::Three;
     ctx.out.array(if with_values && !nested { 2 * chosen.len() } else { chosen.len() });
-    for (field, value) in chosen.into_iter().filter_map(|place| hash.at_place(place)) {
+    for (field, value) in chosen.flatten() {
         if with_values && nested {
             ctx.out.array(2);
         }

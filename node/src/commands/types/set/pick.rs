@@ -17,8 +17,7 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
     let wanted = sample::Count::Distinct(count.unwrap_or(1));
     let chosen: Vec<Vec<u8>> = set.view().map_or_else(Vec::new, |set| {
-        let places = sample::places(set, wanted, random).into_iter();
-        places.filter_map(|place| set.at_place(place).map(|member| member.to_vec())).collect()
+        sample::elements(set, wanted, random).flatten().map(|member| member.to_vec()).collect()
     });
     match count {
         None => ctx.out.bulk_or_null(chosen.first().map(Vec::as_slice)),
@@ -54,9 +53,9 @@ pub(super) fn srandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
         ctx.out.array(0);
         return Ok(());
     };
-    let chosen = sample::places(set, count, random);
+    let chosen = sample::elements(set, count, random);
     ctx.out.array(chosen.len());
-    chosen.into_iter().filter_map(|place| set.at_place(place)).for_each(|member| ctx.out.bulk(&member));
+    chosen.flatten().for_each(|member| ctx.out.bulk(&member));
     Ok(())
 }
 

@@ -29,10 +29,9 @@ pub(super) fn zrandmember(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome 
         ctx.out.array(0);
         return Ok(());
     };
-    let chosen = sample::places(zset, count, random);
+    let chosen = sample::elements(zset, count, random);
     begin(ctx.out, chosen.len(), shown);
-    let elements = chosen.into_iter().filter_map(|place| zset.at_place(place));
-    elements.for_each(|one| element(ctx.out, one, shown));
+    chosen.flatten().for_each(|one| element(ctx.out, one, shown));
     Ok(())
 }
 

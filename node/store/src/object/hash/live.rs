@@ -54,6 +54,7 @@ impl<'a> Live<'a> {
     pub fn count(self) -> usize {
         match self.stored {
             View::Small(_) => self.stored.len(),
+            View::Timed(timed) if timed.earliest().is_none_or(|at| at > self.now) => timed.len(),
             View::Timed(timed) => timed.fields().filter(|field| !field.has_expired(self.now)).count(),
             View::Large(large) => large.len() - large.due(self.now).count(),
         }

@@ -6,18 +6,19 @@
 mod deadline_tests;
 mod large;
 mod live;
+mod pairs;
 mod timed;
 mod timers;
 
 pub use large::Large;
 pub use live::{Field, Live};
+pub use pairs::Pairs;
+pub(super) use pairs::inline_value;
 pub use timed::Timed;
 
-use super::packed::{Head, Packed};
-use super::{Collection, Done, Kind, Object, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Places, Value};
+use super::{Collection, Done, Kind, Object, Places, Value};
 use crate::effect;
 use crate::hash::Hasher;
-use crate::key::same;
 use crate::raw::Entry;
 use capstan_base::time::UnixMs;
 
@@ -58,7 +59,7 @@ impl<'a> Change<'a> {
 #[derive(Debug, Clone, Copy)]
 pub enum View<'a> {
     /// Packed pairs of field and value.
-    Small(Packed<'a>),
+    Small(Pairs<'a>),
     /// Packed triples of field, value and deadline.
     Timed(Timed<'a>),
     /// A hash table.
@@ -102,44 +103,16 @@ impl Collection for Hash {
     }
 }
 
-/// Returns the offsets of the value of `field` (including its length prefix) and of the next field. If
-/// `field` is missing, returns `Err` with the number of fields.
-#[inline]
-fn find(packed: Packed<'_>, field: &[u8]) -> Result<(usize, usize), usize> {
-    let (mut at, mut fields) = (0, 0);
-    while let Some((there, value_at)) = packed.read(at)
-        && let Some((_, next)) = packed.read(value_at)
-    {
-        if same(there, field) {
-            return Ok((value_at, next));
-        }
-        (at, fields) = (next, fields + 1);
-    }
-    Err(fields)
-}
-
 fn set(entry: &mut Entry, hasher: &Hasher, field: &[u8], value: &[u8]) -> Done {
     if let Some(Object::Hash(large)) = entry.object_mut() {
         return large.set(field, value, None);
     }
-    let View::Small(packed) = View::packed(entry.inline_value().unwrap_or_default()) else {
+    let View::Small(_) = View::packed(entry.inline_value().unwrap_or_default()) else {
         return set_timed(entry, hasher, field, value, None);
     };
-    let fits = field.len() <= PACKED_TEXT_MAX && value.len() <= PACKED_TEXT_MAX;
-    match find(packed, field) {
-        Ok((at, next)) if fits => {
-            entry.splice(at, next - at, &[Head::of(value.len()).bytes(), value]);
-            Done::Changed
-        }
-        Err(0..PACKED_FIELDS_MAX) if fits => {
-            let (at, heads) = (packed.size(), [Head::of(field.len()), Head::of(value.len())]);
-            entry.splice(at, 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
-            Done::Added
-        }
-        Ok(_) | Err(_) => {
-            enlarged(entry, hasher).map_or(Done::Nothing, |large| large.set(field, value, None))
-        }
-    }
+    pairs::set(entry, field, value)
+        .or_else(|| Some(enlarged(entry, hasher)?.set(field, value, None)))
+        .unwrap_or(Done::Nothing)
 }
 
 /// Sets a field's value and deadline in a hash that is in the `Timed` or the table form. Converts the hash to
@@ -169,8 +142,8 @@ fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
     if let Some(Object::Hash(large)) = entry.object_mut() {
         return large.expire(field, at);
     }
-    if let View::Small(packed) = View::packed(entry.inline_value().unwrap_or_default()) {
-        if at.is_none() || find(packed, field).is_err() {
+    if let View::Small(pairs) = View::packed(entry.inline_value().unwrap_or_default()) {
+        if at.is_none() || pairs.get(field).is_none() {
             return Done::Nothing;
         }
         timed::convert(entry);
@@ -181,13 +154,8 @@ fn expire(entry: &mut Entry, field: &[u8], at: Option<UnixMs>) -> Done {
 fn delete(entry: &mut Entry, field: &[u8]) -> Done {
     let was_there = if let Some(Object::Hash(large)) = entry.object_mut() {
         large.delete(field)
-    } else if let View::Small(packed) = View::packed(entry.inline_value().unwrap_or_default()) {
-        let found = find(packed, field).ok();
-        if let Some((value_at, next)) = found {
-            let at = value_at - field.len() - Head::of(field.len()).bytes().len();
-            entry.splice(at, next - at, &[]);
-        }
-        found.is_some()
+    } else if let View::Small(_) = View::packed(entry.inline_value().unwrap_or_default()) {
+        pairs::delete(entry, field)
     } else {
         timed::delete(entry, field)
     };
@@ -198,15 +166,15 @@ impl<'a> View<'a> {
     /// Interprets an entry's inline bytes as a hash in either packed form.
     #[inline]
     pub(super) fn packed(bytes: &'a [u8]) -> Self {
-        Timed::new(bytes).map_or(Self::Small(Packed::new(bytes)), Self::Timed)
+        Timed::new(bytes).map_or(Self::Small(Pairs::new(bytes)), Self::Timed)
     }
 
     /// Returns the number of fields.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
-            Self::Small(packed) => packed.len() / 2,
-            Self::Timed(timed) => timed.fields().count(),
+            Self::Small(pairs) => pairs.len(),
+            Self::Timed(timed) => timed.len(),
             Self::Large(large) => large.table.len(),
         }
     }
@@ -214,7 +182,7 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_empty(self) -> bool {
         match self {
-            Self::Small(packed) => packed.is_empty(),
+            Self::Small(pairs) => pairs.is_empty(),
             Self::Timed(timed) => timed.is_empty(),
             Self::Large(large) => large.table.is_empty(),
         }
@@ -234,10 +202,7 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
         match self {
-            Self::Small(packed) => {
-                let (value_at, _) = find(packed, field).ok()?;
-                packed.read(value_at).map(|(value, _)| value)
-            }
+            Self::Small(pairs) => pairs.get(field),
             Self::Timed(timed) => timed.field(field).map(|field| field.value),
             Self::Large(large) => large.table.get(field),
         }
@@ -311,14 +276,11 @@ impl<'a> View<'a> {
     /// Iterates over all fields and values, in arbitrary order.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (small, timed, large) = match self {
-            Self::Small(packed) => (Some(packed.iter()), None, None),
+            Self::Small(pairs) => (Some(pairs.iter()), None, None),
             Self::Timed(timed) => (None, Some(timed.fields().map(|field| (field.name, field.value))), None),
             Self::Large(large) => (None, None, Some(large.table.iter().map(|(_, pair)| pair))),
         };
-        let small = small
-            .into_iter()
-            .flat_map(|mut all| std::iter::from_fn(move || Some((all.next()?, all.next()?))));
-        small.chain(timed.into_iter().flatten()).chain(large.into_iter().flatten())
+        small.into_iter().flatten().chain(timed.into_iter().flatten()).chain(large.into_iter().flatten())
     }
 }
 
@@ -338,10 +300,7 @@ impl<'a> Places for View<'a> {
 
     fn at_place(self, place: usize) -> Option<Self::Item> {
         match self {
-            Self::Small(packed) => {
-                let (field, next) = packed.read(packed.offset(2 * place))?;
-                Some((field, packed.read(next)?.0))
-            }
+            Self::Small(pairs) => pairs.iter().nth(place),
             Self::Timed(_) => self.field_at(place).map(|field| (field.name, field.value)),
             Self::Large(large) => large.table.at_place(place),
         }

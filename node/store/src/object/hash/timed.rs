@@ -1,14 +1,14 @@
 //! The packed form of a hash that has had a field with a deadline. It exists in memory only.
 //!
 //! ```text
-//! mark | the earliest deadline, 8 bytes | field, value, deadline | field, value, deadline | ...
+//! mark | the earliest deadline, 8 bytes | the number of fields, 2 bytes | field, value, deadline | ...
 //! ```
 //!
 //! Fields, values and deadlines are [`Packed`] strings. A deadline is little-endian without its high zero
 //! bytes, and empty if the field has none. The earliest one is stored, because every change of a hash and the
 //! background expiry need it.
 
-use super::{Field, View};
+use super::{Field, Pairs};
 use crate::key::same;
 use crate::object::packed::{self, Head, Packed};
 use crate::object::{Done, PACKED_FIELDS_MAX, PACKED_TEXT_MAX};
@@ -18,10 +18,11 @@ use capstan_base::time::UnixMs;
 /// The values of this form's first byte: `SOME` if a field currently has a deadline, otherwise `NONE`.
 const SOME: u8 = 0xff;
 const NONE: u8 = 0xfe;
-/// The offset of the first field.
-const FIELDS_AT: usize = 1 + size_of::<u64>();
+/// The offsets of the number of fields, and of the first field.
+const COUNT_AT: usize = 1 + size_of::<u64>();
+const FIELDS_AT: usize = COUNT_AT + size_of::<u16>();
 
-// A packed hash without deadlines starts with a field's length, whose low seven bits are in the first byte.
+// A packed hash without deadlines starts with a mark of its own, or with a field's length.
 // That byte must never equal `SOME` or `NONE`, which identify a packed hash with deadlines.
 const _: () = assert!(PACKED_TEXT_MAX < (NONE & 0x7f) as usize);
 
@@ -70,8 +71,14 @@ impl<'a> Timed<'a> {
 
     #[inline]
     pub(crate) fn earliest(self) -> Option<UnixMs> {
-        let [SOME, at @ ..] = *self.0.bytes().first_chunk::<FIELDS_AT>()? else { return None };
+        let [SOME, at @ ..] = *self.0.bytes().first_chunk::<COUNT_AT>()? else { return None };
         Some(UnixMs(u64::from_le_bytes(at)))
+    }
+
+    #[inline]
+    pub(super) fn len(self) -> usize {
+        let count = self.0.bytes().get(COUNT_AT..).and_then(<[u8]>::first_chunk);
+        count.map_or(0, |count| u16::from_le_bytes(*count).into())
     }
 
     pub(super) const fn is_empty(self) -> bool {
@@ -116,7 +123,8 @@ pub(super) fn convert(entry: &mut Entry) {
     let Some(plain) = entry.inline_value().filter(|bytes| Timed::new(bytes).is_none()) else { return };
     let mut bytes = Vec::with_capacity(FIELDS_AT + plain.len() + plain.len() / 2);
     bytes.extend_from_slice(&head(None));
-    for (field, value) in View::Small(Packed::new(plain)).iter() {
+    bytes.extend_from_slice(&(Pairs::new(plain).len() as u16).to_le_bytes());
+    for (field, value) in Pairs::new(plain).iter() {
         [field, value, b""].into_iter().for_each(|text| packed::push(&mut bytes, &[text]));
     }
     entry.splice(0, plain.len(), &[&bytes]);
@@ -133,10 +141,12 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<Unix
         renew_earliest(entry, old, at);
         return Some(Done::Changed);
     }
-    if timed.walk().count() >= PACKED_FIELDS_MAX {
+    let count = timed.len();
+    if count >= PACKED_FIELDS_MAX {
         return None;
     }
     entry.splice(timed.0.size(), 0, &parts);
+    set_count(entry, count + 1);
     renew_earliest(entry, None, at);
     Some(Done::Added)
 }
@@ -157,8 +167,13 @@ pub(super) fn delete(entry: &mut Entry, field: &[u8]) -> bool {
     let found = of(entry).and_then(|timed| timed.find(field));
     let Some(Found { field: Field { deadline: old, .. }, begin, end, .. }) = found else { return false };
     entry.splice(begin, end - begin, &[]);
+    set_count(entry, of(entry).map_or(0, |timed| timed.len() - 1));
     renew_earliest(entry, old, None);
     true
+}
+
+fn set_count(entry: &mut Entry, count: usize) {
+    entry.splice(COUNT_AT, FIELDS_AT - COUNT_AT, &[&(count as u16).to_le_bytes()]);
 }
 
 /// Updates the stored earliest deadline after one field's deadline changed from `old` to `new`. Scans the
@@ -169,15 +184,17 @@ fn renew_earliest(entry: &mut Entry, old: Option<UnixMs>, new: Option<UnixMs>) {
     let earliest = if new.is_some_and(|new| before.is_none_or(|before| new <= before)) {
         new
     } else if old == before {
-        timed.fields().filter_map(|field| field.deadline).min()
+        // Fields often share a deadline, and none can be earlier than that one.
+        let deadlines = || timed.fields().filter_map(|field| field.deadline);
+        deadlines().find(|at| Some(*at) == old).or_else(|| deadlines().min())
     } else {
         return;
     };
-    entry.splice(0, FIELDS_AT, &[&head(earliest)]);
+    entry.splice(0, COUNT_AT, &[&head(earliest)]);
 }
 
-fn head(earliest: Option<UnixMs>) -> [u8; FIELDS_AT] {
-    let mut head = [NONE; FIELDS_AT];
+fn head(earliest: Option<UnixMs>) -> [u8; COUNT_AT] {
+    let mut head = [NONE; COUNT_AT];
     if let Some(UnixMs(at)) = earliest {
         head[0] = SOME;
         head[1..].copy_from_slice(&at.to_le_bytes());

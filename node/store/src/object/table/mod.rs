@@ -85,7 +85,7 @@ pub(super) struct Renumbered {
 }
 
 /// An unordered table of byte strings, each with a value that may be empty.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Table {
     pages: Vec<Page>,
     /// The numbers of pages that have a free slot. It may also name pages that are full or gone.
@@ -95,15 +95,29 @@ pub struct Table {
     len: usize,
     /// The sum of `Page::memory`.
     page_bytes: usize,
-    /// The number of tables that this one has replaced under its key.
-    generation: u32,
+    /// Tells this table from any other that its key has had, whose elements were in another order.
+    serial: u32,
+}
+
+impl Clone for Table {
+    fn clone(&self) -> Self {
+        let (pages, open_pages, index) = (self.pages.clone(), self.open_pages.clone(), self.index.clone());
+        Self {
+            pages,
+            open_pages,
+            index,
+            len: self.len,
+            page_bytes: self.page_bytes,
+            ..Self::new(&self.hasher)
+        }
+    }
 }
 
 impl Table {
     #[must_use]
     pub(super) fn new(hasher: &Hasher) -> Self {
-        let (pages, open_pages, hasher) = (Vec::new(), Vec::new(), hasher.clone());
-        Self { pages, open_pages, index: None, hasher, len: 0, page_bytes: 0, generation: 0 }
+        let (serial, hasher) = (hasher.next_serial(), hasher.clone());
+        Self { pages: Vec::new(), open_pages: Vec::new(), index: None, hasher, len: 0, page_bytes: 0, serial }
     }
 
     /// Empties the table and returns its pages, for a caller that frees them a few at a time.
@@ -129,13 +143,8 @@ impl Table {
         lists + self.page_bytes + self.index.as_ref().map_or(0, Index::memory)
     }
 
-    pub(super) const fn generation(&self) -> u32 {
-        self.generation
-    }
-
-    /// Records that this table replaces one of the given `generation`, so that a scan in progress notices.
-    pub(super) const fn follow(&mut self, generation: u32) {
-        self.generation = generation.wrapping_add(1);
+    pub(super) const fn serial(&self) -> u32 {
+        self.serial
     }
 
     /// Returns the element with `id`, or `None` if that slot is free.
@@ -366,6 +375,6 @@ impl<'a> Places for &'a Table {
     /// is stale. It also differs between processes, because after a failover a client may continue its scan on
     /// the new primary, whose table has another order.
     fn layout_tag(self) -> Option<u16> {
-        Some(self.hasher.tag(self.generation))
+        Some(self.hasher.tag(self.serial))
     }
 }
