@@ -20,6 +20,7 @@ mod proc;
 mod process;
 mod replies;
 mod report;
+mod sample_log;
 mod scenarios;
 mod servers;
 mod smoke;

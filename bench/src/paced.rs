@@ -3,6 +3,7 @@
 
 use crate::commands::Commands;
 use crate::engine::{Engine, now};
+use crate::sample_log::SampleLog;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -55,7 +56,7 @@ struct Progress {
     due_next: u64,
     conn_next: usize,
     issued: u64,
-    samples: Vec<Sample>,
+    samples: SampleLog,
 }
 
 impl Progress {
@@ -71,17 +72,9 @@ pub(crate) fn run(
     streams: Vec<Stream>,
     lasting: StopCondition<'_>,
 ) -> io::Result<Vec<Vec<Sample>>> {
+    let mut all = prepare(streams, lasting);
     let start = now();
-    let mut all: Vec<Progress> = streams
-        .into_iter()
-        .map(|stream| Progress {
-            due_next: start + stream.starts.as_nanos() as u64,
-            conn_next: stream.conns.start,
-            issued: 0,
-            samples: Vec::new(),
-            stream,
-        })
-        .collect();
+    all.iter_mut().for_each(|progress| progress.due_next += start);
     let mut touched = VecDeque::new();
     let mut done_at = None;
     loop {
@@ -121,7 +114,27 @@ pub(crate) fn run(
             return Err(io::Error::new(io::ErrorKind::TimedOut, "replies are still owed at the end"));
         }
     }
-    Ok(all.into_iter().map(|progress| progress.samples).collect())
+    Ok(all.into_iter().map(|progress| progress.samples.into_vec()).collect())
+}
+
+/// Gives each stream the memory for its expected samples. The due times are relative to the start of the run.
+fn prepare(streams: Vec<Stream>, lasting: StopCondition<'_>) -> Vec<Progress> {
+    let seconds = match lasting {
+        StopCondition::After(limit) => limit.as_secs_f64(),
+        StopCondition::Until(_) => 0.0,
+        StopCondition::UntilDone { after } => {
+            let ends = streams.iter().skip(1).map(|s| s.starts.as_secs_f64() + s.limit as f64 / s.rate);
+            ends.fold(0.0, f64::max) + after.as_secs_f64()
+        }
+    };
+    let progress = |stream: Stream| Progress {
+        due_next: stream.starts.as_nanos() as u64,
+        conn_next: stream.conns.start,
+        issued: 0,
+        samples: SampleLog::with_room_for(stream.limit.min((stream.rate * seconds) as u64) as usize),
+        stream,
+    };
+    streams.into_iter().map(progress).collect()
 }
 
 /// When an open loop ends.
@@ -176,7 +189,7 @@ fn receive_ready(engine: &mut Engine, all: &mut [Progress], start: u64, wait: Du
             let Some((due, count)) = conn.due.front_mut() else { break };
             let now_ended = ended.min(*count as usize);
             let sample = Sample { due: *due - start, took: time.saturating_sub(*due) };
-            owner.samples.extend(std::iter::repeat_n(sample, now_ended));
+            (0..now_ended).for_each(|_| owner.samples.push(sample));
             ended -= now_ended;
             *count -= now_ended as u32;
             if *count == 0 {
