@@ -14,6 +14,9 @@ use std::sync::Arc;
 /// tests use a small value to exercise this.
 const PREALLOC_STEP_BYTES: usize = if cfg!(test) { 512 } else { 256 << 10 };
 static ZEROS: [u8; PREALLOC_STEP_BYTES / 16] = [0; _];
+/// The size of a file system's block. Unit tests use a small value, like their segments.
+const BLOCK_BYTES: usize = if cfg!(test) { 32 } else { 4096 };
+const _: () = assert!(BLOCK_BYTES <= ZEROS.len());
 
 /// Appends frames to the current segment.
 pub(crate) struct Appender {
@@ -23,11 +26,13 @@ pub(crate) struct Appender {
     offset: u64,
     /// The file needs no zero-filling up to this offset.
     preallocated: u64,
+    /// In a reused file, the offset up to which its old blocks have been overwritten.
+    overwritten: Option<u64>,
 }
 
 impl Appender {
     pub(crate) const fn new(dir: WalDir) -> Self {
-        Self { dir, file: None, offset: 0, preallocated: 0 }
+        Self { dir, file: None, offset: 0, preallocated: 0, overwritten: None }
     }
 
     /// Writes the consecutive frames of `run`, and returns the segment file that they went to. After an
@@ -42,6 +47,7 @@ impl Appender {
             }
             (self.file, self.offset) = (Some(files.write(&path)?), 0);
             self.preallocated = run.spare.map_or(PREALLOC_STEP_BYTES as u64, |_| SEGMENT_BYTES);
+            self.overwritten = run.spare.map(|_| 0);
         }
         let file = self.file.clone().ok_or(io::ErrorKind::NotFound)?;
         let header = run.begins.map(FileName::header);
@@ -50,9 +56,26 @@ impl Appender {
         let mut parts: Vec<_> = parts.map(IoSlice::new).collect();
         let len: usize = parts.iter().map(|part| part.len()).sum();
         self.preallocate(&*file, len);
+        let end = self.offset + len as u64;
+        let padding = self.padding(end);
+        if !padding.is_empty() {
+            parts.push(IoSlice::new(padding));
+        }
         file.write_at(&mut parts, self.offset)?;
+        self.overwritten = self.overwritten.map(|before| before.max(end + padding.len() as u64));
         self.offset += (len - END_MARKER.len()) as u64;
         Ok(file)
+    }
+
+    /// Returns the zeros that complete the last block of a write that ends at `end`, if that block still has
+    /// the old contents of a reused file. Those may have left the page cache. The kernel would then read the
+    /// block before it changes a part of it, and replies would wait for that read, behind any fsync.
+    fn padding(&self, end: u64) -> &'static [u8] {
+        if self.overwritten.is_some_and(|overwritten| end > overwritten) {
+            &ZEROS[..(end.next_multiple_of(BLOCK_BYTES as u64) - end) as usize]
+        } else {
+            &[]
+        }
     }
 
     /// Extends the file with zeros to the next multiple of `PREALLOC_STEP_BYTES`, if a write of `len` bytes
@@ -117,5 +140,38 @@ impl Syncer {
         let bytes = SyncMark { stream, batch, promise, boot: self.boot.clone() }.to_bytes()?;
         file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
         if round.is_new_promise { file.sync().and_then(|()| self.dir.sync()) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::Frame;
+    use crate::store::NodeWide;
+    use capstan_proto::env::MemFiles;
+    use capstan_proto::ids::Position;
+    use std::path::Path;
+
+    const STALE: u8 = 0xaa;
+
+    #[test]
+    fn a_reused_file_is_overwritten_in_whole_blocks() -> io::Result<()> {
+        let dir = WalDir::within(Arc::new(MemFiles::default()), Path::new("/node"));
+        let [spare, segment] = [1, 9].map(|first| FileName::Segment { stream: 1, first });
+        let mut contents = [STALE; SEGMENT_BYTES as usize];
+        dir.files.write(&dir.path(spare))?.write_at(&mut [IoSlice::new(&contents)], 0)?;
+        let (mut appender, mut expected) = (Appender::new(dir), segment.header());
+        let frame = Frame::node_wide(Position::default(), NodeWide::FlushAll);
+        for number in 0..20 {
+            let (begins, spare) = (number == 0).then_some((segment, spare)).unzip();
+            let file = appender.append(&Run { stream: 1, begins, spare, frames: vec![frame.clone()] })?;
+            expected.extend_from_slice(frame.bytes());
+            file.read_at(&mut contents, 0)?;
+            let blocks_end = (expected.len() + END_MARKER.len()).next_multiple_of(BLOCK_BYTES);
+            assert_eq!(contents[..expected.len()], expected);
+            assert!(contents[expected.len()..blocks_end].iter().all(|byte| *byte == 0));
+            assert!(contents[blocks_end..].iter().all(|byte| *byte == STALE));
+        }
+        Ok(())
     }
 }
