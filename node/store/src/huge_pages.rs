@@ -11,6 +11,7 @@ use super::prefault;
 use super::raw::pages::{self, HUGE_PAGE_BYTES};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 pub use super::raw::pages::PageSize;
 
@@ -19,6 +20,8 @@ pub use super::raw::pages::PageSize;
 const EARLY_REGIONS: usize = 128;
 /// A region with at least this many resident bytes is worth a huge page.
 const DENSE_BYTES_MIN: usize = HUGE_PAGE_BYTES / 8 * 7;
+/// The pause after each region that is converted, in which workers catch up with their clients.
+const COLLAPSE_PAUSE: Duration = Duration::from_millis(10);
 const SYSTEM_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 /// Whether this module has taken over the process's switch.
@@ -79,7 +82,7 @@ fn convert_early_regions() {
         for address in dense {
             pages::collapse(address);
             // A thread that had to wait for this region should not wait for the next one too.
-            std::thread::yield_now();
+            std::thread::sleep(COLLAPSE_PAUSE);
         }
     }
 }
