@@ -11,7 +11,6 @@ use super::prefault;
 use super::raw::pages::{self, HUGE_PAGE_BYTES};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 
 pub use super::raw::pages::PageSize;
 
@@ -20,8 +19,6 @@ pub use super::raw::pages::PageSize;
 const EARLY_REGIONS: usize = 128;
 /// A region with at least this many resident bytes is worth a huge page.
 const DENSE_BYTES_MIN: usize = HUGE_PAGE_BYTES / 8 * 7;
-/// The pause after each region that is converted, in which workers catch up with their clients.
-const COLLAPSE_PAUSE: Duration = Duration::from_millis(10);
 const SYSTEM_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 /// Whether this module has taken over the process's switch.
@@ -50,21 +47,38 @@ pub fn while_restored<T>(start_program: impl FnOnce() -> T) -> T {
     started
 }
 
-/// Sets which pages the heap gets from now on. Huge pages are faulted in ahead of use. Blocking.
-pub fn use_pages(size: PageSize) {
-    static FIRST_HUGE_PAGES: Once = Once::new();
-    prefault::follow(size);
-    if IS_MANAGED.load(Relaxed) {
-        if size == PageSize::Huge {
-            FIRST_HUGE_PAGES.call_once(convert_early_regions);
-        }
-        pages::limit_page_size(size);
+/// A full region of the heap that is worth converting to a huge page.
+#[derive(Debug)]
+pub struct DenseRegion(usize);
+
+impl DenseRegion {
+    /// Converts the region. A thread that touches it meanwhile waits. Blocking.
+    pub fn convert(self) {
+        pages::collapse(self.0);
     }
 }
 
-/// Gives huge pages to the full regions of the heap, and excludes the partly used ones. Left alone, the kernel
-/// would take most of a minute for the former, and would fill up the latter.
-fn convert_early_regions() {
+/// Sets which pages the heap gets from now on. Huge pages are faulted in ahead of use. Blocking.
+///
+/// When huge pages are first turned on, returns the full regions of the heap. The caller converts them, because
+/// the kernel would take most of a minute.
+#[must_use]
+pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
+    static FIRST_HUGE_PAGES: Once = Once::new();
+    let mut dense = Vec::new();
+    prefault::follow(size);
+    if IS_MANAGED.load(Relaxed) {
+        if size == PageSize::Huge {
+            FIRST_HUGE_PAGES.call_once(|| dense = sort_early_regions());
+        }
+        pages::limit_page_size(size);
+    }
+    dense
+}
+
+/// Returns the full regions of the heap, and excludes the partly used ones from huge pages, with which the kernel
+/// would fill them up.
+fn sort_early_regions() -> Vec<DenseRegion> {
     let probe = Box::new(0u8);
     let middle = (&raw const *probe).addr() / HUGE_PAGE_BYTES;
     let mut dense = Vec::new();
@@ -73,16 +87,11 @@ fn convert_early_regions() {
         match pages::resident_bytes(address) {
             0 => {}
             1..DENSE_BYTES_MIN => pages::prefer(&(address..address + HUGE_PAGE_BYTES), PageSize::Small),
-            _ => dense.push(address),
+            _ => dense.push(DenseRegion(address)),
         }
     }
-    pages::limit_page_size(PageSize::Huge);
     // Collapsing ignores the system's setting, so check it here.
-    if std::fs::read_to_string(SYSTEM_SETTING).is_ok_and(|setting| !setting.contains("[never]")) {
-        for address in dense {
-            pages::collapse(address);
-            // A thread that had to wait for this region should not wait for the next one too.
-            std::thread::sleep(COLLAPSE_PAUSE);
-        }
-    }
+    let is_allowed =
+        std::fs::read_to_string(SYSTEM_SETTING).is_ok_and(|setting| !setting.contains("[never]"));
+    if is_allowed { dense } else { Vec::new() }
 }

@@ -10,12 +10,13 @@ use crate::config::Key;
 use crate::core::NodeCore;
 use crate::metrics::process::resident_heap;
 use crate::store::compaction::{Pass, Progress};
-use crate::store::huge_pages;
+use crate::store::huge_pages::{self, PageSize};
 use crate::store::raw::Heap;
 use policy::{CompactionPolicy, PagePolicy, ReleasePolicy, Sample};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 
 /// The interval between two samples of the resident size.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,6 +24,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const URGENT_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest time that compaction runs without a pause.
 const SLICE: Duration = Duration::from_millis(1);
+/// The pause after each region that becomes a huge page, in which workers catch up with their clients.
+const CONVERSION_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs the task. Never returns.
 pub(super) async fn run(core: Arc<NodeCore>) {
@@ -56,10 +59,18 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         let percent = pass.as_ref().map_or(0, |_| core.config().size(Key::ActiveDefragCycleMax));
         core.gauges.compaction.cpu_percent.store(percent, Relaxed);
         if let Some(size) = pages.next_change(&previous, &current) {
-            // The call fails only while the runtime shuts down.
-            let _ = tokio::task::spawn_blocking(move || huge_pages::use_pages(size)).await;
+            switch_pages(size).await;
         }
         previous = current;
+    }
+}
+
+/// Makes the heap use pages of `size`.
+async fn switch_pages(size: PageSize) {
+    // A blocking task fails only while the runtime shuts down.
+    for region in spawn_blocking(move || huge_pages::use_pages(size)).await.unwrap_or_default() {
+        let _ = spawn_blocking(move || region.convert()).await;
+        tokio::time::sleep(CONVERSION_PAUSE).await;
     }
 }
 
