@@ -18,6 +18,9 @@ const PHASE_VALUE_BYTES: [usize; 5] = [50, 200, 800, 3200, 12_800];
 const PHASE_TURNOVER: u64 = 2;
 /// About the bytes that a key takes beside its value.
 const KEY_OVERHEAD_BYTES: u64 = 50;
+/// How many times in a row a full server may refuse every write, and the pause after each time.
+const REFUSED_ATTEMPTS_MAX: u32 = 500;
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The length of the values that are deleted.
 const DELETED_VALUE_BYTES: usize = 200;
 /// One in this many neighbouring keys is not deleted.
@@ -50,16 +53,21 @@ pub(super) fn growing_values(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     )
 }
 
-/// Sends `commands` until the server has accepted `count` of them. Redis 8.8 refuses a few writes with OOM
-/// even though it may evict any key.
+/// Sends `commands` until the server has accepted `count` of them. Redis 8.8 refuses writes with OOM while
+/// its eviction is behind, at times most of them.
 fn write_evicting(server: &Server, mut commands: Commands, count: u64) -> io::Result<()> {
     let (mut engine, mut accepted, mut refused) = (Engine::connect(server.address, 4)?, 0, 0);
+    let mut refused_attempts = 0;
     while accepted < count {
         let tally = engine.closed(&mut commands, 16, count - accepted)?.tally;
         (accepted, refused) = (accepted + tally.statuses, refused + tally.errors);
         let is_full = tally.first_error.as_ref().is_some_and(|error| error.starts_with("-OOM"));
-        if accepted < count && (!is_full || refused > count) {
+        refused_attempts = if tally.statuses == 0 { refused_attempts + 1 } else { 0 };
+        if accepted < count && (!is_full || refused_attempts > REFUSED_ATTEMPTS_MAX) {
             return Err(io::Error::other(format!("{} answered {count} writes with {tally:?}", server.name)));
+        }
+        if refused_attempts > 0 {
+            pause(RETRY_PAUSE);
         }
     }
     if refused > 0 {
