@@ -85,9 +85,9 @@ pub(crate) fn populate(address: usize, len: usize) {
     if cfg!(miri) {
         return;
     }
-    // SAFETY: populating faults pages in as a write would, but writes nothing: no content, mapping or
-    // protection changes, whoever owns the range. If the range is not mapped or not writable, the call fails
-    // harmlessly.
+    // SAFETY: the call faults pages in as a write would, but changes no content, mapping or protection. It is
+    // therefore safe even if the range belongs to another allocation. If the range is not mapped or not
+    // writable, the call fails and has no effect.
     let _ = unsafe { rustix::mm::madvise(without_provenance_mut(address), len, Advice::LinuxPopulateWrite) };
 }
 

@@ -22,7 +22,7 @@ pub struct SharedText {
     len: usize,
 }
 
-// SAFETY: the handle only reads bytes that nobody changes while it exists, and an atomic counter.
+// SAFETY: the handle uses only an atomic counter and the value, which does not change while it is shared.
 unsafe impl Send for SharedText {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for SharedText {}
