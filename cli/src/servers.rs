@@ -142,7 +142,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
     tracing::info!(version = capstan_node::CAPSTAN_VERSION, cpus, worker_threads, "starting");
     let has_spare = worker_threads == 1 && config.number(Key::Appendonly) != 0;
     // Parsing the command line has left free pages behind.
-    Heap::give_back_free_memory();
+    Heap::release_free_memory_blocking();
     run("capstan-worker", worker_threads + usize::from(has_spare), |env, signals| async move {
         if has_spare {
             capstan_node::persistence::watchdog::keep_spare(&tokio::runtime::Handle::current());

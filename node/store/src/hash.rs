@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub struct Hasher {
     state: SeedableRandomState,
     /// The number of collection tables that have been created with this hasher and its copies.
-    tables: &'static AtomicU32,
+    tables_created: &'static AtomicU32,
 }
 
 impl Hasher {
@@ -21,7 +21,7 @@ impl Hasher {
         let shared: &'static SharedSeed = Box::leak(Box::new(SharedSeed::from_u64(seed)));
         Self {
             state: SeedableRandomState::with_seed(seed.rotate_left(32), shared),
-            tables: Box::leak(Box::default()),
+            tables_created: Box::leak(Box::default()),
         }
     }
 
@@ -35,7 +35,7 @@ impl Hasher {
 
     /// Returns a serial number for the table of a new collection.
     pub(crate) fn next_serial(&self) -> u32 {
-        self.tables.fetch_add(1, Ordering::Relaxed)
+        self.tables_created.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns a number by which a scan can notice that the order of a table has changed. `layout` is how often

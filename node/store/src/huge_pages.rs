@@ -66,10 +66,10 @@ impl DenseRegion {
 pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
     static FIRST_HUGE_PAGES: Once = Once::new();
     let mut dense = Vec::new();
-    prefault::follow(size);
+    prefault::set_page_size(size);
     if IS_MANAGED.load(Relaxed) {
         if size == PageSize::Huge {
-            FIRST_HUGE_PAGES.call_once(|| dense = sort_early_regions());
+            FIRST_HUGE_PAGES.call_once(|| dense = classify_early_regions());
         }
         pages::limit_page_size(size);
     }
@@ -78,7 +78,7 @@ pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
 
 /// Returns the full regions of the heap, and excludes the partly used ones from huge pages, with which the kernel
 /// would fill them up.
-fn sort_early_regions() -> Vec<DenseRegion> {
+fn classify_early_regions() -> Vec<DenseRegion> {
     let probe = Box::new(0u8);
     let middle = (&raw const *probe).addr() / HUGE_PAGE_BYTES;
     let mut dense = Vec::new();

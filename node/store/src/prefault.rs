@@ -59,7 +59,7 @@ pub(super) fn note(address: usize) {
 
 /// Turns prefaulting on for huge pages, and off for small ones. Forgets which regions have been used, because
 /// their pages may have been returned to the system since.
-pub(super) fn follow(size: PageSize) {
+pub(super) fn set_page_size(size: PageSize) {
     IS_ON.store(size == PageSize::Huge, Ordering::Relaxed);
     SEEN.iter().for_each(|word| word.store(0, Ordering::Relaxed));
 }
@@ -113,7 +113,7 @@ mod tests {
         note((NOWHERE << REGION_BITS) + REGION_BYTES - 1);
         assert!(!is_seen(NOWHERE + 1), "the last byte belongs to the same part");
         // Other tests allocate entries concurrently, but only this one calls `follow` or uses these regions.
-        follow(PageSize::Small);
+        set_page_size(PageSize::Small);
         assert!(!is_seen(NOWHERE));
     }
 }

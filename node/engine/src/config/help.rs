@@ -24,7 +24,7 @@ impl Row {
             Kind::Choice { taken, .. } => taken.join("|"),
             Kind::Fixed(_) => self.default.to_owned(),
             Kind::Int { .. } | Kind::PowerOfTwo { .. } | Kind::Floored { .. } => unit.to_owned(),
-            Kind::Memory { .. } | Kind::MemoryOrShare => "BYTES".to_owned(),
+            Kind::Memory { .. } | Kind::Maxmemory => "BYTES".to_owned(),
             Kind::Secret => "PASSWORD".to_owned(),
             Kind::Text | Kind::Checked(_) | Kind::OutputLimits => {
                 let named = [
@@ -59,7 +59,7 @@ impl Row {
             }
             Kind::PowerOfTwo { max } => format!("a power of two up to {max}"),
             Kind::Memory { min, max } => range(min, max, "bytes"),
-            Kind::MemoryOrShare => "0 bytes or more, or 1% to 100%".to_owned(),
+            Kind::Maxmemory => "0 bytes or more, or 1% to 100%".to_owned(),
             Kind::Text | Kind::Secret | Kind::Checked(_) | Kind::OutputLimits => "text".to_owned(),
         }
     }

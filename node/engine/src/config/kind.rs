@@ -19,8 +19,8 @@ pub enum Kind {
     Floored { floor: i64, max: i64 },
     /// A size from `min` to `max` bytes, optionally written with a unit.
     Memory { min: i64, max: i64 },
-    /// A size in bytes, or a percentage of the memory that the process may use.
-    MemoryOrShare,
+    /// The value of `maxmemory`: a size in bytes, or a percentage of the memory that the process may use.
+    Maxmemory,
     /// One of several words.
     Choice {
         /// All values that Redis knows.
@@ -89,8 +89,8 @@ impl Kind {
             Self::Memory { min, max } => {
                 between(memory::read(text).ok_or("argument must be a memory value")?, min, max)
             }
-            Self::MemoryOrShare => match text.strip_suffix('%') {
-                Some(digits) => super::memory_share::read(digits),
+            Self::Maxmemory => match text.strip_suffix('%') {
+                Some(digits) => super::memory_percent::read(digits),
                 None => Self::Memory { min: 0, max: i64::MAX }.read(text),
             },
             Self::Choice { all, taken, why } => {
@@ -124,7 +124,7 @@ impl Kind {
                 | Self::PowerOfTwo { .. }
                 | Self::Floored { .. }
                 | Self::Memory { .. }
-                | Self::MemoryOrShare
+                | Self::Maxmemory
                 | Self::Text
                 | Self::Secret
                 | Self::Checked(_)

@@ -17,7 +17,7 @@ pub(crate) mod kind;
 pub mod lists;
 pub mod load;
 pub mod memory;
-mod memory_share;
+mod memory_percent;
 mod mode;
 mod origin;
 pub(crate) mod output_limits;
@@ -132,7 +132,7 @@ impl std::fmt::Debug for Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
-            | Kind::MemoryOrShare
+            | Kind::Maxmemory
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Checked(_)
@@ -197,7 +197,7 @@ impl Config {
         }
         let kind = &key.row().kind;
         match kind {
-            Kind::MemoryOrShare if self.is_maxmemory_a_share() => self.text(key).as_ref().clone(),
+            Kind::Maxmemory if self.is_maxmemory_a_percentage() => self.text(key).as_ref().clone(),
             Kind::Text | Kind::Secret | Kind::Checked(_) | Kind::OutputLimits | Kind::Fixed(_) => {
                 self.text(key).as_ref().clone()
             }
@@ -206,7 +206,7 @@ impl Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
-            | Kind::MemoryOrShare
+            | Kind::Maxmemory
             | Kind::Choice { .. } => kind.show(&Value::Number(self.number(key))),
         }
     }
@@ -279,7 +279,7 @@ impl Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
-            | Kind::MemoryOrShare
+            | Kind::Maxmemory
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Secret
@@ -389,7 +389,7 @@ impl Config {
             | Kind::PowerOfTwo { .. }
             | Kind::Floored { .. }
             | Kind::Memory { .. }
-            | Kind::MemoryOrShare
+            | Kind::Maxmemory
             | Kind::Choice { .. }
             | Kind::Text
             | Kind::Checked(_)

@@ -195,7 +195,7 @@ impl Row {
             "s" => Some(Unit::Seconds),
             "min" => Some(Unit::Minutes),
             "bytes" => Some(Unit::Bytes),
-            _ => matches!(self.kind, Kind::Memory { .. } | Kind::MemoryOrShare).then_some(Unit::Bytes),
+            _ => matches!(self.kind, Kind::Memory { .. } | Kind::Maxmemory).then_some(Unit::Bytes),
         }
     }
 

@@ -4,9 +4,11 @@
 //! command runs, and moves the command off the worker threads if it would take more than about a millisecond.
 //! A missing key, a wrong type or invalid arguments count as little work.
 
+use super::table::Group;
 use super::{Args, Flags, Spec};
 use crate::key::Key;
 use crate::numbers::text::parse_int;
+use crate::store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
 use crate::store::{Entry, Lane};
 use capstan_proto::slot::Slot;
 
@@ -19,6 +21,9 @@ pub(crate) const LARGE: usize = 8192;
 /// The number of bytes that cost as much to copy or scan as finding one element. A longer element counts as
 /// several.
 const BYTES_PER_ELEMENT: usize = 128;
+
+/// The number of fields of a packed hash that cost as much to search as finding one element.
+const PACKED_FIELDS_PER_ELEMENT: usize = 8;
 
 /// Access to the current value of a key.
 #[allow(missing_debug_implementations)]
@@ -50,7 +55,23 @@ impl Value<'_> {
 #[inline]
 #[must_use]
 pub(crate) const fn may_be_long(spec: &Spec, args: Args<'_>) -> bool {
-    spec.work.is_some() || spec.flags.contains(Flags::LONG) || args.len() > LARGE
+    spec.work.is_some()
+        || spec.flags.contains(Flags::LONG)
+        || args.len() > LARGE
+        || names_many_fields(spec, args)
+}
+
+/// Returns whether the command names so many fields that searching a packed hash for each might be slow.
+#[inline]
+const fn names_many_fields(spec: &Spec, args: Args<'_>) -> bool {
+    args.len() > LARGE / (PACKED_FIELDS_MAX / PACKED_FIELDS_PER_ELEMENT) && matches!(spec.group, Group::Hash)
+}
+
+/// Estimates the work of searching a packed hash once for each argument.
+fn field_searches(args: Args<'_>, value: &Value<'_>) -> usize {
+    let packed = value.entry().filter(|entry| entry.object().is_none());
+    let fields = packed.and_then(|entry| Hash::of(object::Value::of(entry))).map_or(0, |hash| hash.len());
+    args.len() * (fields / PACKED_FIELDS_PER_ELEMENT)
 }
 
 /// Estimates the total work, in elements, of a command whose lanes are locked. Above [`LARGE`], the command
@@ -60,7 +81,8 @@ pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) ->
     if spec.flags.contains(Flags::LONG) || reads_files(spec, args) {
         return usize::MAX;
     }
-    let Some(work) = spec.work else { return args.len() };
+    let work = spec.work.or(names_many_fields(spec, args).then_some(field_searches));
+    let Some(work) = work else { return args.len() };
     let values = args.keys().filter_map(|key| Some(Value { lane: lane(key.slot)?, db, key }));
     values.fold(args.len(), |sum, value| sum.saturating_add(work(args, &value)))
 }

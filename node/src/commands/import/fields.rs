@@ -52,6 +52,7 @@ pub(super) fn hsetex(importer: &mut Importer<'_>, args: Args<'_>) -> Outcome {
     }
     let key = importer.key(args.at(1));
     let mut hash = importer.ctx.data.edit::<Hash>(key)?;
+    hash.ensure_room((end - word - 2) / 2)?;
     for at in (word + 2..end).step_by(2) {
         let field = args.at(at);
         let deadline = match expiry {

@@ -99,7 +99,7 @@ struct Bounds {
     elements: usize,
     text: usize,
     /// The most elements that Capstan's own packed form of the type holds.
-    own_elements: usize,
+    packed_elements_max: usize,
 }
 
 impl Bounds {
@@ -108,13 +108,13 @@ impl Bounds {
         Self {
             elements: bound(elements).min(INSPECTED_ELEMENTS_MAX),
             text: bound(text),
-            own_elements: PACKED_ELEMENTS_MAX,
+            packed_elements_max: PACKED_ELEMENTS_MAX,
         }
     }
 
     fn of_hash(config: &Config) -> Self {
         let bounds = Self::of(config, Key::HashMaxListpackEntries, Key::HashMaxListpackValue);
-        Self { own_elements: PACKED_FIELDS_MAX, ..bounds }
+        Self { packed_elements_max: PACKED_FIELDS_MAX, ..bounds }
     }
 
     /// Returns whether Redis would use its packed encoding for a collection of `len` elements, whose lengths
@@ -125,7 +125,7 @@ impl Bounds {
             return false;
         }
         let longest = texts.max().unwrap_or(0);
-        let has_shrunk = outgrew && len <= self.own_elements && longest <= PACKED_TEXT_MAX;
+        let has_shrunk = outgrew && len <= self.packed_elements_max && longest <= PACKED_TEXT_MAX;
         longest <= self.text && !has_shrunk
     }
 }

@@ -98,7 +98,8 @@ pub(super) fn write_page<P: Places>(
 /// Visits one page of elements. Returns the cursor for the next page, or `None` after the last.
 fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(P::Item)) -> Option<Cursor> {
     let (end, length) = (places.places(), step_length(places.places(), COLLECTION_STEPS));
-    // A position also loses its meaning when the length of a step changes.
+    // Mix the step length into the tag, so that the scan restarts when it changes. Reversing its bits keeps it
+    // apart from the table's serial number.
     let tag = places.layout_tag().map(|tag| tag ^ ((length - 1) as u16).reverse_bits());
     let is_stale = cursor.position() != 0 && tag != Some(cursor.tag);
     let restarts = cursor.restarts + u8::from(is_stale);

@@ -48,7 +48,7 @@ fn place_among<P: Places>(places: P, (len, total): (usize, usize), random: &mut 
     }
 }
 
-/// Returns `count` random elements. No item is `None`; the option only keeps the number of items known.
+/// Returns `count` random elements. Every item is `Some`; flattening here would lose `ExactSizeIterator`.
 pub(super) fn elements<P: Places<Item: Copy>>(
     collection: P,
     count: Count,

@@ -380,7 +380,8 @@ fn work_estimate_depends_on_arguments_and_stored_data() {
             assert!(bench.say(&format!("{push} {}\n", part.join(" "))).starts_with(':'));
         }
     }
-    bench.say("SET short 1\n");
+    let fields = |count| (0..count).map(|i| format!(" f{i}")).collect::<String>();
+    bench.say(&format!("HSET packed{}\nHSET table{}\nSET short 1\n", fields(1000), fields(2000)));
     let (slot, change) = (Slot::of_key(b"large"), Change::set(&[b'x'; 2_000_000], None));
     bench.core.lanes().lock(bench.core.lanes().of(slot)).apply(&Effect {
         slot,
@@ -418,6 +419,9 @@ fn work_estimate_depends_on_arguments_and_stored_data() {
         ("BITFIELD new GET u8 4294967280", false),
         ("BITFIELD new GET u8 0 SET u8 #100000000 1", true),
         (&format!("SADD new{numbers}"), true),
+        (&format!("HMGET packed{}", fields(100)), false),
+        (&format!("HMGET packed{}", fields(400)), true),
+        (&format!("HMGET table{}", fields(400)), false),
         ("SWAPDB 0 1", true),
     ] {
         bench.arrive(format!("{command}\n").as_bytes());

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 
 /// The interval between two samples of the resident size.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval while the heap is above `maxmemory`. Writers can add tens of MiB in the usual interval.
+/// The interval while the heap is far above `maxmemory`. Writers can add tens of MiB in the usual interval.
 const URGENT_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest time that compaction runs without a pause.
 const SLICE: Duration = Duration::from_millis(1);
@@ -36,7 +36,8 @@ pub(super) async fn run(core: Arc<NodeCore>) {
     let (mut pages, mut releases) = (PagePolicy::default(), ReleasePolicy::default());
     let (mut compactions, mut pass) = (CompactionPolicy::default(), None);
     loop {
-        let interval = if previous.is_above_limit() { URGENT_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
+        let interval =
+            if previous.is_far_above_maxmemory() { URGENT_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
         match &mut pass {
             None => tokio::time::sleep(interval).await,
             Some(running) => {
@@ -56,7 +57,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         {
             pass = Some(Pass::new(current.heap as usize, tolerated as usize / 2));
         }
-        let percent = pass.as_ref().map_or(0, |_| core.config().size(Key::ActiveDefragCycleMax));
+        let percent = pass.as_ref().map_or(0, |_| cpu_percent(&core));
         core.gauges.compaction.cpu_percent.store(percent, Relaxed);
         if let Some(size) = pages.next_change(&previous, &current) {
             switch_pages(size).await;
@@ -87,8 +88,13 @@ fn sample(core: &NodeCore) -> Sample {
 /// turned off.
 fn tolerated_waste(core: &NodeCore, data_bytes: u64) -> Option<u64> {
     let config = core.config();
-    let share = data_bytes / 100 * config.size(Key::ActiveDefragThresholdLower);
+    let share = (data_bytes / 100).saturating_mul(config.size(Key::ActiveDefragThresholdLower));
     (config.number(Key::Activedefrag) != 0).then(|| share.max(config.size(Key::ActiveDefragIgnoreBytes)))
+}
+
+/// Returns the percentage of a worker thread's time that compaction may use.
+fn cpu_percent(core: &NodeCore) -> u64 {
+    core.config().size(Key::ActiveDefragCycleMax).clamp(1, 99)
 }
 
 /// Has free pages returned to the system, including those that this thread still owns.
@@ -117,7 +123,7 @@ async fn compact(core: &NodeCore, pass: &mut Pass, interval: Duration) -> Progre
             }
             return Progress::Done;
         }
-        let percent = core.config().size(Key::ActiveDefragCycleMax) as u32;
+        let percent = cpu_percent(core) as u32;
         tokio::time::sleep(worked.min(2 * SLICE) * (100 - percent) / percent).await;
     }
     Progress::More

@@ -50,7 +50,7 @@ impl Sample {
     }
 
     /// Returns whether the heap is larger than an operator who has set `maxmemory` would expect.
-    pub(super) fn is_above_limit(&self) -> bool {
+    pub(super) fn is_far_above_maxmemory(&self) -> bool {
         let allowed = self.maxmemory.max(self.data);
         self.maxmemory != 0
             && self.heap.saturating_sub(allowed) > (allowed / SLACK_DIVISOR).max(SLACK_BYTES_MIN)
@@ -64,7 +64,7 @@ impl Sample {
 #[derive(Debug, Default)]
 pub(super) struct PagePolicy {
     size: PageSize,
-    /// The bytes of the holes when the heap last returned pages.
+    /// The bytes that were returned to the system and not yet refilled, as of the last drop in the heap's size.
     holes: u64,
     /// The size of the data when the heap last returned pages.
     data_at_drop: u64,
@@ -87,7 +87,7 @@ impl PagePolicy {
             self.loaded_at = Some(current.now);
         }
         let is_loading = self.loaded_at.is_some_and(|at| current.now.since(at) < LOADING_LINGER)
-            && !current.is_above_limit();
+            && !current.is_far_above_maxmemory();
         let is_worthwhile =
             current.heap >= HUGE_HEAP_BYTES_MIN && (is_loading || holes <= current.heap / HOLES_DIVISOR);
         let size = if is_worthwhile { PageSize::Huge } else { PageSize::Small };
@@ -109,7 +109,7 @@ impl ReleasePolicy {
     pub(super) fn is_due(&mut self, current: &Sample) -> bool {
         self.heap_min = self.heap_min.min(current.heap);
         let has_grown = current.heap > self.heap_min + SLACK_BYTES_MIN / 4;
-        let is_due = current.is_above_limit()
+        let is_due = current.is_far_above_maxmemory()
             && (has_grown || self.released_at.is_none_or(|at| current.now.since(at) >= RELEASE_INTERVAL));
         if is_due {
             *self = Self { released_at: Some(current.now), heap_min: current.heap };
@@ -143,7 +143,7 @@ impl CompactionPolicy {
         }
         // A load fills the sparse pages by itself, and a mass deletion would thin out the compacted ones.
         let is_unsteady = current.data.abs_diff(previous.data) > current.data / UNSTEADY_DIVISOR;
-        if is_unsteady && !current.is_above_limit() {
+        if is_unsteady && !current.is_far_above_maxmemory() {
             return false;
         }
         if current.waste() > self.waste_min.saturating_add(tolerated) {
@@ -215,7 +215,8 @@ mod tests {
 
     #[test]
     fn the_limit_has_a_slack_of_an_eighth_and_more_on_a_small_node() {
-        let is_above = |(heap, maxmemory)| samples(maxmemory, &[(0, heap, 0); 2])[0].1.is_above_limit();
+        let is_above =
+            |(heap, maxmemory)| samples(maxmemory, &[(0, heap, 0); 2])[0].1.is_far_above_maxmemory();
         let judged = [(10, 400), (450, 400), (451, 400), (24, 8), (25, 8), (900, 0)].map(is_above);
         assert_eq!(judged, [false, false, true, false, true, false]);
     }

@@ -16,12 +16,12 @@ const SPARSE_SIXTEENTHS_MAX: usize = 13;
 
 /// One of the allocator's pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Page {
+struct AllocatorPage {
     start: usize,
     bytes: usize,
 }
 
-impl Page {
+impl AllocatorPage {
     /// Returns the page of the block of `bytes` at `address`, unless the block shares no page with others.
     #[inline]
     fn of(address: usize, bytes: usize) -> Option<Self> {
@@ -33,7 +33,7 @@ impl Page {
 
 /// The bytes in use in each page.
 #[derive(Debug)]
-pub(super) struct Census(HashMap<Page, usize, foldhash::fast::FixedState>);
+pub(super) struct Census(HashMap<AllocatorPage, usize, foldhash::fast::FixedState>);
 
 impl Census {
     /// Creates a census that need not grow while it counts a heap of `heap_bytes`.
@@ -44,7 +44,7 @@ impl Census {
     /// Counts the block of `bytes` at `address`.
     #[inline]
     pub(super) fn count(&mut self, address: usize, bytes: usize) {
-        if let Some(page) = Page::of(address, bytes) {
+        if let Some(page) = AllocatorPage::of(address, bytes) {
             *self.0.entry(page).or_default() += bytes;
         }
     }
@@ -58,13 +58,13 @@ impl Census {
     /// Returns whether the block is in a page that is to be emptied.
     #[inline]
     pub(super) fn is_in_sparse_page(&self, address: usize, bytes: usize) -> bool {
-        Page::of(address, bytes).is_some_and(|page| self.0.contains_key(&page))
+        AllocatorPage::of(address, bytes).is_some_and(|page| self.0.contains_key(&page))
     }
 
     /// Records that a block has moved to `address`. The allocator fills that page before it takes the next, so
     /// the page is no longer to be emptied.
     pub(super) fn note_destination(&mut self, address: usize, bytes: usize) {
-        if let Some(page) = Page::of(address, bytes) {
+        if let Some(page) = AllocatorPage::of(address, bytes) {
             self.0.remove(&page);
         }
     }

@@ -58,7 +58,7 @@ pub(crate) struct Relocator {
 
 impl Relocator {
     /// Returns whether the current step may visit further blocks.
-    pub(crate) const fn has_time(&self) -> bool {
+    pub(crate) const fn has_budget(&self) -> bool {
         self.work < STEP_WORK
     }
 
@@ -174,7 +174,7 @@ impl Pass {
     /// Visits the next blocks of `lane`, and returns whether the lane has more.
     fn walk(&mut self, lane: &mut Lane) -> Progress {
         self.relocator.work = 0;
-        while self.relocator.has_time() {
+        while self.relocator.has_budget() {
             let Some(table) = lane.slots.get_mut(self.cursor.slot) else { return Progress::Done };
             self.relocator.work += 1;
             match table.entries.visit_blocks(self.cursor.within_table, &mut self.relocator) {

@@ -153,7 +153,7 @@ fn a_pass_moves_the_contents_of_large_collections_in_steps_and_changes_none() {
     let keys = || (0..60).map(|number| (number, format!("{{shared}}{number}").into_bytes()));
     for (number, key) in keys() {
         for element in 0..if number < 4 { 12_000 } else { 600 } {
-            let text = &format!("{element:0width$}", width = [20, 20, 200][element % 3]).into_bytes();
+            let text = &format!("{element:0width$}", width = [20, 20, 300][element % 3]).into_bytes();
             let changes = [
                 Change::Hash(hash::Change::Set { field: text, value: text }),
                 Change::List(list::Change::Push { end: End::Right, value: text }),

@@ -9,7 +9,7 @@ mod fields;
 
 use super::effect::places::{self, Footprint, KeyLocation};
 use super::effect::{Change, Effect, KeyChange};
-use super::object::{Collection, Done, Value, hash};
+use super::object::{self, Collection, Done, Object, TooManyElements, Value, hash};
 use super::raw::Entry;
 use super::{Data, Lane, rebuild};
 use crate::key::Key;
@@ -207,6 +207,19 @@ impl<T: Collection> Edit<'_, '_, T> {
         T::of(Value::of(entry))
     }
 
+    /// Checks that a hash, set or sorted set can take `additions` more elements. A command calls this before its
+    /// first change, because [`Self::apply`] cannot fail.
+    #[inline]
+    pub fn ensure_room(&mut self, additions: usize) -> Result<(), TooManyElements> {
+        // An element takes more than a byte, so the size of the value spares most commands the lookup.
+        let near_limit =
+            self.bucket.filter(|(_, footprint)| object::ensure_room(footprint.bytes, additions).is_err());
+        let Some((at, _)) = near_limit else { return Ok(()) };
+        let slot = self.key.slot;
+        let entry = self.data.lane(slot).slot(slot).table().get_bucket(at);
+        object::ensure_room(entry.and_then(Entry::object).map_or(0, Object::len), additions)
+    }
+
     /// Applies `change` to the collection, and logs it if it changed anything.
     #[inline]
     pub fn apply(&mut self, change: T::Change<'_>) -> Done {
@@ -287,5 +300,27 @@ impl<T: Collection> Drop for Edit<'_, '_, T> {
 impl From<WrongType> for capstan_node_resp::Error {
     fn from(_: WrongType) -> Self {
         Self::WrongType
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::{ELEMENTS_MAX, Set, set};
+    use crate::{Access, Lanes, Locked};
+    use capstan_base::slot::Slot;
+
+    #[test]
+    fn a_collection_has_room_up_to_the_limit_on_elements() {
+        let lanes = Lanes::new(1, 1, 0);
+        lanes.set_access(|_| Access::Mine);
+        let key = Key { bytes: b"set", slot: Slot::of_key(b"set"), hash: lanes.hash(b"set") };
+        let mut data = Data::new(&lanes, Locked::One(lanes.lock(0)), 0, UnixMs(0));
+        let members: Vec<String> = (0..200).map(|number| format!("member {number}")).collect();
+        data.build::<Set>(key, members.iter().map(|member| set::Change::Add { member: member.as_bytes() }));
+        let mut edit = data.edit::<Set>(key).unwrap();
+        assert_eq!(edit.ensure_room(ELEMENTS_MAX - 200), Ok(()));
+        assert_eq!(edit.ensure_room(ELEMENTS_MAX - 199), Err(TooManyElements));
+        assert_eq!(edit.ensure_room(usize::MAX), Err(TooManyElements));
     }
 }

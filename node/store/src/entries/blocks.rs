@@ -1,4 +1,4 @@
-//! Shows the allocations of a table to compaction.
+//! Lets compaction count or move the allocations of a table.
 
 use super::{Entries, Lines};
 use crate::compaction::Relocator;
@@ -26,7 +26,7 @@ impl Entries {
         let mut resumed = from.collection;
         for group in from.group..self.groups.len() {
             // Visit at least one group, so that the walk advances.
-            if group > from.group && !relocator.has_time() {
+            if group > from.group && !relocator.has_budget() {
                 return Some(TableCursor { group, collection: None });
             }
             if resumed.is_none() {

@@ -1,4 +1,4 @@
-//! Shows the allocations of large collections to compaction.
+//! Lets compaction count or move the allocations of large collections.
 
 use super::{Object, list};
 use crate::compaction::Relocator;
@@ -6,7 +6,7 @@ use crate::raw::{Entry, class};
 
 /// A structure whose allocations can be visited in steps. A move changes an address and nothing else, not even
 /// a capacity.
-pub(super) trait Blocks {
+pub(super) trait Relocatable {
     /// Returns the number of steps.
     fn steps(&self) -> usize;
 
@@ -15,10 +15,10 @@ pub(super) trait Blocks {
 }
 
 /// Visits the steps from `first` on. Returns the step at which to continue, or `None` after the last.
-fn visit_steps(blocks: &mut impl Blocks, first: usize, relocator: &mut Relocator) -> Option<usize> {
+fn visit_steps(blocks: &mut impl Relocatable, first: usize, relocator: &mut Relocator) -> Option<usize> {
     for step in first..blocks.steps() {
         // Take at least one step, so that the walk advances.
-        if step > first && !relocator.has_time() {
+        if step > first && !relocator.has_budget() {
             return Some(step);
         }
         blocks.visit_step(step, relocator);

@@ -4,7 +4,8 @@ use crate::compaction::Relocator;
 use crate::raw::class;
 use std::ops::{Deref, DerefMut, Range};
 
-/// Bytes with at most half as much spare capacity. An empty buffer allocates nothing.
+/// A byte buffer whose spare capacity is at most half its length, or the rest of its size class. An empty buffer
+/// allocates nothing.
 #[derive(Debug, Default)]
 pub(super) struct Buffer(Vec<u8>);
 
@@ -26,7 +27,7 @@ impl Buffer {
         self.0.capacity()
     }
 
-    /// Shows the allocation to compaction.
+    /// Lets compaction count or move the allocation.
     pub(super) fn visit(&mut self, relocator: &mut Relocator) {
         relocator.visit_vec(&mut self.0);
     }

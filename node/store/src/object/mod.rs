@@ -49,6 +49,26 @@ pub const PACKED_FIELDS_MAX: usize = 512;
 /// `*-max-listpack-value`).
 pub const PACKED_TEXT_MAX: usize = 64;
 
+/// The maximum number of elements in a hash, set or sorted set.
+pub const ELEMENTS_MAX: usize = u32::MAX as usize;
+
+/// A hash, set or sorted set would have more than [`ELEMENTS_MAX`] elements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a hash, set or sorted set holds at most {ELEMENTS_MAX} elements; spread them over several keys")]
+pub struct TooManyElements;
+
+impl From<TooManyElements> for capstan_node_resp::Error {
+    fn from(error: TooManyElements) -> Self {
+        Self::err(error.to_string())
+    }
+}
+
+/// Checks that a hash, set or sorted set of `len` elements can take `additions` more.
+#[inline]
+pub const fn ensure_room(len: usize, additions: usize) -> Result<(), TooManyElements> {
+    if len.saturating_add(additions) <= ELEMENTS_MAX { Ok(()) } else { Err(TooManyElements) }
+}
+
 /// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]

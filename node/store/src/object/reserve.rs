@@ -11,7 +11,7 @@ use capstan_base::time::UnixMs;
 
 /// The most elements that a preallocation may announce. Releases up to 0.3.0 reserve capacity for them, and
 /// refuse a larger number.
-const ELEMENTS_MAX: usize = 1 << 26;
+const ANNOUNCED_ELEMENTS_MAX: usize = 1 << 26;
 
 /// Describes a value to preallocate: a string of zeros, or an empty collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,21 +28,19 @@ impl Preallocation {
 
     /// Returns the preallocation for a copy of `entry`.
     pub(crate) fn like(entry: &Entry) -> Self {
-        let size = entry.object().map_or(entry.value().len(), |object| object.len().min(ELEMENTS_MAX));
+        let size =
+            entry.object().map_or(entry.value().len(), |object| object.len().min(ANNOUNCED_ELEMENTS_MAX));
         Self { kind: entry.kind(), size: size as u32, expires: entry.expires() }
     }
 
     /// Returns whether `size` is within the maximum for its type. A correct sender never exceeds it.
     pub(crate) fn is_bounded(self) -> bool {
-        self.size as usize <= if self.kind == Kind::Text { LENGTH_MAX } else { ELEMENTS_MAX }
+        self.size as usize <= if self.kind == Kind::Text { LENGTH_MAX } else { ANNOUNCED_ELEMENTS_MAX }
     }
 
     /// Returns whether the allocation is too slow to run on a worker thread.
     pub const fn takes_long(self) -> bool {
-        match self.kind {
-            Kind::Text => self.size as usize >= Self::LONG_BYTES,
-            Kind::Hash | Kind::Set | Kind::Zset | Kind::List | Kind::Stream | Kind::Array => false,
-        }
+        matches!(self.kind, Kind::Text) && self.size as usize >= Self::LONG_BYTES
     }
 
     /// Allocates the entry.

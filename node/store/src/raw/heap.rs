@@ -108,7 +108,7 @@ impl Heap {
     }
 
     /// Returns all free memory to the system immediately, on this thread. Blocking.
-    pub fn give_back_free_memory() {
+    pub fn release_free_memory_blocking() {
         // SAFETY: as in `collect_own_pages`.
         unsafe { mi::mi_collect(true) };
     }

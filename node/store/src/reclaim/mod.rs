@@ -224,7 +224,7 @@ fn run(jobs: &Receiver<Job>, left: &PendingWork) {
 
 fn release_memory() {
     #[cfg(not(miri))]
-    raw::Heap::give_back_free_memory();
+    raw::Heap::release_free_memory_blocking();
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ impl Outbox {
 }
 
 impl Inner {
-    /// Writes once what is cleared for sending, and returns how many bytes of `buffer` the socket took.
+    /// Makes one write of the bytes before `ready` and their shared values. Returns how many bytes of `buffer`
+    /// were written.
     pub(super) fn write_with_shared(&mut self, core: &Engine, outbox: &Outbox) -> io::Result<usize> {
         let written = {
             let mut pieces = self.shared.pieces(self.buffer.get(..self.ready).unwrap_or_default(), self.sent);

@@ -32,6 +32,7 @@ fn geoadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let others = (from + 3..args.len()).step_by(3).map(score_at).collect::<Result<Vec<_>, _>>()?;
     let (key, mut added, mut changed) = (args.key(0), 0, 0);
     let mut zset = ctx.data.edit::<Zset>(key)?;
+    zset.ensure_room(1 + others.len())?;
     for (number, score) in std::iter::once(first).chain(others).enumerate() {
         let member = args.at(from + 3 * number + 2);
         if (only_new || only_present) && zset.view().and_then(|it| it.score(member)).is_some() == only_new {

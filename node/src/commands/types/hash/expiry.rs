@@ -180,6 +180,7 @@ pub(super) fn hsetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let Options { expiry, must_exist, fields } = Options::read(ctx, args, true)?;
     let (deletes, names) = (deletes(ctx, expiry)?, || within(args, &fields).step_by(2));
     let mut hash = ctx.data.edit_hash(args.key(0), names())?;
+    hash.ensure_room(fields.len() / 2)?;
     if let Some(wanted) = must_exist
         && names().any(|name| hash.view().and_then(|hash| hash.get(name)).is_some() != wanted)
     {

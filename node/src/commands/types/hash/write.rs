@@ -29,6 +29,7 @@ fn set_pairs(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, command: &str) -> Result
         return Err(Error::WrongArity(command.into()));
     }
     let (mut hash, mut added) = (ctx.data.edit_hash(args.key(0), args.from(2).step_by(2))?, 0);
+    hash.ensure_room(args.len() / 2 - 1)?;
     for i in (2..args.len()).step_by(2) {
         let done = hash.apply(Change::Set { field: args.at(i), value: args.at(i + 1) });
         added += usize::from(done == Done::Added);
@@ -43,6 +44,7 @@ pub(super) fn hsetnx(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (mut hash, field) = (ctx.data.edit_hash(args.key(0), once(args.at(2)))?, args.at(2));
     let missing = hash.view().is_none_or(|hash| hash.get(field).is_none());
     if missing {
+        hash.ensure_room(1)?;
         hash.apply(Change::Set { field, value: args.at(3) });
         drop(hash);
         ctx.data.notify_fields("hset", args.key(0), once(field));
@@ -72,6 +74,7 @@ pub(super) fn hdel(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn hincrby(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let (field, increment) = (args.at(2), args.int(3)?);
     let mut hash = ctx.data.edit_hash(args.key(0), once(field))?;
+    hash.ensure_room(1)?;
     let found = hash.view().and_then(|hash| hash.field(field));
     let deadline = found.and_then(|found| found.deadline);
     let old = match found {
@@ -96,6 +99,7 @@ pub(super) fn hincrbyfloat(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome
         Read::Invalid => return Err(Error::NotFloat),
     };
     let mut hash = ctx.data.edit_hash(args.key(0), once(field))?;
+    hash.ensure_room(1)?;
     let found = hash.view().and_then(|hash| hash.field(field));
     let (old, deadline) = found.map_or((&b"0"[..], None), |found| (found.value, found.deadline));
     let sum = match extended::read(old) {

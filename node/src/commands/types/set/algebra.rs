@@ -10,7 +10,7 @@ use crate::resp::Error;
 use crate::store::Data;
 use crate::store::events::Class;
 use crate::store::object::set::{Change, View};
-use crate::store::object::{Places, Set};
+use crate::store::object::{Places, Set, ensure_room};
 use std::collections::HashSet;
 
 /// The number of storage positions of a large set that an intersection scans at a time.
@@ -64,6 +64,7 @@ fn answer(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> O
 
 fn store(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, combine: SetOperation) -> Outcome {
     let members = combined(ctx.data, args.keys().skip(1), combine)?;
+    ensure_room(0, members.len())?;
     let event = match combine {
         SetOperation::Inter => "sinterstore",
         SetOperation::Union => "sunionstore",

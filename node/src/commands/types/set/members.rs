@@ -4,11 +4,12 @@ use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::store::events::Class;
 use crate::store::object::set::Change;
-use crate::store::object::{Done, Set};
+use crate::store::object::{Done, Set, ensure_room};
 
 /// `SADD key member [member ...]`
 pub(super) fn sadd(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
+    set.ensure_room(args.len() - 2)?;
     let added = args.from(2).filter(|member| set.apply(Change::Add { member }) == Done::Added).count();
     drop(set);
     if added > 0 {
@@ -71,8 +72,9 @@ pub(super) fn smove(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
             return Ok(());
         }
     };
-    typed::set(ctx.data.peek(target))?;
+    let target_len = typed::set(ctx.data.peek(target))?.map_or(0, |set| set.len());
     if there && source.bytes != target.bytes {
+        ensure_room(target_len, 1)?;
         ctx.data.edit::<Set>(source)?.apply(Change::Remove { member });
         ctx.data.notify_removal(Class::SET, "srem", source);
         let done = ctx.data.edit::<Set>(target)?.apply(Change::Add { member });

@@ -99,6 +99,7 @@ fn add(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, from: usize, options: Options)
     let others =
         (from + 2..args.len()).step_by(2).map(|i| score(args.at(i))).collect::<Result<Vec<_>, _>>()?;
     let mut zset = ctx.data.edit::<Zset>(args.key(0))?;
+    zset.ensure_room(1 + others.len())?;
     let (mut new, mut updated, mut last) = (0, 0, None);
     for (i, score) in std::iter::once(first).chain(others).enumerate() {
         last = match add_one(&mut zset, (args.at(from + 2 * i + 1), score), options)? {

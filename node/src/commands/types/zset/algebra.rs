@@ -6,7 +6,7 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::numbers::text::{parse_float, parse_int};
 use crate::resp::Error;
-use crate::store::object::{Kind, Score, Value};
+use crate::store::object::{Kind, Score, Value, ensure_room};
 use crate::store::{Data, Entry};
 use std::collections::HashMap;
 
@@ -117,6 +117,7 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
     };
     match shape.purpose {
         Purpose::Stored => {
+            ensure_room(0, elements.len())?;
             replace(ctx.data, args.key(0), shape.name, &elements);
             ctx.out.count(elements.len());
         }

@@ -1,7 +1,7 @@
 //! The packed form of a hash without deadlines: fields and values alternately, in insertion order.
 //!
-//! From [`COUNTED_MIN`] fields on, the pairs follow a mark and their number in two bytes. A smaller hash is
-//! counted quickly, and three more bytes could push it into the next size class.
+//! A hash of at least [`COUNTED_MIN`] fields starts with the byte [`COUNTED`] and a two-byte field count. A smaller
+//! hash is counted quickly, and three more bytes could push it into the next size class.
 
 use crate::key::same;
 use crate::object::packed::{Head, Packed};
@@ -11,7 +11,7 @@ use crate::raw::Entry;
 /// The fewest fields of a hash that stores their number.
 const COUNTED_MIN: usize = 32;
 /// The first byte of a hash that stores the number of its fields.
-const COUNTED: u8 = 0xfd;
+pub(super) const COUNTED: u8 = 0xfd;
 const HEAD_BYTES: usize = 3;
 
 // Any other hash in this form starts with the length of a field, in one byte.

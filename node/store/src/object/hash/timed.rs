@@ -24,7 +24,7 @@ const FIELDS_AT: usize = COUNT_AT + size_of::<u16>();
 
 // A packed hash without deadlines starts with a mark of its own, or with a field's length.
 // That byte must never equal `SOME` or `NONE`, which identify a packed hash with deadlines.
-const _: () = assert!(PACKED_TEXT_MAX < (NONE & 0x7f) as usize);
+const _: () = assert!(PACKED_TEXT_MAX < (NONE & 0x7f) as usize && super::pairs::COUNTED < NONE);
 
 /// Fields with their values and deadlines, in insertion order.
 #[derive(Debug, Clone, Copy)]

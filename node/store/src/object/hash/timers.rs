@@ -6,10 +6,10 @@ use capstan_base::time::UnixMs;
 use std::num::NonZeroU32;
 
 /// The number of consecutive ids whose heap positions share an allocation.
-const BLOCK_IDS: usize = 32;
+const GROUP_IDS: usize = 32;
 
-/// For each of [`BLOCK_IDS`] fields that has a deadline, one more than its position in the heap.
-type Block = [Option<NonZeroU32>; BLOCK_IDS];
+/// For each of [`GROUP_IDS`] fields that has a deadline, one more than its position in the heap.
+type PositionGroup = [Option<NonZeroU32>; GROUP_IDS];
 
 #[derive(Debug, Clone, Copy)]
 #[repr(Rust, packed(4))]
@@ -27,10 +27,10 @@ impl Timer {
 #[derive(Debug, Clone, Default)]
 pub(in crate::object) struct Timers {
     heap: Vec<Timer>,
-    /// Indexed by id. A block exists only while one of its fields has a deadline.
-    positions: Vec<Option<Box<Block>>>,
-    /// The number of blocks in `positions`.
-    blocks: usize,
+    /// Indexed by id. A group exists only while one of its fields has a deadline.
+    positions: Vec<Option<Box<PositionGroup>>>,
+    /// The number of groups in `positions`.
+    groups: usize,
 }
 
 impl Timers {
@@ -38,8 +38,8 @@ impl Timers {
     pub(super) const fn memory(&self) -> usize {
         class(size_of::<Self>())
             + self.heap.capacity() * size_of::<Timer>()
-            + self.positions.capacity() * size_of::<Option<Box<Block>>>()
-            + self.blocks * size_of::<Block>()
+            + self.positions.capacity() * size_of::<Option<Box<PositionGroup>>>()
+            + self.groups * size_of::<PositionGroup>()
     }
 
     #[inline]
@@ -96,19 +96,19 @@ impl Timers {
 
     #[inline]
     fn position(&self, field: ElementId) -> Option<usize> {
-        let block = self.positions.get(field.place() / BLOCK_IDS)?.as_ref()?;
-        block[field.place() % BLOCK_IDS].map(|number| number.get() as usize - 1)
+        let group = self.positions.get(field.place() / GROUP_IDS)?.as_ref()?;
+        group[field.place() % GROUP_IDS].map(|number| number.get() as usize - 1)
     }
 
     /// Forgets the position of `field`, and returns it.
     fn take_position(&mut self, field: ElementId) -> Option<usize> {
         let position = self.position(field)?;
-        let block = &mut self.positions[field.place() / BLOCK_IDS];
-        block.as_mut()?[field.place() % BLOCK_IDS] = None;
-        if block.take_if(|block| block.iter().all(Option::is_none)).is_some() {
-            self.blocks -= 1;
+        let group = &mut self.positions[field.place() / GROUP_IDS];
+        group.as_mut()?[field.place() % GROUP_IDS] = None;
+        if group.take_if(|group| group.iter().all(Option::is_none)).is_some() {
+            self.groups -= 1;
         }
-        if self.blocks == 0 {
+        if self.groups == 0 {
             self.positions = Vec::new();
         }
         Some(position)
@@ -135,11 +135,11 @@ impl Timers {
     fn put(&mut self, position: usize, timer: Timer) {
         self.heap[position] = timer;
         let place = { timer.field }.place();
-        if self.positions.len() <= place / BLOCK_IDS {
-            self.positions.resize(place / BLOCK_IDS + 1, None);
+        if self.positions.len() <= place / GROUP_IDS {
+            self.positions.resize(place / GROUP_IDS + 1, None);
         }
-        let block = &mut self.positions[place / BLOCK_IDS];
-        self.blocks += usize::from(block.is_none());
-        block.get_or_insert_default()[place % BLOCK_IDS] = NonZeroU32::new((position + 1) as u32);
+        let group = &mut self.positions[place / GROUP_IDS];
+        self.groups += usize::from(group.is_none());
+        group.get_or_insert_default()[place % GROUP_IDS] = NonZeroU32::new((position + 1) as u32);
     }
 }

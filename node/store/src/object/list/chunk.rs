@@ -8,7 +8,7 @@ use std::ops::Range;
 /// An element of more than this many bytes gets a bare chunk, whose buffer holds nothing else. Large values
 /// often have a round size, and a length would push them into the next size class, which is up to a quarter
 /// larger.
-const SHARED_BYTES_MAX: usize = RUN_BYTES_MAX / 2;
+const BARE_ABOVE_BYTES: usize = RUN_BYTES_MAX / 2;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Chunk {
@@ -19,8 +19,9 @@ pub(super) struct Chunk {
 impl Chunk {
     /// Creates a chunk with one element of any size.
     pub(super) fn single(element: &[u8]) -> Self {
-        let shared = (element.len() <= SHARED_BYTES_MAX).then(|| Self::of([element].into_iter())).flatten();
-        shared.unwrap_or_else(|| Self {
+        let with_length =
+            (element.len() <= BARE_ABOVE_BYTES).then(|| Self::of([element].into_iter())).flatten();
+        with_length.unwrap_or_else(|| Self {
             bytes: Buffer::of(&[element]),
             shape: Shape { elements: 1, length_bytes: 0 },
         })
@@ -56,7 +57,7 @@ impl Chunk {
         self.bytes.memory()
     }
 
-    /// Shows the allocation to compaction.
+    /// Lets compaction count or move the allocation.
     pub(super) fn visit(&mut self, relocator: &mut Relocator) {
         self.bytes.visit(relocator);
     }

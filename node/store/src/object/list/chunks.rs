@@ -7,7 +7,7 @@ use super::{Change, ChangeCounters, End};
 use crate::compaction::Relocator;
 use crate::effect::Indices;
 use crate::object::Done;
-use crate::object::blocks::Blocks;
+use crate::object::blocks::Relocatable;
 use std::collections::{VecDeque, vec_deque};
 
 /// OBJECT ENCODING shows `quicklist` once a list has more bytes than this (Redis' `list-max-listpack-size -2`).
@@ -90,7 +90,7 @@ impl Chunks {
 
     /// Returns whether the elements take at most `bytes` in a listpack, and at most two chunks.
     #[inline]
-    pub(super) fn is_within(&self, bytes: usize) -> bool {
+    pub(super) fn can_repack(&self, bytes: usize) -> bool {
         self.totals.listpack_bytes <= bytes && self.chunks.len() <= 2
     }
 
@@ -283,7 +283,7 @@ impl Chunks {
     }
 }
 
-impl Blocks for Chunks {
+impl Relocatable for Chunks {
     fn steps(&self) -> usize {
         self.chunks.len()
     }

@@ -84,7 +84,7 @@ impl Collection for List {
             return small::change(entry, change).unwrap_or_else(|| enlarge(entry, change));
         };
         let done = chunks.change(change);
-        if chunks.is_within(REPACK_BYTES)
+        if chunks.can_repack(REPACK_BYTES)
             && let Some(bytes) = inline_value(chunks.iter_between(0, usize::MAX))
         {
             entry.replace_with(Entry::packed(entry.db(), entry.key(), Kind::List, &bytes, entry.expires()));

@@ -9,7 +9,7 @@
 //! * All leaves have the same depth. No node is empty, except the root of an empty tree.
 //! * A `Child` has the first element and the number of the elements below it.
 
-use super::blocks::Blocks;
+use super::blocks::Relocatable;
 use crate::compaction::Relocator;
 use crate::raw::{Lines, class};
 
@@ -127,7 +127,7 @@ impl<T: Copy> Ranked<T> {
 
 /// Each step follows the path to one of every [`NARROW`] ranks, and visits the nodes that no earlier step has
 /// reached. A node with fewer elements than that may be missed.
-impl<T> Blocks for Ranked<T> {
+impl<T> Relocatable for Ranked<T> {
     fn steps(&self) -> usize {
         self.len.div_ceil(NARROW)
     }

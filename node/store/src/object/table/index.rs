@@ -9,7 +9,7 @@
 
 use super::ElementId;
 use crate::compaction::Relocator;
-use crate::object::blocks::Blocks;
+use crate::object::blocks::Relocatable;
 use crate::raw::class;
 
 const GROUP_BUCKETS: usize = 12;
@@ -21,9 +21,9 @@ const SEGMENT_LOAD_MAX: usize = 256;
 const SEGMENT_LOAD_MIN: usize = SEGMENT_LOAD_MAX / 4;
 
 /// A mask with the lowest bit of each bucket's byte in `Group::control`.
-const ONES: u128 = (u128::MAX / 0xff) >> (u128::BITS as usize - 8 * GROUP_BUCKETS);
-/// The value in `Group::control` of one id that has overflowed.
-const OVERFLOW: u128 = 1 << (8 * GROUP_BUCKETS);
+const BUCKET_LOW_BITS: u128 = (u128::MAX / 0xff) >> (u128::BITS as usize - 8 * GROUP_BUCKETS);
+/// Adding this to `Group::control` counts one more id that overflowed to a later group.
+const ONE_OVERFLOW: u128 = 1 << (8 * GROUP_BUCKETS);
 
 /// Returns the hashes of the keys of some elements. The index stores no hashes, so it needs this function to
 /// rebuild a segment.
@@ -43,10 +43,10 @@ impl Group {
     /// Iterates over the buckets whose byte in `control` is `tag`.
     #[inline]
     fn buckets_with(&self, tag: u8) -> impl Iterator<Item = usize> + use<> {
-        const LOW: u128 = 0x7f * ONES;
+        const LOW: u128 = 0x7f * BUCKET_LOW_BITS;
         let different = self.control ^ u128::from_ne_bytes([tag; 16]);
         // The sum carries into the top bit of each byte that has one of its lower bits set.
-        let mut equal = !(((different & LOW) + LOW) | different) & (0x80 * ONES);
+        let mut equal = !(((different & LOW) + LOW) | different) & (0x80 * BUCKET_LOW_BITS);
         std::iter::from_fn(move || {
             let bucket = (equal != 0).then(|| equal.trailing_zeros() as usize / 8)?;
             equal &= equal - 1;
@@ -112,7 +112,7 @@ impl Segment {
             if let Some(bucket) = group.buckets_with(tag(hash)).find(|bucket| is_wanted(group.ids[*bucket])) {
                 return Some(Position { group: number, bucket });
             }
-            if group.control < OVERFLOW {
+            if group.control < ONE_OVERFLOW {
                 break;
             }
         }
@@ -130,14 +130,14 @@ impl Segment {
                 group.ids[bucket] = id;
                 return;
             }
-            group.control += OVERFLOW;
+            group.control += ONE_OVERFLOW;
         }
     }
 
     fn remove(&mut self, hash: u64, id: ElementId) {
         let Some(Position { group, bucket }) = self.find(hash, |there| there == id) else { return };
         for passed in self.probes(hash).take_while(|number| *number != group) {
-            self.groups[passed].control -= OVERFLOW;
+            self.groups[passed].control -= ONE_OVERFLOW;
         }
         self.groups[group].control &= !(0xff << (8 * bucket));
         self.len -= 1;
@@ -257,7 +257,7 @@ impl Index {
     }
 }
 
-impl Blocks for Index {
+impl Relocatable for Index {
     fn steps(&self) -> usize {
         self.segments.len()
     }

@@ -1,15 +1,15 @@
 //! The table behind a large hash, set or sorted set: keys with values, packed into pages, and an index by key.
 //! Design decision 0060 gives the reasons.
 //!
-//! An element's [`ElementId`] is its page and its slot in that page. It stays the same while the table grows,
-//! and when the element's value changes. A new element takes a free slot if there is one.
+//! An element's [`ElementId`] is its page and its cell in that page. It stays the same while the table grows,
+//! and when the element's value changes. A new element takes a free cell if there is one.
 //!
 //! # Invariants
 //!
-//! * An id only ever decreases. A table that has become sparse moves its last elements into free slots, a few
+//! * An id only ever decreases. A table that has become sparse moves its last elements into free cells, a few
 //!   with each removal. So a scan from the highest id downwards finds every element that exists throughout.
 //! * The last page is not empty.
-//! * `open_pages` names every page before the last that has a free slot.
+//! * `open_pages` names every page before the last that has a free cell.
 
 mod index;
 mod page;
@@ -19,17 +19,17 @@ mod tests;
 pub(crate) use page::{Element, Page};
 
 use super::Places;
-use super::blocks::Blocks;
+use super::blocks::Relocatable;
 use crate::compaction::Relocator;
 use crate::hash::Hasher;
 use crate::key::same;
 use index::Index;
-use page::SLOTS;
+use page::CELLS;
 
 /// A table gets its index when it has more elements than this. Until then a lookup compares all keys.
-const UNINDEXED_MAX: usize = 8;
-/// A table is sparse if it has more than this many slots for each element.
-const SLOTS_PER_ELEMENT_MAX: usize = 3;
+const UNINDEXED_MAX: usize = 16;
+/// A table is sparse if it has more than this many cells for each element.
+const CELLS_PER_ELEMENT_MAX: usize = 3;
 /// The number of elements whose keys are prefetched together when a part of the index is rebuilt.
 const REHASH_BATCH: usize = 32;
 /// A table whose pages take at most this many bytes is assumed to stay in the processor's cache.
@@ -40,9 +40,9 @@ const CACHED_BYTES_MAX: usize = 256 * 1024;
 pub(super) struct ElementId(u32);
 
 impl ElementId {
-    /// Returns the id of `slot` in `page`, or `None` if it is beyond the limit of 2^32 elements.
-    fn new(page: usize, slot: usize) -> Option<Self> {
-        Self::at(page * SLOTS + slot)
+    /// Returns the id of `cell` in `page`, or `None` if it is beyond [`ELEMENTS_MAX`](super::ELEMENTS_MAX).
+    fn new(page: usize, cell: usize) -> Option<Self> {
+        Self::at(page * CELLS + cell)
     }
 
     /// Returns the id for an index of [`Places`].
@@ -56,11 +56,11 @@ impl ElementId {
     }
 
     const fn page(self) -> usize {
-        self.place() / SLOTS
+        self.place() / CELLS
     }
 
-    const fn slot(self) -> usize {
-        self.place() % SLOTS
+    const fn cell(self) -> usize {
+        self.place() % CELLS
     }
 }
 
@@ -88,14 +88,14 @@ pub(super) struct Renumbered {
 #[derive(Debug)]
 pub struct Table {
     pages: Vec<Page>,
-    /// The numbers of pages that have a free slot. It may also name pages that are full or gone.
+    /// The numbers of pages that have a free cell. It may also name pages that are full or gone.
     open_pages: Vec<u32>,
     index: Option<Index>,
     hasher: Hasher,
     len: usize,
     /// The sum of `Page::memory`.
     page_bytes: usize,
-    /// Tells this table from any other that its key has had, whose elements were in another order.
+    /// Identifies this table, so that a scan or copy notices when another table replaces it.
     serial: u32,
 }
 
@@ -147,7 +147,7 @@ impl Table {
         self.serial
     }
 
-    /// Returns the element with `id`, or `None` if that slot is free.
+    /// Returns the element with `id`, or `None` if that cell is free.
     #[inline]
     pub(super) fn element(&self, id: ElementId) -> Option<Element<'_>> {
         element(&self.pages, id)
@@ -188,7 +188,8 @@ impl Table {
         self.find(key).ok().map(|(_, value)| value)
     }
 
-    /// Adds an element whose key was `missing`. Returns `None` if the table has 2^32 elements already.
+    /// Adds an element whose key was `missing`. Returns `None` if no id is left, which commands rule out with
+    /// [`ensure_room`](super::ensure_room).
     pub(super) fn insert(&mut self, missing: Missing, new: Element<'_>) -> Option<ElementId> {
         let id = self.free_id()?;
         if id.page() == self.pages.len() {
@@ -198,7 +199,7 @@ impl Table {
             }
             self.pages.push(Page::default());
         }
-        self.change_page(id, |page, slot| page.insert(slot, new));
+        self.change_page(id, |page, cell| page.insert(cell, new));
         self.len += 1;
         let rehash = |ids: &[ElementId]| hashes(&self.pages, &self.hasher, ids);
         if let Some(index) = &mut self.index {
@@ -212,13 +213,13 @@ impl Table {
 
     /// Replaces the value of an element.
     pub(super) fn set_value(&mut self, found: Found, value: &[u8]) {
-        self.change_page(found.id, |page, slot| page.set_value(slot, value));
+        self.change_page(found.id, |page, cell| page.set_value(cell, value));
     }
 
     /// Removes an element. Other elements may then get new ids, and `renumbered` is called after each of them.
     pub(super) fn remove(&mut self, found: Found, mut renumbered: impl FnMut(&Self, Renumbered)) {
         let page = found.id.page();
-        if self.pages[page].free_slot().is_none() && page + 1 < self.pages.len() {
+        if self.pages[page].free_cell().is_none() && page + 1 < self.pages.len() {
             self.open_pages.push(page as u32);
         }
         self.change_page(found.id, Page::remove);
@@ -227,9 +228,9 @@ impl Table {
             index.remove(found.hash, found.id, &|ids| hashes(&self.pages, &self.hasher, ids));
         }
         self.drop_empty_pages();
-        // One removal lowers the allowed number of slots by this much, so this many moves keep pace.
-        for _ in 0..SLOTS_PER_ELEMENT_MAX {
-            let is_sparse = self.pages.len() > 1 && self.places() > self.len * SLOTS_PER_ELEMENT_MAX;
+        // One removal lowers the allowed number of cells by this much, so this many moves keep pace.
+        for _ in 0..CELLS_PER_ELEMENT_MAX {
+            let is_sparse = self.pages.len() > 1 && self.places() > self.len * CELLS_PER_ELEMENT_MAX;
             let Some(moved) = is_sparse.then(|| self.move_last_element()).flatten() else { break };
             renumbered(self, moved);
         }
@@ -241,11 +242,11 @@ impl Table {
         ids.filter_map(|id| Some((id, self.element(id)?)))
     }
 
-    /// Returns an id for a new element: a free slot, or else the first slot of a new page.
+    /// Returns an id for a new element: a free cell, or else the first cell of a new page.
     #[inline]
     fn free_id(&mut self) -> Option<ElementId> {
         let in_last_page =
-            |pages: &[Page]| ElementId::new(pages.len().checked_sub(1)?, pages.last()?.free_slot()?);
+            |pages: &[Page]| ElementId::new(pages.len().checked_sub(1)?, pages.last()?.free_cell()?);
         self.free_id_before_last_page()
             .or_else(|| in_last_page(&self.pages))
             .or_else(|| ElementId::new(self.pages.len(), 0))
@@ -256,23 +257,23 @@ impl Table {
         let earlier = self.pages.split_last().map_or(&[][..], |(_, earlier)| earlier);
         loop {
             let page = *self.open_pages.last()? as usize;
-            if let Some(slot) = earlier.get(page).and_then(Page::free_slot) {
-                if earlier[page].has_one_free_slot() {
+            if let Some(cell) = earlier.get(page).and_then(Page::free_cell) {
+                if earlier[page].has_one_free_cell() {
                     self.open_pages.pop();
                 }
-                return ElementId::new(page, slot);
+                return ElementId::new(page, cell);
             }
             self.open_pages.pop();
         }
     }
 
-    /// Moves the element with the highest id into a free slot of an earlier page.
+    /// Moves the element with the highest id into a free cell of an earlier page.
     fn move_last_element(&mut self) -> Option<Renumbered> {
         let from = ElementId::at(self.places().checked_sub(1)?)?;
         let to = self.free_id_before_last_page()?;
         let [target, source] = self.pages.get_disjoint_mut([to.page(), from.page()]).ok()?;
         self.page_bytes -= target.memory() + source.memory();
-        target.adopt(to.slot(), source, from.slot());
+        target.move_from(to.cell(), source, from.cell());
         self.page_bytes += target.memory() + source.memory();
         let hash = self.hasher.hash(self.key(to));
         self.index.iter_mut().for_each(|index| index.renumber(hash, from, to));
@@ -292,27 +293,27 @@ impl Table {
         }
     }
 
-    /// Calls `change` with the page and the slot of `id`, and updates the memory count.
+    /// Calls `change` with the page and the cell of `id`, and updates the memory count.
     #[inline]
     fn change_page(&mut self, id: ElementId, change: impl FnOnce(&mut Page, usize)) {
         let page = &mut self.pages[id.page()];
         self.page_bytes -= page.memory();
-        change(page, id.slot());
+        change(page, id.cell());
         self.page_bytes += page.memory();
     }
 }
 
 #[inline]
 fn element(pages: &[Page], id: ElementId) -> Option<Element<'_>> {
-    pages.get(id.page())?.get(id.slot())
+    pages.get(id.page())?.get(id.cell())
 }
 
 /// Prefetches the records of `ids` in two stages, so that the cache misses of each stage overlap.
 #[inline]
 fn prefetch(pages: &[Page], ids: impl Iterator<Item = ElementId> + Clone) {
-    let slots = ids.filter_map(|id| Some((pages.get(id.page())?, id.slot())));
-    slots.clone().for_each(|(page, slot)| page.prefetch_offsets(slot));
-    slots.for_each(|(page, slot)| page.prefetch_record(slot));
+    let cells = ids.filter_map(|id| Some((pages.get(id.page())?, id.cell())));
+    cells.clone().for_each(|(page, cell)| page.prefetch_offsets(cell));
+    cells.for_each(|(page, cell)| page.prefetch_record(cell));
 }
 
 /// Returns the hashes of the keys of `ids`.
@@ -332,7 +333,7 @@ pub(super) fn release_spare_capacity<T>(items: &mut Vec<T>) {
     }
 }
 
-impl Blocks for Table {
+impl Relocatable for Table {
     fn steps(&self) -> usize {
         self.pages.len() + self.index.as_ref().map_or(0, Index::steps)
     }
@@ -358,8 +359,8 @@ impl<'a> Places for &'a Table {
 
     #[inline]
     fn places(self) -> usize {
-        let last_slot = self.pages.last().and_then(Page::last_slot);
-        last_slot.map_or(0, |slot| (self.pages.len() - 1) * SLOTS + slot + 1)
+        let last_cell = self.pages.last().and_then(Page::last_cell);
+        last_cell.map_or(0, |cell| (self.pages.len() - 1) * CELLS + cell + 1)
     }
 
     #[inline]

@@ -49,12 +49,12 @@ impl Compared {
         assert!(stored.collect::<BTreeMap<_, _>>() == *model && table.len() == model.len());
         assert!(model.iter().all(|(key, (_, value))| table.get(key) == Some(value)));
         assert_eq!(table.page_bytes, table.pages.iter().map(Page::memory).sum::<usize>());
-        assert!(table.places() <= table.len() * SLOTS_PER_ELEMENT_MAX + 2 * SLOTS, "the table is sparse");
+        assert!(table.places() <= table.len() * CELLS_PER_ELEMENT_MAX + 2 * CELLS, "the table is sparse");
         let Some((last, earlier)) = table.pages.split_last() else { return };
         assert!(!last.is_empty() && table.open_pages.len() <= 3 * table.pages.len());
         for (number, page) in earlier.iter().enumerate() {
             let listed = table.open_pages.iter().filter(|open| **open as usize == number).count();
-            assert_eq!(listed, usize::from(page.free_slot().is_some()), "page {number}");
+            assert_eq!(listed, usize::from(page.free_cell().is_some()), "page {number}");
         }
     }
 }

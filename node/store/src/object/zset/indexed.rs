@@ -5,7 +5,7 @@
 use super::Element;
 use crate::compaction::Relocator;
 use crate::hash::Hasher;
-use crate::object::blocks::Blocks;
+use crate::object::blocks::Relocatable;
 use crate::object::ranked::Ranked;
 use crate::object::table::{self, ElementId, Renumbered, Table};
 use crate::object::{Done, Places, Score};
@@ -133,7 +133,7 @@ impl Indexed {
     }
 }
 
-impl Blocks for Indexed {
+impl Relocatable for Indexed {
     fn steps(&self) -> usize {
         self.members.steps() + self.ranks.steps()
     }

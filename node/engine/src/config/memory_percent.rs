@@ -26,18 +26,18 @@ impl Config {
 
     /// Returns whether `maxmemory` was set as a percentage.
     #[must_use]
-    pub fn is_maxmemory_a_share(&self) -> bool {
+    pub fn is_maxmemory_a_percentage(&self) -> bool {
         !self.text(Key::Maxmemory).is_empty()
     }
 
     /// Computes the bytes of `maxmemory`, if it is a percentage.
     pub(super) fn resolve_maxmemory(&self) {
-        let (share, available) = (self.text(Key::Maxmemory), self.available_memory.load(Relaxed));
-        let percent = share.strip_suffix('%').and_then(|digits| digits.parse::<u64>().ok());
+        let (text, available) = (self.text(Key::Maxmemory), self.available_memory.load(Relaxed));
+        let percent = text.strip_suffix('%').and_then(|digits| digits.parse::<u64>().ok());
         let Some(percent) = percent.filter(|_| available != 0) else { return };
         let bytes = i64::try_from(u128::from(available) * u128::from(percent) / 100).unwrap_or(i64::MAX);
         self.cells[Key::Maxmemory as usize].number.store(bytes, Relaxed);
-        tracing::info!(percent, available, bytes, "maxmemory follows the memory that this process may use");
+        tracing::info!(percent, available, bytes, "set maxmemory to a percentage of the available memory");
     }
 }
 
