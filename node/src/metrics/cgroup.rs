@@ -34,6 +34,13 @@ pub(crate) fn physical_memory() -> u64 {
     (system.totalram as u64).saturating_mul(system.mem_unit.into())
 }
 
+/// Tells `config` how much memory this process may use now, for a `maxmemory` that is a percentage.
+pub(crate) fn refresh_available_memory(config: &crate::config::Config) {
+    if let Some(bytes) = available_memory() {
+        config.set_available_memory(bytes);
+    }
+}
+
 /// Returns the bytes of memory that this process may use. Returns `None` if a file cannot be read just now, as
 /// when no file descriptor is free, because that file may hold the limit.
 pub(crate) fn available_memory() -> Option<u64> {

@@ -44,12 +44,13 @@ impl Process {
     }
 }
 
-/// Returns the resident bytes that are not mapped from files. Much cheaper than [`Process::now`].
-pub(crate) fn resident_heap() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = |field| statm.split(' ').nth(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    let (resident, shared) = (pages(1), pages(2));
-    resident.saturating_sub(shared) * crate::store::raw::small_page_bytes() as u64
+/// Returns the resident bytes that are not mapped from files, or `None` if they cannot be read just now, as when
+/// no file descriptor is free. Much cheaper than [`Process::now`].
+pub(crate) fn resident_heap() -> Option<u64> {
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| statm.split(' ').nth(field)?.parse::<u64>().ok();
+    let (resident, shared) = (pages(1)?, pages(2)?);
+    Some(resident.saturating_sub(shared) * crate::store::raw::small_page_bytes() as u64)
 }
 
 /// Parses the CPU times in fields 14 to 17 (counted from 1) of `/proc/PID/stat`. Field 2 is the process name
@@ -87,7 +88,7 @@ mod tests {
     fn this_process_occupies_memory() {
         let process = Process::now();
         assert!(process.resident > 0 && process.machine_memory > process.resident);
-        assert!((1..process.machine_memory).contains(&resident_heap()));
+        assert!((1..process.machine_memory).contains(&resident_heap().unwrap()));
         assert_eq!(kib_of("VmRSS:\t  12 kB\n", "VmRSS:"), 12 * 1024);
     }
 }

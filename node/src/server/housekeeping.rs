@@ -54,11 +54,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         }
         if count.is_multiple_of(RECLAIM_TICKS) {
             core.lanes().reclaim_tick();
-            if core.config().is_maxmemory_a_percentage()
-                && let Some(bytes) = crate::metrics::cgroup::available_memory()
-            {
-                core.config().set_available_memory(bytes);
-            }
+            crate::metrics::cgroup::refresh_available_memory(core.config());
         }
     }
 }

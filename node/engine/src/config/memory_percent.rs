@@ -25,8 +25,7 @@ impl Config {
     }
 
     /// Returns whether `maxmemory` was set as a percentage.
-    #[must_use]
-    pub fn is_maxmemory_a_percentage(&self) -> bool {
+    pub(super) fn is_maxmemory_a_percentage(&self) -> bool {
         !self.text(Key::Maxmemory).is_empty()
     }
 

@@ -101,6 +101,10 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let pairs: Vec<(&[u8], &[u8])> =
         (2..args.len()).step_by(2).map(|at| (args.at(at), args.at(at + 1))).collect();
+    if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
+        // The container may just have been resized, and a percentage of its old limit could evict keys.
+        crate::metrics::cgroup::refresh_available_memory(ctx.core.config());
+    }
     let changes = ctx.core.config().plan(&pairs).map_err(|error| Error::Custom(error.to_string().into()))?;
     let begins_a_log = changes.iter().any(|it| it.key == Key::Appendonly && it.value == Value::Number(1));
     if begins_a_log && ctx.core.disk.would_replace_unread() {

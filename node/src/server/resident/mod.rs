@@ -32,7 +32,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
     if !Heap::is_global_allocator() {
         return std::future::pending().await;
     }
-    let mut previous = sample(&core);
+    let mut previous = sample(&core, 0);
     let (mut pages, mut releases) = (PagePolicy::default(), ReleasePolicy::default());
     let (mut compactions, mut pass) = (CompactionPolicy::default(), None);
     loop {
@@ -43,11 +43,11 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             Some(running) => {
                 if compact(&core, running, interval).await == Progress::Done {
                     pass = None;
-                    compactions.finish(&sample(&core));
+                    compactions.finish(&sample(&core, previous.heap));
                 }
             }
         }
-        let current = sample(&core);
+        let current = sample(&core, previous.heap);
         if releases.is_due(&current) {
             release(&core);
         }
@@ -75,10 +75,12 @@ async fn switch_pages(size: PageSize) {
     }
 }
 
-fn sample(core: &NodeCore) -> Sample {
+/// Takes a sample. It repeats `previous_heap` if the size of the heap cannot be read.
+fn sample(core: &NodeCore, previous_heap: u64) -> Sample {
+    let backlog_bytes = core.engine.log.backlog().1 as u64;
     Sample {
         now: core.now(),
-        heap: resident_heap().saturating_sub(core.engine.log.backlog().1 as u64),
+        heap: resident_heap().map_or(previous_heap, |bytes| bytes.saturating_sub(backlog_bytes)),
         data: (core.lanes().memory() + core.lanes().memory_pending()) as u64,
         maxmemory: core.config().size(Key::Maxmemory),
     }

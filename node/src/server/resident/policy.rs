@@ -7,7 +7,8 @@ use std::time::Duration;
 
 /// The smallest heap that gets huge pages. Their unused parts are about 3 MiB.
 const HUGE_HEAP_BYTES_MIN: u64 = 64 << 20;
-/// Data that gains this many bytes between two samples is being loaded.
+/// Data that exceeds its former peak by this many bytes between two samples is being loaded. So a queue that fills
+/// and drains is no load.
 const LOADING_BYTES_MIN: u64 = 256 << 10;
 /// A load counts as continuing for this long after the data last grew quickly.
 const LOADING_LINGER: Duration = Duration::from_secs(1);
@@ -69,6 +70,8 @@ pub(super) struct PagePolicy {
     /// The size of the data when the heap last returned pages.
     data_at_drop: u64,
     heap_peak: u64,
+    /// The largest size of the data since most of it was deleted.
+    data_peak: u64,
     /// When the data last grew quickly.
     loaded_at: Option<BootInstant>,
 }
@@ -82,10 +85,14 @@ impl PagePolicy {
         if dropped > current.heap / DROP_DIVISOR {
             holes = (holes + dropped).min(self.heap_peak);
             (self.holes, self.data_at_drop) = (holes, current.data);
+            if current.data < self.data_peak / 2 {
+                self.data_peak = current.data;
+            }
         }
-        if current.data >= previous.data + LOADING_BYTES_MIN {
+        if current.data >= self.data_peak.max(previous.data) + LOADING_BYTES_MIN {
             self.loaded_at = Some(current.now);
         }
+        self.data_peak = self.data_peak.max(current.data);
         let is_loading = self.loaded_at.is_some_and(|at| current.now.since(at) < LOADING_LINGER)
             && !current.is_far_above_maxmemory();
         let is_worthwhile =
@@ -211,6 +218,14 @@ mod tests {
         let refilled = [(5000, 310, 300), (7000, 310, 300), (8000, 860, 850), (10_000, 860, 850)];
         let expected = [Some(Huge), Some(Small), Some(Huge), Some(Small), Some(Huge), None];
         assert_eq!(page_changes(&[&shrunk[..], &refilled].concat()), expected);
+    }
+
+    #[test]
+    fn a_queue_that_fills_and_drains_counts_as_a_load_only_once() {
+        let shrunk = [(0, 350, 300), (100, 350, 300), (200, 350, 60), (300, 80, 60)];
+        let queue = [(2000, 90, 70), (4000, 90, 60), (6000, 90, 70), (8000, 80, 60), (10_000, 90, 70)];
+        let expected = [Some(Huge), None, Some(Small), Some(Huge), Some(Small), None, None, None];
+        assert_eq!(page_changes(&[&shrunk[..], &queue].concat()), expected);
     }
 
     #[test]

@@ -62,6 +62,11 @@ impl Relocator {
         self.work < STEP_WORK
     }
 
+    /// Counts the work of passing over a place that has no block.
+    pub(crate) const fn skip(&mut self) {
+        self.work += 1;
+    }
+
     /// Visits an entry, but not the large collection that it may point to.
     pub(crate) fn visit_entry(&mut self, entry: &mut Entry) {
         let before = self.counts;

@@ -175,3 +175,18 @@ fn a_pass_moves_the_contents_of_large_collections_in_steps_and_changes_none() {
     assert!(before == after && old_addresses != new_addresses);
     assert!(pass.counts().moved + pass.counts().kept > 3 * 4000, "every long element is visited");
 }
+
+#[test]
+fn a_pass_visits_the_deadlines_of_a_hash() {
+    let visited_blocks = |deadline: Option<UnixMs>| {
+        let lanes = Lanes::new(1, 1, 7);
+        lanes.set_access(|_| Access::Mine);
+        for number in 0..640 {
+            apply(&lanes, b"hash", Change::Hash(hash::Change::set(&key(number), b"value", deadline)));
+        }
+        let counts = run(&lanes, 0);
+        counts.moved + counts.kept
+    };
+    // The box, its two vectors, and a group of positions for every 32 fields.
+    assert_eq!(visited_blocks(Some(UnixMs(u64::from(u32::MAX)))), visited_blocks(None) + 3 + 20);
+}

@@ -40,7 +40,7 @@ pub(crate) fn visit_collection(entry: &mut Entry, first: usize, relocator: &mut 
         });
     }
     match entry.object_mut()? {
-        Object::Hash(hash) => visit_steps(&mut hash.table, first, relocator),
+        Object::Hash(hash) => visit_steps(hash, first, relocator),
         Object::List(chunks) => visit_steps(chunks, first, relocator),
         Object::Set(table) => visit_steps(table, first, relocator),
         Object::Zset(zset) => visit_steps(zset, first, relocator),

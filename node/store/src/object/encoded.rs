@@ -4,10 +4,11 @@
 //! list's elements, a set's members, or a sorted set's members, each preceded by the eight bytes of its
 //! score.
 
+use super::name_filter::NameFilter;
 use super::packed::{self, Packed};
 use super::{
-    Collection, Hash, Kind, List, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Score, Set, Zset,
-    hash, list, set, zset,
+    Collection, Kind, List, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Score, Set, Zset, hash,
+    list, set, zset,
 };
 use crate::effect::Change;
 use crate::hash::Hasher;
@@ -81,13 +82,18 @@ impl<'a> EncodedCollection<'a> {
 
     fn one_by_one(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
         let mut entry = Entry::packed(db, key, self.kind, b"", expires);
-        let mut all = self.elements.iter();
+        let (mut all, mut names) = (self.elements.iter(), NameFilter::new());
         while let Some(element) = all.next() {
             match self.kind {
                 Kind::Text | Kind::Stream | Kind::Array => {}
                 Kind::Hash => {
                     let value = all.next().unwrap_or_default();
-                    Hash::change(&mut entry, hasher, hash::Change::Set { field: element, value });
+                    hash::load_field(
+                        &mut entry,
+                        hasher,
+                        &mut names,
+                        hash::Field { name: element, value, deadline: None },
+                    );
                 }
                 Kind::List => {
                     let change = list::Change::Push { end: super::End::Right, value: element };
@@ -113,12 +119,9 @@ fn can_be_packed<'a, I: Iterator<Item = &'a [u8]>>(
     count_max: usize,
     hasher: &Hasher,
 ) -> bool {
-    let mut seen = [0u64; 64];
+    let mut seen = NameFilter::new();
     names().enumerate().all(|(at, name)| {
-        let hash = hasher.hash(name);
-        let (word, bit) = (&mut seen[hash as usize / 64 % 64], 1 << (hash % 64));
-        let is_new = *word & bit == 0 || names().take(at).all(|earlier| earlier != name);
-        *word |= bit;
+        let is_new = seen.insert(name, hasher) || names().take(at).all(|earlier| earlier != name);
         is_new && at < count_max && name.len() <= PACKED_TEXT_MAX
     })
 }

@@ -14,6 +14,7 @@ mod buffer;
 pub(crate) mod encoded;
 pub mod hash;
 pub mod list;
+pub(crate) mod name_filter;
 pub(crate) mod packed;
 pub(crate) mod ranked;
 mod reserve;

@@ -55,7 +55,8 @@ impl Entry {
     /// Returns whether a [`SharedText`] refers to the value. If not, all reads through earlier handles are
     /// complete.
     #[inline]
-    pub(super) fn is_shared(&self) -> bool {
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
         self.owners().is_some_and(|owners| owners.load(Ordering::Acquire) > 1)
     }
 

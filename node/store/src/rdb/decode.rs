@@ -10,6 +10,7 @@ use super::{Foreign, FormatError, Origin, array, form, intset, listpack, skip, s
 use crate::Entry;
 use crate::hash::Hasher;
 use crate::numbers::double;
+use crate::object::name_filter::NameFilter;
 use crate::object::{
     Collection, Done, End, Hash, List, Object, Score, Set, Value, Zset, hash, list, set, zset,
 };
@@ -72,20 +73,19 @@ pub(crate) fn value(
 struct CollectionBuilder<'a, T> {
     entry: Entry,
     hasher: &'a Hasher,
+    /// The fields so far, if `T` is a hash.
+    names: NameFilter,
     of: PhantomData<T>,
 }
 
 impl<'a, T: Collection> CollectionBuilder<'a, T> {
     fn new(place: TargetKey<'a>) -> Self {
         let entry = Entry::packed(place.db, place.key, T::KIND, b"", None);
-        Self { entry, hasher: place.hasher, of: PhantomData }
+        Self { entry, hasher: place.hasher, names: NameFilter::new(), of: PhantomData }
     }
 
     fn add(&mut self, change: T::Change<'_>) -> Result<(), FormatError> {
-        match T::change(&mut self.entry, self.hasher, change) {
-            Done::Added => Ok(()),
-            Done::Nothing | Done::Changed | Done::Removed => Err(FormatError::Corrupt("duplicate element")),
-        }
+        require_added(T::change(&mut self.entry, self.hasher, change))
     }
 
     fn finish(self) -> Result<Entry, FormatError> {
@@ -93,6 +93,13 @@ impl<'a, T: Collection> CollectionBuilder<'a, T> {
             return Err(FormatError::Corrupt("empty collection"));
         }
         Ok(self.entry)
+    }
+}
+
+const fn require_added(done: Done) -> Result<(), FormatError> {
+    match done {
+        Done::Added => Ok(()),
+        Done::Nothing | Done::Changed | Done::Removed => Err(FormatError::Corrupt("duplicate element")),
     }
 }
 
@@ -180,7 +187,11 @@ impl CollectionBuilder<'_, Hash> {
     }
 
     fn set(&mut self, field: &[u8], value: &[u8]) -> Result<(), FormatError> {
-        self.add(hash::Change::Set { field, value })
+        self.add_field(hash::Field { name: field, value, deadline: None })
+    }
+
+    fn add_field(&mut self, field: hash::Field<'_>) -> Result<(), FormatError> {
+        require_added(hash::load_field(&mut self.entry, self.hasher, &mut self.names, field))
     }
 
     /// Decodes a hash whose fields may expire.
@@ -200,7 +211,8 @@ impl CollectionBuilder<'_, Hash> {
             }
             // Raise a deadline of 0 to 1. During an import the clock is held at 0 so that nothing expires,
             // and a deadline of 0 would still count as passed.
-            self.add(hash::Change::set(field, value, at.map(|at| UnixMs(at.clamp(1, hash::DEADLINE_MAX.0)))))
+            let deadline = at.map(|at| UnixMs(at.clamp(1, hash::DEADLINE_MAX.0)));
+            self.add_field(hash::Field { name: field, value, deadline })
         };
         if matches!(form, form::HASH_EXPIRING_LISTPACK | form::HASH_EXPIRING_LISTPACK_EARLY) {
             let bytes = input.text()?;

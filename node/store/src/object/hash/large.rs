@@ -2,8 +2,10 @@
 
 use super::Field;
 use super::timers::Timers;
+use crate::compaction::Relocator;
 use crate::hash::Hasher;
 use crate::object::Done;
+use crate::object::blocks::Relocatable;
 use crate::object::table::{Element, ElementId, Page, Table};
 use capstan_base::time::UnixMs;
 
@@ -123,6 +125,19 @@ impl Large {
         self.set_deadline(found.id, None);
         self.table.remove(found, |_, moved| self.timers.iter_mut().for_each(|timers| timers.renumber(moved)));
         true
+    }
+}
+
+impl Relocatable for Large {
+    fn steps(&self) -> usize {
+        self.table.steps() + self.timers.as_ref().map_or(0, Relocatable::steps)
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        match step.checked_sub(self.table.steps()).zip(self.timers.as_mut()) {
+            Some((step, timers)) => timers.visit_step(step, relocator),
+            None => self.table.visit_step(step, relocator),
+        }
     }
 }
 

@@ -6,12 +6,14 @@
 mod deadline_tests;
 mod large;
 mod live;
+mod load;
 mod pairs;
 mod timed;
 mod timers;
 
 pub use large::Large;
 pub use live::{Field, Live};
+pub(crate) use load::load_field;
 pub use pairs::Pairs;
 pub(super) use pairs::inline_value;
 pub use timed::Timed;

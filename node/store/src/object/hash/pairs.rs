@@ -111,21 +111,26 @@ fn renew_head(entry: &mut Entry, start: usize, count: usize) {
 /// Sets a field of a hash in this form. Returns `None` if the hash would become too large for it.
 #[inline]
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done> {
-    let pairs = Some(of(entry)).filter(|_| field.len().max(value.len()) <= PACKED_TEXT_MAX)?;
-    let (start, heads) = (pairs.start(), [Head::of(field.len()), Head::of(value.len())]);
-    let parts = [heads[0].bytes(), field, heads[1].bytes(), value];
+    let pairs = Some(of(entry)).filter(|_| value.len() <= PACKED_TEXT_MAX)?;
     match pairs.find(field) {
         Ok((at, next)) => {
-            entry.splice(start + at, next - at, &parts[2..]);
+            entry.splice(pairs.start() + at, next - at, &[Head::of(value.len()).bytes(), value]);
             Some(Done::Changed)
         }
-        Err(count @ 0..PACKED_FIELDS_MAX) => {
-            entry.splice(start + pairs.packed.size(), 0, &parts);
-            renew_head(entry, start, count + 1);
-            Some(Done::Added)
-        }
-        Err(_) => None,
+        Err(count) => append(entry, count, field, value),
     }
+}
+
+/// Adds a new field to a hash in this form that has `count` fields. Returns `None` if the hash would become too
+/// large for it.
+#[inline]
+pub(super) fn append(entry: &mut Entry, count: usize, field: &[u8], value: &[u8]) -> Option<Done> {
+    let fits = count < PACKED_FIELDS_MAX && field.len().max(value.len()) <= PACKED_TEXT_MAX;
+    let pairs = Some(of(entry)).filter(|_| fits)?;
+    let (start, heads) = (pairs.start(), [Head::of(field.len()), Head::of(value.len())]);
+    entry.splice(start + pairs.packed.size(), 0, &[heads[0].bytes(), field, heads[1].bytes(), value]);
+    renew_head(entry, start, count + 1);
+    Some(Done::Added)
 }
 
 /// Removes a field from a hash in this form; returns whether it existed.

@@ -133,19 +133,21 @@ pub(super) fn convert(entry: &mut Entry) {
 /// Sets a field's value and deadline. Returns `None` if the hash is not in the `Timed` form, or would become
 /// too large for it.
 pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
+    let timed = of(entry).filter(|_| value.len() <= PACKED_TEXT_MAX)?;
+    let Some(Found { field: Field { deadline: old, .. }, value_at, end, .. }) = timed.find(field) else {
+        return append(entry, field, value, at);
+    };
+    entry.splice(value_at, end - value_at, &[Head::of(value.len()).bytes(), value, Deadline::of(at).bytes()]);
+    renew_earliest(entry, old, at);
+    Some(Done::Changed)
+}
+
+/// Like [`set`], for a field that the hash does not have.
+pub(super) fn append(entry: &mut Entry, field: &[u8], value: &[u8], at: Option<UnixMs>) -> Option<Done> {
     let timed = of(entry).filter(|_| field.len().max(value.len()) <= PACKED_TEXT_MAX)?;
+    let count = Some(timed.len()).filter(|count| *count < PACKED_FIELDS_MAX)?;
     let (heads, deadline) = ([Head::of(field.len()), Head::of(value.len())], Deadline::of(at));
-    let parts = [heads[0].bytes(), field, heads[1].bytes(), value, deadline.bytes()];
-    if let Some(Found { field: Field { deadline: old, .. }, value_at, end, .. }) = timed.find(field) {
-        entry.splice(value_at, end - value_at, &parts[2..]);
-        renew_earliest(entry, old, at);
-        return Some(Done::Changed);
-    }
-    let count = timed.len();
-    if count >= PACKED_FIELDS_MAX {
-        return None;
-    }
-    entry.splice(timed.0.size(), 0, &parts);
+    entry.splice(timed.0.size(), 0, &[heads[0].bytes(), field, heads[1].bytes(), value, deadline.bytes()]);
     set_count(entry, count + 1);
     renew_earliest(entry, None, at);
     Some(Done::Added)

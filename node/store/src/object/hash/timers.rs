@@ -1,10 +1,14 @@
 //! The deadlines of the fields of a large hash: a binary min-heap, and each field's position in it.
 
+use crate::compaction::Relocator;
+use crate::object::blocks::Relocatable;
 use crate::object::table::{ElementId, Renumbered, release_spare_capacity};
 use crate::raw::class;
 use capstan_base::time::UnixMs;
 use std::num::NonZeroU32;
 
+/// Up to this many deadlines are found by a search of the heap, and need no positions.
+const UNINDEXED_MAX: usize = 16;
 /// The number of consecutive ids whose heap positions share an allocation.
 const GROUP_IDS: usize = 32;
 
@@ -27,7 +31,8 @@ impl Timer {
 #[derive(Debug, Clone, Default)]
 pub(in crate::object) struct Timers {
     heap: Vec<Timer>,
-    /// Indexed by id. A group exists only while one of its fields has a deadline.
+    /// Indexed by id. A group exists only while one of its fields has a deadline. The vector is empty until the
+    /// heap outgrows [`UNINDEXED_MAX`], and again once the heap is empty.
     positions: Vec<Option<Box<PositionGroup>>>,
     /// The number of groups in `positions`.
     groups: usize,
@@ -70,7 +75,14 @@ impl Timers {
             Some(position) if self.heap[position].at() == at => return false,
             Some(position) => self.settle(position, timer),
             None => {
+                if self.heap.is_empty() {
+                    // Many hashes never get a second deadline.
+                    self.heap.reserve_exact(1);
+                }
                 self.heap.push(timer);
+                if self.heap.len() > UNINDEXED_MAX && !self.is_indexed() {
+                    (0..self.heap.len()).for_each(|position| self.record_position(position));
+                }
                 self.settle(self.heap.len() - 1, timer);
             }
         }
@@ -83,6 +95,9 @@ impl Timers {
         if let Some(last) = self.heap.pop().filter(|_| position < self.heap.len()) {
             self.settle(position, last);
         }
+        if self.heap.is_empty() {
+            *self = Self::default();
+        }
         release_spare_capacity(&mut self.heap);
         true
     }
@@ -94,8 +109,15 @@ impl Timers {
         }
     }
 
+    const fn is_indexed(&self) -> bool {
+        !self.positions.is_empty()
+    }
+
     #[inline]
     fn position(&self, field: ElementId) -> Option<usize> {
+        if !self.is_indexed() {
+            return self.heap.iter().position(|timer| { timer.field } == field);
+        }
         let group = self.positions.get(field.place() / GROUP_IDS)?.as_ref()?;
         group[field.place() % GROUP_IDS].map(|number| number.get() as usize - 1)
     }
@@ -103,13 +125,10 @@ impl Timers {
     /// Forgets the position of `field`, and returns it.
     fn take_position(&mut self, field: ElementId) -> Option<usize> {
         let position = self.position(field)?;
-        let group = &mut self.positions[field.place() / GROUP_IDS];
+        let Some(group) = self.positions.get_mut(field.place() / GROUP_IDS) else { return Some(position) };
         group.as_mut()?[field.place() % GROUP_IDS] = None;
         if group.take_if(|group| group.iter().all(Option::is_none)).is_some() {
             self.groups -= 1;
-        }
-        if self.groups == 0 {
-            self.positions = Vec::new();
         }
         Some(position)
     }
@@ -134,12 +153,49 @@ impl Timers {
 
     fn put(&mut self, position: usize, timer: Timer) {
         self.heap[position] = timer;
-        let place = { timer.field }.place();
+        if self.is_indexed() {
+            self.record_position(position);
+        }
+    }
+
+    /// Records where the timer at `position` is.
+    fn record_position(&mut self, position: usize) {
+        let place = { self.heap[position].field }.place();
         if self.positions.len() <= place / GROUP_IDS {
             self.positions.resize(place / GROUP_IDS + 1, None);
         }
         let group = &mut self.positions[place / GROUP_IDS];
         self.groups += usize::from(group.is_none());
         group.get_or_insert_default()[place % GROUP_IDS] = NonZeroU32::new((position + 1) as u32);
+    }
+}
+
+impl Relocatable for Box<Timers> {
+    fn steps(&self) -> usize {
+        1 + self.positions.len()
+    }
+
+    fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
+        let Some(group) = step.checked_sub(1) else {
+            relocator.visit_box(self);
+            relocator.visit_vec(&mut self.heap);
+            return relocator.visit_vec(&mut self.positions);
+        };
+        match &mut self.positions[group] {
+            Some(group) => relocator.visit_box(group),
+            None => relocator.skip(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_deadlines_take_little_memory_however_large_the_hash() {
+        let (mut timers, field) = (Timers::default(), ElementId::at(4_000_000).unwrap());
+        timers.set(field, UnixMs(7));
+        assert_eq!((timers.deadline(field), timers.memory()), (Some(UnixMs(7)), 76));
     }
 }
