@@ -16,9 +16,8 @@ pub(crate) struct Args {
     /// Redis' binary (default: Redis 8.8 as `.ci/setup` installs it, else redis-server on the PATH).
     #[arg(long, global = true)]
     pub(crate) redis: Option<PathBuf>,
-    /// For `redis-benchmark`, `memory`, `types`, `applications`, `security`, `strict`, `tails`, `moves` and
-    /// `control`: Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Each figure is then
-    /// compared with Valkey too.
+    /// Valkey's binary (default: Valkey 9.1 as `.ci/setup` installs it). Figures are then compared with the
+    /// better of both peers, except in `ratios`, `collections`, `import`, and `large` without a replica.
     #[arg(long, global = true)]
     pub(crate) valkey: Option<PathBuf>,
     /// Use a standalone node, which checks no lease, instead of a cluster node.

@@ -123,14 +123,15 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         }
         Scenario::Kills { trials, seed } => {
             let plan = kills_plan(trials, seed);
-            let configurations = of_pairs(&[Pair::start(kinds[0])?, Pair::start(kinds[1])?])?;
-            finish(args, "kills", configurations, kills::run(kinds, plan, &mut say)?)
+            let kinds = with_valkey(args, kinds);
+            let configurations = of_pairs(&start_pairs(&kinds)?)?;
+            finish(args, "kills", configurations, kills::run(&kinds, plan, &mut say)?)
         }
         Scenario::Resync { keys, rate } => {
             let plan = resync::Plan { keys, rate, rounds: args.rounds, quiet: Duration::from_secs(5) };
-            let [mut ours, mut redis] = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
-            let rows = resync::run([&mut ours, &mut redis], plan, &mut say)?;
-            finish(args, "resync", of_pairs(&[ours, redis])?, rows)
+            let mut pairs = start_pairs(&with_valkey(args, kinds))?;
+            let rows = resync::run(&mut pairs, plan, &mut say)?;
+            finish(args, "resync", of_pairs(&pairs)?, rows)
         }
         Scenario::Held { seconds, rate } => held_lane(args, kinds[0], seconds, rate),
         Scenario::Import(plan) => live_import(args, plan),
@@ -184,9 +185,7 @@ fn held_lane(args: &Args, kind: &Kind, seconds: f64, rate: f64) -> io::Result<bo
 
 fn live_import(args: &Args, plan: import::Plan) -> io::Result<bool> {
     let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
-    let redis = args.redis.clone().or_else(|| capstan_testkit::process::on_path("redis-server"));
-    let redis =
-        redis.ok_or_else(|| io::Error::other("no redis-server on the PATH: name one with --redis"))?;
+    let redis = Kind::redis_binary(args.redis.clone())?;
     let rows = import::run(
         &std::fs::canonicalize(binary)?,
         &std::path::absolute(redis)?,
@@ -204,6 +203,7 @@ fn failover_times(args: &Args) -> io::Result<bool> {
 }
 
 fn on_disk(args: &Args, kinds: [&Kind; 2], plan: disk::Plan) -> io::Result<bool> {
+    let kinds = &with_valkey(args, kinds);
     let mut run =
         disk::Run { kinds, rounds: args.rounds, scale: args.scale, print: say, servers: Vec::new() };
     let rows = run.measure(plan)?;
@@ -313,8 +313,8 @@ fn with_servers(args: &Args, name: &str, kinds: [&Kind; 2], plan: &ratios::Plan)
 }
 
 fn with_replicas(args: &Args, name: &str, kinds: [&Kind; 2], plan: replica::Plan) -> io::Result<bool> {
-    let pairs = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
-    let rows = replica::run([&pairs[0], &pairs[1]], plan, &mut say)?;
+    let pairs = start_pairs(&with_valkey(args, kinds))?;
+    let rows = replica::run(&pairs, plan, &mut say)?;
     finish(args, name, of_pairs(&pairs)?, rows)
 }
 
@@ -327,7 +327,11 @@ fn tails(args: &Args, name: &str, kinds: [&Kind; 2], phases: Vec<Phase>) -> io::
     finish(args, name, servers::configurations(&servers)?, rows)
 }
 
-pub(crate) fn of_pairs(pairs: &[Pair; 2]) -> io::Result<Vec<Configuration>> {
+pub(crate) fn start_pairs(kinds: &[Kind]) -> io::Result<Vec<Pair>> {
+    kinds.iter().map(Pair::start).collect()
+}
+
+pub(crate) fn of_pairs(pairs: &[Pair]) -> io::Result<Vec<Configuration>> {
     let both = pairs.iter().map(Pair::configurations).collect::<io::Result<Vec<_>>>()?;
     Ok(both.into_iter().flatten().collect())
 }

@@ -28,6 +28,18 @@ pub(crate) struct Series {
 /// The unit of a row. The alias keeps serde from borrowing it from the JSON text.
 type Unit = &'static str;
 
+/// A table of the benchmark page: the short name of its chart, and a title with the measure and its unit.
+pub(crate) type Topic = (&'static str, &'static str);
+
+/// Where and under which label a row appears in the tables and charts.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Caption {
+    /// The ending of the chart's file name.
+    pub(crate) chart: String,
+    pub(crate) title: String,
+    pub(crate) label: String,
+}
+
 /// One measurement on the servers, with all its runs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Row {
@@ -54,6 +66,11 @@ pub(crate) struct Row {
     pub(crate) by_server: Vec<Series>,
     /// How the better peer was chosen, if the row has `by_server`.
     pub(crate) better: Option<Better>,
+    /// Without a caption, tables and charts show the row's unit and name.
+    pub(crate) caption: Option<Caption>,
+    /// Whether tables and charts leave the row out, because other rows show its figures better.
+    #[serde(default)]
+    pub(crate) is_unlisted: bool,
 }
 
 /// Reads a figure. JSON has `null` in place of a figure that is not finite.
@@ -103,6 +120,30 @@ impl Row {
         self.notes.push(format!("{server}: {}", short(median(&runs))));
         self.by_server.push(Series { server, runs });
         self
+    }
+
+    /// Puts the row into the table of `topic`.
+    pub(crate) fn captioned(self, (chart, title): Topic, label: impl Into<String>) -> Self {
+        Self {
+            caption: Some(Caption { chart: chart.into(), title: title.into(), label: label.into() }),
+            ..self
+        }
+    }
+
+    /// Leaves the row out of tables and charts.
+    pub(crate) fn unlisted(self) -> Self {
+        Self { is_unlisted: true, ..self }
+    }
+
+    /// Names the columns of `capstan` and `redis`, in a row that does not compare those two servers.
+    pub(crate) fn with_columns(self, names: [&str; 2]) -> Self {
+        let series = |(name, runs): (&str, &Vec<f64>)| Series { server: name.into(), runs: runs.clone() };
+        Self { by_server: names.into_iter().zip([&self.capstan, &self.redis]).map(series).collect(), ..self }
+    }
+
+    /// Returns a row with one figure of Capstan, and no peer.
+    pub(crate) fn single(name: String, unit: Unit, figure: f64) -> Self {
+        Self { name, unit, capstan: vec![figure], result: figure, ..Self::default() }
     }
 
     /// Returns a row that sums up other rows, and has no runs of its own.
@@ -216,7 +257,7 @@ impl Report {
         std::fs::create_dir_all(dir)?;
         let json = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
         std::fs::write(dir.join(format!("{}.json", self.scenario)), json)?;
-        std::fs::write(dir.join(format!("{}.svg", self.scenario)), crate::page::overview(self)?)
+        std::fs::write(dir.join(format!("{}.svg", self.scenario)), crate::page::overview(self))
     }
 }
 

@@ -115,10 +115,19 @@ impl Kind {
 
     /// The one named, else Redis 8.8, else the redis-server on the PATH.
     pub(crate) fn redis(binary: Option<PathBuf>) -> io::Result<Self> {
-        let binary = binary.or_else(|| Newer::Redis.installed("server")).or_else(|| on_path("redis-server"));
-        binary.map(|binary| Self::Redis { binary }).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::NotFound, "no redis-server on the PATH: apt install redis-server")
-        })
+        Ok(Self::Redis { binary: Self::redis_binary(binary)? })
+    }
+
+    /// Returns the program that [`Self::redis`] starts.
+    pub(crate) fn redis_binary(named: Option<PathBuf>) -> io::Result<PathBuf> {
+        named.or_else(|| Newer::Redis.installed("server")).or_else(|| on_path("redis-server")).ok_or_else(
+            || {
+                io::Error::new(
+                    io::ErrorKind::NotFound,
+                    "no redis-server on the PATH: apt install redis-server",
+                )
+            },
+        )
     }
 
     /// The same with so many meta servers, if it has any.
@@ -252,6 +261,12 @@ pub(crate) trait Named {
 impl Named for Kind {
     fn label(&self) -> &'static str {
         self.name()
+    }
+}
+
+impl Named for &'static str {
+    fn label(&self) -> &'static str {
+        self
     }
 }
 

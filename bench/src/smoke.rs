@@ -1,8 +1,7 @@
 //! `capstan-bench smoke`: checks that the scenarios run.
 
 use crate::args::Args;
-use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, with_valkey};
-use crate::pairs::Pair;
+use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, start_pairs, with_valkey};
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{collections, kills, memory, ratios, replica, resync, standalone, tails, thousand};
@@ -27,7 +26,7 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     if args.emulated {
         say("SKIPPED: a node alone has no replica".into());
     } else {
-        rows.extend(smoke_of_pairs(kinds, &mut servers)?);
+        rows.extend(smoke_of_pairs(&kinds.map(Kind::clone), &mut servers)?);
     }
     many_nodes(args, thousand::Plan::SMALL)?;
     finish(args, "smoke", servers, rows)?;
@@ -53,15 +52,15 @@ fn smoke_of_standalone(kinds: &[Kind]) -> io::Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn smoke_of_pairs(kinds: [&Kind; 2], servers: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
-    let mut pairs = [Pair::start(kinds[0])?, Pair::start(kinds[1])?];
+fn smoke_of_pairs(kinds: &[Kind], servers: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
+    let mut pairs = start_pairs(kinds)?;
     servers.extend(of_pairs(&pairs)?);
     let mut rows = Vec::new();
     for plan in [replica::Plan::small_values(1, 100_000, 0.05), replica::Plan::large_values(1, 0.05)] {
-        rows.extend(replica::run([&pairs[0], &pairs[1]], plan, &mut say)?);
+        rows.extend(replica::run(&pairs, plan, &mut say)?);
     }
     let plan = resync::Plan { keys: 100_000, rate: 5_000.0, rounds: 1, quiet: Duration::from_secs(1) };
-    rows.extend(resync::run(pairs.each_mut(), plan, &mut say)?);
+    rows.extend(resync::run(&mut pairs, plan, &mut say)?);
     drop(pairs);
     rows.extend(kills::run(kinds, kills_plan(1, None), &mut say)?);
     Ok(rows)

@@ -3,129 +3,130 @@
 //! A chart has its own white background, so it reads the same on light and dark pages. Every bar is labelled
 //! with its server and its figure, so nothing depends on colour.
 
-use super::{Table, figure, medians, ratio};
+use super::{Table, figure, label, ratio};
 use crate::report::Row;
-use crate::stats::median;
-use plotters::coord::Shift;
-use plotters::prelude::{
-    Color, DrawingArea, DrawingAreaErrorKind, FontStyle, IntoDrawingArea, IntoFont, RGBColor, Rectangle,
-    SVGBackend, Text, WHITE,
-};
-use std::io;
-
-type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
-type Drawn = Result<(), DrawingAreaErrorKind<io::Error>>;
 
 // Lengths are in pixels.
-const WIDTH: i32 = 900;
-const MARGIN: i32 = 18;
-const TITLE_HEIGHT: i32 = 66;
-const NAME_HEIGHT: i32 = 19;
-const BAR_STEP: i32 = 16;
-/// The room for the label behind the longest bar.
-const LABEL_WIDTH: i32 = 135;
-/// A table with more rows than this has three columns of panels instead of two, if its labels fit.
-const TWO_COLUMN_ROWS_MAX: usize = 8;
-/// The longest label that fits a panel when there are three columns.
-const THREE_COLUMN_LABEL_MAX: usize = 28;
+const WIDTH: usize = 900;
+const MARGIN: usize = 18;
+const TITLE_HEIGHT: usize = 66;
+const LABEL_HEIGHT: usize = 19;
+const BAR_STEP: usize = 16;
+const BAR_HEIGHT: usize = 13;
+/// The mean width of a character in a wide font, and the gap between a text and its bar.
+const CHARACTER_WIDTH: usize = 7;
+const GAP: usize = 6;
+/// The longest label that fits a panel, with its ratio, when there are three columns and when there are two.
+const THREE_COLUMN_LABEL_MAX: usize = 31;
+const TWO_COLUMN_LABEL_MAX: usize = 50;
+/// All panels share one scale if no panel's longest bar is shorter than this fraction of the longest of all.
+const SHARED_SCALE_FRACTION_MIN: f64 = 0.15;
 
-const INK: RGBColor = RGBColor(31, 35, 40);
-const MUTED_INK: RGBColor = RGBColor(89, 99, 110);
+const STYLE: &str = r##"font-family="Helvetica,Arial,sans-serif" font-size="12" fill="#1f2328""##;
+const MUTED_INK: &str = "#59636e";
 /// The colours of a row's bars, from dark to light. Capstan's is the first.
-const BARS: [RGBColor; 4] =
-    [RGBColor(9, 80, 160), RGBColor(130, 139, 150), RGBColor(175, 183, 192), RGBColor(214, 219, 225)];
+const BARS: [&str; 4] = ["#0950a0", "#78818c", "#a5aeb8", "#d0d6dc"];
 
 /// The arrangement and scale of a table's panels.
-struct Layout {
-    columns: i32,
-    panel_height: i32,
-    height: i32,
-    /// Whether each row is scaled to its better peer, so that rows of different magnitudes are all legible.
-    is_relative: bool,
+struct Layout<'a> {
+    table: &'a Table<'a>,
+    servers: Vec<String>,
+    columns: usize,
+    /// The figure of a bar of full length, or `None` if each panel has its own scale.
+    shared_scale: Option<f64>,
+    /// The distance from a panel's left edge to its bars.
+    bar_left: usize,
+    full_bar_length: usize,
 }
 
-impl Layout {
-    fn of(table: &Table<'_>) -> Self {
-        let is_narrow = table.rows.iter().all(|row| table.label(row).len() <= THREE_COLUMN_LABEL_MAX);
-        let columns = if is_narrow && table.rows.len() > TWO_COLUMN_ROWS_MAX { 3 } else { 2 };
-        let panel_height = NAME_HEIGHT + BAR_STEP * table.servers().len() as i32 + MARGIN;
-        let height = TITLE_HEIGHT + panel_height * table.rows.len().div_ceil(columns) as i32;
-        let is_relative = table.rows.iter().all(|row| ratio(row).is_some());
-        Self { columns: columns as i32, panel_height, height, is_relative }
+impl<'a> Layout<'a> {
+    fn of(table: &'a Table<'a>) -> Self {
+        let (servers, rows) = (table.servers(), &table.rows);
+        let columns = match rows.iter().map(|row| label(row).len()).max().unwrap_or(0) {
+            ..=THREE_COLUMN_LABEL_MAX if rows.len() == 3 || rows.len() > 4 => 3,
+            ..=TWO_COLUMN_LABEL_MAX => 2,
+            _long => 1,
+        };
+        let highest_of_all = rows.iter().map(|row| highest(table, row)).fold(0.0, f64::max);
+        let is_shared =
+            rows.iter().all(|row| highest(table, row) >= SHARED_SCALE_FRACTION_MIN * highest_of_all);
+        let bar_left = servers.iter().map(String::len).max().unwrap_or(0) * CHARACTER_WIDTH + 2 * GAP;
+        let figure_width = figure(highest_of_all).len().max(5) * CHARACTER_WIDTH + GAP;
+        let full_bar_length = ((WIDTH - MARGIN) / columns).saturating_sub(bar_left + figure_width + MARGIN);
+        let shared_scale = is_shared.then_some(highest_of_all);
+        Self { table, servers, columns, shared_scale, bar_left, full_bar_length }
     }
 
-    /// Returns the figure that has the same bar length in every row.
-    fn baseline(&self, row: &Row) -> f64 {
-        if self.is_relative { median(&row.redis) } else { 1.0 }
+    fn panel_height(&self) -> usize {
+        LABEL_HEIGHT + BAR_STEP * self.servers.len() + MARGIN
     }
+
+    fn height(&self) -> usize {
+        TITLE_HEIGHT + self.panel_height() * self.table.rows.len().div_ceil(self.columns)
+    }
+
+    /// Returns the sentences below the title, which say how to read the chart.
+    fn legend(&self) -> String {
+        let direction =
+            self.table.direction().map(|direction| format!("{} is better. ", super::capitalized(direction)));
+        let scale = match self.shared_scale {
+            Some(_) => "All bars have the same scale.",
+            None => "Each panel has its own scale.",
+        };
+        let ratios = if self.table.has_ratios() {
+            " In brackets: the first bar's ratio to the better peer."
+        } else {
+            ""
+        };
+        format!("{}{scale}{ratios}", direction.unwrap_or_default())
+    }
+
+    fn draw(&self, top: usize) -> String {
+        let mut svg = text((MARGIN, top + 28), r#" font-size="15" font-weight="bold""#, &self.table.title());
+        svg += &text((MARGIN, top + 48), &format!(r#" fill="{MUTED_INK}""#), &self.legend());
+        for (index, row) in self.table.rows.iter().enumerate() {
+            let left = MARGIN + index % self.columns * ((WIDTH - MARGIN) / self.columns);
+            svg += &self.panel(row, left, top + TITLE_HEIGHT + index / self.columns * self.panel_height());
+        }
+        svg
+    }
+
+    fn panel(&self, row: &Row, left: usize, top: usize) -> String {
+        let ratio = ratio(row).map(|ratio| format!(" ({})", figure(ratio))).unwrap_or_default();
+        let mut svg = text((left, top + 11), r#" font-weight="bold""#, &format!("{}{ratio}", label(row)));
+        let scale = self.shared_scale.unwrap_or_else(|| highest(self.table, row));
+        for (index, (server, colour)) in self.servers.iter().zip(BARS.iter().cycle()).enumerate() {
+            let Some(value) = self.table.median_of(row, server) else { continue };
+            let (x, y) = (left + self.bar_left, top + LABEL_HEIGHT + index * BAR_STEP);
+            let length = ((value / scale * self.full_bar_length as f64).round() as usize).max(1);
+            svg += &text((left, y + 11), "", server);
+            svg += &format!(r#"<path d="M{x} {y}h{length}v{BAR_HEIGHT}H{x}" fill="{colour}"/>"#);
+            svg += &text((x + length + GAP, y + 11), "", &figure(value));
+        }
+        svg + "\n"
+    }
+}
+
+fn highest(table: &Table<'_>, row: &Row) -> f64 {
+    table.medians(row).into_iter().map(|(_, median)| median).fold(0.0, f64::max)
+}
+
+fn text((x, y): (usize, usize), attributes: &str, content: &str) -> String {
+    let content = content.replace('&', "&amp;").replace('<', "&lt;");
+    format!(r#"<text x="{x}" y="{y}"{attributes}>{content}</text>"#)
 }
 
 /// Draws the tables below each other.
-pub(super) fn draw(tables: &[Table<'_>]) -> io::Result<String> {
-    let height = tables.iter().map(|table| Layout::of(table).height).sum::<i32>().max(MARGIN);
-    let draw_all = |area: Area<'_>| {
-        area.fill(&WHITE)?;
-        let mut top = 0;
-        for table in tables {
-            draw_table(&area, table, top)?;
-            top += Layout::of(table).height;
-        }
-        area.present()
-    };
-    let mut svg = String::new();
-    let size = (WIDTH.unsigned_abs(), height.unsigned_abs());
-    draw_all(SVGBackend::with_string(&mut svg, size).into_drawing_area()).map_err(io::Error::other)?;
-    Ok(svg)
-}
-
-fn draw_table(area: &Area<'_>, table: &Table<'_>, top: i32) -> Drawn {
-    let layout = Layout::of(table);
-    write(area, table.title(), (MARGIN, top + 14), (20, FontStyle::Bold, INK))?;
-    let scale = match layout.is_relative {
-        true => {
-            "The better peer's bar has the same length in every panel. In brackets: Capstan's ratio to that peer."
-        }
-        false => "All bars have the same scale.",
-    };
-    write(area, scale.into(), (MARGIN, top + 38), (15, FontStyle::Normal, MUTED_INK))?;
-    let lengths = |row: &Row| -> Vec<f64> {
-        medians(row).iter().map(|(_, value)| value / layout.baseline(row)).collect()
-    };
-    let longest = table.rows.iter().flat_map(|row| lengths(row)).filter(|length| length.is_finite());
-    let panel_width = (WIDTH - MARGIN) / layout.columns;
-    let pixels = f64::from(panel_width - LABEL_WIDTH) / longest.fold(f64::MIN_POSITIVE, f64::max);
-    for (index, row) in (0..).zip(&table.rows) {
-        let left = MARGIN + index % layout.columns * panel_width;
-        let top = top + TITLE_HEIGHT + index / layout.columns * layout.panel_height;
-        draw_row(area, table.label(row), row, (left, top), pixels / layout.baseline(row))?;
+pub(super) fn draw(tables: &[Table<'_>]) -> String {
+    let (mut body, mut height) = (String::new(), 0);
+    for layout in tables.iter().map(Layout::of) {
+        body += &layout.draw(height);
+        height += layout.height();
     }
-    Ok(())
-}
-
-fn draw_row(area: &Area<'_>, label: &str, row: &Row, (left, top): (i32, i32), pixels_per_unit: f64) -> Drawn {
-    let ratio = ratio(row).map(|ratio| format!(" ({})", figure(ratio))).unwrap_or_default();
-    write(area, format!("{label}{ratio}"), (left, top), (15, FontStyle::Bold, INK))?;
-    for ((index, (server, value)), colour) in (0..).zip(medians(row)).zip(BARS.iter().cycle()) {
-        let top = top + NAME_HEIGHT + index * BAR_STEP;
-        let length = if value.is_finite() { (value * pixels_per_unit) as i32 } else { 0 };
-        let right = left + length.clamp(1, WIDTH);
-        area.draw(&Rectangle::new([(left, top), (right, top + BAR_STEP - 3)], colour.filled()))?;
-        let ink = if index == 0 { INK } else { MUTED_INK };
-        write(
-            area,
-            format!("{server} {}", figure(value)),
-            (right + 5, top + 2),
-            (15, FontStyle::Normal, ink),
-        )?;
-    }
-    Ok(())
-}
-
-fn write(
-    area: &Area<'_>,
-    text: String,
-    at: (i32, i32),
-    (size, style, ink): (u32, FontStyle, RGBColor),
-) -> Drawn {
-    area.draw(&Text::new(text, at, ("sans-serif", size, style).into_font().color(&ink)))
+    let height = height.max(MARGIN);
+    let size = format!(r#"width="{WIDTH}" height="{height}""#);
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" {size} viewBox=\"0 0 {WIDTH} {height}\" {STYLE}>\n\
+         <rect {size} rx=\"6\" fill=\"#fff\"/>\n{body}</svg>\n"
+    )
 }

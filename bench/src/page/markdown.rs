@@ -1,7 +1,7 @@
 //! Formats results as Markdown. Pure.
 
-use super::{Table, capitalized, distinct, figure, medians, ratio};
-use crate::report::{Report, Row};
+use super::{Table, capitalized, distinct, figure, label, ratio};
+use crate::report::Report;
 use crate::servers::Configuration;
 
 const METHOD: &str = "Each figure is the median of its rounds. A ratio is Capstan's figure divided by the \
@@ -22,27 +22,44 @@ pub(super) fn setup(reports: &[Report]) -> String {
 
 /// Formats one report: its command, its summary, and each table below a link to its chart.
 pub(super) fn section(name: &str, report: &Report) -> String {
-    let mut out = format!("\n## {name}\n\n`{}`\n", report.command);
-    let summary = report.rows.iter().filter(|row| row.capstan.is_empty());
+    let mut out = format!("\n## {name}\n\n`{}`\n", without_output_path(&report.command));
+    let summary = report.rows.iter().filter(|row| row.capstan.is_empty() && !row.is_unlisted);
     let summary: String = summary.map(|row| line([row.name.clone(), figure(row.result)])).collect();
     if !summary.is_empty() {
-        out += &format!("\n| Summary | Result |\n| --- | ---: |\n{summary}");
+        out +=
+            &format!("\n| Summary: Capstan relative to the better peer | Ratio |\n| --- | ---: |\n{summary}");
     }
     for table in Table::all(report) {
-        let (title, servers) = (table.title(), table.servers());
-        out += &format!("\n![{title}]({})\n\n", table.chart_file(name));
-        out += &line([title].into_iter().chain(servers.clone()).chain(["Ratio".into()]));
-        out += &format!("| --- |{}\n", " ---: |".repeat(servers.len() + 1));
-        out.extend(table.rows.iter().map(|row| figures(table.label(row), row, &servers)));
+        out += &format!("\n![{}]({})\n\n{}", table.title(), table.chart_file(name), figures(&table));
     }
     out
 }
 
-fn figures(label: &str, row: &Row, servers: &[String]) -> String {
-    let medians = medians(row);
-    let median = |server: &String| medians.iter().find(|(name, _)| name == server).map(|(_, median)| *median);
-    let cells = servers.iter().map(median).chain([ratio(row)]).map(|value| figure(value.unwrap_or(f64::NAN)));
-    line([label.to_owned()].into_iter().chain(cells))
+fn without_output_path(command: &str) -> String {
+    let (mut words, mut kept) = (command.split(' '), Vec::new());
+    while let Some(word) = words.next() {
+        if word == "--out" {
+            words.next();
+        } else if !word.starts_with("--out=") {
+            kept.push(word);
+        }
+    }
+    kept.join(" ")
+}
+
+fn figures(table: &Table<'_>) -> String {
+    let (servers, has_ratios) = (table.servers(), table.has_ratios());
+    let direction = table.direction().map(|direction| format!(" ({direction} is better)"));
+    let title = table.title() + &direction.unwrap_or_default();
+    let mut out = line([title].into_iter().chain(servers.clone()).chain(has_ratios.then(|| "Ratio".into())));
+    out += &format!("| --- |{}\n", " ---: |".repeat(servers.len() + usize::from(has_ratios)));
+    for row in &table.rows {
+        let values =
+            servers.iter().map(|server| table.median_of(row, server)).chain(has_ratios.then(|| ratio(row)));
+        let cells = values.map(|value| figure(value.unwrap_or(f64::NAN)));
+        out += &line([label(row).to_owned()].into_iter().chain(cells));
+    }
+    out
 }
 
 fn line(cells: impl IntoIterator<Item = String>) -> String {

@@ -8,68 +8,91 @@ use crate::stats::{median, paired_ratio};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The rows of one report that have the same unit.
+/// The rows of one report that have the same title.
 struct Table<'a> {
-    unit: &'a str,
     rows: Vec<&'a Row>,
+    /// The name of the server whose figures are in `redis`, for rows that do not name their servers.
+    peer: &'a str,
 }
 
 impl<'a> Table<'a> {
-    /// Groups the rows that have figures, in the order in which their units first appear.
+    /// Groups the rows that have figures, in the order in which their titles first appear.
     fn all(report: &'a Report) -> Vec<Self> {
+        let peer = report.servers.iter().map(|server| server.name.as_str()).find(|name| *name != "capstan");
         let mut tables: Vec<Self> = Vec::new();
-        for row in report.rows.iter().filter(|row| !row.capstan.is_empty()) {
-            match tables.iter_mut().find(|table| table.unit == row.unit) {
+        for row in report.rows.iter().filter(|row| !row.capstan.is_empty() && !row.is_unlisted) {
+            match tables.iter_mut().find(|table| table.title() == title(row)) {
                 Some(table) => table.rows.push(row),
-                None => tables.push(Self { unit: row.unit, rows: vec![row] }),
+                None => tables.push(Self { rows: vec![row], peer: peer.unwrap_or("other") }),
             }
         }
         tables
     }
 
     fn title(&self) -> String {
-        let unit = self.unit.strip_prefix("us").filter(|rest| !rest.starts_with(char::is_alphabetic));
-        let unit = unit.map_or_else(|| capitalized(self.unit), |rest| format!("Microseconds{rest}"));
-        match self.rows[0].better {
-            Some(Better::Lower) => format!("{unit} (lower is better)"),
-            Some(Better::Higher) => format!("{unit} (higher is better)"),
-            None => unit,
-        }
+        title(self.rows[0])
+    }
+
+    /// Returns which figures are better, if the table compares servers.
+    fn direction(&self) -> Option<&'static str> {
+        self.rows[0].better.map(|better| match better {
+            Better::Lower => "lower",
+            Better::Higher => "higher",
+        })
+    }
+
+    fn has_ratios(&self) -> bool {
+        self.rows.iter().any(|row| ratio(row).is_some())
     }
 
     /// Returns the names of the servers that have a figure in any row.
     fn servers(&self) -> Vec<String> {
-        distinct(self.rows.iter().flat_map(|row| medians(row)).map(|(server, _)| server))
+        distinct(self.rows.iter().flat_map(|row| self.medians(row)).map(|(server, _)| server))
     }
 
-    /// Returns the name of a row, without an ending such as `, pipeline 16` that the title has already.
-    fn label(&self, row: &'a Row) -> &'a str {
-        row.name
-            .rsplit_once(", ")
-            .filter(|(_, ending)| self.unit.ends_with(ending))
-            .map_or(&row.name, |(label, _)| label)
+    /// Returns the name and the median of each server that has figures in the row.
+    fn medians(&self, row: &Row) -> Vec<(String, f64)> {
+        let mut all: Vec<(&str, &[f64])> =
+            row.by_server.iter().map(|series| (series.server.as_str(), &series.runs[..])).collect();
+        if all.is_empty() {
+            all = vec![("capstan", &row.capstan), (self.peer, &row.redis)];
+        }
+        let name = |server: &str| if server == "etcd" { server.to_owned() } else { capitalized(server) };
+        let medians = all.into_iter().map(|(server, runs)| (name(server), median(runs)));
+        medians.filter(|(_, median)| median.is_finite()).collect()
+    }
+
+    fn median_of(&self, row: &Row, server: &str) -> Option<f64> {
+        self.medians(row).into_iter().find(|(name, _)| name == server).map(|(_, median)| median)
     }
 
     fn chart_file(&self, report_name: &str) -> String {
-        let words = self.unit.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        let name = self.rows[0].caption.as_ref().map_or(self.rows[0].unit, |caption| &caption.chart);
+        let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
         format!("{report_name}-{}.svg", words.collect::<Vec<_>>().join("-").to_lowercase())
     }
 }
 
-/// Returns the name and the median of each server that has figures in the row.
-fn medians(row: &Row) -> Vec<(String, f64)> {
-    let mut all: Vec<(&str, &[f64])> =
-        row.by_server.iter().map(|s| (s.server.as_str(), &s.runs[..])).collect();
-    if all.is_empty() {
-        all = vec![("capstan", &row.capstan), ("peer", &row.redis)];
+/// Returns the title of the row's table.
+fn title(row: &Row) -> String {
+    match (&row.caption, row.unit.strip_prefix("us ")) {
+        (Some(caption), _) => caption.title.clone(),
+        (None, Some(rest)) => format!("Microseconds {rest}"),
+        (None, None) => capitalized(row.unit),
     }
-    all.retain(|(_, runs)| !runs.is_empty());
-    all.into_iter().map(|(server, runs)| (capitalized(server), median(runs))).collect()
+}
+
+fn label(row: &Row) -> &str {
+    row.caption.as_ref().map_or(&row.name, |caption| &caption.label)
 }
 
 /// Returns Capstan's figure divided by the better peer's, if there is one.
 fn ratio(row: &Row) -> Option<f64> {
-    Some(paired_ratio(&row.capstan, &row.redis)).filter(|ratio| ratio.is_finite())
+    let ratio = match row.capstan.len() == row.redis.len() {
+        true => paired_ratio(&row.capstan, &row.redis),
+        false => median(&row.capstan) / median(&row.redis),
+    };
+    Some(ratio).filter(|ratio| ratio.is_finite())
 }
 
 fn capitalized(text: &str) -> String {
@@ -86,7 +109,7 @@ fn distinct(texts: impl Iterator<Item = String>) -> Vec<String> {
     })
 }
 
-/// Formats a figure with three significant digits, or as a whole number with separators.
+/// Formats a figure with three significant digits (two below 1), or as a whole number with separators.
 fn figure(value: f64) -> String {
     match value.abs() {
         _ if !value.is_finite() => "-".into(),
@@ -97,12 +120,19 @@ fn figure(value: f64) -> String {
         }
         100.0.. => format!("{value:.0}"),
         10.0.. => format!("{value:.1}"),
-        _small => format!("{value:.2}"),
+        0.1.. => format!("{value:.2}"),
+        0.0 => "0".into(),
+        small => format!("{value:.*}", (1.0 - small.log10().floor()) as usize),
     }
 }
 
+/// Formats a count for a label, with separators.
+pub(crate) fn count(number: u64) -> String {
+    if number < 1000 { number.to_string() } else { figure(number as f64) }
+}
+
 /// Draws all tables of a report into one SVG image.
-pub(crate) fn overview(report: &Report) -> io::Result<String> {
+pub(crate) fn overview(report: &Report) -> String {
     chart::draw(&Table::all(report))
 }
 
@@ -115,7 +145,7 @@ pub(crate) fn draw(files: &[PathBuf], out: &Path) -> io::Result<()> {
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         page += &markdown::section(&name, report);
         for table in Table::all(report) {
-            std::fs::write(out.join(table.chart_file(&name)), chart::draw(&[table])?)?;
+            std::fs::write(out.join(table.chart_file(&name)), chart::draw(&[table]))?;
         }
     }
     std::fs::write(out.join("tables.md"), page)
@@ -130,6 +160,23 @@ mod tests {
     fn figures_have_three_digits_or_separators() {
         let figures = [0.456, 12.34, 123.4, 1234.0, 123_456.0, 1_234_567.0, f64::NAN].map(figure);
         assert_eq!(figures, ["0.46", "12.3", "123", "1,234", "123,456", "1,234,567", "-"]);
+    }
+
+    #[test]
+    fn small_figures_keep_two_digits() {
+        assert_eq!([0.0, 0.0036, 0.052, 0.1].map(figure), ["0", "0.0036", "0.052", "0.10"]);
+    }
+
+    #[test]
+    fn tables_show_captions_but_no_target_or_output_path() {
+        let pause = Row { bound: Some(777.0), ..Row::single("hold".into(), "ms", 5.0) };
+        let rows =
+            vec![pause.clone().captioned(("pause", "Client pause, in ms"), "Median"), pause.unlisted()];
+        let command = "capstan-bench moves --out some/where --log --out=else".into();
+        let page = markdown::section("moves", &Report { command, ..Report::new("moves", Vec::new(), rows) });
+        let expected = "\n## moves\n\n`capstan-bench moves --log`\n\n![Client pause, in ms](moves-pause.svg)\n\n\
+                        | Client pause, in ms | Capstan |\n| --- | ---: |\n| Median | 5.00 |\n";
+        assert_eq!(page, expected);
     }
 
     #[test]
@@ -157,11 +204,11 @@ mod tests {
         let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
         let (page, chart) = (read("tables.md"), read("reads-us-per-get.svg"));
         assert!(page.contains("| a < b | 1.00 | 4.00 | 2.00 | 0.50 |"), "{page}");
+        assert!(page.contains("| none | 0 | 0 | - | - |") && page.contains("| median | 0.50 |"), "{page}");
         assert!(
-            page.contains("| none | 0.00 | 0.00 | - | - |") && page.contains("| median | 0.50 |"),
-            "{page}"
+            chart.contains("a &lt; b") && chart.contains(">Valkey<") && chart.contains(">2.00<"),
+            "{chart}"
         );
-        assert!(chart.contains("a &lt; b") && chart.contains("Valkey 2.00"), "{chart}");
     }
 
     #[test]

@@ -125,7 +125,8 @@ fn row(name: &str, target_ms: u64, output: &str) -> io::Result<Row> {
         redis: Vec::new(),
         notes: Vec::new(),
         ..Row::default()
-    })
+    }
+    .captioned(("wait", "Time that clients wait, in ms"), name))
 }
 
 #[cfg(test)]

@@ -78,19 +78,26 @@ pub(crate) fn run(pair: &Pair, plan: Plan, say: &mut dyn FnMut(String)) -> io::R
         beside_held.push(held.latency.p999);
     }
     let bound = 1.2 * median(&beside_burner) + SLACK_US;
-    Ok(vec![Row {
-        name: "a lane is held".to_owned(),
-        unit: "us, p99.9 of other lanes' clients; beside it (redis' column) with a burner instead",
-        result: median(&beside_held),
-        bound: Some(bound),
-        notes: vec![format!(
-            "{} commands a second, {changes} changes of the cluster state, no error",
-            plan.rate
-        )],
-        capstan: beside_held,
-        redis: beside_burner,
-        ..Row::default()
-    }])
+    Ok(vec![
+        Row {
+            name: "a lane is held".to_owned(),
+            unit: "us, p99.9 of other lanes' clients; beside it (redis' column) with a burner instead",
+            result: median(&beside_held),
+            bound: Some(bound),
+            notes: vec![format!(
+                "{} commands a second, {changes} changes of the cluster state, no error",
+                plan.rate
+            )],
+            capstan: beside_held,
+            redis: beside_burner,
+            ..Row::default()
+        }
+        .with_columns(["a lane is held", "another process is busy"])
+        .captioned(
+            ("p999", "The p99.9 latency of clients in other lanes, in µs"),
+            format!("For {} s", plan.held.as_secs_f64()),
+        ),
+    ])
 }
 
 /// One transaction that writes, then works; gives how long it took.

@@ -4,6 +4,7 @@
 //! redis-cli reads only from a single server, so both copy from one. The cutover is measured with a source of
 //! three shards.
 
+use crate::page::count;
 use crate::report::Row;
 use crate::stats::median;
 use capstan_proto::env::{BootInstant, Clock, RealClock};
@@ -84,7 +85,14 @@ pub(crate) fn run(
         notes: vec!["the longest of all rounds".into()],
         ..Row::default()
     };
-    Ok(vec![time, pause])
+    let (keys, rate) = (count(plan.keys), count(plan.rate.into()));
+    Ok(vec![
+        time.with_columns(["capstan", "with redis-cli"]).captioned(
+            ("time", "Duration of an import into three shards, in seconds"),
+            format!("{keys} keys from Redis {version}"),
+        ),
+        pause.captioned(("pause", "Pause of the writers at the cutover, in ms"), format!("{rate} writes/s")),
+    ])
 }
 
 fn seconds_of(command: &mut Command) -> io::Result<f64> {

@@ -9,7 +9,7 @@ use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
 use crate::pairs::Pair;
 use crate::process::kill_9;
-use crate::report::Row;
+use crate::report::{Better, Row};
 use crate::servers::{Kind, Server};
 use crate::stats::median;
 use rand::rngs::SmallRng;
@@ -43,11 +43,11 @@ struct Loss {
 }
 
 /// Kills primaries at pipeline 1 and 16, each of a fresh pair.
-pub(crate) fn run(kinds: [&Kind; 2], plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
-    let mut rows = Vec::new();
+pub(crate) fn run(kinds: &[Kind], plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
+    let (names, mut rows) = (Vec::from_iter(kinds.iter().map(Kind::name)), Vec::new());
     for pipeline in [1, 16] {
         let mut moments = SmallRng::seed_from_u64(plan.seed ^ pipeline as u64);
-        let mut losses = <[Vec<Loss>; 2]>::default();
+        let mut losses = vec![Vec::new(); kinds.len()];
         for trial in 0..plan.trials {
             let after = Duration::from_millis(moments.gen_range(KILL_AFTER_MS));
             for (kind, losses) in kinds.iter().zip(&mut losses) {
@@ -63,15 +63,18 @@ pub(crate) fn run(kinds: [&Kind; 2], plan: Plan, say: &mut dyn FnMut(String)) ->
                 losses.push(loss);
             }
         }
-        rows.push(row(pipeline, &losses));
+        rows.push(row(pipeline, &names, &losses));
+        rows.extend(totals(pipeline, &names, &losses));
     }
     Ok(rows)
 }
 
-fn row(pipeline: usize, losses: &[Vec<Loss>; 2]) -> Row {
-    let missing = losses.each_ref().map(|all| all.iter().map(|l| l.missing as f64).collect::<Vec<_>>());
-    let with_loss = losses.each_ref().map(|all| all.iter().filter(|l| l.missing > 0).count());
-    let note = |name: &str, at: usize| {
+/// Compares the numbers of kills that lose a write. `losses` has Capstan's first, and then Redis'.
+fn row(pipeline: usize, names: &[&'static str], losses: &[Vec<Loss>]) -> Row {
+    let missing =
+        Vec::from_iter(losses.iter().map(|all| all.iter().map(|l| l.missing as f64).collect::<Vec<_>>()));
+    let with_loss = Vec::from_iter(losses.iter().map(|all| all.iter().filter(|l| l.missing > 0).count()));
+    let note = |(at, name): (usize, &&str)| {
         let sum = |pick: fn(&Loss) -> u64| losses[at].iter().map(pick).sum::<u64>();
         format!(
             "{name}: {} of {} kills lost something, median {:.0}, worst {:.0}; {} of {} writes in all, {} holes",
@@ -84,18 +87,40 @@ fn row(pipeline: usize, losses: &[Vec<Loss>; 2]) -> Row {
             sum(|l| l.holes)
         )
     };
-    let notes = vec![note("capstan", 0), note("redis  ", 1)];
-    let [capstan, redis] = missing;
+
     Row {
         name: format!("kills that lose, pipeline {pipeline}"),
         unit: "acknowledged writes missing, kill by kill",
         result: with_loss[0] as f64,
         bound: Some(with_loss[1] as f64),
-        notes,
-        capstan,
-        redis,
+        notes: names.iter().enumerate().map(note).collect(),
+        capstan: missing[0].clone(),
+        redis: missing[1].clone(),
         ..Row::default()
     }
+    .unlisted()
+}
+
+/// Returns the lost and the acknowledged writes of all kills together.
+fn totals(pipeline: usize, names: &[&'static str], losses: &[Vec<Loss>]) -> [Row; 2] {
+    let row = |topic: (&'static str, _), better, pick: fn(&Loss) -> u64| {
+        let sums = Vec::from_iter(losses.iter().map(|all| vec![all.iter().map(pick).sum::<u64>() as f64]));
+        let row = Row::compared(format!("{}, pipeline {pipeline}", topic.0), "writes", better, names, &sums);
+        let label = format!("{} kills at pipeline {pipeline}", losses[0].len());
+        Row { result: sums[0][0], redis: Vec::new(), better: None, ..row }.captioned(topic, label)
+    };
+    [
+        row(
+            ("lost", "Acknowledged writes that are lost with a killed primary, in total"),
+            Better::Lower,
+            |loss| loss.missing,
+        ),
+        row(
+            ("acknowledged", "Writes that were acknowledged before the kills, in total"),
+            Better::Higher,
+            |loss| loss.acknowledged,
+        ),
+    ]
 }
 
 fn one(kind: &Kind, pipeline: usize, after: Duration) -> io::Result<Loss> {
@@ -211,7 +236,7 @@ mod tests {
     #[test]
     fn as_many_losing_kills_as_redis_has_are_allowed() {
         let loss = |missing| Loss { acknowledged: 10, missing, holes: 0 };
-        let row = row(1, &[vec![loss(0), loss(2)], vec![loss(9), loss(0)]]);
+        let row = row(1, &["capstan", "redis"], &[vec![loss(0), loss(2)], vec![loss(9), loss(0)]]);
         assert!(row.holds());
         assert_eq!((row.capstan, row.redis), (vec![0.0, 2.0], vec![9.0, 0.0]));
     }

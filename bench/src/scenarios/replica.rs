@@ -1,14 +1,15 @@
-//! Compares the cost of one replica with Redis: CPU per SET on the primary and on the replica, counted until
+//! Compares the cost of one replica with the peers: CPU per SET on the primary and on the replica, counted until
 //! the replica has applied everything.
 
 use super::ratios::{Cell, Runs, note};
 use super::{CONNECTIONS, VALUE_BYTES, check, load};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
+use crate::page::count;
 use crate::pairs::Pair;
 use crate::proc::{Cpu, load_average};
-use crate::report::{Row, short};
-use crate::stats::{Latency, paired_ratio};
+use crate::report::{Better, Row, short};
+use crate::stats::Latency;
 use std::io;
 
 /// Pipeline depth, operations per run, and the maximum CPU ratios for the primary and for the replica.
@@ -49,8 +50,8 @@ struct PairRuns {
     replica_us: Vec<f64>,
 }
 
-/// Loads both pairs and measures; `say` hears of each run.
-pub(crate) fn run(pairs: [&Pair; 2], plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
+/// Loads the pairs, Capstan's first, and measures. Calls `say` with a line for each run.
+pub(crate) fn run(pairs: &[Pair], plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
     for pair in pairs {
         if plan.value_bytes > VALUE_BYTES {
             // The usual log is full after a seventh of a run.
@@ -59,7 +60,8 @@ pub(crate) fn run(pairs: [&Pair; 2], plan: Plan, say: &mut dyn FnMut(String)) ->
         load(&pair.primary, "key:", plan.keys, plan.value_bytes)?;
         pair.level()?;
     }
-    let mut runs: Vec<[PairRuns; 2]> = plan.depths.iter().map(|_| Default::default()).collect();
+    let mut runs: Vec<Vec<PairRuns>> =
+        plan.depths.iter().map(|_| pairs.iter().map(|_| PairRuns::default()).collect()).collect();
     for round in 0..plan.rounds {
         for (&(pipeline, ops, bound, _), runs) in plan.depths.iter().zip(&mut runs) {
             let ops = ((ops as f64 * plan.scale) as u64).max(10_000);
@@ -74,7 +76,8 @@ pub(crate) fn run(pairs: [&Pair; 2], plan: Plan, say: &mut dyn FnMut(String)) ->
         pair.primary.admin()?.ok(&["FLUSHALL"])?;
         pair.level()?;
     }
-    Ok(plan.depths.iter().zip(runs).flat_map(|(depth, runs)| rows(plan, *depth, runs)).collect())
+    let names = Vec::from_iter(pairs.iter().map(|pair| pair.primary.name));
+    Ok(plan.depths.iter().zip(runs).flat_map(|(depth, runs)| rows(plan, *depth, &names, &runs)).collect())
 }
 
 fn measure(pair: &Pair, plan: Plan, cell: Cell, seed: u64, runs: &mut PairRuns) -> io::Result<String> {
@@ -114,21 +117,22 @@ fn measure(pair: &Pair, plan: Plan, cell: Cell, seed: u64, runs: &mut PairRuns) 
     ))
 }
 
-fn rows(plan: Plan, (pipeline, _, of_primary, of_replica): Depth, runs: [PairRuns; 2]) -> [Row; 2] {
-    let [ours, theirs] = runs;
-    let notes = vec![note("capstan", &ours.primary), note("redis  ", &theirs.primary)];
-    let row = |who: &str, ours: Vec<f64>, theirs: Vec<f64>, bound, notes| Row {
-        name: format!("SET {} B pipeline {pipeline}, {who}", plan.value_bytes),
-        unit: "us of its CPU an operation",
-        result: paired_ratio(&ours, &theirs),
-        bound: Some(bound),
-        notes,
-        capstan: ours,
-        redis: theirs,
-        ..Row::default()
+fn rows(
+    plan: Plan,
+    (pipeline, _, of_primary, of_replica): Depth,
+    names: &[&'static str],
+    runs: &[PairRuns],
+) -> [Row; 2] {
+    let row = |role: &str, pick: fn(&PairRuns) -> Vec<f64>, bound| {
+        let name = format!("SET {} B pipeline {pipeline}, {role}", plan.value_bytes);
+        let figures = Vec::from_iter(runs.iter().map(pick));
+        let row = Row::compared(name, "us of its CPU an operation", Better::Lower, names, &figures);
+        let label = format!("{} bytes, pipeline {pipeline}: {role}", count(plan.value_bytes as u64));
+        Row { bound: Some(bound), ..row }.captioned(("cpu", "CPU per SET with one replica, in µs"), label)
     };
+    let notes = names.iter().zip(runs).map(|(name, runs)| note(name, &runs.primary)).collect();
     [
-        row("primary", ours.primary.cpu_us, theirs.primary.cpu_us, of_primary, notes),
-        row("replica", ours.replica_us, theirs.replica_us, of_replica, vec![]),
+        Row { notes, ..row("primary", |runs| runs.primary.cpu_us.clone(), of_primary) },
+        row("replica", |runs| runs.replica_us.clone(), of_replica),
     ]
 }

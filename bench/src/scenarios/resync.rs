@@ -5,10 +5,11 @@ use super::{CONNECTIONS, VALUE_BYTES, load, no_errors, present};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
 use crate::paced::{self, Source, StopCondition, Stream};
+use crate::page::count;
 use crate::pairs::Pair;
 use crate::proc::family_bytes;
-use crate::report::Row;
-use crate::stats::{Latency, paired_ratio};
+use crate::report::{Better, Row};
+use crate::stats::Latency;
 use capstan_testkit::process::wait_until;
 use std::io;
 use std::ops::Range;
@@ -59,17 +60,13 @@ impl Memory {
     }
 }
 
-/// Loads both pairs and measures.
-pub(crate) fn run(
-    mut pairs: [&mut Pair; 2],
-    plan: Plan,
-    say: &mut dyn FnMut(String),
-) -> io::Result<Vec<Row>> {
-    for pair in &pairs {
+/// Loads the pairs, Capstan's first, and measures.
+pub(crate) fn run(pairs: &mut [Pair], plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
+    for pair in &*pairs {
         load(&pair.primary, KEY_PREFIX, plan.keys, VALUE_BYTES)?;
         pair.level()?;
     }
-    let mut copies = <[Vec<SyncMeasurement>; 2]>::default();
+    let mut copies = vec![Vec::new(); pairs.len()];
     for round in 0..plan.rounds {
         for (pair, copies) in pairs.iter_mut().zip(&mut copies) {
             let copied = one(pair, plan, round as u64)?;
@@ -88,65 +85,55 @@ pub(crate) fn run(
             copies.push(copied);
         }
     }
-    for pair in &pairs {
+    for pair in &*pairs {
         pair.primary.admin()?.ok(&["FLUSHALL"])?;
         pair.level()?;
     }
-    Ok(rows(plan, &copies))
+    Ok(rows(plan, &Vec::from_iter(pairs.iter().map(|pair| pair.primary.name)), &copies))
 }
 
-fn rows(plan: Plan, copies: &[Vec<SyncMeasurement>; 2]) -> Vec<Row> {
-    let figures = |pick: fn(&SyncMeasurement) -> f64| {
-        copies.each_ref().map(|all| all.iter().map(pick).collect::<Vec<_>>())
-    };
+fn rows(plan: Plan, names: &[&'static str], copies: &[Vec<SyncMeasurement>]) -> Vec<Row> {
+    type Pick = fn(&SyncMeasurement) -> f64;
+    let figures = |pick: Pick| Vec::from_iter(copies.iter().map(|all| Vec::from_iter(all.iter().map(pick))));
     let worst = |all: &[f64]| all.iter().copied().fold(0.0, f64::max);
-    let row = |what: &str, unit, [capstan, redis]: [Vec<f64>; 2], result, bound, notes| Row {
-        name: what.to_owned(),
-        unit,
-        result,
-        bound: Some(bound),
-        notes,
-        capstan,
-        redis,
-        ..Row::default()
+    let row = |name: &str, unit, pick: Pick, topic| {
+        let row = Row::compared(name.to_owned(), unit, Better::Lower, names, &figures(pick));
+        Row { bound: Some(1.0), ..row }.captioned(topic, format!("{} keys", count(plan.keys)))
     };
-    let seconds = figures(|c| c.seconds);
-    let p99 = figures(|c| c.meanwhile.p99);
-    let memory = figures(|c| c.memory.ratio());
-    let (ratio_seconds, ratio_p99) = (paired_ratio(&seconds[0], &seconds[1]), paired_ratio(&p99[0], &p99[1]));
-    let both = |what: &str, [ours, theirs]: [Vec<f64>; 2]| {
-        format!("{what}: capstan at most {:.0}, redis at most {:.0}", worst(&ours), worst(&theirs))
+    let note = |what: &str, pick: Pick| {
+        let each =
+            names.iter().zip(figures(pick)).map(|(name, all)| format!("{name} at most {:.0}", worst(&all)));
+        format!("{what}: {}", each.collect::<Vec<_>>().join(", "))
     };
-    let latencies = vec![
-        both("p99 without a copy, us", figures(|c| c.quiet.p99)),
-        both("worst command meanwhile, us", figures(|c| c.meanwhile.max)),
+    let duration = row(
+        &format!("copy of {} keys", plan.keys),
+        "s from the replica's death until it is whole",
+        |copy| copy.seconds,
+        ("time", "Duration of a full sync, in seconds"),
+    );
+    let mut p99 = row(
+        "p99 during the copy",
+        "us, of the primary's clients",
+        |copy| copy.meanwhile.p99,
+        ("p99", "Clients' p99 latency during a full sync, in µs"),
+    );
+    p99.notes.extend([
+        note("p99 without a copy, us", |copy| copy.quiet.p99),
+        note("worst command meanwhile, us", |copy| copy.meanwhile.max),
         format!("open loop, {} commands/s, half SET, half GET", plan.rate),
-    ];
-    let sizes = vec![
-        both("MiB before", figures(|c| c.memory.before as f64 / f64::from(1 << 20))),
-        both("MiB at the peak", figures(|c| c.memory.peak as f64 / f64::from(1 << 20))),
-        "Redis' with what its fork child holds alone".to_owned(),
-    ];
-    let worst_memory = worst(&memory[0]);
-    vec![
-        row(
-            &format!("copy of {} keys", plan.keys),
-            "s from the replica's death until it is whole",
-            seconds,
-            ratio_seconds,
-            1.0,
-            vec![],
-        ),
-        row("p99 during the copy", "us, of the primary's clients", p99, ratio_p99, 1.0, latencies),
-        row(
-            "memory during the copy",
-            "of what it had before, at its peak",
-            memory,
-            worst_memory,
-            MEMORY_BOUND,
-            sizes,
-        ),
-    ]
+    ]);
+    let mut memory = row(
+        "memory during the copy",
+        "of what it had before, at its peak",
+        |copy| copy.memory.ratio(),
+        ("memory", "The primary's peak memory during a full sync, as a multiple of that before"),
+    );
+    memory.notes.extend([
+        note("MiB before", |copy| copy.memory.before as f64 / f64::from(1 << 20)),
+        note("MiB at the peak", |copy| copy.memory.peak as f64 / f64::from(1 << 20)),
+        "a peer's memory includes the private pages of its child process".to_owned(),
+    ]);
+    vec![duration, p99, Row { result: worst(&memory.capstan), bound: Some(MEMORY_BOUND), ..memory }]
 }
 
 fn one(pair: &mut Pair, plan: Plan, seed: u64) -> io::Result<SyncMeasurement> {

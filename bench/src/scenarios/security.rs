@@ -6,7 +6,7 @@ use super::{CONNECTIONS, VALUE_BYTES, check, load};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::proc::Cpu;
-use crate::report::Row;
+use crate::report::{Row, Topic};
 use crate::servers::{Configuration, Kind, Server};
 use capstan_testkit::ports::local;
 use capstan_testkit::process::free_port;
@@ -28,6 +28,9 @@ const PATTERNS_BOUND: f64 = 1.05;
 /// The command that creates the restricted user. The benchmark's keys match the last pattern.
 const USER: [&str; 9] =
     ["ACL", "SETUSER", "limited", "on", ">password", "+@all", "~session:*", "%R~config:*", "~key:*"];
+
+const TLS: Topic = ("tls", "Server CPU per command over TLS, in µs");
+const PATTERNS: Topic = ("patterns", "Capstan's CPU per command for a user with three key patterns, in µs");
 
 /// The parameters of the scenario.
 pub(crate) struct Plan<'a> {
@@ -77,7 +80,7 @@ impl Plan<'_> {
             running.push(started);
         }
         let servers: Vec<&Server> = running.iter().map(|running| &running.server).collect();
-        self.cells("TLS", &servers, &mut engines, None)
+        self.cells(("TLS", TLS), &servers, &mut engines, None)
     }
 
     fn patterns(&self, configurations: &mut Vec<Configuration>) -> io::Result<Vec<Row>> {
@@ -96,13 +99,13 @@ impl Plan<'_> {
         if [login.statuses, foreign.errors] != [CONNECTIONS as u64; 2] {
             return Err(io::Error::other(format!("AUTH gave {login:?}, and a foreign key {foreign:?}")));
         }
-        self.cells("key patterns", &[&limited, &default], &mut engines, Some(PATTERNS_BOUND))
+        self.cells(("key patterns", PATTERNS), &[&limited, &default], &mut engines, Some(PATTERNS_BOUND))
     }
 
     /// SET and GET at each depth: the first side beside the cheapest other one.
     fn cells(
         &self,
-        part: &str,
+        (part, topic): (&str, Topic),
         servers: &[&Server],
         engines: &mut [Engine],
         bound: Option<f64>,
@@ -123,7 +126,8 @@ impl Plan<'_> {
                     }
                 }
                 let name = format!("{part}: {} pipeline {pipeline}", verb.name());
-                rows.push(cpu_row(name, servers, &figures, bound.or(Some(with_tls))));
+                let row = cpu_row(name, servers, &figures, bound.or(Some(with_tls)));
+                rows.push(row.captioned(topic, format!("{}, pipeline {pipeline}", verb.name())));
             }
         }
         Ok(rows)

@@ -6,7 +6,7 @@ use crate::commands::{Commands, Keys};
 use crate::engine::Engine;
 use crate::pairs::Pair;
 use crate::proc::Cpu;
-use crate::report::{Row, short};
+use crate::report::{Better, Row, short};
 use crate::servers::{Configuration, Kind, READY_TIMEOUT};
 use crate::stats::{median, paired_ratio};
 use capstan_testkit::wait::try_until;
@@ -56,7 +56,8 @@ pub(crate) fn run(
     }
     let peer = sides[2..].iter().min_by(|a, b| median(&a.elapsed).total_cmp(&median(&b.elapsed)));
     let others = [(&sides[1], OF_ASYNC)].into_iter().chain(peer.map(|peer| (peer, OF_PEER)));
-    let rows = others.map(|(other, least)| row(&sides[0], other, least)).collect();
+    let mut rows = Vec::from_iter(others.map(|(other, least)| row(&sides[0], other, least).unlisted()));
+    rows.extend(sides[1..].iter().map(|other| throughput(&sides[0], other)));
     Ok((pairs.iter().map(|pair| pair.primary.configuration()).collect::<io::Result<_>>()?, rows))
 }
 
@@ -117,7 +118,17 @@ impl<'a> Side<'a> {
     }
 }
 
-/// Less is better in every row, so this compares times: the inverse of the throughput.
+/// Compares the writes per second of strict mode with those of another side.
+fn throughput(strict: &Side<'_>, other: &Side<'_>) -> Row {
+    let rates = [strict, other].map(|side| side.elapsed.iter().map(|us| 1e6 / us).collect());
+    let name = format!("rate beside {}", other.name);
+    Row::compared(name, "writes per second", Better::Higher, &["strict mode", "the other"], &rates).captioned(
+        ("rate", "SETs per second with one replica at pipeline 16"),
+        format!("Beside {}", other.name),
+    )
+}
+
+/// Less is better in every row with a bound, so this compares times: the inverse of the throughput.
 fn row(strict: &Side<'_>, other: &Side<'_>, least: f64) -> Row {
     let result = paired_ratio(&strict.elapsed, &other.elapsed);
     let mut notes =

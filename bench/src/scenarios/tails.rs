@@ -5,6 +5,7 @@ use super::{CONNECTIONS, VALUE_BYTES, load, no_errors};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::paced::{self, Sample, Source, StopCondition, Stream};
+use crate::page::count;
 use crate::report::{Better, Row};
 use crate::servers::Server;
 use crate::stats::{Latency, median};
@@ -72,7 +73,7 @@ pub(crate) fn run(servers: &[&Server], plan: &Plan, say: &mut dyn FnMut(String))
     }
     let p999 = |all: &[Latency]| all.iter().map(|l| l.p999).collect::<Vec<_>>();
     let quiet = median(&p999(&runs[1].quiet));
-    let row = |name: String, phase: fn(&Runs) -> &[Latency], bound| {
+    let row = |name: String, label: String, phase: fn(&Runs) -> &[Latency], bound| {
         let figures: Vec<Vec<f64>> = runs.iter().map(|runs| p999(phase(runs))).collect();
         let mut row = Row::compared(name, "us, p99.9 of other clients", Better::Lower, servers, &figures);
         let worst = servers.iter().zip(&runs).map(|(server, runs)| {
@@ -80,17 +81,20 @@ pub(crate) fn run(servers: &[&Server], plan: &Plan, say: &mut dyn FnMut(String))
         });
         row.notes.push(format!("worst single command: {} us", worst.collect::<Vec<_>>().join(", ")));
         Row { result: median(&row.capstan), bound, ..row }
+            .captioned(("p999", "Other clients' p99.9 latency, in µs"), label)
     };
     let bound = Some(1.2 * quiet + SLACK_US);
-    let mut rows = vec![row("quiet".into(), |runs| &runs.quiet, None)];
+    let mut rows = vec![row("quiet".into(), "Undisturbed".into(), |runs| &runs.quiet, None)];
     if plan.phases.contains(&Phase::Growth) {
-        let growth = row(format!("growing to {} keys", plan.keys), |runs| &runs.growth, bound);
+        let label = format!("Growth to {} keys", count(plan.keys));
+        let growth = row(format!("growing to {} keys", plan.keys), label, |runs| &runs.growth, bound);
         let in_ms =
             Row::summary("p99.9 while growing, ms".into(), growth.result / 1e3, Some(GROWTH_BOUND_MS));
-        rows.extend([growth, in_ms]);
+        rows.extend([growth, in_ms.unlisted()]);
     }
     if plan.phases.contains(&Phase::Flush) {
-        rows.push(row(format!("FLUSHALL of {} keys", plan.keys), |runs| &runs.flush, bound));
+        let label = format!("FLUSHALL of {} keys", count(plan.keys));
+        rows.push(row(format!("FLUSHALL of {} keys", plan.keys), label, |runs| &runs.flush, bound));
     }
     Ok(rows)
 }

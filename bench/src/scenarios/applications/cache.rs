@@ -4,10 +4,11 @@ use super::Plan;
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
 use crate::proc::resident_bytes;
-use crate::report::{Row, short};
+use crate::report::{Better, Row, short};
 use crate::scenarios::ratios::Cell;
 use crate::scenarios::{CONNECTIONS, VALUE_BYTES, check};
 use crate::servers::Server;
+use crate::stats::median;
 use capstan_testkit::wire::{Value, info_field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -48,18 +49,17 @@ pub(super) fn evicting(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<R
     let cell =
         Cell { command: CommandKind::Set, pipeline: 16, ops: plan.scaled(1_000_000), bound: Some(0.6) };
     let cpu = plan.cpu(servers, "SET evicting", cell, KEY_RANGE)?;
-    let resident = servers.iter().map(|server| Ok(resident_bytes(server.pid)? as f64 / MIB as f64));
-    let resident = resident.collect::<io::Result<Vec<f64>>>()?;
-    let memory = Row {
-        name: "resident MiB, evicting".to_owned(),
-        unit: "MiB, with a maxmemory of 128",
-        result: resident[0],
-        bound: Some(1.1 * (LIMIT / MIB) as f64 + 20.0),
-        capstan: vec![resident[0]],
-        redis: vec![resident[1..].iter().copied().fold(f64::INFINITY, f64::min)],
-        notes: Vec::new(),
-        ..Row::default()
-    };
+    let resident = servers.iter().map(|server| Ok(vec![resident_bytes(server.pid)? as f64 / MIB as f64]));
+    let resident = resident.collect::<io::Result<Vec<_>>>()?;
+    let memory = Row::compared(
+        "resident MiB, evicting".into(),
+        "MiB, with a maxmemory of 128",
+        Better::Lower,
+        servers,
+        &resident,
+    );
+    let memory = Row { result: resident[0][0], bound: Some(1.1 * (LIMIT / MIB) as f64 + 20.0), ..memory }
+        .captioned(("memory", "Resident memory while evicting, in MiB"), "maxmemory 128mb");
     Ok(vec![cpu, memory])
 }
 
@@ -73,19 +73,17 @@ pub(super) fn hits(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>>
             hit_rate(server, reads, &mut rng)?;
             let rate = hit_rate(server, reads, &mut rng)?;
             (plan.print)(format!("{:<8} {policy}: {} % hits", server.name, short(rate)));
-            rates.push(rate);
+            rates.push(vec![rate]);
         }
-        let best = rates[1..].iter().copied().fold(0.0, f64::max);
-        rows.push(Row {
-            name: format!("points behind, {policy}"),
-            unit: "% of reads that hit",
-            result: best - rates[0],
-            bound: Some(1.0),
-            capstan: vec![rates[0]],
-            redis: vec![best],
-            notes: Vec::new(),
-            ..Row::default()
-        });
+        let row = Row::compared(
+            format!("points behind, {policy}"),
+            "% of reads that hit",
+            Better::Higher,
+            servers,
+            &rates,
+        );
+        let row = Row { result: median(&row.redis) - rates[0][0], bound: Some(1.0), ..row };
+        rows.push(row.captioned(("hits", "Hit rate of a cache on a Zipf load, in percent"), policy));
     }
     Ok(rows)
 }

@@ -6,9 +6,11 @@ mod publish;
 use super::VALUE_BYTES;
 use super::ratios::{self, Cell, Runs};
 use crate::commands::{CommandKind, LIMITER};
-use crate::report::{Better, Row};
+use crate::report::{Better, Row, Topic};
 use crate::servers::{Configuration, Kind, Running, Server};
 use std::io;
+
+const CPU: Topic = ("cpu", "Server CPU per command, in µs");
 
 /// The parameters of the scenario.
 pub(crate) struct Plan<'a> {
@@ -59,7 +61,8 @@ impl Plan<'_> {
             ratios::measure(servers, &plan, cell, round as u64, &mut runs)?.into_iter().for_each(self.print);
         }
         let figures: Vec<Vec<f64>> = runs.into_iter().map(|runs| runs.cpu_us).collect();
-        Ok(cpu_row(format!("{name} pipeline {}", cell.pipeline), servers, &figures, cell.bound))
+        let row = cpu_row(format!("{name} pipeline {}", cell.pipeline), servers, &figures, cell.bound);
+        Ok(row.captioned(CPU, format!("{name}, pipeline {}", cell.pipeline)))
     }
 }
 

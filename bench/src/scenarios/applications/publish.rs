@@ -1,8 +1,9 @@
 //! Server CPU per PUBLISH to one channel. Every subscriber must get every message.
 
-use super::{Plan, cpu_row};
+use super::{CPU, Plan, cpu_row};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::Engine;
+use crate::page::count;
 use crate::proc::Cpu;
 use crate::report::{Row, short};
 use crate::scenarios::{CONNECTIONS, VALUE_BYTES, check};
@@ -38,7 +39,9 @@ pub(super) fn run(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> 
                 figures.push(cpu_us);
             }
         }
-        rows.push(cpu_row(format!("PUBLISH to {subscribers}"), servers, &figures, Some(0.7)));
+        let row = cpu_row(format!("PUBLISH to {subscribers}"), servers, &figures, Some(0.7));
+        let plural = if subscribers == 1 { "" } else { "s" };
+        rows.push(row.captioned(CPU, format!("PUBLISH to {} subscriber{plural}", count(subscribers as u64))));
     }
     Ok(rows)
 }

@@ -47,7 +47,15 @@ pub(super) fn run(capstan: &Kind, rounds: usize, scale: f64) -> io::Result<Measu
         notes: vec!["the figures labelled redis are those of etcd".to_owned()],
         ..Row::default()
     };
-    Ok((vec![cluster.configuration.clone(), etcd.configuration.clone()], vec![row]))
+    Ok((
+        vec![cluster.configuration.clone(), etcd.configuration.clone()],
+        vec![
+            row.captioned(
+                ("time", "Median time of a committed change, in ms"),
+                "Three members, six watchers",
+            ),
+        ],
+    ))
 }
 
 /// Calls `change` with each number below `count`, and returns the median time of a call in milliseconds.

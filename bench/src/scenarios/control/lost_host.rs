@@ -76,16 +76,14 @@ pub(super) fn run(binary: &Path, rounds: usize) -> io::Result<Vec<Row>> {
             say(format!("round {round}: {name}: silent for {silence_ms:.0} ms"));
             silences.push(silence_ms);
         }
-        rows.push(Row {
-            name: name.to_owned(),
-            unit: "ms of silence",
-            result: silences.iter().copied().fold(0.0, f64::max),
-            bound: Some(bound_ms),
-            capstan: silences,
-            redis: Vec::new(),
-            notes: Vec::new(),
-            ..Row::default()
-        });
+        let longest =
+            Row::single(name.to_owned(), "ms of silence", silences.iter().copied().fold(0.0, f64::max));
+        let median = Row { capstan: silences, bound: Some(bound_ms), ..longest.clone() };
+        let topic = ("silence", "Time without an acknowledged write after a host is lost, in ms");
+        rows.push(median.captioned(topic, format!("{name}: median")));
+        rows.push(
+            Row { name: format!("{name}, longest"), ..longest }.captioned(topic, format!("{name}: longest")),
+        );
     }
     Ok(rows)
 }

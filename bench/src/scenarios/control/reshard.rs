@@ -8,6 +8,7 @@ use super::{Measured, scaled};
 use crate::admin::Admin;
 use crate::engine::now;
 use crate::launch::say;
+use crate::page::count;
 use crate::report::Row;
 use crate::servers::Kind;
 use crate::stats::paired_ratio;
@@ -39,15 +40,22 @@ pub(super) fn run(capstan: &Kind, peers: &[Kind], rounds: usize, scale: f64) -> 
             seconds.push(took);
         }
     }
-    let row = |(index, peer): (usize, &Kind)| Row {
-        name: format!("reshard, beside {}", peer.name()),
-        unit: "s",
-        result: paired_ratio(&seconds[0], &seconds[1 + index]),
-        bound: (index == 0).then_some(BOUND),
-        capstan: seconds[0].clone(),
-        redis: seconds[1 + index].clone(),
-        notes: Vec::new(),
-        ..Row::default()
+    let row = |(index, peer): (usize, &Kind)| {
+        Row {
+            name: format!("reshard, beside {}", peer.name()),
+            unit: "s",
+            result: paired_ratio(&seconds[0], &seconds[1 + index]),
+            bound: (index == 0).then_some(BOUND),
+            capstan: seconds[0].clone(),
+            redis: seconds[1 + index].clone(),
+            notes: Vec::new(),
+            ..Row::default()
+        }
+        .with_columns([capstan.name(), peer.name()])
+        .captioned(
+            ("time", "Duration of redis-cli --cluster reshard, in seconds"),
+            format!("{} slots, beside {}", count(slots.into()), peer.name()),
+        )
     };
     let servers = clusters.iter().map(|cluster| cluster.configuration.clone()).collect();
     Ok((servers, peers.iter().enumerate().map(row).collect()))

@@ -1,16 +1,17 @@
-//! Measures a checkpoint under writes. It is compared with Redis' fork, and with another process that uses as
+//! Measures a checkpoint under writes. It is compared with the peers' forks, and with another process that uses as
 //! much CPU as the checkpoint did.
 
-use super::{Run, rewrite, row};
+use super::{Run, rewrite};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now, pause};
 use crate::paced::{self, Source, StopCondition, Stream};
+use crate::page::count;
 use crate::proc::{Cpu, family_bytes};
 use crate::report::Row;
 use crate::scenarios::held::burn_elsewhere;
 use crate::scenarios::resync::{joined, with_peak};
 use crate::scenarios::{CONNECTIONS, VALUE_BYTES, load, no_errors};
-use crate::servers::Server;
+use crate::servers::{self, Server};
 use crate::stats::{Latency, median};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,11 +32,10 @@ struct Measurement {
 }
 
 pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
-    let ([ours, theirs], keys) = (run.kinds, run.scaled(KEYS));
-    let running = [run.start(ours, Some("everysec"))?, run.start(theirs, Some("everysec"))?];
-    let [ours, theirs] = running.each_ref().map(|running| &running.server);
-    [ours, theirs].iter().try_for_each(|server| load(server, "key:", keys, VALUE_BYTES))?;
-    let mut rounds = Vec::new();
+    let (running, keys) = (run.start_all("everysec")?, run.scaled(KEYS));
+    let servers = servers::of(&running);
+    servers.iter().try_for_each(|server| load(server, "key:", keys, VALUE_BYTES))?;
+    let (ours, mut checkpoints, mut baselines_ms) = (servers[0], Vec::new(), Vec::new());
     for round in 1..=run.rounds {
         let quiet = during(run, ours, || {
             pause(QUIET);
@@ -48,30 +48,34 @@ pub(super) fn run(run: &mut Run<'_>) -> io::Result<Vec<Row>> {
             pause(Duration::from_secs_f64(own.seconds).saturating_sub(lasted));
             Ok(())
         })?;
-        let forked = during(run, theirs, || rewrite(theirs))?;
-        for (what, it) in [("quiet", &quiet), ("checkpoint", &own), ("burner", &burnt), ("redis", &forked)] {
+        let mut all = vec![own];
+        for peer in &servers[1..] {
+            all.push(during(run, peer, || rewrite(peer))?);
+        }
+        let named = servers.iter().map(|server| server.name).zip(&all);
+        for (what, it) in [("quiet", &quiet), ("burner", &burnt)].into_iter().chain(named) {
             (run.print)(format!(
                 "round {round}: {what:<10} {:.2} s, {:.2} s of CPU, memory {:.3}x, {}",
                 it.seconds, it.cpu_seconds, it.memory, it.latency
             ));
         }
-        rounds.push([own, burnt, forked]);
+        baselines_ms.push(burnt.latency.p999 / 1e3);
+        checkpoints.push(all);
     }
-    let figures = |pick: fn(&Measurement) -> f64| {
-        [0, 1, 2].map(|at| rounds.iter().map(|all| pick(&all[at])).collect::<Vec<_>>())
+    let row = |name: &str, unit, pick: fn(&Measurement) -> f64, bound| {
+        let of_server = |index: usize| checkpoints.iter().map(|round| pick(&round[index])).collect();
+        run.row(name.into(), unit, &Vec::from_iter((0..servers.len()).map(of_server)), bound)
     };
-    let ([own, _, forked], [felt, burnt, redis]) =
-        (figures(|it| it.memory), figures(|it| it.latency.p999 / 1e3));
+    let memory = row("memory in a checkpoint", "of what it had before, at its peak", |it| it.memory, 1.1);
+    let tail =
+        row("p99.9 in a checkpoint", "ms", |it| it.latency.p999 / 1e3, 1.2 * median(&baselines_ms) + 1.0);
+    let (label, notes) =
+        (format!("{} keys", count(keys)), vec![format!("beside the burner: {baselines_ms:.2?}")]);
     Ok(vec![
-        Row {
-            result: own.iter().copied().fold(0.0, f64::max),
-            ..row("memory in a checkpoint".into(), "of what it had before, at its peak", [own, forked], 1.1)
-        },
-        Row {
-            result: median(&felt),
-            notes: vec![format!("beside the burner: {burnt:.2?}")],
-            ..row("p99.9 in a checkpoint".into(), "ms", [felt, redis], 1.2 * median(&burnt) + 1.0)
-        },
+        Row { result: memory.capstan.iter().copied().fold(0.0, f64::max), ..memory }
+            .captioned(("memory", "Peak memory during a checkpoint, as a multiple of that before"), &label),
+        Row { result: median(&tail.capstan), notes, ..tail }
+            .captioned(("tail", "Clients' p99.9 latency during a checkpoint, in ms"), label),
     ])
 }
 

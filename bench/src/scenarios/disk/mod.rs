@@ -4,9 +4,9 @@ mod checkpoint;
 mod recovery;
 mod writes;
 
-use crate::report::Row;
+use crate::report::{Better, Row};
 use crate::servers::{Configuration, Kind, Running, Server};
-use crate::stats::paired_ratio;
+
 use capstan_testkit::wait::try_until;
 use capstan_testkit::wire::info_field;
 use std::io;
@@ -44,8 +44,8 @@ pub(crate) enum Part {
 
 /// One run of a part.
 pub(crate) struct Run<'a> {
-    /// Capstan, then the server it is compared with.
-    pub(crate) kinds: [&'a Kind; 2],
+    /// Capstan first, then the peers.
+    pub(crate) kinds: &'a [Kind],
     pub(crate) rounds: usize,
     /// Scale factor for the numbers of keys and operations.
     pub(crate) scale: f64,
@@ -67,6 +67,17 @@ impl Run<'_> {
 
     fn scaled(&self, usual: u64) -> u64 {
         ((usual as f64 * self.scale) as u64).max(1)
+    }
+
+    /// Starts a server of each kind, with `fsync` as its `appendfsync`.
+    fn start_all(&mut self, fsync: &str) -> io::Result<Vec<Running>> {
+        let kinds = self.kinds;
+        kinds.iter().map(|kind| self.start(kind, Some(fsync))).collect()
+    }
+
+    /// Compares Capstan with the better peer. `figures` has the runs of each kind.
+    fn row(&self, name: String, unit: &'static str, figures: &[Vec<f64>], bound: f64) -> Row {
+        Row { bound: Some(bound), ..Row::compared(name, unit, Better::Lower, self.kinds, figures) }
     }
 
     /// A server with a log that is synced so, or without one. It writes checkpoints only when it is told to.
@@ -98,17 +109,4 @@ fn rewrite(server: &Server) -> io::Result<()> {
         let is_done = done.iter().all(|(name, value)| info_field(&info, name) == Some(*value));
         if is_done { Ok(()) } else { Err(io::Error::other(info)) }
     })
-}
-
-fn row(name: String, unit: &'static str, [capstan, redis]: [Vec<f64>; 2], bound: f64) -> Row {
-    Row {
-        name,
-        unit,
-        result: paired_ratio(&capstan, &redis),
-        bound: Some(bound),
-        notes: Vec::new(),
-        capstan,
-        redis,
-        ..Row::default()
-    }
 }

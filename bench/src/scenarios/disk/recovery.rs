@@ -4,9 +4,10 @@
 //! The servers run one at a time to save memory. Redis' compression is off, because the test's values are
 //! repetitive and its file would be unrealistically small.
 
-use super::{DISK_TIMEOUT, Run, rewrite, row};
+use super::{DISK_TIMEOUT, Run, rewrite};
 use crate::commands::{Keys, Shape};
 use crate::engine::Engine;
+use crate::page::count;
 use crate::report::Row;
 use crate::scenarios::{VALUE_BYTES, load};
 use crate::servers::{Kind, Server};
@@ -36,13 +37,15 @@ pub(super) fn run(
     what: &str,
     fill: fn(&Run<'_>, &Server) -> io::Result<()>,
 ) -> io::Result<Vec<Row>> {
-    let mut times = ["log", "checkpoint"].map(|from| (from, [Vec::new(), Vec::new()]));
-    for (side, kind) in run.kinds.into_iter().enumerate() {
+    let mut times = ["log", "checkpoint"].map(|from| (from, vec![Vec::new(); run.kinds.len()]));
+    let (kinds, mut keys) = (run.kinds, 0);
+    for (side, kind) in kinds.iter().enumerate() {
         let mut running = run.start(&kind.alone(), Some("everysec"))?;
         fill(run, &running.server)?;
         // Redis puts writes off while a sync is under way.
         let mut admin = running.server.admin()?;
         admin.ok(&["CONFIG", "SET", "appendfsync", "always"])?;
+        keys = admin.keys()?;
         admin.ok(&["SET", "last", "one"])?;
         for (from, times) in &mut times {
             if *from == "checkpoint" {
@@ -58,7 +61,10 @@ pub(super) fn run(
             }
         }
     }
-    Ok(times
-        .map(|(from, times)| row(format!("{what} from {from}"), "s until all keys are there", times, 0.5))
-        .into())
+    let row = |(from, times): (&str, Vec<Vec<f64>>)| {
+        let topic = ("time", "Time from the start until all keys are loaded, in seconds");
+        run.row(format!("{what} from {from}"), "s until all keys are there", &times, 0.5)
+            .captioned(topic, format!("{} keys from a {from}", count(keys)))
+    };
+    Ok(times.map(row).into())
 }

@@ -6,8 +6,9 @@ mod reclaim;
 
 use super::{VALUE_BYTES, load};
 use crate::launch::say;
+use crate::page::count;
 use crate::proc::resident_bytes;
-use crate::report::{Better, Row};
+use crate::report::{Better, Row, Topic};
 use crate::servers::{self, Configuration, Kind, Running, Server};
 use crate::stats::median;
 use capstan_testkit::process::wait_until;
@@ -25,10 +26,14 @@ pub(crate) const STABLE_POLLS: u32 = 100;
 /// How long to wait for memory to stabilise. A table may still be rehashing after the last insert.
 const STABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+const RESIDENT: Topic = ("resident", "Resident memory, in MiB");
+const CLUSTER: Topic = ("cluster", "Resident bytes per string in a cluster: 16 bytes of key, 32 of value");
+
 /// The options of the `memory` scenario.
 #[derive(Debug, Clone, clap::Parser)]
 pub(crate) struct Options {
-    /// Total number of elements, or of strings, in each measurement.
+    /// Total number of elements, or of strings, in each measurement. Those of integers and of 6 bytes in small
+    /// collections have three times as many, and those of 100 bytes half.
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..))]
     pub(crate) elements: u64,
     /// Numbers of elements per key, separated by commas (default: 100, 400, and all in one key).
@@ -87,16 +92,16 @@ impl Plan<'_> {
         servers::start_standalone(self.kinds, &[])
     }
 
-    /// Returns a row for each name, unless `only` excludes them all. In each round, `measure` gets the servers
+    /// Returns a row for each name and label, unless `only` excludes them all. In each round, `measure` gets the servers
     /// of `start`, and returns every server's figure for each name.
     fn rows<const N: usize>(
         &self,
-        names: [String; N],
-        (unit, bound): (&'static str, Option<f64>),
+        names: [(String, String); N],
+        (topic, unit, bound): (Topic, &'static str, Option<f64>),
         start: impl Fn() -> io::Result<Vec<Running>>,
         measure: impl Fn(&[&Server]) -> io::Result<[Vec<f64>; N]>,
     ) -> io::Result<Vec<Row>> {
-        if !names.iter().any(|name| name.contains(self.only)) {
+        if !names.iter().any(|(name, _)| name.contains(self.only)) {
             return Ok(Vec::new());
         }
         let mut figures = vec![vec![Vec::new(); self.kinds.len()]; N];
@@ -105,9 +110,9 @@ impl Plan<'_> {
                 row.iter_mut().zip(measured).for_each(|(runs, figure)| runs.push(figure));
             }
         }
-        let row = |(name, figures): (String, Vec<Vec<f64>>)| Row {
+        let row = |((name, label), figures): ((String, String), Vec<Vec<f64>>)| Row {
             bound,
-            ..Row::compared(name, unit, Better::Lower, self.kinds, &figures)
+            ..Row::compared(name, unit, Better::Lower, self.kinds, &figures).captioned(topic, label)
         };
         Ok(names.into_iter().zip(figures).map(row).inspect(|row| say(row.progress())).collect())
     }
@@ -135,21 +140,24 @@ impl Plan<'_> {
 
     fn empty(&self) -> io::Result<Vec<Row>> {
         let measure = |servers: &[&Server]| Ok([in_mib(&self.at_rest(servers)?)]);
-        let unit = ("resident MiB", Some(EMPTY_BOUND_MIB));
-        let rows = self.rows(["empty server".into()], unit, || self.standalone(), measure)?;
+        let unit = (RESIDENT, "resident MiB", Some(EMPTY_BOUND_MIB));
+        let rows = self.rows(
+            [("empty server".into(), "An empty server".into())],
+            unit,
+            || self.standalone(),
+            measure,
+        )?;
         Ok(rows.into_iter().map(|row| Row { result: median(&row.capstan), ..row }).collect())
     }
 
     fn in_cluster(&self) -> io::Result<Vec<Row>> {
         let mut rows = Vec::new();
-        for &count in self.cluster_keys {
+        for &keys in self.cluster_keys {
             rows.extend(self.rows(
-                [format!("memory at {count} keys")],
-                ("bytes a key (16 of key, 32 of value)", Some(CLUSTER_BOUND)),
+                [(format!("memory at {keys} keys"), format!("{} keys", count(keys)))],
+                (CLUSTER, "bytes a key (16 of key, 32 of value)", Some(CLUSTER_BOUND)),
                 || self.kinds.iter().map(Kind::start).collect(),
-                |servers| {
-                    Ok([self.growth(servers, count, |server| load(server, "key:", count, VALUE_BYTES))?])
-                },
+                |servers| Ok([self.growth(servers, keys, |server| load(server, "key:", keys, VALUE_BYTES))?]),
             )?);
         }
         Ok(rows)

@@ -1,9 +1,10 @@
 //! Whether memory comes back: under `maxmemory` while values grow, and after most keys are deleted.
 
-use super::{Plan, in_mib};
+use super::{Plan, RESIDENT, in_mib};
 use crate::commands::{Commands, Keys};
 use crate::engine::{Engine, pause};
 use crate::launch::say;
+use crate::page;
 use crate::proc::peak_resident_bytes;
 use crate::report::Row;
 use crate::scenarios::send;
@@ -46,8 +47,8 @@ pub(super) fn growing_values(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
     };
     let names = ["peak", "final"].map(|when| format!("maxmemory {limit}, growing values: {when}"));
     plan.rows(
-        names,
-        ("resident MiB", Some(1.0)),
+        names.map(|name| (name.clone(), name)),
+        (RESIDENT, "resident MiB", Some(1.0)),
         || servers::start_standalone(plan.kinds, &settings),
         measure,
     )
@@ -104,8 +105,13 @@ pub(super) fn deletions(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         Ok([full, after_idling(plan, servers)?])
     };
     let total = groups * GROUP_KEYS;
-    let names = ["before", "after"].map(|when| format!("90% of {total} keys deleted: {when}"));
-    plan.rows(names, ("resident MiB", None), || plan.standalone(), measure)
+    let names = ["before", "after"].map(|when| {
+        (
+            format!("90% of {total} keys deleted: {when}"),
+            format!("90% of {} keys deleted: {when}", page::count(total)),
+        )
+    });
+    plan.rows(names, (RESIDENT, "resident MiB", None), || plan.standalone(), measure)
 }
 
 /// Returns each server's resident MiB, after it had time to return memory.

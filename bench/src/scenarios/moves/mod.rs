@@ -13,7 +13,8 @@ use super::{VALUE_BYTES, no_errors};
 use crate::commands::{CommandKind, Commands, Keys};
 use crate::engine::{Engine, now};
 use crate::paced::{self, Sample, Source, StopCondition, Stream};
-use crate::report::{Better, Row};
+use crate::page::count;
+use crate::report::{Better, Row, Topic};
 use crate::servers::{Configuration, Kind, Server};
 use crate::stats::{Latency, median};
 use capstan_proto::slot::{SLOTS, Slot};
@@ -40,6 +41,10 @@ const CLEANUP_TIME: Duration = Duration::from_millis(150);
 
 /// The highest acceptable p99 during moves, in the moving slots and in the others, in microseconds.
 const P99_BOUND_US: f64 = 5000.0;
+
+const PAUSE: Topic = ("pause", "Pause of the moving slots' clients in a migration, in ms");
+const PACE: Topic = ("rate", "Keys moved per second");
+const LATENCY: Topic = ("p99", "Clients' p99 latency, in µs");
 
 /// The options of the `moves` scenario.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -111,12 +116,18 @@ pub(crate) fn run(
         let all: Vec<&Series> =
             [ours].into_iter().chain(theirs.iter().filter_map(|peer| peer.get(index))).collect();
         rows.extend(self::rows(ours, all.get(1).copied()));
-        rows.extend(tails(&kinds, &all));
+        rows.extend(beside_peers(&kinds, &all));
     }
     let holds: Vec<f64> = ours.into_iter().flat_map(|series| series.holds_ms).collect();
     let longest = holds.iter().copied().fold(0.0, f64::max);
-    rows.push(Row { bound: Some(10.0), ..row("median hold".to_owned(), "ms", vec![median(&holds)]) });
-    rows.push(Row { bound: Some(50.0), ..row("longest hold".to_owned(), "ms", vec![longest]) });
+    rows.push(
+        Row { bound: Some(10.0), ..row("median hold".to_owned(), "ms", vec![median(&holds)]) }
+            .captioned(PAUSE, "Median of all migrations"),
+    );
+    rows.push(
+        Row { bound: Some(50.0), ..row("longest hold".to_owned(), "ms", vec![longest]) }
+            .captioned(PAUSE, "Longest of all migrations"),
+    );
     Ok((servers, rows))
 }
 
@@ -149,19 +160,35 @@ fn rows(ours: &Series, theirs: Option<&Series>) -> [Row; 3] {
         let notes = vec![format!("{:.1} times as many", 1.0 / result)];
         pace = Row { name: name("time beside Redis"), redis, result, bound: Some(0.1), notes, ..pace };
     }
-    [holds, others, pace]
+    [
+        holds.captioned(PAUSE, format!("Median at {} writes/s", count(ours.rate))),
+        others.unlisted(),
+        pace.unlisted(),
+    ]
 }
 
-/// Returns the p99 during moves at one rate, in the moving and in the other slots. `all` has Capstan's series
-/// first.
-fn tails(kinds: &[Kind], all: &[&Series]) -> [Row; 2] {
-    let row = |slots: &str, p99: fn(&Series) -> f64| {
-        let name = format!("{}/s: p99 in {slots} slots", all[0].rate);
+/// Returns each server's p99 latencies and keys per second at one rate. `all` has Capstan's series first.
+fn beside_peers(kinds: &[Kind], all: &[&Series]) -> [Row; 4] {
+    let (rate, load) = (all[0].rate, format!("{} writes/s", count(all[0].rate)));
+    let row = |name: &str, label: &str, bound, p99: fn(&Series) -> f64| {
         let figures: Vec<Vec<f64>> = all.iter().map(|series| vec![p99(series)]).collect();
-        let row = Row::compared(name, "us, p99 during a migration", Better::Lower, kinds, &figures);
-        Row { result: p99(all[0]), bound: Some(P99_BOUND_US), ..row }
+        let row = Row::compared(
+            format!("{rate}/s: p99 {name}"),
+            "us, p99 during a migration",
+            Better::Lower,
+            kinds,
+            &figures,
+        );
+        Row { result: p99(all[0]), bound, ..row }.captioned(LATENCY, format!("{load}: {label}"))
     };
-    [row("moving", |series| series.writers.p99), row("other", |series| series.moving.p99)]
+    let paces = Vec::from_iter(all.iter().map(|series| series.keys_per_second.clone()));
+    let pace = Row::compared(format!("{rate}/s: keys moved"), "keys/s", Better::Higher, kinds, &paces);
+    [
+        row("in moving slots", "moving slots", Some(P99_BOUND_US), |series| series.writers.p99),
+        row("in other slots", "other slots", Some(P99_BOUND_US), |series| series.moving.p99),
+        Row { unit: "us", ..row("without a migration", "no migration", None, |series| series.quiet.p99) },
+        Row { result: median(&paces[0]) / median(&pace.redis), ..pace }.captioned(PACE, &load),
+    ]
 }
 
 /// Lets the clients run for so long, unless they have failed.

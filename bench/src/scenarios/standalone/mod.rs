@@ -10,7 +10,7 @@ mod workloads;
 pub(crate) use client::Client;
 
 use crate::launch::say;
-use crate::report::{Better, Row, short};
+use crate::report::{Better, Row, Topic, short};
 use crate::servers::{self, Configuration, Kind, Running, Server};
 use crate::stats::median;
 use std::io;
@@ -33,6 +33,8 @@ struct Depth {
     script_bound: f64,
     cpu_unit: &'static str,
     rate_unit: &'static str,
+    cpu_topic: Topic,
+    rate_topic: Topic,
 }
 
 const DEPTHS: [Depth; 2] = [
@@ -43,6 +45,8 @@ const DEPTHS: [Depth; 2] = [
         script_bound: 1.0,
         cpu_unit: "us of server CPU per command at pipeline 1",
         rate_unit: "requests per second at pipeline 1",
+        cpu_topic: ("cpu-1", "Server CPU per command under redis-benchmark at pipeline 1, in µs"),
+        rate_topic: ("rate-1", "Requests per second under redis-benchmark at pipeline 1"),
     },
     Depth {
         pipeline: 16,
@@ -51,6 +55,8 @@ const DEPTHS: [Depth; 2] = [
         script_bound: 0.7,
         cpu_unit: "us of server CPU per command at pipeline 16",
         rate_unit: "requests per second at pipeline 16",
+        cpu_topic: ("cpu-16", "Server CPU per command under redis-benchmark at pipeline 16, in µs"),
+        rate_topic: ("rate-16", "Requests per second under redis-benchmark at pipeline 16"),
     },
 ];
 
@@ -107,8 +113,10 @@ impl Plan<'_> {
             let bound = if workload.name == "EVALSHA" { depth.script_bound } else { 1.0 };
             let cpu = Row { bound: Some(bound), ..row(depth.cpu_unit, Better::Lower, &cpu) };
             say(cpu.progress());
-            cpu_rows.push(cpu);
-            rate_rows.push(row(depth.rate_unit, Better::Higher, &rates));
+            cpu_rows.push(cpu.captioned(depth.cpu_topic, workload.name));
+            rate_rows.push(
+                row(depth.rate_unit, Better::Higher, &rates).captioned(depth.rate_topic, workload.name),
+            );
         }
         let summary = summary(&cpu_rows, &rate_rows, depth);
         Ok([cpu_rows, rate_rows, summary].concat())
@@ -150,11 +158,31 @@ impl Plan<'_> {
             tests.iter_mut().zip(outcome.rates).for_each(|((_, rates), (_, rate))| rates[index].push(rate));
         }
         let unit = "requests per second with the defaults of redis-benchmark";
-        let rate_row =
-            |(name, rates): (String, Figures)| Row::compared(name, unit, Better::Higher, servers, &rates);
+        let rate_row = |(name, rates): (String, Figures)| {
+            // redis-benchmark's names explain themselves at length, as in `LRANGE_100 (first 100 elements)`.
+            let label = if name.contains("needed") {
+                "LPUSH before LRANGE"
+            } else {
+                name.split(" (").next().unwrap_or(&name)
+            };
+            Row::compared(name.clone(), unit, Better::Higher, servers, &rates).captioned(
+                ("rate", "Requests per second under redis-benchmark with its default settings"),
+                label,
+            )
+        };
         let mut rows: Vec<Row> = tests.into_iter().map(rate_row).collect();
+        let ratio = median(&Vec::from_iter(rows.iter().map(|row| row.result)));
+        rows.push(Row::summary(
+            format!("median rate ratio of {} tests with the defaults", rows.len()),
+            ratio,
+            None,
+        ));
         let unit = "us of server CPU per command with the defaults of redis-benchmark";
-        rows.push(Row::compared("mean of all tests".into(), unit, Better::Lower, servers, &cpu));
+        let topic = ("cpu", "Server CPU per command under redis-benchmark with its default settings, in µs");
+        rows.push(
+            Row::compared("mean of all tests".into(), unit, Better::Lower, servers, &cpu)
+                .captioned(topic, "Mean of all tests"),
+        );
         Ok(rows)
     }
 
@@ -180,7 +208,17 @@ impl Plan<'_> {
                     };
                     let cpu = row("us of server CPU per command by workers", Better::Lower, &cpu);
                     say(cpu.progress());
-                    rows.extend([cpu, row("requests per second by workers", Better::Higher, &rates)]);
+                    let rate = row("requests per second by workers", Better::Higher, &rates);
+                    rows.push(cpu.captioned(
+                        ("cpu", "Server CPU per command with one and two worker threads, in µs"),
+                        &name,
+                    ));
+                    rows.push(
+                        rate.captioned(
+                            ("rate", "Requests per second with one and two worker threads"),
+                            &name,
+                        ),
+                    );
                 }
             }
         }

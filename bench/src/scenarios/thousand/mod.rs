@@ -157,7 +157,8 @@ impl Cluster {
         let cores: Vec<f64> =
             after.iter().zip(&before).map(|(a, b)| a.since(b) as f64 / 1e9 / took).collect();
         let notes = vec![format!("all nodes together: {} cores", short(cores[1..].iter().sum()))];
-        Ok(Row { notes, ..row("the leader at rest", "cores", cores[0], LEADER_CORES_MAX) })
+        let row = Row { notes, ..row("the leader at rest", "cores", cores[0], LEADER_CORES_MAX) };
+        Ok(row.captioned(("idle", "CPU of the meta leader, in cores"), "Idle cluster"))
     }
 
     /// Each is timed from before it is asked for, which is earlier than its commit.
@@ -177,14 +178,19 @@ impl Cluster {
         let notes = KINDS.iter().enumerate().map(note).collect();
         took.sort_by(f64::total_cmp);
         let p99 = took[(99 * took.len()).div_ceil(100) - 1];
-        Ok(Row { notes, ..row("to the last watcher, p99", "ms", p99, CHANGE_MS_MAX) })
+        let row = Row { notes, ..row("to the last watcher, p99", "ms", p99, CHANGE_MS_MAX) };
+        let topic = ("change", "Time from a change request until the last node has applied it, in ms");
+        Ok(row.captioned(topic, format!("p99 of {count} changes")))
     }
 
     /// Until the last replica of a half is a primary under a lease.
     fn replaced(&mut self, half: usize, since: BootInstant, how: &str, bound: f64) -> io::Result<Row> {
         let successors = &mut self.halves[half].replicas;
         successors.until(Wanted::Serving)?;
-        Ok(row(&format!("{} replaced {how}", successors.incarnations.len()), "s", seconds(since), bound))
+        let name = format!("{} replaced {how}", successors.incarnations.len());
+        let topic = ("failover", "Time to replace primaries that are killed at once, in seconds");
+        let label = name.replace("replaced", "primaries,").replace("proof", "exit reports");
+        Ok(row(&name, "s", seconds(since), bound).captioned(topic, label))
     }
 }
 
@@ -219,15 +225,5 @@ fn seconds(since: BootInstant) -> f64 {
 }
 
 fn row(name: &str, unit: &'static str, result: f64, bound: f64) -> Row {
-    let (name, capstan) = (name.to_owned(), vec![result]);
-    Row {
-        name,
-        unit,
-        capstan,
-        redis: Vec::new(),
-        result,
-        bound: Some(bound),
-        notes: Vec::new(),
-        ..Row::default()
-    }
+    Row { bound: Some(bound), ..Row::single(name.to_owned(), unit, result) }
 }

@@ -4,8 +4,9 @@
 use super::{Plan, answered, send};
 use crate::commands::{Commands, Keys};
 use crate::engine::Engine;
+use crate::page::count;
 use crate::proc::Cpu;
-use crate::report::{Better, Row};
+use crate::report::{Better, Row, Topic};
 use crate::scenarios::CONNECTIONS;
 use crate::scenarios::applications::cpu_row;
 use crate::servers::Server;
@@ -14,6 +15,10 @@ use std::io;
 
 /// Number of times that the servers alternate within a run.
 const SLICES: u64 = 4;
+
+const TABLE_CPU: Topic = ("commands", "Server CPU per command in a cluster, in µs");
+const MILLION_CPU: Topic = ("cpu", "Server CPU per command on a million keys in a cluster, in µs");
+const MILLION_RATE: Topic = ("rate", "Requests per second on a million keys in a cluster");
 
 /// A command of the table. Patterns are those of [`Commands::like`].
 struct Case {
@@ -93,7 +98,13 @@ pub(super) fn run(plan: &Plan<'_>, servers: &[&Server]) -> io::Result<Vec<Row>> 
     if !rows.is_empty() {
         let results: Vec<f64> = rows.iter().map(|row| row.result).collect();
         let (name, result) = (format!("median of {} cells", results.len()), median(&results));
+        let by_depth = [1, 16].map(|pipeline| {
+            let at_depth = rows.iter().filter(|row| row.name.ends_with(&format!(" pipeline {pipeline}")));
+            let result = median(&Vec::from_iter(at_depth.map(|row| row.result)));
+            Row::summary(format!("median at pipeline {pipeline}"), result, None)
+        });
         rows.push(Row::summary(name, result, Some(0.6)));
+        rows.extend(by_depth);
     }
     let cells =
         [(1, 200_000, 0.85), (16, 1_000_000, 0.45), (64, 2_000_000, 0.3)].map(|(pipeline, ops, bound)| {
@@ -114,7 +125,8 @@ fn measure(
     cells: &[Cell],
 ) -> io::Result<Vec<Row>> {
     let Cell { keys, value_bytes, .. } = cells[0];
-    let name = format!("{part} {} {value_bytes} B", case.command.split(' ').next().unwrap_or_default());
+    let verb = case.command.split(' ').next().unwrap_or_default();
+    let name = format!("{part} {verb} {value_bytes} B");
     if !name.contains(plan.only) {
         return Ok(Vec::new());
     }
@@ -136,15 +148,19 @@ fn measure(
         let name = format!("{name} pipeline {}", cell.pipeline);
         let row = cpu_row(name.clone(), servers, &cpu, Some(cell.bound));
         plan.tell(&row);
-        rows.push(row);
         if part == "million" {
-            rows.push(Row::compared(
+            let label = format!("{verb}, pipeline {}", cell.pipeline);
+            let rate = Row::compared(
                 format!("{name}: rate"),
                 "requests per second",
                 Better::Higher,
                 servers,
                 &rates,
-            ));
+            );
+            rows.extend([row.captioned(MILLION_CPU, &label), rate.captioned(MILLION_RATE, label)]);
+        } else {
+            let label = format!("{verb}, {} bytes, pipeline {}", count(value_bytes as u64), cell.pipeline);
+            rows.push(row.captioned(TABLE_CPU, label));
         }
     }
     Ok(rows)

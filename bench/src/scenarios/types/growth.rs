@@ -3,8 +3,9 @@
 
 use super::{Plan, send};
 use crate::commands::Keys;
+use crate::page::count;
 use crate::proc::Cpu;
-use crate::report::{Row, short};
+use crate::report::{Row, Topic, short};
 use crate::scenarios::VALUE_BYTES;
 use crate::scenarios::applications::cpu_row;
 use crate::scenarios::memory::at_rest;
@@ -32,6 +33,12 @@ const SHAPES: [(&str, &str, &str); 5] = [
 /// The keys of the two values, with the factors of their element counts.
 const VALUES: [(&str, u64); 2] = [("small", 1), ("large", 10)];
 
+const FACTOR: Topic =
+    ("factor", "Cost at ten times the elements, as a multiple of that of the smaller value");
+const READS: Topic = ("read", "Server CPU per read of one large value, in µs");
+const ADDITIONS: Topic = ("add", "Server CPU per addition to one large value, in µs");
+const BYTES: Topic = ("bytes", "Resident bytes per element of one large value");
+
 /// For each server, a figure of the small and of the large value.
 type Pairs = Vec<[f64; 2]>;
 
@@ -47,11 +54,11 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         let filled = servers.iter().map(|server| fill(plan, server, adding));
         let (bytes, additions): (Pairs, Pairs) = filled.collect::<io::Result<_>>()?;
         let measures = [
-            ("us of CPU", "us of server CPU per read", cpu(plan, &servers, reading)?, Some(1.0)),
-            ("us of CPU per addition", "us of server CPU per addition", additions, None),
-            ("bytes", "resident bytes per element", bytes, Some(1.0)),
+            ("us of CPU", "us of server CPU per read", cpu(plan, &servers, reading)?, Some(1.0), READS),
+            ("us of CPU per addition", "us of server CPU per addition", additions, None, ADDITIONS),
+            ("bytes", "resident bytes per element", bytes, Some(1.0), BYTES),
         ];
-        for (what, unit, pairs, bound) in measures {
+        for (what, unit, pairs, bound, topic) in measures {
             let of_each = |figure: &dyn Fn(&[f64; 2]) -> f64| {
                 Vec::from_iter(pairs.iter().map(|pair| vec![figure(pair)]))
             };
@@ -69,11 +76,21 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
                 )
             };
             plan.tell(&row);
-            rows.push(row);
+            rows.push(
+                row.captioned(FACTOR, format!("{shape}: {}", unit.trim_start_matches("us of server "))),
+            );
             let per = &unit[unit.find("per ").unwrap_or(0)..];
             for (index, (_, factor)) in VALUES.into_iter().enumerate() {
-                let name = format!("{shape} of up to {}, {per}", factor * counts(plan)[STEPS.len() - 1]);
-                rows.push(Row { unit, ..cpu_row(name, &servers, &of_each(&|pair| pair[index]), None) });
+                let elements = factor * counts(plan)[STEPS.len() - 1];
+                let row = cpu_row(
+                    format!("{shape} of up to {elements}, {per}"),
+                    &servers,
+                    &of_each(&|pair| pair[index]),
+                    None,
+                );
+                rows.push(
+                    Row { unit, ..row }.captioned(topic, format!("{shape} of up to {}", count(elements))),
+                );
             }
         }
     }

@@ -46,7 +46,10 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         let bound = if plan.everysec && shape == "strings" { 1.0 } else { 0.85 };
         let row = Row { unit: "resident bytes a key", ..cpu_row(name, &servers, &figures, Some(bound)) };
         plan.tell(&row);
-        rows.push(row);
+        rows.push(row.captioned(
+            ("keys", "Resident bytes per key in a cluster; collections have five elements"),
+            shape,
+        ));
     }
     Ok(rows)
 }
