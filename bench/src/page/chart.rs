@@ -3,7 +3,7 @@
 //! A chart has its own white background, so it reads the same on light and dark pages. Every bar is labelled
 //! with its server and its figure, so nothing depends on colour.
 
-use super::{Table, figure, label, ratio};
+use super::{Table, capitalized, figure, label, ratio};
 use crate::report::Row;
 
 // Lengths are in pixels.
@@ -68,17 +68,19 @@ impl<'a> Layout<'a> {
     /// Returns the sentences below the title, which say how to read the chart.
     fn legend(&self) -> String {
         let direction =
-            self.table.direction().map(|direction| format!("{} is better. ", super::capitalized(direction)));
+            self.table.direction().map(|direction| format!("{} is better. ", capitalized(direction)));
         let scale = match self.shared_scale {
             Some(_) => "All bars have the same scale.",
             None => "Each panel has its own scale.",
         };
-        let ratios = if self.table.has_ratios() {
-            " In brackets: the first bar's ratio to the better peer."
-        } else {
-            ""
+        let ratios = match (self.table.has_ratios(), self.servers.len()) {
+            (false, _) => "",
+            (true, ..=2) => " In brackets: the ratio of the first bar to the second.",
+            (true, _) => " In brackets: the median of each round's ratio to the better peer.",
         };
-        format!("{}{scale}{ratios}", direction.unwrap_or_default())
+        let floor =
+            if self.servers.iter().any(|server| server == "Floor") { " Floor: an empty server." } else { "" };
+        format!("{}{scale}{ratios}{floor}", direction.unwrap_or_default())
     }
 
     fn draw(&self, top: usize) -> String {

@@ -1,6 +1,6 @@
 //! Formats results as Markdown. Pure.
 
-use super::{Table, capitalized, distinct, figure, label, ratio};
+use super::{Table, distinct, figure, label, ratio, server_name};
 use crate::report::Report;
 use crate::servers::Configuration;
 
@@ -12,7 +12,7 @@ const METHOD: &str = "Each figure is the median of its rounds. A ratio is Capsta
 pub(super) fn setup(reports: &[Report]) -> String {
     let build = |server: &Configuration| {
         let profile = server.profile.as_ref().map(|profile| format!(" (profile `{profile}`)"));
-        format!("{} {}{}", capitalized(&server.name), server.version, profile.unwrap_or_default())
+        format!("{} {}{}", server_name(&server.name), server.version, profile.unwrap_or_default())
     };
     let machines = distinct(reports.iter().map(|report| report.machine.hardware()));
     let builds = distinct(reports.iter().flat_map(|report| &report.servers).map(build));

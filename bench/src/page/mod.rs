@@ -57,8 +57,8 @@ impl<'a> Table<'a> {
         if all.is_empty() {
             all = vec![("capstan", &row.capstan), (self.peer, &row.redis)];
         }
-        let name = |server: &str| if server == "etcd" { server.to_owned() } else { capitalized(server) };
-        let medians = all.into_iter().map(|(server, runs)| (name(server), median(runs)));
+
+        let medians = all.into_iter().map(|(server, runs)| (server_name(server), median(runs)));
         medians.filter(|(_, median)| median.is_finite()).collect()
     }
 
@@ -93,6 +93,11 @@ fn ratio(row: &Row) -> Option<f64> {
         false => median(&row.capstan) / median(&row.redis),
     };
     Some(ratio).filter(|ratio| ratio.is_finite())
+}
+
+/// Returns a server's name as it is spelled in prose.
+pub(crate) fn server_name(name: &str) -> String {
+    if name == "etcd" { name.to_owned() } else { capitalized(name) }
 }
 
 fn capitalized(text: &str) -> String {

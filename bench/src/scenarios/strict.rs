@@ -4,6 +4,7 @@
 use super::{CONNECTIONS, VALUE_BYTES, load};
 use crate::commands::{Commands, Keys};
 use crate::engine::Engine;
+use crate::page::server_name;
 use crate::pairs::Pair;
 use crate::proc::Cpu;
 use crate::report::{Better, Row, short};
@@ -122,10 +123,12 @@ impl<'a> Side<'a> {
 fn throughput(strict: &Side<'_>, other: &Side<'_>) -> Row {
     let rates = [strict, other].map(|side| side.elapsed.iter().map(|us| 1e6 / us).collect());
     let name = format!("rate beside {}", other.name);
-    Row::compared(name, "writes per second", Better::Higher, &["strict mode", "the other"], &rates).captioned(
-        ("rate", "SETs per second with one replica at pipeline 16"),
-        format!("Beside {}", other.name),
-    )
+    let label = match other.mode {
+        Some(_) => "Beside asynchronous mode".to_owned(),
+        None => format!("Beside {} with WAIT 1", server_name(other.pair.primary.name)),
+    };
+    Row::compared(name, "writes per second", Better::Higher, &["strict mode", "the other"], &rates)
+        .captioned(("rate", "SETs per second with one replica at pipeline 16"), label)
 }
 
 /// Less is better in every row with a bound, so this compares times: the inverse of the throughput.

@@ -8,7 +8,7 @@ use super::{Measured, scaled};
 use crate::admin::Admin;
 use crate::engine::now;
 use crate::launch::say;
-use crate::page::count;
+use crate::page::{count, server_name};
 use crate::report::Row;
 use crate::servers::Kind;
 use crate::stats::paired_ratio;
@@ -54,7 +54,7 @@ pub(super) fn run(capstan: &Kind, peers: &[Kind], rounds: usize, scale: f64) -> 
         .with_columns([capstan.name(), peer.name()])
         .captioned(
             ("time", "Duration of redis-cli --cluster reshard, in seconds"),
-            format!("{} slots, beside {}", count(slots.into()), peer.name()),
+            format!("{} slots, beside {}", count(slots.into()), server_name(peer.name())),
         )
     };
     let servers = clusters.iter().map(|cluster| cluster.configuration.clone()).collect();

@@ -8,6 +8,7 @@ use super::{DISK_TIMEOUT, Run, rewrite};
 use crate::commands::{Keys, Shape};
 use crate::engine::Engine;
 use crate::page::count;
+use crate::proc::resident_bytes;
 use crate::report::Row;
 use crate::scenarios::{VALUE_BYTES, load};
 use crate::servers::{Kind, Server};
@@ -38,14 +39,16 @@ pub(super) fn run(
     fill: fn(&Run<'_>, &Server) -> io::Result<()>,
 ) -> io::Result<Vec<Row>> {
     let mut times = ["log", "checkpoint"].map(|from| (from, vec![Vec::new(); run.kinds.len()]));
-    let (kinds, mut keys) = (run.kinds, 0);
+    let (kinds, mut keys, mut resident) = (run.kinds, 0, 0);
     for (side, kind) in kinds.iter().enumerate() {
         let mut running = run.start(&kind.alone(), Some("everysec"))?;
         fill(run, &running.server)?;
         // Redis puts writes off while a sync is under way.
         let mut admin = running.server.admin()?;
         admin.ok(&["CONFIG", "SET", "appendfsync", "always"])?;
-        keys = admin.keys()?;
+        if side == 0 {
+            (keys, resident) = (admin.keys()?, resident_bytes(running.server.pid)?);
+        }
         admin.ok(&["SET", "last", "one"])?;
         for (from, times) in &mut times {
             if *from == "checkpoint" {
@@ -63,8 +66,10 @@ pub(super) fn run(
     }
     let row = |(from, times): (&str, Vec<Vec<f64>>)| {
         let topic = ("time", "Time from the start until all keys are loaded, in seconds");
-        run.row(format!("{what} from {from}"), "s until all keys are there", &times, 0.5)
-            .captioned(topic, format!("{} keys from a {from}", count(keys)))
+        run.row(format!("{what} from {from}"), "s until all keys are there", &times, 0.5).captioned(
+            topic,
+            format!("{} keys, {} MiB resident, from the {from}", count(keys), count(resident >> 20)),
+        )
     };
     Ok(times.map(row).into())
 }

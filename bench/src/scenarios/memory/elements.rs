@@ -20,7 +20,7 @@ const LENGTHS: Topic =
 /// The size of the collections that are measured with other contents too.
 const SMALL_SIZE: u64 = 100;
 /// Small collections of tiny elements get this multiple of the elements, so that they fill several MiB too.
-const TINY_ELEMENTS_FACTOR: u64 = 3;
+const TINY_ELEMENTS_FACTOR: u64 = 2;
 const SHORT_BYTES: u16 = 6;
 const LONG_BYTES: u16 = 100;
 /// The default length of the values in hashes and lists.
@@ -207,7 +207,7 @@ pub(super) fn run(plan: &Plan<'_>) -> io::Result<Vec<Row>> {
         measure(names(shape, " integers"), (INTEGERS, None), shape.elements, &|server| shape.fill(server))?;
     }
     for shape in with_other_lengths(options) {
-        let names = names(shape, &format!(", length {}", shape.member_bytes));
+        let names = names(shape, &format!(", each {} bytes", shape.member_bytes));
         measure(names, (LENGTHS, None), shape.elements, &|server| shape.fill(server))?;
     }
     Ok(rows)

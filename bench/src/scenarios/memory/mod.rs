@@ -33,7 +33,7 @@ const CLUSTER: Topic = ("cluster", "Resident bytes per string in a cluster: 16 b
 #[derive(Debug, Clone, clap::Parser)]
 pub(crate) struct Options {
     /// Total number of elements, or of strings, in each measurement. Those of integers and of 6 bytes in small
-    /// collections have three times as many, and those of 100 bytes half.
+    /// collections have twice as many, and those of 100 bytes half.
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..))]
     pub(crate) elements: u64,
     /// Numbers of elements per key, separated by commas (default: 100, 400, and all in one key).
