@@ -273,7 +273,7 @@ impl Connection {
             Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
         });
         self.record_activity(&ran, &step);
-        if matches!(step, Step::Flush | Step::Yield) && self.input.pending().len() <= LONG_INPUT_BYTES {
+        if !matches!(step, Step::Drained | Step::Close) && self.input.pending().len() <= LONG_INPUT_BYTES {
             // Other connections run before this one continues, and each would allocate a buffer.
             self.input.release_buffer();
         }
