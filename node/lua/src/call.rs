@@ -4,7 +4,7 @@
 use crate::errors::{self, Raised};
 use crate::run::Run;
 use bstr::BStr;
-use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
+use mlua::{Either, IntoLua, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
 /// Maximum number of arguments and results of a native function that returns many values, as in Redis.
@@ -12,6 +12,8 @@ pub(crate) const STACK_VALUES_MAX: usize = 8000;
 /// Maximum number of arguments of a native function. It leaves mlua room below the stack limit that
 /// `build.rs` sets.
 const ARGUMENTS_MAX: usize = 9000;
+/// [`string_of`] checks strings of up to this many bytes for UTF-8. For longer ones it would not pay.
+const CHECKED_STRING_BYTES_MAX: usize = 256;
 
 /// The context and arguments of a call to a native function. Arguments are counted from 1, as in Lua's
 /// messages.
@@ -171,8 +173,16 @@ pub(crate) fn create_string_list<'a>(
     element: impl Fn(usize) -> &'a [u8],
 ) -> Result<Table> {
     // mlua takes the capacity from the number of values, so the list is padded with nil.
-    let padded = (0..list_capacity(length)).map(|index| (index < length).then(|| BStr::new(element(index))));
+    let padded = (0..list_capacity(length)).map(|index| (index < length).then(|| string_of(element(index))));
     lua.create_sequence_from(padded)
+}
+
+/// Returns `bytes` in the form that mlua stores in a table most cheaply. It pushes a `&str` directly onto
+/// Lua's stack, but creates and drops a handle for any other string.
+#[inline]
+pub(crate) fn string_of(bytes: &[u8]) -> impl IntoLua {
+    let text = (bytes.len() <= CHECKED_STRING_BYTES_MAX).then(|| std::str::from_utf8(bytes).ok()).flatten();
+    text.map_or(Either::Right(BStr::new(bytes)), Either::Left)
 }
 
 const fn list_capacity(length: usize) -> usize {

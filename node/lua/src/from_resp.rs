@@ -1,9 +1,8 @@
 //! Converts a command's reply to a Lua value.
 
-use crate::call::create_list;
+use crate::call::{create_list, string_of};
 use crate::errors::{self, api_error};
 use crate::run::Fields;
-use bstr::BStr;
 use capstan_node_resp::Resp;
 use capstan_node_resp::numbers::text::parse_int;
 use mlua::{Lua, Result, Value};
@@ -72,9 +71,8 @@ impl<'a> Reader<'a> {
                 let table = create_list(lua, reserved)?;
                 for index in 1..=count {
                     match self.line(depth + 1)? {
-                        // Storing the bytes directly saves mlua a handle for each string.
                         (b'$', line) if line != b"-1" => {
-                            table.raw_seti(index, BStr::new(self.take(length(line)?)?))?;
+                            table.raw_seti(index, string_of(self.take(length(line)?)?))?;
                         }
                         (kind, line) => table.raw_seti(index, self.value_after(kind, line, depth + 1)?)?,
                     }

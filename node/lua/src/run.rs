@@ -3,10 +3,10 @@
 //! Native functions last as long as the interpreter, but a host only for one run. So each run lends its host
 //! to a scoped thread-local, where the native functions find it.
 
+use crate::call::string_of;
 use crate::errors::{self, Position};
 use crate::host::{Command, Host, LogLevel, Tick};
 use crate::library::Registered;
-use bstr::BStr;
 use capstan_node_resp::{Reply, Resp};
 use mlua::{Function, Lua, LuaString, Result, Value};
 use std::cell::{Cell, RefCell};
@@ -63,7 +63,7 @@ impl Fields {
 
     /// Creates the table `{field = text}`.
     pub(crate) fn wrap(&self, lua: &Lua, field: &LuaString, text: &[u8]) -> Result<Value> {
-        lua.create_table_from([(field, BStr::new(text))]).map(Value::Table)
+        lua.create_table_from([(field, string_of(text))]).map(Value::Table)
     }
 }
 

@@ -162,3 +162,24 @@ fn a_thread_runs_more_scripts_than_it_caches_and_survives_a_flush() {
     crate::flush();
     assert!(crate::compile(&Script::new(b"return +").unwrap()).is_err());
 }
+
+#[test]
+fn only_hexadecimal_digits_form_a_digest() {
+    for byte in 0..=u8::MAX {
+        let mut hex = [b'0'; 40];
+        hex[39] = byte;
+        let value = char::from(byte).to_digit(16);
+        assert_eq!(Sha::parse(&hex).map(|sha| u32::from(sha.0[19])), value, "byte {byte}");
+    }
+}
+
+#[test]
+fn arguments_and_reply_elements_keep_their_bytes() {
+    let source = "return {KEYS[1], ARGV[1], redis.call('raw', ARGV[2])[1]}";
+    for text in [&b""[..], b"a\0b", "gr\u{fc}n".as_bytes(), b"\xff\xfe", &[b'x'; 256], &[b'x'; 257]] {
+        let bulk = [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat();
+        let array = [b"*1\r\n", &bulk[..]].concat();
+        let (_, reply) = Harness::new().run(source, 1, &[text, text, &array]);
+        assert_eq!(reply, [&b"*3\r\n"[..], &bulk.repeat(3)].concat());
+    }
+}
