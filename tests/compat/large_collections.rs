@@ -42,6 +42,7 @@ const OTHERS: &[&str] = &[
     "ZADD zset XX INCR <score> <member>",
     "[ZRANK|ZREVRANK] [zset|flat] <member> WITHSCORE",
     "ZCOUNT zset <score> <score>",
+    "[ZPOPMIN|ZPOPMAX] [zset|flat]",
     "ZRANGE zset <score> <score> BYSCORE [REV|] LIMIT 0 70 WITHSCORES",
     "ZRANGE flat <bound> <bound> BYLEX [REV|] LIMIT 3 70",
 ];

@@ -2,6 +2,7 @@
 
 use crate::commands::types::{iterate, sample, typed};
 use crate::commands::{Args, DataCtx, Outcome};
+use crate::key::Key;
 use crate::resp::Error;
 use crate::store::events::Class;
 use crate::store::object::set::Change;
@@ -12,20 +13,17 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 3 {
         return Err(Error::Syntax);
     }
-    let count = if args.len() == 3 { Some(args.count(2)?) } else { None };
+    if args.len() == 2 {
+        return pop_one(ctx, args.key(0));
+    }
+    let count = sample::Count::Distinct(args.count(2)?);
     let random = &mut ctx.random();
     let mut set = ctx.data.edit::<Set>(args.key(0))?;
-    let wanted = sample::Count::Distinct(count.unwrap_or(1));
     let chosen: Vec<Vec<u8>> = set.view().map_or_else(Vec::new, |set| {
-        sample::elements(set, wanted, random).flatten().map(|member| member.to_vec()).collect()
+        sample::elements(set, count, random).flatten().map(|member| member.to_vec()).collect()
     });
-    match count {
-        None => ctx.out.bulk_or_null(chosen.first().map(Vec::as_slice)),
-        Some(_) => {
-            ctx.out.set(chosen.len());
-            chosen.iter().for_each(|member| ctx.out.bulk(member));
-        }
-    }
+    ctx.out.set(chosen.len());
+    chosen.iter().for_each(|member| ctx.out.bulk(member));
     for member in &chosen {
         set.apply(Change::Remove { member });
     }
@@ -33,6 +31,18 @@ pub(super) fn spop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     if !chosen.is_empty() {
         ctx.data.notify_removal(Class::SET, "spop", args.key(0));
     }
+    Ok(())
+}
+
+fn pop_one(ctx: &mut DataCtx<'_, '_>, key: Key<'_>) -> Outcome {
+    let random = &mut ctx.random();
+    let mut set = ctx.data.edit::<Set>(key)?;
+    let chosen = set.view().and_then(|set| Some(set.at_place(sample::place(set, random))?.to_vec()));
+    ctx.out.bulk_or_null(chosen.as_deref());
+    let Some(member) = &chosen else { return Ok(()) };
+    set.apply(Change::Remove { member });
+    drop(set);
+    ctx.data.notify_removal(Class::SET, "spop", key);
     Ok(())
 }
 

@@ -6,9 +6,10 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::Data;
+use crate::store::edit::Edit;
 use crate::store::events::Class;
 use crate::store::object::Zset;
-use crate::store::object::zset::View;
+use crate::store::object::zset::{Change, Element, View};
 
 /// An end of a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,8 +61,7 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     // ZRANGE.
     let nested = count.is_some() && ctx.out.resp() == Resp::Three;
     ctx.out.array(if nested { end - begin } else { 2 * (end - begin) });
-    write_popped(ctx.out, zset, side, (begin, end), nested);
-    remove_ranks(&mut edit, (begin, end));
+    pop_ranks(ctx.out, &mut edit, side, (begin, end), nested);
     drop(edit);
     if begin < end {
         side.notify(ctx.data, args.key(0));
@@ -69,20 +69,43 @@ fn pop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, side: Side) -> Outcome {
     Ok(())
 }
 
-/// Writes the elements with ranks `begin..end` in the order in which they are popped.
-fn write_popped(out: &mut Reply, zset: View<'_>, side: Side, (begin, end): (usize, usize), nested: bool) {
-    let mut each = |(member, score): (&[u8], crate::store::object::Score)| {
+/// Removes the elements with ranks `begin..end`, and writes them in the order in which they are popped.
+fn pop_ranks(
+    out: &mut Reply,
+    edit: &mut Edit<'_, '_, Zset>,
+    side: Side,
+    (begin, end): (usize, usize),
+    nested: bool,
+) {
+    let Some(zset) = edit.view() else { return };
+    let mut write = |(member, score): Element<'_>| {
         if nested {
             out.array(2);
         }
         out.bulk(member);
         out.double(score.value());
     };
-    let range = zset.range(begin, end);
-    match side {
-        Side::Min => range.for_each(&mut each),
-        Side::Max => range.rev().for_each(&mut each),
+    let mut range = zset.range(begin, end);
+    // Most pops take one element of many, which needs to be found only once.
+    if end - begin == 1
+        && zset.len() > 1
+        && let Some((member, score)) = range.next()
+    {
+        match (zset, side) {
+            (View::Large(large), Side::Min) => large.prefetch_lowest(),
+            (View::Large(large), Side::Max) => large.prefetch_highest(),
+            (View::Small(_), _) => {}
+        }
+        write((member, score));
+        let member = member.to_vec();
+        edit.apply(Change::Remove { member: &member });
+        return;
     }
+    match side {
+        Side::Min => range.for_each(write),
+        Side::Max => range.rev().for_each(write),
+    }
+    remove_ranks(edit, (begin, end));
 }
 
 /// `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
@@ -125,8 +148,7 @@ pub(super) fn pop_first<'k>(
         out.array(2);
         out.bulk(key.bytes);
         out.array(ranks.1 - ranks.0);
-        write_popped(out, zset, side, ranks, true);
-        remove_ranks(&mut edit, ranks);
+        pop_ranks(out, &mut edit, side, ranks, true);
         drop(edit);
         side.notify(data, key);
         return Ok(true);

@@ -10,7 +10,7 @@
 use super::ElementId;
 use crate::compaction::Relocator;
 use crate::object::blocks::Relocatable;
-use crate::raw::class;
+use crate::raw::{class, prefetch};
 
 const GROUP_BUCKETS: usize = 12;
 /// A segment grows when its groups hold this many ids on average.
@@ -181,6 +181,15 @@ impl Index {
     pub(super) fn find(&self, hash: u64, is_wanted: impl FnMut(ElementId) -> bool) -> Option<ElementId> {
         let segment = &self.segments[self.segment_of(hash)];
         segment.find(hash, is_wanted).map(|found| segment.groups[found.group].ids[found.bucket])
+    }
+
+    /// Prefetches the first group in which `find` would look for `hash`.
+    #[inline]
+    pub(super) fn prefetch(&self, hash: u64) {
+        let segment = &self.segments[self.segment_of(hash)];
+        if let Some(home) = segment.probes(hash).next() {
+            prefetch(&segment.groups[home]);
+        }
     }
 
     /// Adds the id of a new element.

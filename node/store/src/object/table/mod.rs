@@ -167,6 +167,25 @@ impl Table {
         }
     }
 
+    /// Prefetches for elements that will be removed one at a time, in the order of `ids`.
+    ///
+    /// A removal needs the page's offsets, the record and the index, and each address comes from the one
+    /// before. So with a call before each removal, an element passes through one stage per call.
+    #[inline]
+    pub(super) fn prefetch_removals(&self, mut ids: impl Iterator<Item = ElementId>) {
+        let Some(index) = self.index.as_ref().filter(|_| self.page_bytes > CACHED_BYTES_MAX) else { return };
+        if let Some(id) = ids.next() {
+            index.prefetch(self.hasher.hash(self.key(id)));
+        }
+        let mut cells = ids.filter_map(|id| Some((self.pages.get(id.page())?, id.cell())));
+        if let Some((page, cell)) = cells.next() {
+            page.prefetch_record(cell);
+        }
+        if let Some((page, cell)) = cells.next() {
+            page.prefetch_offsets(cell);
+        }
+    }
+
     /// Looks up `key`, and returns its value too.
     #[inline]
     pub(super) fn find(&self, key: &[u8]) -> Result<(Found, &[u8]), Missing> {
@@ -365,7 +384,10 @@ impl<'a> Places for &'a Table {
 
     #[inline]
     fn at_place(self, place: usize) -> Option<Element<'a>> {
-        self.element(ElementId::at(place)?)
+        let id = ElementId::at(place)?;
+        let page = self.pages.get(id.page())?;
+        page.prefetch_likely_record(id.cell());
+        page.get(id.cell())
     }
 
     fn each(self, show: impl FnMut(Self::Item)) {

@@ -144,6 +144,14 @@ impl Page {
         prefetch(self.bytes.as_ptr().wrapping_add(self.range(cell).start));
     }
 
+    /// Prefetches where the record of `cell` would be if all records had the same size. This does not wait for
+    /// the offsets, so the two cache misses overlap.
+    #[inline]
+    pub(super) fn prefetch_likely_record(&self, cell: usize) {
+        let record_bytes = self.bytes.len().saturating_sub(OFFSETS_BYTES);
+        prefetch(self.bytes.as_ptr().wrapping_add(OFFSETS_BYTES + record_bytes * cell / CELLS));
+    }
+
     /// Stores an element in `cell`, which must be free.
     pub(super) fn insert(&mut self, cell: usize, (key, value): Element<'_>) {
         self.write_record(cell, 0, &[&[inline(key).len() as u8], inline(key), inline(value)]);

@@ -88,6 +88,18 @@ impl Indexed {
         Iter { zset: self, begin, end, front: &[], back: &[] }
     }
 
+    /// Prefetches for the pops that will follow that of the lowest element.
+    pub fn prefetch_lowest(&self) {
+        let Some((leaf, _)) = self.ranks.leaf(0) else { return };
+        self.members.prefetch_removals(leaf.iter().skip(1).map(|ranked| ranked.id));
+    }
+
+    /// Prefetches for the pops that will follow that of the highest element.
+    pub fn prefetch_highest(&self) {
+        let Some((leaf, _)) = self.ranks.leaf(self.len().saturating_sub(1)) else { return };
+        self.members.prefetch_removals(leaf.iter().rev().skip(1).map(|ranked| ranked.id));
+    }
+
     /// Adds `member` or updates its score. An existing member keeps its id, so a scan in progress does not
     /// miss it.
     pub(super) fn set(&mut self, member: &[u8], score: Score) -> Done {

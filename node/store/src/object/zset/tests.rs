@@ -99,3 +99,23 @@ fn a_member_keeps_its_place_in_a_large_set_when_its_score_changes() {
     (0..600).for_each(|i| set(&mut zset, i, i));
     assert!(places(&zset) == before && view(&zset).rank(b"m599") == Some(599));
 }
+
+#[test]
+#[cfg_attr(miri, ignore = "too many elements")]
+fn a_large_sorted_set_is_emptied_from_both_ends_with_prefetching() {
+    const COUNT: i32 = 5000;
+    let member = |rank: i32| format!("{rank:0100}").into_bytes();
+    let mut zset = Indexed::new(&Hasher::seeded(7));
+    for rank in (0..COUNT).map(|step| step * 7 % COUNT) {
+        zset.set(&member(rank), score(rank));
+    }
+    for (lowest, highest) in (0..COUNT / 2).map(|rank| (rank, COUNT - 1 - rank)) {
+        zset.prefetch_lowest();
+        zset.prefetch_highest();
+        let mut all = zset.range(0, zset.len());
+        assert_eq!(all.next(), Some((&member(lowest)[..], score(lowest))));
+        assert_eq!(all.next_back(), Some((&member(highest)[..], score(highest))));
+        assert!(zset.remove(&member(lowest)) && zset.remove(&member(highest)));
+    }
+    assert_eq!(zset.len(), 0);
+}
