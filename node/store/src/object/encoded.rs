@@ -7,8 +7,8 @@
 use super::name_filter::NameFilter;
 use super::packed::{self, Packed};
 use super::{
-    Collection, Kind, List, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Score, Set, Zset, hash,
-    list, set, zset,
+    Collection, Kind, List, Object, PACKED_ELEMENTS_MAX, PACKED_FIELDS_MAX, PACKED_TEXT_MAX, Score, Set,
+    Zset, hash, list, set, zset,
 };
 use crate::effect::Change;
 use crate::hash::Hasher;
@@ -81,7 +81,11 @@ impl<'a> EncodedCollection<'a> {
     }
 
     fn one_by_one(self, (db, key): (u8, &[u8]), expires: Option<UnixMs>, hasher: &Hasher) -> Entry {
-        let mut entry = Entry::packed(db, key, self.kind, b"", expires);
+        let mut entry = if self.kind == Kind::Hash && self.elements.len() > 2 * PACKED_FIELDS_MAX {
+            Entry::large(db, key, Object::Hash(hash::Large::new(hasher)), expires)
+        } else {
+            Entry::packed(db, key, self.kind, b"", expires)
+        };
         let (mut all, mut names) = (self.elements.iter(), NameFilter::new());
         while let Some(element) = all.next() {
             match self.kind {
