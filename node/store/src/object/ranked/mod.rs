@@ -14,10 +14,10 @@ use crate::compaction::Relocator;
 use crate::raw::{Lines, class};
 
 /// The maximum number of elements in a leaf, and of children in an inner node.
-const WIDTH: usize = 64;
+const WIDTH_MAX: usize = 64;
 /// A tree node with fewer elements or children than this is merged with a neighbour, if both fit into three
-/// quarters of `WIDTH`.
-const NARROW: usize = WIDTH / 4;
+/// quarters of `WIDTH_MAX`.
+const MERGE_BELOW_WIDTH: usize = WIDTH_MAX / 4;
 
 /// A sorted sequence that is indexed by rank.
 #[derive(Debug)]
@@ -62,14 +62,14 @@ impl<T: Copy> Ranked<T> {
         self.bytes
     }
 
-    /// Returns the number of leading elements for which `leads` is true.
-    pub(crate) fn partition(&self, mut leads: impl FnMut(T) -> bool) -> usize {
+    /// Returns the number of leading elements for which `is_in_prefix` is true.
+    pub(crate) fn partition(&self, mut is_in_prefix: impl FnMut(T) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
-                Node::Leaf(elements) => return rank + leading(elements, &mut leads),
+                Node::Leaf(elements) => return rank + leading(elements, &mut is_in_prefix),
                 Node::Inner(children) => {
-                    let at = last_leading_child(children, &mut leads);
+                    let at = last_leading_child(children, &mut is_in_prefix);
                     rank += children[..at].iter().map(|child| child.count).sum::<usize>();
                     node = &children[at].node;
                 }
@@ -90,27 +90,27 @@ impl<T: Copy> Ranked<T> {
             // Count from the nearer end, because most ranges start at one.
             let child;
             if rank <= after {
-                child = children.iter().find(|child| child.contains(&mut rank))?;
+                child = children.iter().find(|child| child.contains_or_skip(&mut rank))?;
             } else {
-                child = children.iter().rfind(|child| child.contains(&mut after))?;
+                child = children.iter().rfind(|child| child.contains_or_skip(&mut after))?;
                 rank = child.count - 1 - after;
             }
             (node, count) = (&child.node, child.count);
         }
     }
 
-    /// Inserts `element` after the elements for which `leads` is true.
-    pub(crate) fn insert(&mut self, element: T, mut leads: impl FnMut(T) -> bool) {
+    /// Inserts `element` after the elements for which `is_in_prefix` is true.
+    pub(crate) fn insert(&mut self, element: T, mut is_in_prefix: impl FnMut(T) -> bool) {
         self.len += 1;
-        let Some(right) = self.root.insert(element, &mut leads, true, &mut self.bytes) else { return };
+        let Some(right) = self.root.insert(element, &mut is_in_prefix, true, &mut self.bytes) else { return };
         let left = std::mem::replace(&mut self.root, Node::Leaf(Vec::new()));
         self.root = Node::Inner([left, right].into_iter().filter_map(Child::of).collect());
         self.bytes += self.root.memory();
     }
 
-    /// Removes the last element for which `leads` is true, if there is one.
-    pub(crate) fn remove(&mut self, mut leads: impl FnMut(T) -> bool) {
-        self.len -= usize::from(self.root.remove(&mut leads, &mut self.bytes));
+    /// Removes the last element for which `is_in_prefix` is true, if there is one.
+    pub(crate) fn remove(&mut self, mut is_in_prefix: impl FnMut(T) -> bool) {
+        self.len -= usize::from(self.root.remove(&mut is_in_prefix, &mut self.bytes));
         while let Node::Inner(children) = &mut self.root
             && children.len() < 2
         {
@@ -119,55 +119,57 @@ impl<T: Copy> Ranked<T> {
         }
     }
 
-    /// Overwrites the last element for which `leads` is true. `element` must have the same place in the order.
-    pub(crate) fn replace(&mut self, element: T, mut leads: impl FnMut(T) -> bool) {
-        self.root.replace(element, &mut leads);
+    /// Overwrites the last element for which `is_in_prefix` is true. `element` must have the same place in the order.
+    pub(crate) fn replace(&mut self, element: T, mut is_in_prefix: impl FnMut(T) -> bool) {
+        self.root.replace(element, &mut is_in_prefix);
     }
 }
 
-/// Each step follows the path to one of every [`NARROW`] ranks, and visits the nodes that no earlier step has
-/// reached. A node with fewer elements than that may be missed.
+/// Step `n` descends to rank `n * MERGE_BELOW_WIDTH`, and visits the tree nodes on that path that no earlier step
+/// has reached. A tree node with fewer elements than that may be missed.
 impl<T> Relocatable for Ranked<T> {
     fn steps(&self) -> usize {
-        self.len.div_ceil(NARROW)
+        self.len.div_ceil(MERGE_BELOW_WIDTH)
     }
 
     fn visit_step(&mut self, step: usize, relocator: &mut Relocator) {
-        let (mut node, mut rank) = (&mut self.root, step * NARROW);
+        let (mut node, mut rank) = (&mut self.root, step * MERGE_BELOW_WIDTH);
         while let Node::Inner(children) = node {
-            if rank < NARROW {
+            if rank < MERGE_BELOW_WIDTH {
                 relocator.visit_vec(children);
             }
-            let Some(at) = children.iter().position(|child| child.contains(&mut rank)) else { return };
+            let Some(at) = children.iter().position(|child| child.contains_or_skip(&mut rank)) else {
+                return;
+            };
             node = &mut children[at].node;
         }
         if let Node::Leaf(elements) = node
-            && rank < NARROW
+            && rank < MERGE_BELOW_WIDTH
         {
             relocator.visit_vec(elements);
         }
     }
 }
 
-/// Returns the number of elements of a leaf for which `leads` is true.
+/// Returns the number of elements of a leaf for which `is_in_prefix` is true.
 #[inline]
-fn leading<T: Copy>(elements: &[T], leads: &mut impl FnMut(T) -> bool) -> usize {
+fn leading<T: Copy>(elements: &[T], is_in_prefix: &mut impl FnMut(T) -> bool) -> usize {
     // Otherwise each step of the binary search would wait for its own cache miss.
     Lines::of(elements).fetch();
-    elements.partition_point(|there| leads(*there))
+    elements.partition_point(|there| is_in_prefix(*there))
 }
 
-/// Returns the index of the last child whose first element `leads`, or 0 if there is none.
+/// Returns the index of the last child whose first element is in the prefix, or 0 if there is none.
 #[inline]
-fn last_leading_child<T: Copy>(children: &[Child<T>], leads: &mut impl FnMut(T) -> bool) -> usize {
-    children.partition_point(|child| leads(child.first)).saturating_sub(1)
+fn last_leading_child<T: Copy>(children: &[Child<T>], is_in_prefix: &mut impl FnMut(T) -> bool) -> usize {
+    children.partition_point(|child| is_in_prefix(child.first)).saturating_sub(1)
 }
 
 const fn memory_of<I>(items: &Vec<I>) -> usize {
     class(items.capacity() * size_of::<I>())
 }
 
-/// Makes room for `len` items, by doubling up to [`WIDTH`], and adds the growth to `bytes`.
+/// Makes room for `len` items, by doubling up to [`WIDTH_MAX`], and adds the growth to `bytes`.
 fn reserve<I>(items: &mut Vec<I>, len: usize, bytes: &mut usize) {
     if len > items.capacity() {
         *bytes -= memory_of(items);
@@ -184,13 +186,13 @@ fn insert_or_split<I>(
     left_len: usize,
     bytes: &mut usize,
 ) -> Option<Vec<I>> {
-    if items.len() < WIDTH {
+    if items.len() < WIDTH_MAX {
         reserve(items, items.len() + 1, bytes);
         items.insert(at, item);
         return None;
     }
     let mut right = Vec::new();
-    reserve(&mut right, WIDTH + 1 - left_len, bytes);
+    reserve(&mut right, WIDTH_MAX + 1 - left_len, bytes);
     if at < left_len {
         right.extend(items.drain(left_len - 1..));
         items.insert(at, item);
@@ -204,7 +206,7 @@ fn insert_or_split<I>(
 impl<T> Child<T> {
     /// Returns whether the element at `offset` is below this child. If not, makes `offset` relative to the next.
     #[inline]
-    fn contains(&self, offset: &mut usize) -> bool {
+    fn contains_or_skip(&self, offset: &mut usize) -> bool {
         offset.checked_sub(self.count).map(|rest| *offset = rest).is_none()
     }
 }
@@ -253,72 +255,72 @@ impl<T: Copy> Node<T> {
         self.memory() + children.iter().map(|child| child.node.total_memory()).sum::<usize>()
     }
 
-    /// Inserts below this node, which `is_last` if it is at the end of the sequence. Returns the new right
-    /// part if the node had to be split.
+    /// Inserts below this node. `is_last` says whether it is the rightmost node of its level. Returns the new
+    /// right part if the node had to be split.
     fn insert(
         &mut self,
         element: T,
-        leads: &mut impl FnMut(T) -> bool,
+        is_in_prefix: &mut impl FnMut(T) -> bool,
         is_last: bool,
         bytes: &mut usize,
     ) -> Option<Self> {
         match self {
             Self::Leaf(elements) => {
-                let at = leading(elements, leads);
+                let at = leading(elements, is_in_prefix);
                 // Scores often rise or fall steadily, as timestamps do. A split at either end of the sequence
                 // therefore leaves the old leaf full.
                 let left_len = match at {
                     0 => 1,
-                    WIDTH if is_last => WIDTH,
-                    _ => WIDTH / 2,
+                    WIDTH_MAX if is_last => WIDTH_MAX,
+                    _ => WIDTH_MAX / 2,
                 };
                 insert_or_split(elements, (at, element), left_len, bytes).map(Self::Leaf)
             }
             Self::Inner(children) => {
-                let at = last_leading_child(children, leads);
+                let at = last_leading_child(children, is_in_prefix);
                 let is_last = is_last && at + 1 == children.len();
                 let child = &mut children[at];
-                let right = child.node.insert(element, leads, is_last, bytes);
+                let right = child.node.insert(element, is_in_prefix, is_last, bytes);
                 child.count += 1;
                 child.renew_first();
                 let right = Child::of(right?)?;
                 child.count -= right.count;
-                insert_or_split(children, (at + 1, right), WIDTH / 2, bytes).map(Self::Inner)
+                insert_or_split(children, (at + 1, right), WIDTH_MAX / 2, bytes).map(Self::Inner)
             }
         }
     }
 
     /// Returns whether an element was removed.
-    fn remove(&mut self, leads: &mut impl FnMut(T) -> bool, bytes: &mut usize) -> bool {
+    fn remove(&mut self, is_in_prefix: &mut impl FnMut(T) -> bool, bytes: &mut usize) -> bool {
         match self {
             Self::Leaf(elements) => {
-                let at = leading(elements, leads).checked_sub(1);
+                let at = leading(elements, is_in_prefix).checked_sub(1);
                 at.map(|at| elements.remove(at)).is_some()
             }
             Self::Inner(children) => {
-                let at = last_leading_child(children, leads);
+                let at = last_leading_child(children, is_in_prefix);
                 let child = &mut children[at];
-                let is_removed = child.node.remove(leads, bytes);
+                let is_removed = child.node.remove(is_in_prefix, bytes);
                 child.count -= usize::from(is_removed);
                 child.renew_first();
-                if child.node.width() < NARROW {
-                    join(children, at, bytes);
+                if child.node.width() < MERGE_BELOW_WIDTH {
+                    merge_or_remove(children, at, bytes);
                 }
                 is_removed
             }
         }
     }
 
-    fn replace(&mut self, element: T, leads: &mut impl FnMut(T) -> bool) {
+    fn replace(&mut self, element: T, is_in_prefix: &mut impl FnMut(T) -> bool) {
         match self {
             Self::Leaf(elements) => {
-                if let Some(at) = leading(elements, leads).checked_sub(1) {
+                if let Some(at) = leading(elements, is_in_prefix).checked_sub(1) {
                     elements[at] = element;
                 }
             }
             Self::Inner(children) => {
-                let at = last_leading_child(children, leads);
-                children[at].node.replace(element, leads);
+                let at = last_leading_child(children, is_in_prefix);
+                children[at].node.replace(element, is_in_prefix);
                 children[at].renew_first();
             }
         }
@@ -326,14 +328,16 @@ impl<T: Copy> Node<T> {
 }
 
 /// Merges the underfull child `at` with a neighbour if they fit together, or removes it if it is empty.
-fn join<T: Copy>(children: &mut Vec<Child<T>>, at: usize, bytes: &mut usize) {
+fn merge_or_remove<T: Copy>(children: &mut Vec<Child<T>>, at: usize, bytes: &mut usize) {
     if children[at].count == 0 {
         *bytes -= children.remove(at).node.memory();
         return;
     }
     let fits = |left: &usize| {
         let both = children.get(*left).zip(children.get(left + 1));
-        both.is_some_and(|(left, right)| left.node.width() + right.node.width() <= WIDTH - NARROW)
+        both.is_some_and(|(left, right)| {
+            left.node.width() + right.node.width() <= WIDTH_MAX - MERGE_BELOW_WIDTH
+        })
     };
     let Some(left) = at.checked_sub(1).into_iter().chain([at]).find(fits) else { return };
     let right = children.remove(left + 1);

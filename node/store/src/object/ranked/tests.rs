@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 /// Checks the invariants below `node`, and returns its depth.
 fn check_node(node: &Node<u32>) -> usize {
-    assert!(node.width() <= WIDTH);
+    assert!(node.width() <= WIDTH_MAX);
     let Node::Inner(children) = node else { return 0 };
     let depths = children.iter().map(|child| {
         let expected = Child::of(child.node.clone()).expect("no node is empty");
@@ -73,5 +73,5 @@ fn a_tree_that_is_emptied_gives_its_nodes_back() {
     let mut tree = tree_of(0..100_000);
     (5..99_995).for_each(|value| tree.remove(|there| there <= value));
     check(&tree, &[0, 1, 2, 3, 4, 99_995, 99_996, 99_997, 99_998, 99_999]);
-    assert!(tree.memory() <= WIDTH * size_of::<u32>(), "{} bytes", tree.memory());
+    assert!(tree.memory() <= WIDTH_MAX * size_of::<u32>(), "{} bytes", tree.memory());
 }

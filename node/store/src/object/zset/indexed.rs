@@ -71,12 +71,12 @@ impl Indexed {
         self.ranks.partition(up_to(&self.members, target, member)).checked_sub(1)
     }
 
-    pub(super) fn partition_by_score(&self, mut leads: impl FnMut(Score) -> bool) -> usize {
-        self.ranks.partition(|there| leads(there.score))
+    pub(super) fn partition_by_score(&self, mut is_in_prefix: impl FnMut(Score) -> bool) -> usize {
+        self.ranks.partition(|there| is_in_prefix(there.score))
     }
 
-    pub(super) fn partition_by_member(&self, mut leads: impl FnMut(&[u8]) -> bool) -> usize {
-        self.ranks.partition(|there| leads(self.members.key(there.id)))
+    pub(super) fn partition_by_member(&self, mut is_in_prefix: impl FnMut(&[u8]) -> bool) -> usize {
+        self.ranks.partition(|there| is_in_prefix(self.members.key(there.id)))
     }
 
     pub(super) fn at_place(&self, place: usize) -> Option<Element<'_>> {

@@ -209,21 +209,23 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the number of leading elements for whose score `leads` is true, like `slice::partition_point`.
-    pub fn partition_by_score(self, mut leads: impl FnMut(Score) -> bool) -> usize {
+    /// Returns the number of leading elements for whose score `is_in_prefix` is true, like `slice::partition_point`.
+    pub fn partition_by_score(self, mut is_in_prefix: impl FnMut(Score) -> bool) -> usize {
         match self {
-            Self::Small(packed) => packed.iter().map(unpacked).take_while(|(_, score)| leads(*score)).count(),
-            Self::Large(large) => large.partition_by_score(leads),
+            Self::Small(packed) => {
+                packed.iter().map(unpacked).take_while(|(_, score)| is_in_prefix(*score)).count()
+            }
+            Self::Large(large) => large.partition_by_score(is_in_prefix),
         }
     }
 
     /// Like `partition_by_score`, for a predicate on members. Meaningful only if all scores are equal.
-    pub fn partition_by_member(self, mut leads: impl FnMut(&[u8]) -> bool) -> usize {
+    pub fn partition_by_member(self, mut is_in_prefix: impl FnMut(&[u8]) -> bool) -> usize {
         match self {
             Self::Small(packed) => {
-                packed.iter().map(unpacked).take_while(|(member, _)| leads(member)).count()
+                packed.iter().map(unpacked).take_while(|(member, _)| is_in_prefix(member)).count()
             }
-            Self::Large(large) => large.partition_by_member(leads),
+            Self::Large(large) => large.partition_by_member(is_in_prefix),
         }
     }
 
