@@ -61,7 +61,7 @@ pub(crate) const fn may_be_long(spec: &Spec, args: Args<'_>) -> bool {
         || names_many_fields(spec, args)
 }
 
-/// Returns whether the command names so many fields that searching a packed hash for each might be slow.
+/// Returns whether a hash command has enough arguments that a search of a packed hash for each might be slow.
 #[inline]
 const fn names_many_fields(spec: &Spec, args: Args<'_>) -> bool {
     args.len() > LARGE / (PACKED_FIELDS_MAX / PACKED_FIELDS_PER_ELEMENT) && matches!(spec.group, Group::Hash)
