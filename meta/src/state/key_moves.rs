@@ -82,8 +82,8 @@ impl KeyMove {
     }
 }
 
-/// Adds `event`, which records `step`, to the history. If the step completes a move, the event replaces the
-/// events of that move and of the run that it continues.
+/// Appends `event`, which records `step`. A completed slot move is merged with its earlier steps and with the
+/// preceding moves.
 pub(super) fn record(history: &mut History, topology: &Topology, step: Step, mut event: Event) {
     let Step { stage, source, target, slot } = step;
     let mut own = KeyMove {
