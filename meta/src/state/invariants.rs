@@ -42,10 +42,10 @@ pub enum InvariantViolation {
     #[error("shard {0} is in an attempt that does not fit it")]
     InvalidAttempt(ShardId),
     /// Two shards have the same config epoch, or one exceeds the highest allocated (rule `shard-epoch-only`).
-    #[error("the config epoch of shard {0} is not its own")]
+    #[error("shard {0} has the config epoch of another shard, or one above the highest allocated")]
     ConfigEpochShared(ShardId),
     /// A shard's number is duplicated or was never allocated.
-    #[error("the number of shard {0} is not its own")]
+    #[error("shard {0} has the number of another shard, or one that was never allocated")]
     NumberShared(ShardId),
     /// A shard has epoch 0, or its row is stored under another shard's id.
     #[error("shard {0} was never founded properly")]
