@@ -12,8 +12,8 @@ use super::outcome::{Applied, Done, Outcome};
 use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
-    State, access, asked, failover, key_moves, layout, levels, libraries, members, migrations, notes, past,
-    planned, replicas, restore, settings, shard_versions, slots, users, witnesses,
+    State, access, cluster_commands, failover, key_moves, layout, levels, libraries, members, migrations,
+    notes, past, planned, replicas, restore, settings, shard_versions, slots, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -137,7 +137,7 @@ impl State {
             Body::Raise { level, evidence } => levels::raise(self, *level, evidence, now),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
             Body::MoveReplica(what) => replicas::judge(self, what, command.leader),
-            Body::Asked { node, ask } => asked::judge(self, *node, ask, entry.switches.planted)
+            Body::Asked { node, ask } => cluster_commands::judge(self, *node, ask, entry.switches.planted)
                 .map(|change| layout::explained(self, command.leader.is_some(), change)),
             Body::BeginMigration { request, why } => migrations::begin(self, request, why)
                 .map(|change| layout::stopped_by(self, command.leader.is_none(), change)),

@@ -8,7 +8,7 @@
 //! variant must be `#[serde(skip)]` and be written as a protobuf message (`message.rs`), once the feature
 //! level allows it (`levels.rs`).
 
-use super::asked::ClusterRequest;
+use super::cluster_commands::ClusterRequest;
 use super::layout::LayoutChange;
 use super::message::Message;
 use super::migrations::{MigrationOutcome, MigrationRequest};

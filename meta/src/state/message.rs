@@ -5,7 +5,7 @@
 //! applying entries, and never applies a command that it only partly understands (I1).
 
 use super::command::{Body, LeaseOver, NodeUpdate, Register};
-use super::{asked, migrations};
+use super::{cluster_commands, migrations};
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
@@ -104,7 +104,7 @@ impl Message {
             Deed::PoweredOff(statement) => powered_off(statement)?,
             Deed::Lost(declaration) => lost(declaration)?,
             Deed::Asked(asked) => {
-                let (node, ask) = asked::read(asked)?;
+                let (node, ask) = cluster_commands::read(asked)?;
                 Body::Asked { node, ask }
             }
             Deed::BeginMigration(v1::MigrationBegin { what, why }) => {
@@ -196,7 +196,7 @@ fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::EIGHTH, Deed::Lost(v1::LostNode { node, incarnation, powered_off: *powered_off }))
         }
-        Body::Asked { node, ask } => (ask.level(), Deed::Asked(asked::write(*node, ask))),
+        Body::Asked { node, ask } => (ask.level(), Deed::Asked(cluster_commands::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());
             (Level::THIRD, Deed::BeginMigration(v1::MigrationBegin { what, why: why.clone() }))

@@ -12,8 +12,8 @@
 
 mod access;
 mod apply;
-mod asked;
 mod change;
+mod cluster_commands;
 mod codes;
 mod command;
 mod failover;
@@ -51,9 +51,9 @@ mod tests;
 
 pub use access::Credentials;
 pub use apply::BATCH_MAX;
-pub(crate) use asked::read as read_asked;
-pub use asked::{ClusterRequest, OpenDirection};
 pub use change::LoweredTtl;
+pub(crate) use cluster_commands::read as read_asked;
+pub use cluster_commands::{ClusterRequest, OpenDirection};
 pub use command::{
     Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Promote, Register,
 };
