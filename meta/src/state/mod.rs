@@ -5,10 +5,10 @@
 //! so a rejection changes only the table of finished requests.
 //!
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
-//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`],
-//! [`settings`], [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`] orders the
-//! steps, and [`invariants`] states what must hold after each command. [`levels`] also defines what two
-//! releases that read the same log must agree on.
+//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`replicas`], [`cluster_commands`], [`layout`],
+//! [`notes`], [`settings`], [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`]
+//! orders the steps, and [`invariants`] states what must hold after each command. [`levels`] also defines
+//! what two releases that read the same log must agree on.
 
 mod access;
 mod apply;
