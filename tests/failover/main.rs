@@ -32,6 +32,7 @@ mod pauses;
 mod planned;
 mod pubsub;
 mod redis;
+mod reshard;
 mod restarts;
 mod returns;
 mod scripts;

@@ -21,6 +21,7 @@ mod faults;
 mod full_sockets;
 mod healed;
 mod histogram;
+mod key_moves;
 mod lags;
 mod ledger;
 mod logs;

@@ -83,6 +83,8 @@ pub(crate) struct OperatorTasks {
     pub(crate) failovers: VecDeque<(usize, bool)>,
     /// The migration to request.
     pub(crate) migration: Option<Migration>,
+    /// CLUSTER subcommands to request, in order.
+    pub(crate) cluster_commands: VecDeque<v1::Asked>,
     /// Promotions by shard number and epoch.
     pub(crate) kinds: BTreeMap<(u32, u64), Kind>,
     /// The promotions for which the history says `possible loss`.
@@ -195,7 +197,10 @@ fn fresh(env: &Env, verb: Verb) -> PendingChange {
 
 impl OperatorTasks {
     fn wants(&self) -> bool {
-        !self.settings.is_empty() || self.migration.is_some() || !self.failovers.is_empty()
+        !self.settings.is_empty()
+            || self.migration.is_some()
+            || !self.failovers.is_empty()
+            || !self.cluster_commands.is_empty()
     }
 
     fn next_setting(&mut self) -> Option<Verb> {
@@ -210,6 +215,9 @@ impl OperatorTasks {
         }
         if let Some(migration) = self.migration.take() {
             return Some(Verb::BeginMigration((&migration).into()));
+        }
+        if let Some(command) = self.cluster_commands.pop_front() {
+            return Some(Verb::Asked(command));
         }
         let (place, forced) = self.failovers.pop_front()?;
         let shard = at(topology, place)?.shard?;

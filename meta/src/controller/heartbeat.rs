@@ -4,6 +4,7 @@ use crate::lease::{Heartbeat, StreamId};
 use crate::planner::LastHeartbeat;
 use crate::planner::disks::{Disk, PrimaryProgress};
 use crate::planner::migrations::ImportReport;
+use crate::planner::migrations::announcements::AnnouncementReport;
 use crate::state::{MIGRATIONS_MAX, SHARDS_MAX};
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;
@@ -49,7 +50,8 @@ pub(super) fn parse_heartbeat(
         return Err(BadMessage::Field { field: "disk status", why: "it is too long".to_owned() });
     }
     let trouble = last.taken_in.iter().any(|taken| taken.trouble.len() > TEXT_MAX);
-    if trouble || last.let_go.len().max(last.taken_in.len()) > MIGRATIONS_MAX {
+    let too_many = last.let_go.len().max(last.taken_in.len()) > MIGRATIONS_MAX;
+    if trouble || too_many || last.announced.len() > SHARDS_MAX {
         return Err(BadMessage::Field {
             field: "migrations",
             why: "they are too many or too long".to_owned(),
@@ -131,6 +133,18 @@ fn planner_input(
             last,
             near: Position { batch: BatchNumber(disk.near), ..last },
         }),
+    })
+}
+
+/// Returns the announced migrations for which the sender of `last` has paused clients. A report that cannot
+/// be decoded is skipped.
+pub(super) fn announcement_reports(last: &v1::HeartbeatRequest) -> impl Iterator<Item = AnnouncementReport> {
+    last.announced.iter().filter_map(|report| {
+        Some(AnnouncementReport {
+            migration: report.migration.clone()?.try_into().ok()?,
+            claim: (ShardId::from_slice(&last.shard).ok()?, ShardEpoch(last.epoch)),
+            keys: report.keys,
+        })
     })
 }
 

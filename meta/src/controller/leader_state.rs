@@ -87,6 +87,8 @@ pub(super) struct LeaderState {
     pub(super) attempts: BTreeMap<ShardId, (AttemptId, BootInstant)>,
     /// The migrations in progress.
     pub(super) migrations: BTreeMap<MigrationId, migrations::MigrationTimes>,
+    /// The migrations that this leader has announced, each with the time from which it may be withdrawn.
+    pub(super) announced: BTreeMap<MigrationId, BootInstant>,
     /// The most recently aborted migrations with their reasons, oldest first, for callers that wait for the
     /// outcome.
     pub(super) undone: VecDeque<(MigrationId, Rejection)>,
@@ -124,6 +126,7 @@ impl LeaderState {
             asked: BTreeMap::new(),
             attempts: BTreeMap::new(),
             migrations: BTreeMap::new(),
+            announced: BTreeMap::new(),
             undone: VecDeque::new(),
             epoch_seen: BTreeMap::new(),
             forced: BTreeMap::new(),

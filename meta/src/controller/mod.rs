@@ -13,12 +13,14 @@
 //! * `manual_failover`, `importing`, `leaving` and `restarts` check requests against what the nodes have
 //!   reported.
 //! * `layout` works towards a declared layout, and `orphans` finds replicas for primaries without one.
+//! * `announcements` stops the source of a slot before its migration is proposed.
 //! * `drains` and `backoffs` delay retries.
 //! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
 //!   distributes replication offsets.
 //! * `propagation` and `users` wait until a change is in force, and `old_config` judges the primaries that
 //!   lack it.
 
+mod announcements;
 mod backoffs;
 mod drains;
 mod fencing;
@@ -76,6 +78,8 @@ pub struct Controller {
     heartbeat_arrived: Notify,
     /// Wakes the reconcile loop when a heartbeat brings news for the planner.
     planner_wakeup: Notify,
+    /// Signalled by each heartbeat that reports a pause for an announced migration.
+    announcement_reported: tokio::sync::watch::Sender<()>,
     lowered: Mutex<Lowered>,
     me: Weak<Controller>,
 }
@@ -98,6 +102,7 @@ impl Controller {
             streams: Mutex::new(Streams::default()),
             heartbeat_arrived: Notify::new(),
             planner_wakeup: Notify::new(),
+            announcement_reported: tokio::sync::watch::Sender::new(()),
             lowered: Mutex::default(),
         })
     }

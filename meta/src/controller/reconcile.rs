@@ -111,6 +111,7 @@ impl Controller {
         decisions.extend(fences.plan(&view));
         let deadline = planner::next_deadline(&view);
         (leader.detector, leader.fences) = (detector, fences);
+        decisions.extend(leader.withdrawals(state.topology(), now));
         leader.keep_needed_fences(&state, &mut decisions, now);
         let mut due = PassActions {
             next: [moment.next, deadline].into_iter().flatten().min(),

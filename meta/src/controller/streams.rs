@@ -90,7 +90,7 @@ impl Streams {
 
     /// Sends `ask`, a request for an immediate heartbeat, on the streams of `nodes`. A stream whose queue is
     /// full is skipped: the queued replies show that its node is sending heartbeats anyway.
-    fn ask(&mut self, nodes: &BTreeSet<NodeId>, ask: &v1::HeartbeatReply) {
+    pub(super) fn ask(&mut self, nodes: &BTreeSet<NodeId>, ask: &v1::HeartbeatReply) {
         for open in self.open.values() {
             if open.incarnation.is_some_and(|(node, _)| nodes.contains(&node)) {
                 let _ = open.replies.try_send(Ok(ask.clone()));
@@ -207,6 +207,7 @@ impl Controller {
             self.streams.lock().reply(stream, reply);
             return Ok(());
         }
+        let reports_announcement = !beat.last.announced.is_empty();
         let taken = self.with_leader(mine, |leader, now| {
             let users = beat.last.users.and_then(|version| version.try_into().ok()).unwrap_or_default();
             leader.users.record(sender, users, self.users_ttl_max(&self.raft.state()), now);
@@ -236,6 +237,9 @@ impl Controller {
             leader.table.arrived(beat.heartbeat, now);
             wakes_planner
         });
+        if reports_announcement {
+            self.announcement_reported.send_replace(());
+        }
         self.heartbeat_arrived.notify_one();
         if taken.ok_or_else(not_leader)? {
             self.planner_wakeup.notify_one();

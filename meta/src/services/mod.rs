@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod assignment;
 mod health;
 mod in_force;
 mod layout;

@@ -12,8 +12,8 @@ use super::outcome::{Applied, Done, Outcome};
 use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
-    State, access, cluster_commands, failover, key_moves, layout, levels, libraries, members, migrations,
-    notes, past, planned, replicas, restore, settings, shard_versions, slots, users, witnesses,
+    State, access, announcements, cluster_commands, failover, key_moves, layout, levels, libraries, members,
+    migrations, notes, past, planned, replicas, restore, settings, shard_versions, slots, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -105,7 +105,7 @@ impl State {
             }
             body => body,
         };
-        let (rules, now) = (entry.switches.rules, self.latest.max(command.at));
+        let (Switches { rules, planted }, now) = (entry.switches, self.latest.max(command.at));
         match body {
             Body::Found { group } => members::found(self, *group),
             Body::Register(register) => members::register(self, register, command.leader, rules),
@@ -115,9 +115,7 @@ impl State {
             }
             Body::Update { node, incarnation, what } => members::update(self, *node, *incarnation, what),
             Body::Join { node, role } => members::joining::join(self, *node, *role),
-            Body::AddSlots { shard, ranges } => {
-                slots::add_slots(self, *shard, ranges, entry.switches.planted)
-            }
+            Body::AddSlots { shard, ranges } => slots::add_slots(self, *shard, ranges, planted),
             Body::Replicate { node, shard } => members::joining::replicate(self, *node, *shard),
             Body::Promote(promote) => failover::promote(self, promote, command.leader, entry.switches),
             Body::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why } => {
@@ -137,7 +135,7 @@ impl State {
             Body::Raise { level, evidence } => levels::raise(self, *level, evidence, now),
             Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
             Body::MoveReplica(what) => replicas::judge(self, what, command.leader),
-            Body::Asked { node, ask } => cluster_commands::judge(self, *node, ask, entry.switches.planted)
+            Body::Asked { node, ask } => cluster_commands::judge(self, *node, ask, planted)
                 .map(|change| layout::explained(self, command.leader.is_some(), change)),
             Body::BeginMigration { request, why } => migrations::begin(self, request, why)
                 .map(|change| layout::stopped_by(self, command.leader.is_none(), change)),
@@ -145,6 +143,7 @@ impl State {
                 migrations::end(self, *migration, end, command.leader, rules)
                     .map(|change| layout::stopped_by(self, command.leader.is_none(), change))
             }
+            Body::EndAnnouncement(end) => announcements::judge(self, end, command.leader, rules),
             Body::Layout(change) => layout::judge(self, change, command.request, rules),
             Body::Restore(what) => restore::judge(self, what, rules),
             Body::Access(change) => access::judge(self, change, command),

@@ -8,6 +8,7 @@
 //! variant must be `#[serde(skip)]` and be written as a protobuf message (`message.rs`), once the feature
 //! level allows it (`levels.rs`).
 
+use super::announcements::AnnouncementEnd;
 use super::cluster_commands::ClusterRequest;
 use super::layout::LayoutChange;
 use super::message::Message;
@@ -239,6 +240,9 @@ pub enum Body {
         /// Whether the operator also states that the node's host is powered off.
         powered_off: bool,
     },
+    /// Completes or withdraws a migration that the leader has announced to its source and target.
+    #[serde(skip)]
+    EndAnnouncement(AnnouncementEnd),
 }
 
 /// Whether a drain begins or ends.

@@ -134,10 +134,23 @@ pub fn check(before: &State, after: &State) -> Result<(), InvariantViolation> {
             Some(migration.id.source) == old.owner(slot) && migration.target == new.owner(slot)
         })
     };
-    match Slot::all().filter(left).find(|slot| !moved(*slot)) {
+    match Slot::all().filter(left).find(|slot| !moved(*slot) && !has_whole_migration(old, new, *slot)) {
         Some(slot) => Err(InvariantViolation::SlotMoved(slot)),
         None => Ok(()),
     }
+}
+
+/// Returns whether the log entry between `old` and `new` both began and completed a migration of `slot`, as
+/// that of an announced migration does: it used an attempt number of the old owner, and recorded one move as
+/// that shard's release and the new owner's acquisition.
+fn has_whole_migration(old: &Topology, new: &Topology, slot: Slot) -> bool {
+    let (Some(source), Some(target)) = (old.owner(slot), new.owner(slot)) else { return false };
+    let last_attempt = |topology: &Topology| topology.shards.get(&source).map(|row| row.last_attempt);
+    let released = |topology: &Topology| topology.slot_versions.of(source).of(slot).released;
+    new.level >= Level::EIGHTH
+        && last_attempt(new) > last_attempt(old)
+        && released(new) > released(old)
+        && released(new) == new.slot_versions.of(target).of(slot).acquired
 }
 
 /// Checks migrations, open slots and staged slots.

@@ -1,7 +1,7 @@
 //! Records a run of key-by-key slot moves as one history event, from feature level 7 on.
 //!
-//! `redis-cli --cluster reshard` moves a slot in four commits: it opens the slot at both shards, and then a
-//! migration begins and ends. Each commit adds its event as usual, so an unfinished move is visible. When the
+//! `redis-cli --cluster reshard` moves a slot in four steps: it opens the slot at both shards, and then a
+//! migration begins and ends. Each step adds its event as usual, so an unfinished move is visible. When the
 //! move completes, its events and the event of the moves before it are replaced by one that lists all the
 //! slots.
 //!
@@ -29,7 +29,7 @@ const GAP_MS_MAX: u64 = 60_000;
 
 const _: () = assert!(RANGES_MAX * "16382-16383,".len() + 100 <= super::history::WHY_MAX);
 
-/// The commit of a key-by-key move that an event records.
+/// The step of a key-by-key move that an event records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The slot was marked as MIGRATING or IMPORTING.
@@ -40,7 +40,7 @@ pub(super) enum Stage {
     Ended(AttemptId),
 }
 
-/// One commit of the key-by-key move of `slot`.
+/// One step of the key-by-key move of `slot`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Step {
     pub(super) stage: Stage,

@@ -103,6 +103,7 @@ impl Message {
             Deed::Witnesses(change) => Body::Witnesses(change.try_into()?),
             Deed::PoweredOff(statement) => powered_off(statement)?,
             Deed::Lost(declaration) => lost(declaration)?,
+            Deed::EndAnnouncement(end) => Body::EndAnnouncement(end.try_into()?),
             Deed::Asked(asked) => {
                 let (node, ask) = cluster_commands::read(asked)?;
                 Body::Asked { node, ask }
@@ -196,6 +197,7 @@ fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::EIGHTH, Deed::Lost(v1::LostNode { node, incarnation, powered_off: *powered_off }))
         }
+        Body::EndAnnouncement(end) => (Level::EIGHTH, Deed::EndAnnouncement(end.into())),
         Body::Asked { node, ask } => (ask.level(), Deed::Asked(cluster_commands::write(*node, ask))),
         Body::BeginMigration { request, why } => {
             let what = Some(request.into());

@@ -24,6 +24,9 @@ use capstan_proto::topology::{Row, ShardRow, SlotRun, SlotVersions};
 /// The maximum number of concurrent migrations in a cluster.
 pub const MIGRATIONS_MAX: usize = 1024;
 
+/// The history's evidence for a completed migration whose keys were moved one by one.
+pub(crate) const EMPTIED_EVIDENCE: &str = "its primary had stopped serving them, and no key was left";
+
 /// A request to migrate slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MigrationRequest {

@@ -5,12 +5,13 @@
 //! so a rejection changes only the table of finished requests.
 //!
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
-//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`replicas`], [`cluster_commands`], [`layout`],
-//! [`notes`], [`settings`], [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`]
-//! orders the steps, and [`invariants`] states what must hold after each command. [`levels`] also defines
-//! what two releases that read the same log must agree on.
+//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`announcements`], [`replicas`],
+//! [`cluster_commands`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`],
+//! [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states what must hold after
+//! each command. [`levels`] also defines what two releases that read the same log must agree on.
 
 mod access;
+mod announcements;
 mod apply;
 mod change;
 mod cluster_commands;
@@ -50,6 +51,7 @@ pub mod witnesses;
 mod tests;
 
 pub use access::Credentials;
+pub use announcements::AnnouncementEnd;
 pub use apply::BATCH_MAX;
 pub use change::LoweredTtl;
 pub(crate) use cluster_commands::read as read_asked;
@@ -61,6 +63,7 @@ pub use history::{Event, History, Subject};
 pub use injected_bugs::{Bug, Planted, Switches};
 pub use layout::LayoutChange;
 pub use message::Message;
+pub(crate) use migrations::EMPTIED_EVIDENCE;
 pub use migrations::{MIGRATIONS_MAX, MigrationOutcome, MigrationRequest};
 pub use outcome::{Applied, Done, Outcome};
 pub use past::NotKept;

@@ -134,6 +134,10 @@ impl<'a> Stream<'a> {
                         }
                         continue;
                     }
+                    if let Some(announced) = reply.announced {
+                        super::announcements::receive(self.incarnation, announced, reply.version);
+                        continue;
+                    }
                     // The leader requests this node's status, so send a heartbeat immediately.
                     if reply.renew[..] == self.incarnation.id.token.0 {
                         tracing::info!("restarting for a rolling restart");
@@ -348,6 +352,7 @@ fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::H
             .into_iter()
             .map(|(id, keys)| v1::LetGo { id: Some((&id).into()), keys, broken: report.is_broken(id, claim) })
             .collect(),
+        announced: super::announcements::reports(incarnation, claim),
         taken_in: report.imports(claim).into_iter().map(taken_in).collect(),
         in_sync: super::in_sync::current_proposal(incarnation),
         lag_counter: incarnation.core.engine.log.replica_lag().counter().0,

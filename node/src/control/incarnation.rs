@@ -62,6 +62,8 @@ pub struct IncarnationContext {
     pub(super) ask_witnesses: watch::Sender<()>,
     /// Notified to make this primary review its choice of witnesses at once.
     pub(super) review_witnesses: Notify,
+    /// The migrations that the meta leader has just announced.
+    pub(super) announcements: super::announcements::Inbox,
     /// This node's state as a witness of other primaries.
     pub(super) witnessing: Mutex<Witnessing>,
     /// The newest version of the cluster state that has taken effect: any command that locks a lane from now
@@ -138,6 +140,7 @@ impl IncarnationContext {
             heartbeat_moved: watch::Sender::new(None),
             ask_witnesses: watch::Sender::new(()),
             review_witnesses: Notify::new(),
+            announcements: Default::default(),
             witnessing: Mutex::new(Witnessing::new(Member { node, incarnation }, core.engine.env.rules)),
             in_force: watch::Sender::new(Version::default()),
             last_view_change: Mutex::default(),

@@ -12,7 +12,7 @@
 use super::incarnation::IncarnationContext;
 use crate::clients::blocking::{self, ReleaseReason};
 use crate::control::Control;
-use crate::engine::slot_handoff;
+use crate::engine::{announcements, slot_handoff};
 use crate::log::MinReplicas;
 use crate::log::in_sync::StrictParams;
 use crate::log::replica_lag::LagParams;
@@ -96,6 +96,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.with_lease(|lease, _| lease.in_force(version));
         incarnation.duty.send_replace(duty);
         slot_handoff::end(&incarnation.core.engine, &topology);
+        announcements::end(&incarnation.core.engine);
         incarnation.core.engine.moves().follow(&incarnation.core.engine.view());
         incarnation
             .unrecorded

@@ -19,6 +19,7 @@
 
 pub mod admin;
 pub mod adoption;
+mod announcements;
 mod backoff;
 pub mod client;
 mod disconnected;
@@ -279,6 +280,7 @@ fn start_serving_tasks(
     tasks.start("log on disk", on_disk::run(Arc::clone(context)));
     tasks.start("install", install::run(Arc::clone(context), installed));
     tasks.start("lanes", install::settle(Arc::clone(context)));
+    tasks.start("announced migrations", announcements::run(Arc::clone(context)));
     tasks.start("disk", topology_cache::run(Arc::clone(context), kept));
     tasks.start("hand-overs", handover::run(Arc::clone(context)));
     tasks.start("imports", install::import_slots(Arc::clone(context)));

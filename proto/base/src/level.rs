@@ -42,7 +42,7 @@ impl Level {
     /// Adds witnesses, leases shorter than 3 s, and one history event for a run of slot moves.
     pub const SEVENTH: Self = Self(7);
     /// Adds the birth time of a data directory, registrations that carry the record of an orderly stop, one
-    /// command that declares a node lost, and the record that a primary's replicas lag.
+    /// command that declares a node lost, announced migrations, and the record that a primary's replicas lag.
     pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::EIGHTH;

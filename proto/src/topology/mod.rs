@@ -392,6 +392,12 @@ impl Topology {
         self.migrations.values().find(|migration| migration.has(slot))
     }
 
+    /// Returns whether `id` has the attempt number that its source shard will use next.
+    #[must_use]
+    pub fn is_next_attempt(&self, id: MigrationId) -> bool {
+        self.shards.get(&id.source).is_some_and(|source| source.last_attempt.next() == id.attempt)
+    }
+
     /// Returns the shard of which `node` is the primary.
     #[must_use]
     pub fn led_by(&self, node: NodeId) -> Option<&ShardRow> {

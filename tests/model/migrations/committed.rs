@@ -1,13 +1,16 @@
 //! Interns the committed states, so that a world stores only a number. Versions and histories are ignored.
 
-use capstan_meta::state::{Body, Command, JoinRole, NodeUpdate, Outcome, Register, State, Switches};
+use capstan_meta::state::{
+    Body, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State, Switches,
+};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
-    GroupId, Incarnation, LeaderId, MetaId, NodeId, RequestId, ShardEpoch, ShardId, SpawnToken,
+    BatchNumber, GroupId, Incarnation, LeaderId, MetaId, NodeId, Position, RequestId, ShardEpoch, ShardId,
+    SpawnToken,
 };
 use capstan_proto::level::Level;
 use capstan_proto::slot::{Slot, SlotRange};
-use capstan_proto::topology::{Addresses, ProcessPlace};
+use capstan_proto::topology::{Addresses, ProcessPlace, ShardRow};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,6 +32,22 @@ pub(super) fn slot() -> Slot {
     Slot::of_key(b"")
 }
 
+/// Returns the command that replaces the primary of `shard` with `candidate`.
+pub(super) fn promotion(shard: &ShardRow, candidate: NodeId) -> Body {
+    Body::Promote(Promote {
+        shard: shard.id,
+        candidate,
+        incarnation: incarnation(candidate),
+        expected_epoch: shard.epoch,
+        position: Position { epoch: ShardEpoch(9), batch: BatchNumber(9) },
+        fence: Fence::LeaseOver,
+        attempt: None,
+        consent: Consent::None,
+        why: String::new(),
+        evidence: String::new(),
+    })
+}
+
 /// The number of a committed state.
 pub(super) type Id = usize;
 
@@ -36,6 +55,8 @@ pub(super) type Id = usize;
 struct Table {
     states: Vec<Arc<State>>,
     by_rows: HashMap<String, Id>,
+    /// The result of each command that was applied to a state, by the command's debug text.
+    results: HashMap<(Id, String), Option<Id>>,
 }
 
 pub(super) struct Committed {
@@ -96,16 +117,22 @@ impl Committed {
 
     /// The state after a command; nothing if it is refused, or changes no row.
     pub(super) fn apply(&self, id: Id, body: Body) -> Option<Id> {
+        let key = (id, format!("{body:?}"));
+        if let Some(known) = self.table.lock().results.get(&key) {
+            return *known;
+        }
         let mut state = State::clone(&self.state(id));
         let index = state.version().index + 1;
         let applied = state.apply_with(self.switches, index, LEADER, &command(index, body));
-        (!applied.rows.is_empty()).then(|| self.keep(state))
+        let result = (!applied.rows.is_empty()).then(|| self.keep(state));
+        self.table.lock().results.insert(key, result);
+        result
     }
 
     fn keep(&self, state: State) -> Id {
         let topology = state.topology();
-        let key = format!("{:?} {:?} {:?}", topology.shards, topology.owner(slot()), topology.migrations);
-        let Table { states, by_rows } = &mut *self.table.lock();
+        let key = format!("{:?}", (&topology.shards, topology.runs(), &topology.migrations, &topology.open));
+        let Table { states, by_rows, .. } = &mut *self.table.lock();
         *by_rows.entry(key).or_insert_with(|| {
             states.push(Arc::new(state));
             states.len() - 1

@@ -7,7 +7,9 @@
 //! a time.
 //!
 //! It checks that at most one process serves the slot, and that this process has every acknowledged write.
+//! `announced.rs` is the same for the end of a key-by-key move.
 
+mod announced;
 mod committed;
 mod runs;
 mod step;

@@ -1,12 +1,11 @@
 //! The steps that are possible in each state of the model.
 
-use super::committed::{Committed, Id, SHARDS, incarnation, slot};
+use super::committed::{Committed, Id, SHARDS, promotion, slot};
 use super::world::{Bounds, Import, World, led, under_way};
 use capstan_meta::planner::migrations::MigrationTimes;
 use capstan_meta::planner::{self, Decision, View};
-use capstan_meta::state::{Body, Consent, Fence, MigrationOutcome, MigrationRequest, Promote, Switches};
+use capstan_meta::state::{Body, MigrationOutcome, MigrationRequest, Switches};
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
 use capstan_proto::migration::MigrationKind;
 use capstan_proto::rules::Rule;
 use capstan_proto::slot::SlotRange;
@@ -193,19 +192,7 @@ impl Migrations {
         if !world.processes[old].runs || !world.processes[next].runs {
             return None;
         }
-        let promote = Promote {
-            shard: row.id,
-            candidate,
-            incarnation: incarnation(candidate),
-            expected_epoch: row.epoch,
-            position: Position { epoch: ShardEpoch(9), batch: BatchNumber(9) },
-            fence: Fence::LeaseOver,
-            attempt: None,
-            consent: Consent::None,
-            why: String::new(),
-            evidence: String::new(),
-        };
-        self.commit(world, Body::Promote(promote))?;
+        self.commit(world, promotion(row, candidate))?;
         world.processes[old].runs = false;
         world.deaths += 1;
         Some(())

@@ -8,9 +8,11 @@
 //! Clients are paused from the moment the source stops serving, so a time limit applies from then on. A
 //! migration that exceeds it is aborted by a commit, never just dropped (rule `commit-ends-attempt`).
 
+pub mod announcements;
+
 use super::planned::hold_limit;
 use super::{Decision, View};
-use crate::state::{MigrationOutcome, Rejection};
+use crate::state::{EMPTIED_EVIDENCE, MigrationOutcome, Rejection};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardEpoch};
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
@@ -78,9 +80,7 @@ fn end(view: &View<'_>, migration: &Migration) -> Option<(MigrationOutcome, Opti
             let why = Rejection::KeysLeft { slot, keys };
             Some((MigrationOutcome::Aborted { why: why.to_string() }, Some(why)))
         }
-        MigrationKind::Emptied => {
-            arrived(None, "its primary had stopped serving them, and no key was left".to_owned())
-        }
+        MigrationKind::Emptied => arrived(None, EMPTIED_EVIDENCE.to_owned()),
         MigrationKind::Left => {
             arrived(None, format!("its primary had stopped serving them; {keys} keys stay there"))
         }

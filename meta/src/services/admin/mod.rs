@@ -11,13 +11,15 @@ use self::parse::{body, change, invalid_argument, parse_failover, request_id};
 use super::access::{self, Caller};
 use super::in_force::{self, Awaited};
 use super::settled::settled;
-use super::{layout, lost, past, propose_status, read_status, restart, users};
+use super::{assignment, layout, lost, past, propose_status, read_status, restart, users};
 use crate::controller::FailoverCommands;
 use crate::group_fencing::{self, RestoreWait};
 use crate::host::{GroupMember, Host};
 use crate::members;
 use crate::raft::MetaRaft;
-use crate::state::{Body, Command, Done, Event, LayoutChange, Outcome, Rejection, Restore, read_asked};
+use crate::state::{
+    Body, ClusterRequest, Command, Done, Event, LayoutChange, Outcome, Rejection, Restore, read_asked,
+};
 use capstan_proto::ids::{LeaderId, RequestId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::{redirect, v1};
@@ -47,6 +49,12 @@ impl AdminService {
             past_query_lock: Mutex::default(),
             old_lease_wait: Default::default(),
         }
+    }
+
+    fn fresh_request_id(&self) -> RequestId {
+        let mut id = [0; 16];
+        self.host.env.random.fill(&mut id);
+        RequestId(id)
     }
 
     /// Prepares the proposal that initializes this meta group from the state of a lost one. It is rejected
@@ -265,20 +273,20 @@ impl v1::admin_server::Admin for AdminService {
         }
         // A forwarded CLUSTER subcommand is answered only after it has taken effect, as in Redis.
         let asked = match &verb.verb {
-            Some(v1::verb::Verb::Asked(asked)) => {
-                Some(read_asked(asked.clone()).map_err(invalid_argument)?.1)
-            }
+            Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(invalid_argument)?),
             Some(_) | None => None,
         };
         let command = |request, leader, body| {
             let at = self.host.env.clock.wall();
             Command { request, author: author.clone(), at, leader, body }
         };
-        let fresh = || {
-            let mut id = [0; 16];
-            self.host.env.random.fill(&mut id);
-            RequestId(id)
-        };
+        let fresh = || self.fresh_request_id();
+        if let Some((node, ask @ ClusterRequest::Own { .. })) = &asked {
+            let own = command(id, None, Body::Asked { node: *node, ask: ask.clone() });
+            if let Some(outcome) = assignment::shortcut(member, (*node, ask), own, fresh).await? {
+                return Ok(Response::new(reply(&outcome, false, raft.state().version())));
+            }
+        }
         let judged = match verb.verb {
             Some(v1::verb::Verb::Lost(verb)) => {
                 return lost::declare(member, &verb, (id, fresh), command).await.map(Response::new);
@@ -310,7 +318,7 @@ impl v1::admin_server::Admin for AdminService {
         };
         let mut proposed = raft.submit(command).await.map_err(|error| propose_status(&error))?;
         proposed.outcome = own_outcome(raft, proposed.outcome)?;
-        if let Some(ask) = asked {
+        if let Some((_, ask)) = asked {
             proposed.outcome = settled(member, &ask, proposed.outcome).await?;
         }
         proposed.outcome = awaited.wait(member, proposed.outcome).await?;

@@ -85,6 +85,14 @@ impl ClusterRequest {
         if matches!(self, Self::Keep { .. }) { Level::FIFTH } else { Level::THIRD }
     }
 
+    /// Returns whether this request, sent to `node`, is a SETSLOT NODE that would be accepted in `state` and
+    /// change nothing.
+    #[must_use]
+    pub fn repeats_assignment(&self, state: &State, node: NodeId) -> bool {
+        let is_assigned = matches!(self, Self::Own { .. }) && self.is_fulfilled(state);
+        is_assigned && judge(state, node, self, Planted::default()).is_ok_and(|change| change.rows.is_empty())
+    }
+
     /// Returns whether the slots that this request moves have reached their destination. Always `true` for
     /// requests that move no slots.
     #[must_use]

@@ -2,9 +2,9 @@
 
 use super::builders::{LEADER, OTHER, addresses, node, place, request, shard, token};
 use crate::state::{
-    Body, ClusterRequest, Command, Consent, Draining, Fence, JoinRole, LeaseOver, MigrationOutcome,
-    MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Promote, Register, State, WitnessChange,
-    WitnessStep,
+    AnnouncementEnd, Body, ClusterRequest, Command, Consent, Draining, Fence, JoinRole, LeaseOver,
+    MigrationOutcome, MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Promote, Register, State,
+    WitnessChange, WitnessStep,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -12,7 +12,7 @@ use capstan_proto::ids::{
 };
 use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
 use capstan_proto::level::Level;
-use capstan_proto::migration::{Migration, MigrationKind};
+use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::settings::WRITE_SAFETY;
 use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::ShardPhase;
@@ -43,6 +43,10 @@ impl Generator {
                 let many = self.rng.gen_range(1..5);
                 Body::Batch((0..many).map(|_| self.single(seen)).collect())
             }
+            1 if seen.topology().level >= Level::EIGHTH => match self.announced(seen) {
+                Some(commands) => Body::Batch(commands),
+                None => return self.single(seen),
+            },
             _ => return self.single(seen),
         };
         self.wrap(body)
@@ -64,6 +68,25 @@ impl Generator {
         let command = self.wrap(body);
         // Commands that move slots exist only in their Raft log form.
         if moves { command.for_log(Level::NEWEST).expect("a form") } else { command }
+    }
+
+    /// Returns the commands of the log entry that ends an announced migration.
+    fn announced(&mut self, seen: &State) -> Option<Vec<Command>> {
+        let topology = seen.topology();
+        let slot = topology.runs().choose(&mut self.rng)?.first;
+        let (source, target) =
+            (topology.shards.get(&topology.owner(slot)?)?, topology.shards.get(&self.shard())?);
+        let id = MigrationId { source: source.id, attempt: source.last_attempt.next() };
+        let slots = vec![SlotRange { first: slot, last: slot }];
+        let migration = Migration { id, target: Some(target.id), slots, way: MigrationKind::Emptied };
+        let complete = AnnouncementEnd::Complete { migration, source: source.epoch, target: target.epoch };
+        let own =
+            Body::Asked { node: target.primary, ask: ClusterRequest::Own { slot, owner: target.primary } };
+        let bodies = match self.rng.gen_ratio(1, 4) {
+            true => vec![Body::EndAnnouncement(AnnouncementEnd::Withdraw(id))],
+            false => vec![own, Body::EndAnnouncement(complete)],
+        };
+        Some(bodies.into_iter().map(|body| self.wrap(body).for_log(Level::NEWEST).expect("a form")).collect())
     }
 
     /// Returns a command related to moving slots.

@@ -2,6 +2,7 @@
 //! golden files.
 
 mod access;
+mod announcements;
 mod builders;
 mod generator;
 mod golden;

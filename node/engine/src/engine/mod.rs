@@ -4,6 +4,7 @@
 //! Each subsystem above the engine has its own handle, which holds the subsystem's state and the [`Engine`].
 
 pub mod addresses;
+pub mod announcements;
 pub mod awake;
 pub mod flush;
 pub mod gathering;
@@ -32,6 +33,7 @@ use crate::view::report::Report;
 use crate::view::role::Role;
 use crate::view::serving::Serving;
 use crate::view::slot_pause::SlotPauses;
+use announcements::Announcements;
 use arc_swap::ArcSwap;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -81,6 +83,8 @@ pub struct Engine {
     pub pauses: SlotPauses,
     /// Slots that this node is handing to another shard.
     pub slot_handoff: SlotHandoff,
+    /// Migrations that the meta leader has announced to this node, and not yet committed.
+    pub announcements: Announcements,
     /// Slots whose keys an external tool is consolidating on one node.
     pub gatherings: Gatherings,
     /// The record of the slot migrations to and from this node's shard.
@@ -153,6 +157,7 @@ impl Engine {
             view_changed: Default::default(),
             pauses: SlotPauses::default(),
             slot_handoff: SlotHandoff::default(),
+            announcements: Announcements::default(),
             gatherings: Gatherings::default(),
             moves: Mutex::default(),
             group_binding: GroupBinding::default(),

@@ -72,7 +72,9 @@ impl Engine {
         let held: Vec<Migration> = state.paused(&view).cloned().collect();
         let mut table = crate::view::access_table(&view);
         self.gatherings.open(&view, &mut table);
-        for slot in held.iter().flat_map(|migration| migration.slots.iter().flat_map(SlotRange::slots)) {
+        let announced = self.announcements.stopped_slots(&view);
+        let paused = held.iter().flat_map(|migration| &migration.slots).chain(&announced);
+        for slot in paused.flat_map(SlotRange::slots) {
             if let Some(access) = table.get_mut(slot.index()).filter(|access| **access != Access::Elsewhere) {
                 *access = Access::Paused;
             }
@@ -121,7 +123,8 @@ impl Engine {
     }
 }
 
-fn limit(topology: &Topology) -> Duration {
+/// Returns how long clients wait for a paused slot.
+pub(super) fn limit(topology: &Topology) -> Duration {
     Duration::from_millis(topology.setting_number(HOLD_LIMIT))
 }
 
@@ -217,7 +220,7 @@ fn report_stopped(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
 }
 
 /// Counts the unexpired keys in the slots of a migration.
-fn count_live_keys(core: &Engine, migration: &Migration) -> u64 {
+pub(super) fn count_live_keys(core: &Engine, migration: &Migration) -> u64 {
     let now = core.env.clock.wall();
     let live = |slot: Slot| {
         let lane = core.lanes.lock(core.lanes.of(slot));

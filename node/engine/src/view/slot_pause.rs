@@ -29,6 +29,8 @@ pub enum PauseUntil {
     FirstLease,
     /// This migration has ended.
     Migrated(MigrationId),
+    /// A commit has used the attempt number of this announced migration (`engine/announcements/`).
+    Announced(MigrationId),
     /// An external tool, such as `redis-cli --cluster fix`, has finished gathering a slot's keys on this
     /// node. The number identifies that operation (`engine/gathering.rs`).
     Gathered(u64),
@@ -153,7 +155,10 @@ impl SlotPauses {
         let on = self.active.borrow();
         let held = on.slots.iter().filter_map(|(on, _)| match on.until {
             PauseUntil::Migrated(id) => Some(id),
-            PauseUntil::HandedOver(_) | PauseUntil::FirstLease | PauseUntil::Gathered(_) => None,
+            PauseUntil::HandedOver(_)
+            | PauseUntil::FirstLease
+            | PauseUntil::Announced(_)
+            | PauseUntil::Gathered(_) => None,
         });
         held.collect()
     }

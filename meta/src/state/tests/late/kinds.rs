@@ -2,7 +2,7 @@
 
 use crate::state::Body;
 
-pub(super) const KINDS: [&str; 30] = [
+pub(super) const KINDS: [&str; 31] = [
     "Found",
     "Register",
     "Dead",
@@ -25,6 +25,7 @@ pub(super) const KINDS: [&str; 30] = [
     "Asked",
     "BeginMigration",
     "EndMigration",
+    "EndAnnouncement",
     "Layout",
     "Restore",
     "Access",
@@ -60,6 +61,7 @@ pub(super) fn kind(body: &Body) -> &'static str {
         Body::Asked { .. } => "Asked",
         Body::BeginMigration { .. } => "BeginMigration",
         Body::EndMigration { .. } => "EndMigration",
+        Body::EndAnnouncement(_) => "EndAnnouncement",
         Body::Layout(_) => "Layout",
         Body::Restore(_) => "Restore",
         Body::Access(_) => "Access",

@@ -1,9 +1,10 @@
 //! Late duplicates of the commands that move slots.
 
 use super::{Case, Expected, promoted};
+use crate::state::tests::announcements::announced;
 use crate::state::tests::builders::{node, range, shard};
 use crate::state::tests::moving::{arrives, begins};
-use crate::state::{Body, ClusterRequest};
+use crate::state::{AnnouncementEnd, Body, ClusterRequest, Done};
 
 pub(super) fn cases() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
@@ -39,6 +40,15 @@ pub(super) fn cases() -> Vec<Case> {
             },
             |bench| promoted(bench, 2),
             Expected::Refused("MIGRATIONOVER"),
+        ),
+        case(
+            "the withdrawal of an announcement, after the next migration has begun",
+            |bench| {
+                bench.raise_level();
+                Body::EndAnnouncement(AnnouncementEnd::Withdraw(announced(bench, 7).migration.id))
+            },
+            |bench| drop(bench.done(begins(range(100, 199)))),
+            Expected::NoChange(Done::Updated),
         ),
     ]
 }

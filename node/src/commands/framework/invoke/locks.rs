@@ -195,6 +195,7 @@ pub(crate) fn unavailable(core: &NodeCore, now: Now, slot: Option<Slot>) -> Refu
         slot_pause::PauseAction::TimedOut(
             slot_pause::PauseUntil::HandedOver(_)
             | slot_pause::PauseUntil::Migrated(_)
+            | slot_pause::PauseUntil::Announced(_)
             | slot_pause::PauseUntil::Gathered(_),
         ) => Error::StillPaused.into(),
         slot_pause::PauseAction::TimedOut(slot_pause::PauseUntil::FirstLease)

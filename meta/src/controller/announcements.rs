@@ -1,0 +1,111 @@
+//! Announces a migration to the primaries of its source and target, and waits for the source to stop serving
+//! the slot. `planner/migrations/announcements.rs` makes the decisions.
+//!
+//! Primaries report their pauses until a commit ends them. So any leader can withdraw an announcement whose
+//! proposal never came, also one of an earlier leader.
+
+use super::Controller;
+use super::heartbeat::announcement_reports;
+use super::leader_state::LeaderState;
+use crate::planner::Decision;
+use crate::planner::migrations::announcements::{AnnouncementReport, completion, to_announce, withdrawal};
+use crate::state::{AnnouncementEnd, Body, ClusterRequest};
+use capstan_proto::env::BootInstant;
+use capstan_proto::ids::{LeaderId, NodeId};
+use capstan_proto::migration::Migration;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::Topology;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a request waits for the source's report before it takes two commits instead.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long after its own announcement a leader withdraws it. The request is normally committed by then.
+const WITHDRAW_AFTER: Duration = Duration::from_millis(400);
+
+impl Controller {
+    /// Announces the migration that `request`, sent to `node`, would begin. Returns the command that
+    /// completes it in the same log entry, with the leader id that decided so (rule `decision-names-leader`).
+    /// Returns `None` if the request must be proposed alone.
+    pub(crate) async fn announce(
+        &self,
+        node: NodeId,
+        request: &ClusterRequest,
+    ) -> Option<(LeaderId, AnnouncementEnd)> {
+        let leader_id = self.raft.leads()?;
+        let migration = self.send_announcement(leader_id, node, request)?;
+        let report = tokio::time::timeout(REPORT_TIMEOUT, self.source_report(leader_id, &migration)).await;
+        Some((leader_id, completion(self.raft.state().topology(), &report.ok()??)?))
+    }
+
+    /// Sends the announcement for `request`, unless its attempt number was announced for another request.
+    fn send_announcement(
+        &self,
+        leader_id: LeaderId,
+        node: NodeId,
+        request: &ClusterRequest,
+    ) -> Option<Migration> {
+        let state = self.raft.state();
+        let topology = state.topology();
+        let migration = to_announce(topology, node, request)?;
+        self.with_leader(leader_id, |leader, now| {
+            let is_free = leader.ready && !leader.announced.contains_key(&migration.id);
+            is_free.then(|| leader.announced.insert(migration.id, now.after(WITHDRAW_AFTER)))
+        })??;
+        let shards = [migration.id.source].into_iter().chain(migration.target);
+        let primaries: BTreeSet<NodeId> =
+            shards.filter_map(|shard| Some(topology.shards.get(&shard)?.primary)).collect();
+        let announcement = v1::HeartbeatReply {
+            ask: true,
+            ttl_ms: topology.lease_ttl_ms(),
+            version: Some((&topology.version).into()),
+            announced: Some((&migration).into()),
+            ..v1::HeartbeatReply::default()
+        };
+        self.streams.lock().ask(&primaries, &announcement);
+        Some(migration)
+    }
+
+    /// Waits until the source's primary reports that it has stopped serving the slot of `migration`. Returns
+    /// `None` if a commit uses the attempt number first.
+    async fn source_report(&self, leader_id: LeaderId, migration: &Migration) -> Option<AnnouncementReport> {
+        let (mut reported, mut changes) = (self.announcement_reported.subscribe(), self.raft.watch());
+        loop {
+            let primary = {
+                let state = self.raft.state();
+                let source = state.topology().shards.get(&migration.id.source);
+                source.filter(|_| state.topology().is_next_attempt(migration.id))?.primary
+            };
+            let report = self.with_leader(leader_id, |leader, _| {
+                let mut reports = announcement_reports(&leader.reports.get(&primary)?.last);
+                reports.find(|report| report.migration == *migration && report.keys.is_some())
+            })?;
+            if report.is_some() {
+                return report;
+            }
+            // Neither channel closes while the controller and its Raft handle exist.
+            tokio::select! {
+                biased;
+                _ = reported.changed() => {}
+                _ = changes.recv() => {}
+            }
+        }
+    }
+}
+
+impl LeaderState {
+    /// Returns a withdrawal for each announcement that still pauses clients, and that no request to this
+    /// leader is about to end.
+    pub(super) fn withdrawals(&mut self, topology: &Topology, now: BootInstant) -> Vec<Decision> {
+        self.announced.retain(|id, until| now < *until && topology.is_next_attempt(*id));
+        let reports = self
+            .reports
+            .iter()
+            .flat_map(|(node, report)| announcement_reports(&report.last).map(move |report| (*node, report)));
+        let abandoned = reports.filter(|(_, report)| !self.announced.contains_key(&report.migration.id));
+        let withdrawals = abandoned.filter_map(|(node, report)| {
+            Some(Decision::Record { node, body: Body::EndAnnouncement(withdrawal(topology, &report)?) })
+        });
+        withdrawals.collect()
+    }
+}
