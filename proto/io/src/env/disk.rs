@@ -68,7 +68,8 @@ pub trait Disk: Send + Sync + 'static {
     fn inline(&self) -> bool {
         false
     }
-    /// Opens the ordered store in `dir`, creating it if necessary.
+    /// Opens the ordered store in `dir`, creating it if necessary. Nothing in `dir` changes for good before the
+    /// first write or flush, so a caller that refuses what it reads leaves the store as it was.
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>>;
     /// Reads a whole file, or returns `None` if it does not exist.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
@@ -139,14 +140,7 @@ impl Disk for RealDisk {
     }
 
     fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
-        std::fs::create_dir_all(dir)?;
-        let store = super::sled_store::SledStore::open(dir)?;
-        // The Raft log holds password hashes, so restrict its files. Errors are ignored: a file of another
-        // owner keeps its mode.
-        for file in std::fs::read_dir(dir)?.flatten().filter(|entry| entry.path().is_file()) {
-            let _ = self.restrict(&file.path());
-        }
-        Ok(Arc::new(store))
+        Ok(Arc::new(super::sled_store::SledStore::open(dir)?))
     }
 
     fn restrict(&self, path: &Path) -> io::Result<()> {

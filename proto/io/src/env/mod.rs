@@ -21,8 +21,6 @@ mod net;
 mod random;
 mod rewrite;
 mod sled_store;
-#[cfg(test)]
-mod sled_store_tests;
 
 pub use accepted::take_over_sockets;
 pub use capstan_base::time::{BootInstant, Clock, UnixMs};

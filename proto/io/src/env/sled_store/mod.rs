@@ -2,13 +2,11 @@
 //!
 //! It adds three things that sled 0.34 lacks:
 //!
-//! * **Durability.** sled's flush does not flush the drive's cache, so every flush ends with an `fdatasync`
-//!   of the file `db`. That would miss pages above 128 KiB, which sled writes to separate files. Values are
-//!   therefore split into parts of at most [`PART_BYTES_MAX`] bytes, so that no page (at most 20 entries)
-//!   gets that large.
-//! * **Index repair.** The files `snap.*` are only an index over `db`. An index file with a bad checksum is
-//!   moved aside, and sled rebuilds it. An intact one is kept, because it reveals a truncated `db`: without
-//!   it, sled would silently open an older state.
+//! * **Durability.** sled's flush does not flush the drive's cache, so [`segments`] syncs the file `db` at every
+//!   flush and every new segment. That would miss pages above 128 KiB, which sled writes to separate files.
+//!   Values are therefore split into parts of at most [`PART_BYTES_MAX`] bytes, so that no page (at most 20
+//!   entries) gets that large.
+//! * **Opening without a change.** sled recovers on a [`working_copy`], which also repairs the index files.
 //! * **Clear errors.** Any other damage makes `open` fail with a message that explains how to recover. So
 //!   does a panic inside sled on a damaged file (I12). Recovery never guesses: the other meta servers are the
 //!   backup.
@@ -17,11 +15,20 @@
 //! or `1` + the number of parts (u32 BE). `p` + key length (u32 BE) + key + part number (u32 BE) holds one
 //! part.
 
+#[cfg(test)]
+mod power_cut_tests;
+mod segments;
+#[cfg(test)]
+mod tests;
+mod working_copy;
+
 use super::disk::{Op, Pace, Pair, Store};
+use parking_lot::Mutex;
+use segments::{SyncFile, SyncedDb};
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
+use working_copy::WorkingCopy;
 
 /// The module's path in release 0.2.0, which operators' log filters may name.
 const LOG_TARGET: &str = "capstan_proto::env::sled_store";
@@ -35,73 +42,73 @@ const FORMAT_KEY: &[u8] = b"f";
 const INLINE: u8 = 0;
 const PARTED: u8 = 1;
 const CACHE_BYTES: u64 = 32 << 20;
-/// The interval between tries to open a store that is still locked. All retries together take two seconds.
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-const LOCK_RETRIES_MAX: u32 = 200;
 
-/// Syncs the ancestors of `dir`, any of which may have just been created. Stops at a mount point or at a
-/// directory that this process cannot write to, because it cannot have created anything above those.
-fn sync_ancestors(dir: &Path) -> io::Result<()> {
-    use rustix::fs::{Access, access, stat};
-    let device = stat(dir)?.st_dev;
-    let may_be_changed = |dir: &&Path| {
-        stat(*dir).is_ok_and(|stat| stat.st_dev == device)
-            && access(*dir, Access::READ_OK | Access::WRITE_OK).is_ok()
-    };
-    dir.canonicalize()?
-        .ancestors()
-        .skip(1)
-        .take_while(may_be_changed)
-        .try_for_each(|dir| File::open(dir)?.sync_all())
+/// A sled tree in a directory.
+pub(super) struct SledStore {
+    db: SyncedDb,
+    stage: Mutex<Stage>,
 }
 
-/// A sled tree in a directory, with the descriptor used to sync its `db` file.
-pub(super) struct SledStore {
-    db: sled::Db,
-    file: File,
+/// Which files sled works on.
+enum Stage {
+    /// A copy, because nothing has been written or flushed yet.
+    Copy(WorkingCopy),
+    /// The store's own files.
+    Store,
+    /// A copy that could not replace the store. Nothing can be made durable.
+    Failed,
 }
 
 impl SledStore {
-    /// Opens or creates the store. Fails if any of its entries cannot be read.
+    /// Opens or creates the store. Fails if any of its entries cannot be read. The files in `dir` stay as they
+    /// are until the first write or flush.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let db = match open_with_retries(dir) {
-            Ok(db) => db,
-            Err(OpenError::Io(error)) => return Err(error),
-            Err(OpenError::Damaged(first)) => {
-                if !set_index_aside(dir)? {
-                    return Err(unreadable_store(dir, &first));
-                }
-                tracing::warn!(target: LOG_TARGET, dir = %dir.display(), cause = %first, "rebuilding the store's index files");
-                open_once(dir).map_err(|again| match again {
-                    OpenError::Io(error) => error,
-                    OpenError::Damaged(why) => unreadable_store(dir, &why),
-                })?
-            }
+        Self::open_with(dir, Box::new(File::sync_data))
+    }
+
+    fn open_with(dir: &Path, sync_file: SyncFile) -> io::Result<Self> {
+        let open = || {
+            let copy = WorkingCopy::of(dir)?;
+            let db = recover(dir, &copy)?;
+            check_format(dir, &db)?;
+            let file = File::options().write(true).open(copy.path().join(working_copy::DB))?;
+            Ok(Self { db: SyncedDb::new(db, file, sync_file)?, stage: Mutex::new(Stage::Copy(copy)) })
         };
-        check_format(dir, &db)?;
-        let file = File::open(dir.join("db"))?;
-        file.sync_data()?;
-        File::open(dir)?.sync_all()?;
-        sync_ancestors(dir)?;
-        Ok(Self { db, file })
+        open().map_err(|error| explain_full_disk(dir, error))
+    }
+
+    /// Makes the working copy the store, unless that has happened.
+    fn leave_copy(&self) -> io::Result<()> {
+        let mut stage = self.stage.lock();
+        match std::mem::replace(&mut *stage, Stage::Failed) {
+            Stage::Copy(copy) => self.db.flush().and_then(|()| copy.replace_store())?,
+            Stage::Store => {}
+            Stage::Failed => return Err(io::Error::other("an earlier write to the store has failed")),
+        }
+        *stage = Stage::Store;
+        Ok(())
+    }
+
+    fn entry(&self, key: Vec<u8>) -> io::Result<Option<sled::IVec>> {
+        self.db.call(|db| db.get(key))
     }
 
     /// Returns the number of parts into which the key's current value is split: 0 if the value is stored in
     /// one entry, or is absent.
     fn parts(&self, key: &[u8]) -> io::Result<u32> {
-        match self.db.get(main_key(key)).map_err(to_io_error)? {
+        match self.entry(main_key(key))? {
             Some(head) => Ok(read_head(&head)?.err().unwrap_or(0)),
             None => Ok(0),
         }
     }
 
     /// Sets or removes sled entries, atomically. A single change is atomic by itself and avoids a batch,
-    /// which costs two more writes that sled waits for at the disk.
-    fn apply(&self, changes: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> sled::Result<()> {
+    /// which costs two more writes.
+    fn apply(&self, changes: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> io::Result<()> {
         match &changes[..] {
             [] => Ok(()),
-            [(key, Some(value))] => self.db.insert(key, &value[..]).map(drop),
-            [(key, None)] => self.db.remove(key).map(drop),
+            [(key, Some(value))] => self.db.call(|db| db.insert(key, &value[..])).map(drop),
+            [(key, None)] => self.db.call(|db| db.remove(key)).map(drop),
             [_, _, ..] => {
                 let mut batch = sled::Batch::default();
                 for (key, value) in changes {
@@ -122,40 +129,25 @@ impl SledStore {
         };
         let mut value = Vec::new();
         for part in 0..parts {
-            let bytes = self.db.get(part_key(key, part)).map_err(to_io_error)?;
+            let bytes = self.entry(part_key(key, part))?;
             value.extend_from_slice(&bytes.ok_or_else(|| damaged("a part of a value is missing"))?);
         }
         Ok(value)
     }
 
-    fn pair(&self, entry: sled::Result<(sled::IVec, sled::IVec)>) -> io::Result<Pair> {
-        let (key, head) = entry.map_err(to_io_error)?;
+    fn pair(&self, (key, head): (sled::IVec, sled::IVec)) -> io::Result<Pair> {
         let key = key.get(1..).unwrap_or_default().to_vec();
         let value = self.value(&key, &head)?;
         Ok((key, value))
     }
 }
 
-enum OpenError {
-    Io(io::Error),
-    Damaged(String),
-}
-
-/// Opens the store, retrying while it is locked. sled releases its file lock on a background thread shortly
-/// after the last handle is dropped, so reopening a store immediately can find it locked.
-fn open_with_retries(dir: &Path) -> Result<sled::Db, OpenError> {
-    let held = |error: &io::Error| error.to_string().contains("could not acquire lock");
-    for _ in 0..LOCK_RETRIES_MAX {
-        match open_once(dir) {
-            Err(OpenError::Io(error)) if held(&error) => std::thread::park_timeout(LOCK_RETRY_INTERVAL),
-            opened => return opened,
-        }
-    }
-    open_once(dir)
-}
-
-fn open_once(dir: &Path) -> Result<sled::Db, OpenError> {
-    let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
+/// Opens sled on `copy`, a copy of the store in `dir`.
+fn recover(dir: &Path, copy: &WorkingCopy) -> io::Result<sled::Db> {
+    // In a temporary database sled does not wait for the disk after each write, which `SyncedDb` does better.
+    // At the end sled deletes the directory of the copy, which the files have left by then.
+    let config = sled::Config::new().path(copy.path()).temporary(true);
+    let config = config.cache_capacity(CACHE_BYTES).flush_every_ms(None);
     // Read every entry once to detect damage, because sled loads most pages lazily.
     let open_and_read = || {
         let db = config.open()?;
@@ -164,50 +156,24 @@ fn open_once(dir: &Path) -> Result<sled::Db, OpenError> {
     };
     match crate::panics::contain(open_and_read) {
         Ok(Ok(db)) => Ok(db),
-        Ok(Err(sled::Error::Io(error))) if error.kind() != io::ErrorKind::UnexpectedEof => {
-            Err(OpenError::Io(error))
-        }
-        Ok(Err(error)) => Err(OpenError::Damaged(error.to_string())),
-        Err(_) => Err(OpenError::Damaged("sled panicked on invalid data".to_owned())),
+        Ok(Err(sled::Error::Io(error))) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+        Ok(Err(error)) => Err(unreadable_store(dir, &error.to_string())),
+        Err(_) => Err(unreadable_store(dir, "sled panicked on invalid data")),
     }
 }
 
-/// Moves damaged index files to the subdirectory `aside`. Returns `false` if there are none.
-fn set_index_aside(dir: &Path) -> io::Result<bool> {
-    let mut damaged = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let is_index = entry.file_name().to_string_lossy().starts_with("snap.");
-        if is_index && !index_is_intact(&std::fs::read(entry.path())?) {
-            damaged.push(entry.path());
-        }
+fn explain_full_disk(dir: &Path, error: io::Error) -> io::Error {
+    if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        return error;
     }
-    if damaged.is_empty() {
-        return Ok(false);
-    }
-    let aside = dir.join("aside");
-    std::fs::create_dir_all(&aside)?;
-    for path in &damaged {
-        let name = path.file_name().map(PathBuf::from).unwrap_or_default();
-        std::fs::rename(path, aside.join(name))?;
-    }
-    File::open(dir)?.sync_all()?;
-    Ok(true)
-}
-
-/// Verifies the checksum of an index file, which consists of the contents, their length (8 bytes) and their
-/// CRC-32 (4 bytes, little endian).
-fn index_is_intact(file: &[u8]) -> bool {
-    let Some(end) = file.len().checked_sub(12).filter(|end| *end > 0) else { return false };
-    let (contents, tail) = file.split_at(end);
-    tail.get(8..) == Some(&crc32(contents).to_le_bytes()[..])
-}
-
-/// Computes CRC-32 (IEEE) bit by bit. Speed does not matter: it runs only after a store has failed to open.
-fn crc32(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(u32::MAX, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xEDB8_8320 & (crc & 1).wrapping_neg()))
-    })
+    let bytes = std::fs::metadata(dir.join(working_copy::DB)).map_or(0, |db| db.len());
+    let text = format!(
+        "the store in {} cannot be opened: {error}. Nothing was changed in it. Opening needs room for a copy of \
+         it: free {} MiB on that disk, and start again",
+        dir.display(),
+        (bytes + 2 * segments::SEGMENT_BYTES).div_ceil(1 << 20)
+    );
+    io::Error::new(error.kind(), text)
 }
 
 fn unreadable_store(dir: &Path, why: &str) -> io::Error {
@@ -268,19 +234,23 @@ impl Store for SledStore {
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let head = self.db.get(main_key(key)).map_err(to_io_error)?;
+        let head = self.entry(main_key(key))?;
         head.map(|head| self.value(key, &head)).transpose()
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> io::Result<Vec<Pair>> {
-        self.db.range(main_key(from)..main_key(to)).take(limit).map(|entry| self.pair(entry)).collect()
+        let mut range = self.db.call(|db| Ok(db.range(main_key(from)..main_key(to))))?;
+        let entries = std::iter::from_fn(|| self.db.call(|_| range.next().transpose()).transpose());
+        entries.take(limit).map(|entry| self.pair(entry?)).collect()
     }
 
     fn last(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Pair>> {
-        self.db.range(main_key(from)..main_key(to)).next_back().map(|entry| self.pair(entry)).transpose()
+        let last = self.db.call(|db| db.range(main_key(from)..main_key(to)).next_back().transpose())?;
+        last.map(|entry| self.pair(entry)).transpose()
     }
 
     fn write(&self, ops: Vec<Op>) -> io::Result<()> {
+        self.leave_copy()?;
         let mut changes: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
         for op in ops {
             let (key, value) = match op {
@@ -302,11 +272,11 @@ impl Store for SledStore {
                 }
             }
         }
-        self.apply(changes).map_err(to_io_error)
+        self.apply(changes)
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.db.flush().map_err(to_io_error)?;
-        self.file.sync_data()
+        self.leave_copy()?;
+        self.db.flush()
     }
 }
