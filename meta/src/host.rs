@@ -5,6 +5,7 @@
 //! assigned once: only a directory without a log or a vote accepts a different one.
 
 use crate::controller::Controller;
+use crate::directory::{Directory, Loaded};
 use crate::members::reachability::Callers;
 use crate::raft::wire::MemberIdentity;
 use crate::raft::{Identity, Links, LogStore, Machine, MetaRaft};
@@ -37,6 +38,7 @@ pub(crate) struct Host {
     pub(crate) links: Links,
     /// The data nodes that have recently called this server.
     pub(crate) callers: Arc<Callers>,
+    directory: Directory,
     identity: Mutex<Identity>,
     /// This server's id in the group, once it has one.
     member_id: watch::Sender<Option<u64>>,
@@ -52,8 +54,9 @@ impl Host {
     pub(crate) fn new(
         env: Env,
         (address, peers): (String, Vec<String>),
-        (log, machine, links): (LogStore, Arc<Machine>, Links),
-        identity: Identity,
+        directory: Directory,
+        Loaded { log, machine, identity }: Loaded,
+        links: Links,
     ) -> Self {
         Self {
             started: env.clock.boot(),
@@ -64,6 +67,7 @@ impl Host {
             log,
             machine,
             links,
+            directory,
             identity: Mutex::new(identity),
             member_id: watch::channel(None).0,
             member: OnceLock::new(),
@@ -120,6 +124,11 @@ impl Host {
         *self.identity.lock().await
     }
 
+    /// Starts a new generation of the store. See [`Directory::record_generation`].
+    pub(crate) async fn record_generation(&self) -> io::Result<()> {
+        self.directory.record_generation(self.identity().await).await
+    }
+
     pub(crate) fn watch_member_id(&self) -> watch::Receiver<Option<u64>> {
         self.member_id.subscribe()
     }
@@ -143,6 +152,7 @@ impl Host {
         let fresh = Identity { member_id: Some(id), ..*identity };
         self.log.save_identity(fresh).await?;
         *identity = fresh;
+        self.directory.record_generation(fresh).await?;
         self.member_id.send_replace(Some(id));
         Ok(())
     }

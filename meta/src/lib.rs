@@ -6,6 +6,7 @@
 
 pub mod bootstrap;
 pub mod controller;
+mod directory;
 mod group_fencing;
 mod host;
 pub mod lease;

@@ -1,22 +1,23 @@
 //! The lifecycle of a meta server, from startup to shutdown.
 //!
-//! Startup takes these steps in order: lock the data directory, read the store, open the port (which can
-//! already answer status queries), get a member id ([`crate::bootstrap`]), start Raft, give the group an
-//! identity if it has none, and grant leases. The server stops on request, when openraft fails (for example
-//! on a storage error), or when it is removed from the group.
+//! Startup takes these steps in order: lock the data directory, read the store (`directory`), open the port
+//! (which can already answer status queries), get a member id ([`crate::bootstrap`]), start Raft, give the
+//! group an identity if it has none, and grant leases. The server stops on request, when openraft fails (for
+//! example on a storage error), or when it is removed from the group.
 
 use crate::bootstrap::{self, Admission, Peer};
 use crate::controller::Controller;
+use crate::directory::{Directory, Loaded};
 use crate::host::{GroupMember, Host};
 use crate::maintenance;
 use crate::members;
 use crate::monitor::Monitor;
 use crate::raft::wire::MemberIdentity;
-use crate::raft::{Identity, Links, LoadedRecords, LogStore, Machine, MetaRaft, StoreToken};
+use crate::raft::{Links, MetaRaft};
 use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
 use crate::state::{Body, Command};
 use capstan_proto::auth::{Secret, Service};
-use capstan_proto::env::{DirLock, Env, Listener, Store};
+use capstan_proto::env::{DirLock, Env, Listener};
 use capstan_proto::ids::{GroupId, RequestId};
 use capstan_proto::rpc::authenticator::Authenticator;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming, is_loopback};
@@ -24,7 +25,7 @@ use capstan_proto::rpc::{DESCRIPTORS, v1};
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tonic::service::Routes;
@@ -35,9 +36,10 @@ use tonic_health::pb::health_server::HealthServer;
 const OPEN_MESSAGE_MAX: usize = 4 << 10;
 /// How long calls in progress get to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long shutdown waits for the store to close, so that the data directory can be opened again.
-const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-const STORE_CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long shutdown waits for the disk to record the store's last generation.
+const LAST_GENERATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a new member checks whether it has a vote or an entry.
+const FIRST_ENTRY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a leader checks whether it must found the group or finish a membership change.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a server checks whether the applied membership has removed it.
@@ -123,21 +125,22 @@ fn run_boxed(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Boxed<'_, Res
 
 async fn run_until(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Result<(), MetaError> {
     let config = checked(config)?;
-    let (lock, opened) = open(&env, &config).await?;
-    let listen = |error| MetaError::Listen { at: config.listen.clone(), error };
-    let listener = env.net.listen(&config.listen).await.map_err(listen)?;
-    let held = Arc::downgrade(&opened.store);
-    let ended = serve(&env, &config, opened, listener, stop).await;
-    wait_until_closed(&held).await;
+    let lock = lock_dir(&env, &config).await?;
+    let directory = Directory::open(&env, &config.dir).await.map_err(|error| dir_error(&config, error))?;
+    let ended = async {
+        let loaded = directory.load().await.map_err(|error| dir_error(&config, error))?;
+        let listen = |error| MetaError::Listen { at: config.listen.clone(), error };
+        let listener = env.net.listen(&config.listen).await.map_err(listen)?;
+        serve(&env, &config, directory.clone(), loaded, listener, stop).await
+    };
+    let ended = ended.await;
+    directory.close().await;
     drop(lock);
     ended
 }
 
-struct Opened {
-    store: Arc<dyn Store>,
-    log: LogStore,
-    machine: Arc<Machine>,
-    identity: Identity,
+fn dir_error(config: &MetaConfig, error: io::Error) -> MetaError {
+    MetaError::Dir { dir: config.dir.clone(), error }
 }
 
 fn checked(mut config: MetaConfig) -> Result<MetaConfig, MetaError> {
@@ -169,44 +172,26 @@ fn checked(mut config: MetaConfig) -> Result<MetaConfig, MetaError> {
     }
 }
 
-async fn open(env: &Env, config: &MetaConfig) -> Result<(Arc<dyn DirLock>, Opened), MetaError> {
-    let dir_error = |error| MetaError::Dir { dir: config.dir.clone(), error };
+async fn lock_dir(env: &Env, config: &MetaConfig) -> Result<Arc<dyn DirLock>, MetaError> {
     let dir = config.dir.clone();
-    let lock = env.on_disk(move |disk| disk.lock_dir(&dir)).await.map_err(|error| match error.kind() {
+    env.on_disk(move |disk| disk.lock_dir(&dir)).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => MetaError::InUse(config.dir.clone()),
-        _ => dir_error(error),
-    })?;
-    let dir = config.dir.join("store");
-    let opening = env.on_disk(move |disk| {
-        let store = disk.open_store(&dir)?;
-        let (log, found) = LogStore::open(Arc::clone(&store))?;
-        let LoadedRecords { identity, snapshot } = found;
-        Ok((store, log, identity, Machine::open(snapshot.as_deref())?))
-    });
-    let (store, log, identity, machine) = opening.await.map_err(dir_error)?;
-    let identity = match identity {
-        Some(identity) => identity,
-        None => {
-            let fresh = Identity { store: StoreToken::generate(&*env.random), member_id: None };
-            log.save_identity(fresh).await.map_err(dir_error)?;
-            fresh
-        }
-    };
-    Ok((lock, Opened { store, log, machine, identity }))
+        _ => dir_error(config, error),
+    })
 }
 
 async fn serve(
     env: &Env,
     config: &MetaConfig,
-    opened: Opened,
+    directory: Directory,
+    loaded: Loaded,
     listener: Box<dyn Listener>,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), MetaError> {
-    let Opened { store: _, log, machine, identity } = opened;
     let links = Links::new(env.clone(), config.secret.clone());
     let address = config.announce.clone().unwrap_or_else(|| config.listen.clone());
     let peers = config.peers.iter().map(ToString::to_string).collect();
-    let host = Arc::new(Host::new(env.clone(), (address, peers), (log, machine, links), identity));
+    let host = Arc::new(Host::new(env.clone(), (address, peers), directory, loaded, links));
     config.monitor.attach(&host);
     let (end_port, port_ends) = tokio::sync::oneshot::channel::<()>();
     let authenticator = Authenticator::new(env, &config.secret, Service::Meta);
@@ -288,41 +273,54 @@ async fn run_member(
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), MetaError> {
     tokio::pin!(stop);
-    let dir = |error| MetaError::Dir { dir: config.dir.clone(), error };
+    let dir = |error| dir_error(config, error);
     let identity = host.identity().await;
-    let seat = match identity.member_id {
+    let admission = match identity.member_id {
         Some(id) if !host.log.is_pristine() => Admission { id, founders: None },
         _ => tokio::select! {
             biased;
-            seat = bootstrap::wait_for_admission(host, config.id, &config.peers) => seat.map_err(dir)?,
+            admitted = bootstrap::wait_for_admission(host, config.id, &config.peers) => admitted.map_err(dir)?,
             () = &mut stop => return Ok(()),
         },
     };
-    let me = MemberIdentity { id: seat.id, store: identity.store };
+    let is_new = host.log.is_pristine();
+    let me = MemberIdentity { id: admission.id, store: identity.store };
     let started =
         MetaRaft::start(&host.env, me, host.log.clone(), Arc::clone(&host.machine), host.links.clone());
     let raft = started.await.map_err(|fatal| MetaError::Stopped(fatal.to_string()))?;
-    if let Some(founders) = seat.founders {
+    if let Some(founders) = admission.founders {
         // If the server restarts before this has written the first log entry, it still has no log and
         // initializes the group again.
         raft.initialize(founders).await.map_err(MetaError::Stopped)?;
     }
-    tracing::info!(number = seat.id, address = host.address, "this server is a member of the meta group");
+    // Not earlier: this is the first write to an existing store, which Raft could still have refused.
+    if let Err(error) = host.record_generation().await {
+        raft.stop().await;
+        return Err(dir(error));
+    }
+    tracing::info!(
+        number = admission.id,
+        address = host.address,
+        "this server is a member of the meta group"
+    );
     let controller = Controller::new(&host.env, raft.clone());
     host.set_member(GroupMember { raft: raft.clone(), controller: Arc::clone(&controller) });
-    let mut leading = JoinSet::new();
-    leading.spawn(run_leader_tasks(raft.clone()));
+    let mut tasks = JoinSet::new();
+    if is_new {
+        tasks.spawn(record_first_entry(Arc::clone(host)));
+    }
+    tasks.spawn(run_leader_tasks(raft.clone()));
     let relocation = members::relocation::Config {
         id: config.id,
         announce: config.announce.clone(),
         peers: config.peers.clone(),
         secret: config.secret.clone(),
     };
-    leading.spawn(members::relocation::run(raft.clone(), relocation));
-    leading.spawn(members::discovery::run(raft.clone()));
-    leading.spawn(members::reachability::run(raft.clone(), Arc::clone(&host.callers)));
-    leading.spawn(maintenance::run(raft.clone(), controller.clone()));
-    leading.spawn(controller.run());
+    tasks.spawn(members::relocation::run(raft.clone(), relocation));
+    tasks.spawn(members::discovery::run(raft.clone()));
+    tasks.spawn(members::reachability::run(raft.clone(), Arc::clone(&host.callers)));
+    tasks.spawn(maintenance::run(raft.clone(), controller.clone()));
+    tasks.spawn(controller.run());
     let ended = tokio::select! {
         biased;
         () = &mut stop => Ok(()),
@@ -331,8 +329,32 @@ async fn run_member(
         () = host.renewed() => Err(MetaError::Renewed),
     };
     raft.stop().await;
-    leading.shutdown().await;
+    tasks.shutdown().await;
+    if matches!(ended, Ok(()) | Err(MetaError::Renewed)) {
+        let recorded = tokio::time::timeout(LAST_GENERATION_TIMEOUT, host.record_generation()).await;
+        warn_unless_recorded(recorded.unwrap_or_else(|elapsed| Err(elapsed.into())));
+    }
     ended
+}
+
+/// Starts a new generation of the store once it has a vote or an entry. A store that has an id but no log
+/// founds a group, so it must not get back to that state unnoticed.
+async fn record_first_entry(host: Arc<Host>) {
+    while host.log.is_pristine() {
+        tokio::time::sleep(FIRST_ENTRY_POLL_INTERVAL).await;
+    }
+    let recorded = async {
+        // The log's writes are queued. Saving the identity again waits for them.
+        host.log.save_identity(host.identity().await).await?;
+        host.record_generation().await
+    };
+    warn_unless_recorded(recorded.await);
+}
+
+fn warn_unless_recorded(recorded: io::Result<()>) {
+    if let Err(error) = recorded {
+        tracing::warn!(%error, "the file `member` was not updated: check the disk of this server");
+    }
 }
 
 /// While this server is the leader, founds the group if necessary and completes unfinished membership
@@ -391,17 +413,5 @@ async fn wait_until_removed(raft: &MetaRaft, host: &Host) {
             _ = told.changed() => {}
             () = tokio::time::sleep(REMOVAL_POLL_INTERVAL) => {}
         }
-    }
-}
-
-/// Waits until all references to the store are dropped, so that its files can be opened again.
-async fn wait_until_closed(store: &Weak<dyn Store>) {
-    let gone = async {
-        while store.strong_count() > 0 {
-            tokio::time::sleep(STORE_CLOSE_POLL_INTERVAL).await;
-        }
-    };
-    if tokio::time::timeout(STORE_CLOSE_TIMEOUT, gone).await.is_err() {
-        tracing::warn!("the store is still open at shutdown");
     }
 }

@@ -4,6 +4,7 @@ mod asker;
 mod cut;
 mod faults;
 mod leadership;
+mod lost_store;
 mod membership;
 mod refusals;
 mod servers;
