@@ -73,7 +73,7 @@ mod tests {
     use capstan_testkit::wire::encode;
 
     #[test]
-    fn each_command_gets_one_reply_however_it_is_cut() {
+    fn each_command_gets_one_reply_for_any_split_of_the_input() {
         let listener = TcpListener::bind(local(0)).unwrap();
         let mut sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut client = Client { socket: listener.accept().unwrap().0, scanner: Scanner::default() };

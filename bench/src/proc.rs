@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_counts_with_what_it_holds_alone() {
+    fn memory_of_a_process_family_includes_its_children() {
         let me = std::process::id();
         let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
         assert!(children(me).unwrap().contains(&child.id()));

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_counted_however_they_are_cut() {
+    fn replies_are_counted_for_any_split_of_the_input() {
         let bytes = b"+OK\r\n$5\r\na\r\nbc\r\n:7\r\n$-1\r\n-MOVED 1 h:1\r\n$0\r\n\r\n+PONG\r\n";
         let mut whole = Tally::default();
         assert_eq!(Scanner::default().feed(bytes, &mut whole), 7);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_asked_for_counts_as_an_error() {
+    fn unexpected_or_malformed_reply_counts_as_an_error() {
         let mut tally = Tally::default();
         Scanner::default().feed(b"%1\r\n$x\r\n", &mut tally);
         assert_eq!(tally.errors, 2);

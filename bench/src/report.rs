@@ -62,7 +62,8 @@ pub(crate) struct Row {
     pub(crate) bound: Option<f64>,
     /// Additional details, such as latencies and operations per second.
     pub(crate) notes: Vec<String>,
-    /// The figures of every server, Capstan's first. Empty if the scenario records only `capstan` and `redis`.
+    /// The figures of every server, Capstan's first. Empty if the scenario records only `capstan` and
+    /// `redis`.
     pub(crate) by_server: Vec<Series>,
     /// How the better peer was chosen, if the row has `by_server`.
     pub(crate) better: Option<Better>,

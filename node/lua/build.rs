@@ -36,7 +36,8 @@ const PATCHES: [Patch; 5] = [
     // mlua needs stack slots beside a function's arguments and results. The limit must stay below Lua's
     // pseudo-indices.
     Patch { file: "luaconf.h", old: "#define LUAI_MAXCSTACK\t8000", new: "#define LUAI_MAXCSTACK\t9900" },
-    // Allow `[[` inside a long string or comment, as Redis 8 does. Lua 5.1 refuses it as a remnant of nesting.
+    // Allow `[[` inside a long string or comment, as Redis 8 does. Lua 5.1 refuses it as a remnant of
+    // nesting.
     Patch { file: "luaconf.h", old: "#define LUA_COMPAT_LSTR\t\t1", new: "" },
 ];
 

@@ -117,7 +117,7 @@ fn commands_pipelined_behind_a_blocked_one_run_after_it() {
 }
 
 #[test]
-fn a_chain_of_moves_is_served_in_one_go() {
+fn one_push_serves_a_chain_of_blocked_moves() {
     // The keys are in different slots, and probably in different lanes. A standalone node still serves the
     // whole chain.
     let node = Node::start(&[]);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_reads_back_and_another_version_is_named() {
+    fn value_round_trips_and_an_unknown_version_is_reported() {
         let bytes = encode(3, &("slot", 7u16)).expect("plain data");
         assert_eq!(decode::<(String, u16)>(3, &bytes), Ok(("slot".to_owned(), 7)));
         assert_eq!(decode::<(String, u16)>(4, &bytes), Err(CodecError::Version { found: 3, known: 4 }));

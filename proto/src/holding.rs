@@ -108,8 +108,8 @@ impl Holding {
 
 impl ShardRow {
     /// Returns whether the primary has a witness list that lacks `replica`. The primary can then acknowledge
-    /// writes without hearing from that replica or from the meta group, so nobody can tell how many writes the
-    /// replica lacks (rule `dropped-replica-is-outdated`).
+    /// writes without hearing from that replica or from the meta group, so nobody can tell how many writes
+    /// the replica lacks (rule `dropped-replica-is-outdated`).
     #[must_use]
     pub fn has_dropped(&self, replica: &NodeRow) -> bool {
         self.witness_set.witnesses.is_some() && !self.witness_set.lists(replica.id, replica.incarnation)

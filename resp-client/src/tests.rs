@@ -43,7 +43,7 @@ fn decode_all(decoder: &mut Decoder, got: &mut Vec<Value>) {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_decoded_in_whatever_pieces_it_arrives(
+    fn values_round_trip_for_any_split_of_the_input(
         values in vec(any_value(), 1..5), cuts in vec(1usize..40, 1..30)
     ) {
         let mut bytes = Vec::new();
@@ -61,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_end_in_values_an_error_or_a_wait(bytes in vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_cause_no_panic(bytes in vec(any::<u8>(), 0..300)) {
         let mut decoder = Decoder::default();
         decoder.feed(&bytes);
         while let Ok(Some(_)) = decoder.decode() {}
@@ -85,7 +85,7 @@ fn outcome(bytes: &[u8], limits: Limits) -> Result<Option<Value>, DecodeError> {
 }
 
 #[test]
-fn the_three_ways_to_say_null_are_one() {
+fn all_three_null_encodings_decode_alike() {
     for bytes in ["$-1\r\n", "*-1\r\n", "_\r\n"] {
         assert_eq!(outcome(bytes.as_bytes(), Limits::default()), Ok(Some(Value::Null)), "{bytes:?}");
     }
@@ -99,7 +99,7 @@ fn an_attribute_is_dropped_and_its_value_kept() {
 }
 
 #[test]
-fn every_limit_is_kept() {
+fn every_limit_is_enforced() {
     let limits = Limits { bulk_bytes_max: 10, line_bytes_max: 20, values_max: 8, depth_max: 3 };
     for bytes in [
         &b"$11\r\n"[..],

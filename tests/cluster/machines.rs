@@ -143,7 +143,7 @@ impl Drop for Machines {
 }
 
 #[test]
-fn three_machines_are_a_cluster_that_any_one_may_leave() {
+fn cluster_of_three_machines_survives_the_loss_of_any_one() {
     let mut machines = Machines::new();
     machines.start(&ALL, &["--maxclients", "77"]);
     machines.well();

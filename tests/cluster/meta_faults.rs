@@ -233,7 +233,7 @@ fn history_includes_acknowledged_changes_after_a_server_restart() {
 }
 
 #[test]
-fn two_of_three_are_killed_and_come_back() {
+fn meta_group_recovers_after_two_of_three_servers_are_killed() {
     let mut group = start_meta_group();
     let operator = Operator::of(&group);
     let stream = Stream::start(&operator);

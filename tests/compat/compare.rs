@@ -91,7 +91,7 @@ pub(crate) fn bulks(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn integers_may_be_near_but_signs_and_texts_may_not() {
+fn tolerance_applies_to_integers_but_not_to_signs_or_texts() {
     let replies = |a: &str, b: &str| Replies { redis: a.into(), capstan: b.into() };
     assert!(same(Check::Near(5), &replies(":100\r\n", ":97\r\n")));
     assert!(!same(Check::Near(5), &replies(":3\r\n", ":-1\r\n")));

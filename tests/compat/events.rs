@@ -128,7 +128,7 @@ fn random_commands_raise_the_events_and_invalidations_of_redis() {
 }
 
 #[test]
-fn scripts_dumps_and_random_pops_raise_what_they_do_in_redis() {
+fn scripts_dumps_and_random_pops_raise_the_events_of_redis() {
     let Some(pair) = Pair::start(&[]) else { return };
     let [mut redis, mut capstan] = Side::both(&pair);
     for (actor, lines) in [

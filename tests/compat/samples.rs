@@ -17,7 +17,7 @@ use std::path::Path;
 const REFUSED: [&str; 3] = ["future", "invalid", "corrupt"];
 
 #[test]
-fn files_of_other_servers_are_read_as_they_were_meant() {
+fn sample_files_of_other_servers_are_read_correctly() {
     check_directory(Path::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../node/src/commands/import/tests/redis-6.2.6"

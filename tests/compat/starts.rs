@@ -126,7 +126,7 @@ fn a_value_of_a_module_is_refused_by_its_key_unless_it_is_to_be_left_out() {
 }
 
 #[test]
-fn a_node_without_a_log_comes_back_with_its_last_dump() {
+fn node_without_a_wal_restarts_from_its_last_dump() {
     let dir = tempfile::tempdir().expect("a directory");
     let start =
         |save| capstan_node_in(dir.path(), &["--save", save, "--dbfilename", "mine.rdb"]).expect("it starts");
@@ -156,7 +156,7 @@ fn a_node_without_a_log_comes_back_with_its_last_dump() {
 }
 
 #[test]
-fn a_node_that_cannot_save_stays_and_no_client_chooses_another_place() {
+fn failed_save_prevents_shutdown_and_clients_cannot_change_the_path() {
     let dir = tempfile::tempdir().expect("a directory");
     assert!(capstan_node_in(dir.path(), &["--dbfilename", "../x.rdb"]).is_err());
     let node = capstan_node_in(dir.path(), &[]).expect("it starts");
@@ -168,7 +168,7 @@ fn a_node_that_cannot_save_stays_and_no_client_chooses_another_place() {
 }
 
 #[test]
-fn no_file_takes_the_place_of_what_the_log_has() {
+fn wal_takes_precedence_over_dump_and_aof() {
     let dir = tempfile::tempdir().expect("a directory");
     let live = |lines| ask(capstan_node_in(dir.path(), &LOGGED).expect("it starts").address(), lines);
     assert_eq!(live("INCR n; SAVE; INCR n"), ":1;+OK;:2");
@@ -180,7 +180,7 @@ fn no_file_takes_the_place_of_what_the_log_has() {
 }
 
 #[test]
-fn a_file_of_redis_brings_nothing_back_once_the_log_was_switched_on() {
+fn redis_file_is_not_loaded_again_after_the_wal_was_enabled() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("appendonly.aof"), encode(&["SET", "n", "9"])).expect("written");
     let mut node = capstan_node_in(dir.path(), &["--save", ""]).expect("it starts");

@@ -106,7 +106,7 @@ fn hands_over(core: Arc<NodeCore>) -> tokio::task::JoinHandle<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proof_of_death_promotes_the_whole_replica_at_once_and_the_history_says_why() {
+async fn proof_of_death_promotes_the_synced_replica_at_once_and_is_recorded() {
     let mut pair = Pair::start().await;
     let id = pair.primary.id().await;
     let token = pair.primary.core.engine.topology().nodes[&id].incarnation.token;
@@ -133,7 +133,7 @@ async fn a_proof_of_death_promotes_the_whole_replica_at_once_and_the_history_say
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_proof_the_lease_is_waited_for() {
+async fn failover_waits_for_the_lease_without_a_proof_of_death() {
     let mut pair = Pair::start().await;
     let lease_ends = pair.primary.core.engine.serving.until();
     pair.primary.end().await;
@@ -198,7 +198,7 @@ async fn a_forced_failover_waits_for_the_lease_of_a_primary_that_does_not_answer
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_node_and_one_that_is_about_to_stop_hand_over_what_they_lead() {
+async fn drained_and_stopping_primaries_hand_over_their_shards() {
     let pair = Pair::start().await;
     let hands = hands_over(pair.primary.core.clone());
     let id: NodeId = pair.primary.id().await;

@@ -37,7 +37,7 @@ async fn leaderless(dir: &tempfile::TempDir) -> (Child, String) {
 }
 
 #[tokio::test]
-async fn a_thousand_silent_sockets_keep_nobody_out() {
+async fn idle_sockets_do_not_block_new_connections() {
     RealNet::raise_descriptors().expect("up to the hard limit");
     let dir = dir();
     let (server, address) = leaderless(&dir).await;
@@ -101,7 +101,7 @@ async fn until_confirmed(metas: &Metas, node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_is_about_others_is_confirmed_without_a_lane_being_taken() {
+async fn change_to_other_shards_is_confirmed_without_locking_a_lane() {
     let (metas, dir) = (Metas::start(1), dir());
     let node = primary_under(Rules::ALL, &metas, &dir).await;
     // A lease that expired on a busy machine would change the shard's row.

@@ -48,7 +48,7 @@ fn kill_with_its_data(cluster: &Cluster, port: u16) {
 }
 
 #[test]
-fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
+fn replica_killed_during_a_full_sync_ends_up_in_sync() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 3 });
     let shard = cluster.shard(1);
     fill(shard.primary);
@@ -78,7 +78,7 @@ fn a_replica_killed_while_it_is_copied_becomes_whole_in_the_end() {
 }
 
 #[test]
-fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing() {
+fn primary_stopped_during_the_full_sync_of_its_only_replica_loses_nothing() {
     let cluster = Cluster::start(Shape { shards: 1, replicas: 1, meta: 3 });
     let shard = cluster.shard(1);
     fill(shard.primary);
@@ -95,7 +95,7 @@ fn a_primary_that_is_told_to_end_while_its_only_replica_is_copied_loses_nothing(
 }
 
 #[test]
-fn a_cluster_that_is_stopped_and_started_is_the_same_and_says_what_is_lost() {
+fn restarted_cluster_keeps_its_topology_and_reports_lost_data() {
     let mut cluster = Cluster::start(crate::cluster::DEFAULT);
     let before = cluster.shards();
     let key = key_of(&before[0], "kept");

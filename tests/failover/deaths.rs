@@ -99,7 +99,7 @@ fn a_second_process_on_a_dir_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_copied_dir_started_elsewhere_proves_nobody_dead() {
+fn copied_dir_started_elsewhere_is_no_proof_of_death() {
     let cluster = Cluster::with_short_lease(DEFAULT);
     let load = Load::patient(&cluster.0.nodes(), 4);
     let shard = cluster.shard(1);

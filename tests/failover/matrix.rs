@@ -45,7 +45,7 @@ const TAKEN: &[u8] = &[2, 0xC9, 14, 0];
 const IMPORT_COMPLETE: &str = "imported all keys";
 
 #[test]
-fn slots_are_wholly_moved_or_wholly_back_whoever_dies_in_whichever_phase() {
+fn migration_is_atomic_for_any_crash_in_any_phase() {
     let asked = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = asked("CAPSTAN_MATRIX_FROM").unwrap_or(0);
     let runs = first..first + asked("CAPSTAN_MATRIX_RUNS").unwrap_or(RUNS);

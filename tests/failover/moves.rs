@@ -39,7 +39,7 @@ fn slots_move_to_and_fro_under_load_with_only_a_short_pause() {
 }
 
 #[test]
-fn a_move_ends_whoever_of_the_two_primaries_is_killed_meanwhile() {
+fn migration_ends_if_either_primary_is_killed() {
     let cluster = Cluster::start(DEFAULT);
     let load = Load::start(&cluster.0.nodes(), 10);
     for (number, killed) in [1, 2].into_iter().enumerate() {

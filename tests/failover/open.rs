@@ -6,7 +6,7 @@ use capstan_tests::dev::Shape;
 use rustix::process::Signal;
 
 #[test]
-fn a_slot_that_has_half_moved_goes_on_between_the_next_primaries_of_both_shards() {
+fn open_slot_survives_failovers_of_both_shards() {
     let cluster = Cluster::start(Shape { shards: 2, replicas: 1, meta: 1 });
     let shards = [1, 2].map(|number| cluster.shard(number));
     let [from, to] = shards.each_ref().map(|shard| shard.primary);

@@ -1,4 +1,5 @@
-//! Tests that an overloaded or suspended node only slows down: it keeps its lease, its replica and its clients.
+//! Tests that an overloaded or suspended node only slows down: it keeps its lease, its replica and its
+//! clients.
 
 use crate::cluster::{Cluster, ClusterAdmin, now, pass_time, pause, signal};
 use crate::talk::{Talk, ask};

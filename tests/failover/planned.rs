@@ -89,7 +89,7 @@ fn a_transaction_that_was_begun_before_a_failover_is_not_executed_after_it() {
 }
 
 #[test]
-fn a_watch_from_before_a_failover_there_and_back_is_dirty() {
+fn watch_is_dirty_after_a_failover_and_failback() {
     let cluster = unhurried();
     let before = cluster.shard(1);
     let key = key_of(&before, "watched");

@@ -248,7 +248,7 @@ fn with_everysec_a_power_cut_of_the_primaries_loses_only_what_their_replicas_lac
 }
 
 #[test]
-fn on_real_devices_a_power_cut_loses_no_more() {
+fn power_cut_on_real_devices_stays_within_the_loss_limits() {
     apart(|| {
         loses_nothing("device-always", Disks::Devices("always"), Crash::PowerCut);
         loses_the_last_second("device-everysec", Disks::Devices("everysec"));

@@ -59,7 +59,7 @@ fn a_primary_cut_from_everybody_loses_half_a_second_of_writes_at_most() {
 }
 
 #[test]
-fn a_primary_cut_from_only_one_side_loses_nothing_and_keeps_nobody_waiting() {
+fn primary_cut_from_only_one_side_loses_and_delays_no_write() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();
     let mut loads = 0..;

@@ -66,7 +66,7 @@ fn loss(cluster: &Wired) -> Value {
 }
 
 #[test]
-fn a_failover_names_a_range_that_holds_the_lost_write_and_not_an_earlier_one() {
+fn reported_loss_range_covers_the_lost_write_but_no_earlier_one() {
     let mut cluster = Wired::start(1, 1, Links::Relayed);
     let first = cluster.shard(1);
     cluster.long_hold_limit();

@@ -64,7 +64,7 @@ fn cut_off(cluster: &Wired, shard: &Shard) {
 }
 
 #[test]
-fn no_reply_or_event_tells_of_a_write_that_a_failover_then_loses() {
+fn no_reply_or_event_reveals_a_write_that_a_failover_loses() {
     let cluster = strict(Wired::start(1, 1, Links::Relayed), &[("stalled-member-timeout", NEVER_STALLED)]);
     cluster.long_lease();
     let shard = cluster.shard(1);
@@ -102,7 +102,7 @@ fn no_reply_or_event_tells_of_a_write_that_a_failover_then_loses() {
 }
 
 #[test]
-fn a_primary_that_is_cut_off_or_killed_loses_nothing_and_why_says_so() {
+fn partitioned_or_killed_primary_loses_nothing_and_capstan_why_reports_it() {
     let cluster = strict(Wired::start(1, 2, Links::Relayed), &[]);
     cluster.short_lease();
     let (first, load) = (cluster.shard(1), paced(&cluster, 0));

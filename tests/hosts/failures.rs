@@ -49,8 +49,8 @@ fn survives_a_dead_host_and_new_addresses(site: &mut Site, start: impl Fn(&mut S
 }
 
 #[test]
-fn a_cluster_of_capstan_machine() {
-    on_the_bed("failures::a_cluster_of_capstan_machine", |site| {
+fn cluster_of_capstan_machine_survives_host_failures() {
+    on_the_bed("failures::cluster_of_capstan_machine_survives_host_failures", |site| {
         let start = |site: &mut Site, host: &str| site.start(host, "machine", "machine one,two,three");
         site.boot(BEFORE);
         // As in a StatefulSet, a name resolves only after its servers have started.
@@ -69,8 +69,8 @@ fn a_cluster_of_capstan_machine() {
 }
 
 #[test]
-fn a_cluster_of_redis_cli() {
-    on_the_bed("failures::a_cluster_of_redis_cli", |site| {
+fn cluster_created_by_redis_cli_survives_host_failures() {
+    on_the_bed("failures::cluster_created_by_redis_cli_survives_host_failures", |site| {
         let start = |site: &mut Site, host: &str| {
             let id = 1 + HOSTS.iter().position(|it| *it == host).expect("a host");
             let peers = "1@one:7050,2@two:7050,3@three:7050";

@@ -4,8 +4,9 @@
 //! released as a connection would release it, once the log allows that and the lease and epoch have been
 //! checked again (rule `reply-under-lease`). Some replies are delayed, as if their thread had been stopped.
 //!
-//! A client gives up if its command or its reply waits for too long, and writes the key again with a newer value.
-//! Its waiting command is then dropped here, because the code that notices a disconnect needs a socket.
+//! A client gives up if its command or its reply waits for too long, and writes the key again with a newer
+//! value. Its waiting command is then dropped here, because the code that notices a disconnect needs a
+//! socket.
 
 use crate::checks::Served;
 use crate::losses::Acknowledged;
@@ -116,8 +117,8 @@ fn shard_of(key: &str) -> usize {
 }
 
 impl Local<'_> {
-    /// Returns the paused command if its client is still there, or else a retry or a new command. The number is
-    /// the time at which the client gives up.
+    /// Returns the paused command if its client is still there, or else a retry or a new command. The number
+    /// is the time at which the client gives up.
     fn next_command(&mut self, chance: u64, shard: usize) -> (Command, u64) {
         let now_ms = self.stage.now.millis();
         match self.paused.take() {
@@ -184,7 +185,8 @@ impl Local<'_> {
         true
     }
 
-    /// Sends the replies that are due and that the log has released, and drops those whose client has given up.
+    /// Sends the replies that are due and that the log has released, and drops those whose client has given
+    /// up.
     fn answer(&mut self) {
         let (now_ms, gate) = (self.stage.now.millis(), self.core.engine.log.reply_gate());
         let going =

@@ -1,5 +1,5 @@
-//! The lag scenario: the world of the failover scenario, in which the replicas of one shard fall behind and its
-//! primary then falls silent. Random faults rarely come in that order, and rarely that close together.
+//! The lag scenario: the world of the failover scenario, in which the replicas of one shard fall behind and
+//! its primary then falls silent. Random faults rarely come in that order, and rarely that close together.
 //!
 //! A step is 10 ms, and the clients are busy, so that every 300 ms have some writes.
 

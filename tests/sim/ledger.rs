@@ -5,8 +5,8 @@
 //! write went into the socket of a caught-up replica over an undisturbed link. If that process is then
 //! promoted by any kind of failover, the write must be there.
 //!
-//! A planned failover must not lose other acknowledged writes either (I10). `losses.rs` limits how many of them
-//! the replacement of a silent primary may lose.
+//! A planned failover must not lose other acknowledged writes either (I10). `losses.rs` limits how many of
+//! them the replacement of a silent primary may lose.
 
 use crate::losses::{Acknowledged, Loss};
 use crate::plan::DRIFT_MAX_PPM;
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_replica_held_must_be_there_and_what_it_did_not_hold_is_counted() {
+    fn replicated_writes_must_survive_and_other_lost_writes_are_counted() {
         for (held, complains) in [(1, false), (2, true)] {
             let mut ledger = Ledger::default();
             assert_eq!(open(&mut ledger, 1, 1, &[]), None);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_new_primary_began_with_must_be_at_the_next() {
+    fn initial_data_of_a_primary_must_survive_the_next_failover() {
         let mut ledger = Ledger::default();
         assert_eq!(open(&mut ledger, 1, 1, &[("a", 3)]), None);
         ledger.holds(SHARD, ShardEpoch(1), incarnation(2), 9);

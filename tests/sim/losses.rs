@@ -1,14 +1,14 @@
 //! Checks that the replacement of a silent primary loses no more than docs/guarantees.md says. Pure.
 //!
-//! The check reads the history, as an operator would. It does not read the record of a lag or the witness list,
-//! on which the product bases its decision.
+//! The check reads the history, as an operator would. It does not read the record of a lag or the witness
+//! list, on which the product bases its decision.
 
 /// The prefix of a violation.
 pub(crate) const LOST_TOO_MUCH: &str = "lost too much";
 
 /// The longest span of writes that a failover may lose without saying `possible loss`. The primary notices
-/// after 300 ms that no replica acknowledges. If it loses the meta group just then, it withholds replies 300 ms
-/// later. The rest allows for a slow clock, the interval between its checks, and latency.
+/// after 300 ms that no replica acknowledges. If it loses the meta group just then, it withholds replies 300
+/// ms later. The rest allows for a slow clock, the interval between its checks, and latency.
 const SPAN_MAX_MS: u64 = 800;
 
 /// A write whose reply was released.
@@ -39,8 +39,8 @@ impl Loss {
         times().max().unwrap_or(0) - times().min().unwrap_or(0)
     }
 
-    /// Returns why this loss is not allowed after the primary's lease has expired. `is_admitted` is whether the
-    /// history says `possible loss`.
+    /// Returns why this loss is not allowed after the primary's lease has expired. `is_admitted` is whether
+    /// the history says `possible loss`.
     pub(crate) fn objection(&self, is_admitted: bool) -> Option<String> {
         let (count, span_ms, waited_ms) = (self.writes.len(), self.span_ms(), self.waited_ms);
         let unsent = self.writes.iter().filter(|write| !write.was_sent).count();

@@ -342,7 +342,7 @@ fn fault(kind: u32, rng: &mut SmallRng) -> Fault {
 }
 
 #[test]
-fn a_seed_is_always_the_same_run_and_runs_differ() {
+fn plan_is_determined_by_its_seed() {
     assert_eq!(plan(7).faults, plan(7).faults);
     assert_ne!(plan(7).faults, plan(8).faults);
     let all: Vec<Fault> = (0..100).flat_map(|seed| plan(seed).faults).map(|(_, fault)| fault).collect();

@@ -1,4 +1,5 @@
-//! Support code for tests of the whole product: the modules of `capstan-testkit`, and the matrix of migration faults.
+//! Support code for tests of the whole product: the modules of `capstan-testkit`, and the matrix of migration
+//! faults.
 #![forbid(unsafe_code)]
 
 pub use capstan_testkit::{

@@ -118,7 +118,7 @@ pub fn table(hits: &[Hit]) -> String {
 }
 
 #[test]
-fn as_many_runs_as_there_are_cells_meet_each_once() {
+fn consecutive_runs_cover_each_cell_once() {
     let hit = |run| Hit { cell: Cell::of(run), moved: true, acknowledged: 1, lost: 0 };
     let hits: Vec<Hit> = (5..5 + CELLS).map(hit).collect();
     assert_eq!(table(&hits).matches("1/0/0").count() as u64, CELLS);

@@ -85,7 +85,7 @@ pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn a_named_test_that_no_source_has_is_found() {
+fn docs_check_reports_a_missing_test() {
     let sources = [Source::new("a.rs".to_owned(), "//! A.\nfn this_test_is_there() {}\n".to_owned())];
     let text = "`apply` `this_test_is_there` `this_test_is_gone`";
     assert_eq!(missing_tests(text, &sources), ["no test this_test_is_gone"]);

@@ -87,7 +87,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn every_source_file_says_in_its_first_line_what_it_is() {
+fn every_source_file_starts_with_a_module_comment() {
     let silent = sources().into_iter().filter(|s| !s.text.starts_with("//! "));
     none("the first line must be a `//!` sentence", silent.map(|s| s.path));
 }
@@ -144,7 +144,7 @@ fn no_module_has_a_generic_name() {
 }
 
 #[test]
-fn nothing_is_left_for_later_in_the_code() {
+fn code_has_no_notes_for_later_or_ignored_tests() {
     let later = ["todo!", "unimplemented!", "#[ignore", "dbg!("];
     let breaches = sources().into_iter().flat_map(|source| {
         let mut hits = lines_with(&source, &later);
@@ -248,7 +248,7 @@ fn the_core_invariants_are_named_in_a_test() {
 }
 
 #[test]
-fn links_and_paths_in_the_documents_lead_somewhere() {
+fn links_and_paths_in_the_documents_exist() {
     let top = top();
     none("documents", files("md").iter().flat_map(|(path, text)| docs::dead_links(&top, path, text)));
 }

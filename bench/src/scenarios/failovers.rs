@@ -1,8 +1,8 @@
 //! Measures how long failovers, slot migrations and hung disks keep clients waiting.
 //!
-//! The scenarios are tests, which assert correctness and only print their timings (`capstan_testkit::timing`).
-//! This module runs them one at a time through cargo, in the checkout that it was built from, and compares
-//! each worst time with its target.
+//! The scenarios are tests, which assert correctness and only print their timings
+//! (`capstan_testkit::timing`). This module runs them one at a time through cargo, in the checkout that it
+//! was built from, and compares each worst time with its target.
 
 use crate::report::Row;
 use capstan_proto::timing::{

@@ -264,7 +264,7 @@ mod tests {
     use capstan_proto::slot::Slot;
 
     #[test]
-    fn the_others_keys_lie_in_other_lanes() {
+    fn keys_of_other_clients_are_outside_the_held_lane() {
         let lane = |tag: &str| Slot::of_key(tag.as_bytes()).index() % 64;
         let held = lane(HELD_TAG);
         assert!(OTHER_TAGS.iter().all(|tag| lane(tag) != held));

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_write_before_one_that_is_there_is_a_hole() {
+    fn missing_write_before_a_surviving_one_counts_as_a_hole() {
         assert_eq!(missing_and_holes(&[]), (0, 0));
         assert_eq!(missing_and_holes(&[true, true, false, false]), (2, 0));
         assert_eq!(missing_and_holes(&[true, false, true, false]), (2, 1));
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_losing_kills_as_redis_has_are_allowed() {
+    fn target_allows_as_many_kills_with_loss_as_redis_has() {
         let loss = |missing| Loss { acknowledged: 10, missing, holes: 0 };
         let row = row(1, &["capstan", "redis"], &[vec![loss(0), loss(2)], vec![loss(9), loss(0)]]);
         assert!(row.holds());

@@ -1,5 +1,5 @@
-//! Compares the cost of one replica with the peers: CPU per SET on the primary and on the replica, counted until
-//! the replica has applied everything.
+//! Compares the cost of one replica with the peers: CPU per SET on the primary and on the replica, counted
+//! until the replica has applied everything.
 
 use super::ratios::{Cell, Runs, note};
 use super::{CONNECTIONS, VALUE_BYTES, check, load};

@@ -1,4 +1,5 @@
-//! Makes the store's heap the allocator of a binary that links this crate. The binary starts with small pages.
+//! Makes the store's heap the allocator of a binary that links this crate. The binary starts with small
+//! pages.
 //!
 //! This crate is internal to Capstan and has no stable API.
 #![forbid(unsafe_code)]

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_nested_reply_is_read_and_counted_however_it_is_cut() {
+    async fn nested_reply_is_read_and_counted_for_any_split_of_the_input() {
         let bytes = b"\n*3\r\n*2\r\n$2\r\n\r\n\r\n:-4\r\n$-1\r\n*1\r\n-ERR x\r\n";
         let first = Reply::Array(vec![Reply::Text("\r\n".into()), Reply::Integer(-4)]);
         let wanted = Reply::Array(vec![first, Reply::Nil, Reply::Array(vec![Reply::Error("ERR x".into())])]);

@@ -11,6 +11,7 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
+pub(crate) use capstan_proto::timing::UNREACHABLE_AFTER_MS;
 use capstan_proto::topology::{Addresses, NodeRow, Row, ShardRow, SlotRun, Topology};
 use capstan_proto::witness::Witness;
 use std::collections::BTreeMap;
@@ -61,9 +62,6 @@ pub(crate) struct View {
 
 /// A meta leader counts as new for this long. Healthy nodes find it within this time.
 const LEADER_NEW_MS: u64 = 3000;
-/// A node without a heartbeat for this long counts as unreachable. Nodes send at least two heartbeats per
-/// second.
-pub(crate) const UNREACHABLE_AFTER_MS: u64 = 3000;
 /// A disk counts as stalled once an operation has taken this long.
 pub(crate) const DISK_STALL_MS: u64 = 1000;
 

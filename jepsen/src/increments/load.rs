@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_due_at_their_pace_and_a_stop_is_not_made_up_for() {
+    fn commands_follow_the_rate_and_do_not_catch_up_after_a_stall() {
         let at = |ms: u64| BootInstant(ms * 1_000_000);
         let mut pace = pace(10, 4);
         assert_eq!(pace.due(at(0)), Ok(1));

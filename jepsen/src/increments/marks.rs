@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_added_is_read_back() {
+    fn marks_round_trip_through_their_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("marks");
         add(&file, "cut from meta").expect("room");

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians_and_the_worst() {
+    fn median_and_worst_values_are_computed() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), Some(2.5));

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_is_what_one_primary_serves_and_every_shard_gets_as_many_keys() {
+    fn slots_are_grouped_by_primary_and_each_shard_gets_equally_many_keys() {
         let ranges =
             [range(8000, 16383, "h:2"), range(0, 99, "h:1"), range(200, 7999, "h:1"), range(100, 199, "h:3")];
         let mut shards = of(&ranges);

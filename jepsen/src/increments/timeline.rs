@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silence_counts_from_the_instant_that_is_asked_about() {
+    fn longest_silence_is_clipped_to_the_window() {
         let mut timeline = Timeline::new(at(1000));
         for t in [1001, 1002, 1100, 1101, 1300] {
             timeline.note(at(t), 1, "h:1");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_are_counted_by_millisecond_and_by_who_answered() {
+    fn acknowledgements_are_counted_by_millisecond_and_node() {
         let mut timeline = Timeline::new(at(1000));
         timeline.note(at(1001), 3, "h:1");
         timeline.note(at(1005), 2, "h:1");

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_decides_the_schedule_and_each_kind_has_its_turn() {
+    fn seed_determines_a_schedule_that_covers_every_fault_kind() {
         let kinds = Kind::value_variants();
         let rounds = |seed| schedule(kinds, true, seed).take(kinds.len()).collect::<Vec<_>>();
         assert_eq!(rounds(1), rounds(1));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_faults_of_witnesses_need_a_cluster_that_has_the_witnesses() {
+    fn witness_faults_require_a_cluster_with_witnesses() {
         let faults = [Kind::MetaOutage, Kind::SplitWitnesses, Kind::CutShard, Kind::BorrowedWitness];
         let available = |has_witnesses, shards, replicas_max| {
             let means = Capabilities {

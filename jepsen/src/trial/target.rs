@@ -378,7 +378,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slots_of_the_shards_are_all_slots_each_once() {
+    fn shards_cover_every_slot_exactly_once() {
         let mut next = 0;
         for shard in 0..3 {
             let (first, last) = slots_of(shard, 3);

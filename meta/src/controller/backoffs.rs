@@ -67,22 +67,22 @@ mod tests {
 
     /// Returns whether a one-second pause is still in force after `change`.
     fn holds_after(change: impl FnOnce(&mut Scene)) -> bool {
-        let (mut scene, mut pauses) = (Scene::new(&[REPLICA]), Backoffs::default());
-        pauses.begin(SHARD, Situation::of(&scene.topology, SHARD), scene.now.after(Duration::from_secs(1)));
+        let (mut scene, mut backoffs) = (Scene::new(&[REPLICA]), Backoffs::default());
+        backoffs.begin(SHARD, Situation::of(&scene.topology, SHARD), scene.now.after(Duration::from_secs(1)));
         change(&mut scene);
-        pauses.tidy(&scene.topology, scene.now);
-        pauses.shards().any(|shard| *shard == SHARD)
+        backoffs.tidy(&scene.topology, scene.now);
+        backoffs.shards().any(|shard| *shard == SHARD)
     }
 
     #[test]
-    fn a_pause_lasts_its_time_while_the_shard_stays_as_it_was() {
+    fn backoff_lasts_until_its_deadline_if_the_shard_is_unchanged() {
         assert!(holds_after(|scene| scene.advance(999)));
         assert!(holds_after(|scene| scene.node(REPLICA).whole = false));
         assert!(!holds_after(|scene| scene.advance(1000)));
     }
 
     #[test]
-    fn pause_ends_when_another_failover_begins_or_the_primary_exits() {
+    fn backoff_ends_when_another_failover_begins_or_the_primary_exits() {
         let planned = ShardPhase::Planned { attempt: AttemptId(8), candidate: REPLICA };
         assert!(!holds_after(|scene| scene.shard().phase = planned));
         assert!(!holds_after(|scene| scene.shard().last_attempt = AttemptId(8)));

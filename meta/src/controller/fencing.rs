@@ -63,23 +63,25 @@ fn wait(left: Duration, why: String) -> FenceResult {
 
 impl Controller {
     /// Stops granting to an incarnation if its lease has expired. Every `Fenced` result must be followed by
-    /// [`Controller::propose_fenced`]. With [`FenceReason::OperatorStatement`], an overdue fence is no obstacle, and
-    /// the caller's proposal must confirm it.
+    /// [`Controller::propose_fenced`]. With [`FenceReason::OperatorStatement`], an overdue fence is no
+    /// obstacle, and the caller's proposal must confirm it.
     pub(crate) fn try_fence(
         &self,
         node: NodeId,
         incarnation: Incarnation,
         reason: FenceReason,
     ) -> FenceResult {
-        let judged =
-            self.raft.leads().and_then(|mine| self.try_fence_under(mine, (node, incarnation), reason));
+        let judged = self
+            .raft
+            .leads()
+            .and_then(|leader_id| self.try_fence_under(leader_id, (node, incarnation), reason));
         judged.unwrap_or_else(|| wait(RETRY_DELAY, "the meta group has no leader".to_owned()))
     }
 
     /// Records that a request waits for `process` to stop, so that the planner fences its shard.
     pub(crate) fn request_fence(&self, Member { node, incarnation }: Member, reason: FenceReason) {
-        if let Some(mine) = self.raft.leads() {
-            self.with_leader(mine, |leader, now| leader.fences.request(node, incarnation, reason, now));
+        if let Some(leader_id) = self.raft.leads() {
+            self.with_leader(leader_id, |leader, now| leader.fences.request(node, incarnation, reason, now));
         }
     }
 
@@ -95,14 +97,14 @@ impl Controller {
             heartbeat_age(leader, (node, incarnation), now).is_none()
                 && leader.fences.has_awaited_predecessor(Member { node, incarnation })
         };
-        self.raft.leads().and_then(|mine| self.with_leader(mine, is_new)).unwrap_or(false)
+        self.raft.leads().and_then(|leader_id| self.with_leader(leader_id, is_new)).unwrap_or(false)
     }
 
     /// Records that `process` waits to replace `incarnation` of its node.
     pub(crate) fn note_successor(&self, incarnation: Incarnation, process: WaitingProcess) {
         let old = Member { node: process.node, incarnation };
-        if let Some(mine) = self.raft.leads() {
-            self.with_leader(mine, |leader, now| leader.fences.note_successor(old, process, now));
+        if let Some(leader_id) = self.raft.leads() {
+            self.with_leader(leader_id, |leader, now| leader.fences.note_successor(old, process, now));
         }
     }
 
@@ -114,16 +116,16 @@ impl Controller {
             let members = running.map(|row| Member { node: row.id, incarnation: row.incarnation });
             members.filter_map(|old| leader.fences.successor(old)).map(Into::into).collect()
         };
-        self.raft.leads().and_then(|mine| self.with_leader(mine, list)).unwrap_or_default()
+        self.raft.leads().and_then(|leader_id| self.with_leader(leader_id, list)).unwrap_or_default()
     }
 
     fn try_fence_under(
         &self,
-        mine: LeaderId,
+        leader_id: LeaderId,
         (node, incarnation): (NodeId, Incarnation),
         reason: FenceReason,
     ) -> Option<FenceResult> {
-        self.with_leader(mine, |leader_state, now| {
+        self.with_leader(leader_id, |leader_state, now| {
             if !leader_state.ready {
                 return wait(RETRY_DELAY, "the meta leader was only just elected".to_owned());
             }
@@ -151,7 +153,7 @@ impl Controller {
                 }
                 None => "this leader has had no heartbeat from it, and the grace period is over".to_owned(),
             };
-            FenceResult::Fenced { leader: mine, evidence }
+            FenceResult::Fenced { leader: leader_id, evidence }
         })
     }
 

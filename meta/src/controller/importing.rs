@@ -36,12 +36,12 @@ impl Controller {
         let Body::BeginMigration { request, .. } = body else { return Ok(()) };
         let until = self.env.clock.boot().after(COUNT_TIMEOUT);
         // A non-leader skips the check, because it cannot propose anyway.
-        while let Some(mine) = self.raft.leads() {
-            match self.with_leader(mine, |leader, _| verdict(&self.raft.state(), leader, request)) {
+        while let Some(leader_id) = self.raft.leads() {
+            match self.with_leader(leader_id, |leader, _| verdict(&self.raft.state(), leader, request)) {
                 Some(Verdict::Empty) => break,
                 Some(Verdict::Refused(why)) => return Err(why),
                 Some(Verdict::Unknown(_, why)) if self.env.clock.boot() >= until => return Err(why),
-                Some(Verdict::Unknown(primary, _)) => self.request_heartbeats(mine, &[primary].into()),
+                Some(Verdict::Unknown(primary, _)) => self.request_heartbeats(leader_id, &[primary].into()),
                 None => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -99,7 +99,7 @@ mod tests {
     use capstan_proto::slot::Slot;
 
     #[test]
-    fn a_move_begins_only_on_a_current_count_without_keys_in_its_slots() {
+    fn migration_begins_only_after_a_current_report_of_no_keys_in_its_slots() {
         let slot = |number| Slot::new(number).expect("a slot");
         let run = |first, last| SlotRange { first: slot(first), last: slot(last) };
         let (target, at) = (Scene::new(&[]).shard().clone(), |index| Version { generation: 0, index });

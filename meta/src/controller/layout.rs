@@ -82,7 +82,7 @@ impl Controller {
     pub(crate) async fn check_layout(&self, wanted: &Layout) -> Result<(), Rejection> {
         let until = self.env.clock.boot().after(NEW_NODE_TIMEOUT);
         // A non-leader skips the check, because it cannot propose anyway.
-        while let Some(mine) = self.raft.leads() {
+        while let Some(leader_id) = self.raft.leads() {
             let (state, mut unsure) = (self.raft.state(), BTreeSet::new());
             // The same layout may have been declared through another node meanwhile.
             if state.has_layout(wanted) {
@@ -91,7 +91,7 @@ impl Controller {
             let judged = layout::check_nodes(state.topology(), wanted).and_then(|()| {
                 let nodes = layout::must_be_empty(state.topology(), wanted);
                 let judged =
-                    self.with_leader(mine, |leader, _| all_empty(&state, leader, &nodes, &mut unsure));
+                    self.with_leader(leader_id, |leader, _| all_empty(&state, leader, &nodes, &mut unsure));
                 judged.unwrap_or_else(|| {
                     Err(layout::refusal("the meta leader has just changed: send it again"))
                 })
@@ -99,14 +99,14 @@ impl Controller {
             if judged.is_ok() || self.env.clock.boot() >= until {
                 return judged;
             }
-            self.request_heartbeats(mine, &unsure);
+            self.request_heartbeats(leader_id, &unsure);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Executes the active layout plan for as long as this server is the leader under `mine`.
-    pub(super) async fn follow_layout(&self, mine: LeaderId) {
+    /// Executes the active layout plan for as long as this server is the leader under `leader_id`.
+    pub(super) async fn follow_layout(&self, leader_id: LeaderId) {
         let (mut tries, mut changes) = (Tries::default(), self.raft.watch());
         loop {
             let Some(plan) = self.active_plan() else {
@@ -118,10 +118,11 @@ impl Controller {
             if tries.plan != plan.number {
                 tries = Tries { plan: plan.number, ..Tries::default() };
             }
-            if let Some(next) =
-                self.with_leader(mine, |leader, now| self.next_steps(leader, &plan, &tries, now)).flatten()
+            if let Some(next) = self
+                .with_leader(leader_id, |leader, now| self.next_steps(leader, &plan, &tries, now))
+                .flatten()
             {
-                self.take_steps(mine, &plan, next, &mut tries).await;
+                self.take_steps(leader_id, &plan, next, &mut tries).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -157,7 +158,7 @@ impl Controller {
         Some(next)
     }
 
-    async fn take_steps(&self, mine: LeaderId, plan: &LayoutPlan, next: NextSteps, tries: &mut Tries) {
+    async fn take_steps(&self, leader_id: LeaderId, plan: &LayoutPlan, next: NextSteps, tries: &mut Tries) {
         let progress = match tries.progress(&next, self.env.clock.boot()) {
             Progress::Stalled(why) => layout::stalled(&self.named(why)),
             progress @ (Progress::Running | Progress::Done | Progress::Stopped) => progress,
@@ -168,7 +169,7 @@ impl Controller {
             }
             let report = Body::Layout(LayoutChange::Report { number: plan.number, progress });
             // If this is not committed, the next pass reports it again.
-            let _ = self.raft.propose(self.command(mine, report)).await;
+            let _ = self.raft.propose(self.command(leader_id, report)).await;
         }
         for Step { what, body } in next.steps {
             let judged = self.check_migration_target(&body).await.and_then(|()| self.check_leaving(&body));
@@ -177,7 +178,7 @@ impl Controller {
             }
             let refused = match judged {
                 Err(why) => Some(why.to_string()),
-                Ok(()) => match self.raft.propose(self.command(mine, body)).await {
+                Ok(()) => match self.raft.propose(self.command(leader_id, body)).await {
                     Ok(Outcome::Done { .. }) => None,
                     Ok(Outcome::Rejected(why)) => Some(why.to_string()),
                     Err(error) => Some(error.to_string()),

@@ -2,9 +2,8 @@
 //! unsettled proposals.
 //!
 //! It decides when granting leases to a primary that was being replaced may resume: only when no decision of
-//! this leader relies on
-//! granting being stopped (rule `stop-granting-first`). Its size is bounded by the number of nodes and
-//! shards.
+//! this leader relies on granting being stopped (rule `stop-granting-first`). Its size is bounded by the
+//! number of nodes and shards.
 
 use super::backoffs::{Backoffs, Situation};
 use super::drains::Drains;
@@ -23,9 +22,9 @@ use capstan_proto::topology::{ShardPhase, Topology};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The maximum number of commands per node that `LeaderState::refused` remembers, so as not to propose them
+/// The maximum number of commands per node that `LeaderState::handled` remembers, so as not to propose them
 /// again.
-const REFUSED_MAX: usize = 8;
+const HANDLED_MAX: usize = 8;
 
 /// The maximum number of aborted migrations remembered.
 const UNDONE_MAX: usize = 256;
@@ -66,7 +65,7 @@ pub(super) struct PlanningSnapshot<'a> {
     /// The next instant at which `expired` or `young` changes through time alone.
     pub(super) next: Option<BootInstant>,
     /// Shards that the planner must skip.
-    busy: BTreeSet<ShardId>,
+    skipped_shards: BTreeSet<ShardId>,
     /// Shards whose primary's lease has expired.
     expired: BTreeSet<ShardId>,
     /// Shards whose epoch began less than the failure timeout ago.
@@ -101,16 +100,17 @@ pub(super) struct LeaderState {
     pub(super) promotion_times: BTreeMap<ShardId, PromotionTimes>,
     pub(super) detector: Detector,
     pub(super) fences: Fences,
-    /// For each shard, the epoch and revision of the last confirmed fence that this leader has decided to lift.
+    /// For each shard, the epoch and revision of the last confirmed fence that this leader has decided to
+    /// lift.
     pub(super) lifts: BTreeMap<ShardId, (ShardEpoch, u64)>,
     pub(super) drains: Drains,
     pub(super) marks: super::loss::PositionHistory,
     pub(super) restarts: Restarts,
-    pub(super) pauses: Backoffs,
+    pub(super) backoffs: Backoffs,
     pub(super) users: super::users::UserLeases,
     /// For each node, the commands derived from its heartbeats that the state machine has rejected or already
     /// applied. They are not proposed again.
-    pub(super) refused: BTreeMap<NodeId, Vec<Body>>,
+    pub(super) handled: BTreeMap<NodeId, Vec<Body>>,
 }
 
 impl LeaderState {
@@ -136,9 +136,9 @@ impl LeaderState {
             drains: Drains::default(),
             marks: Default::default(),
             restarts: Restarts::default(),
-            pauses: Backoffs::default(),
+            backoffs: Backoffs::default(),
             users: Default::default(),
-            refused: BTreeMap::new(),
+            handled: BTreeMap::new(),
         }
     }
 
@@ -167,17 +167,17 @@ impl LeaderState {
         let next = [next_end, next_grown].into_iter().flatten().min();
         // Skip shards whose proposed promotion has no known outcome yet, and shards that are backing off
         // after a failed decision.
-        let busy = self.pending.keys().chain(self.pauses.shards()).copied().collect();
-        PlanningSnapshot { state, now, ttl_max, next, busy, expired: over, young }
+        let skipped_shards = self.pending.keys().chain(self.backoffs.shards()).copied().collect();
+        PlanningSnapshot { state, now, ttl_max, next, skipped_shards, expired: over, young }
     }
 
     /// Returns the planner's input.
     pub(super) fn view<'a>(&'a self, snapshot: &'a PlanningSnapshot<'a>) -> View<'a> {
-        let PlanningSnapshot { state, now, busy, expired: over, young, .. } = snapshot;
+        let PlanningSnapshot { state, now, skipped_shards, expired: over, young, .. } = snapshot;
         View {
             topology: state.topology(),
             heartbeats: &self.heartbeats,
-            busy,
+            skipped_shards,
             lease_expired: over,
             newly_promoted: young,
             asked: &self.asked,
@@ -235,12 +235,12 @@ impl LeaderState {
 
     /// Records that `body`, a command derived from the heartbeats of `node`, was rejected or is already
     /// applied, so that it is not proposed again.
-    pub(super) fn refuse(&mut self, node: NodeId, body: Body) {
-        let refused = self.refused.entry(node).or_default();
-        if refused.len() >= REFUSED_MAX {
-            refused.remove(0);
+    pub(super) fn mark_handled(&mut self, node: NodeId, body: Body) {
+        let handled = self.handled.entry(node).or_default();
+        if handled.len() >= HANDLED_MAX {
+            handled.remove(0);
         }
-        refused.push(body);
+        handled.push(body);
     }
 
     /// Brings the leader state in line with the cluster state, and drops obsolete entries so that its size
@@ -249,8 +249,8 @@ impl LeaderState {
         let topology = state.topology();
         self.reports.retain(|node, _| topology.nodes.contains_key(node));
         self.heartbeats.retain(|node, _| topology.nodes.contains_key(node));
-        self.refused.retain(|node, _| topology.nodes.contains_key(node));
-        self.pauses.tidy(topology, now);
+        self.handled.retain(|node, _| topology.nodes.contains_key(node));
+        self.backoffs.tidy(topology, now);
         self.drains.tidy(topology);
         self.marks.tidy(topology);
         self.ignore_stale_copy_reports(state);
@@ -308,12 +308,12 @@ impl LeaderState {
                 source_stopped: None,
                 not_before: BootInstant::default(),
             };
-            let course = self.migrations.entry(*id).or_insert(fresh);
+            let times = self.migrations.entry(*id).or_insert(fresh);
             let primary = topology.shards.get(&id.source).map(|source| source.primary);
             let heartbeat = primary.and_then(|primary| self.heartbeats.get(&primary));
             let let_go = heartbeat
                 .is_some_and(|heartbeat| heartbeat.stopped_serving.iter().any(|(let_go, _)| let_go == id));
-            course.source_stopped = let_go.then(|| course.source_stopped.unwrap_or(now));
+            times.source_stopped = let_go.then(|| times.source_stopped.unwrap_or(now));
         }
     }
 

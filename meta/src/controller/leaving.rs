@@ -17,8 +17,8 @@ impl Controller {
         if leaver(body).is_none() {
             return Ok(());
         }
-        let judged = self.raft.leads().and_then(|mine| {
-            self.with_leader(mine, |leader, now| {
+        let judged = self.raft.leads().and_then(|leader_id| {
+            self.with_leader(leader_id, |leader, now| {
                 let state = self.raft.state();
                 judge(&leader.view(&leader.snapshot(&state, self.ttl_max(&state), now)), body)
             })

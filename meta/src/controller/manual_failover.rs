@@ -58,7 +58,8 @@ impl Controller {
                 && begin(&view, request).is_err()
         };
         let ripens = async {
-            while self.raft.leads().and_then(|mine| self.with_leader(mine, is_early)) == Some(true) {
+            while self.raft.leads().and_then(|leader_id| self.with_leader(leader_id, is_early)) == Some(true)
+            {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_name_the_replica_with_the_highest_position_is_taken() {
+    fn failover_defaults_to_the_replica_with_the_highest_position() {
         match begin(&scene_with_heartbeats().view(), &request(None, FailoverKind::Planned)) {
             Ok(FailoverCommands {
                 first: None,
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_primary_takes_over_by_force_and_is_found_without_a_name() {
+    fn forced_failover_can_choose_a_restarted_primary_by_default() {
         let mut scene = Scene::new(&[REPLICA]);
         scene.node(PRIMARY).incarnation = nth_incarnation(2);
         scene.node(PRIMARY).whole = false;

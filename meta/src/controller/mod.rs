@@ -107,17 +107,17 @@ impl Controller {
         let mut leader = self.raft.leader();
         loop {
             leader.mark_unchanged();
-            if let Some(mine) = self.raft.leads() {
-                self.begin(mine);
+            if let Some(leader_id) = self.raft.leads() {
+                self.begin(leader_id);
                 tokio::select! {
                     biased;
-                    () = self.answer_rounds(mine) => {}
-                    () = self.reconcile(mine) => {}
-                    () = self.migrate_replicas(mine) => {}
-                    () = self.follow_layout(mine) => {}
-                    () = leadership_lost(&self.raft, &mut leader, mine) => {}
+                    () = self.answer_rounds(leader_id) => {}
+                    () = self.reconcile(leader_id) => {}
+                    () = self.migrate_replicas(leader_id) => {}
+                    () = self.follow_layout(leader_id) => {}
+                    () = leadership_lost(&self.raft, &mut leader, leader_id) => {}
                 }
-                tracing::info!(term = mine.term, "this server is no longer the meta leader");
+                tracing::info!(term = leader_id.term, "this server is no longer the meta leader");
                 // Redirect the nodes to the next leader. Keep the `LeaderState`, in case this server regains
                 // its quorum in the same term.
                 self.close_streams();
@@ -127,29 +127,29 @@ impl Controller {
         }
     }
 
-    /// Prepares the `LeaderState` for leading under `mine`. A new leader id starts with an empty lease table
-    /// (rule `new-leader-waits`). If the id is unchanged, the existing state is kept.
-    fn begin(&self, mine: LeaderId) {
+    /// Prepares the `LeaderState` for leading under `leader_id`. A new leader id starts with an empty lease
+    /// table (rule `new-leader-waits`). If the id is unchanged, the existing state is kept.
+    fn begin(&self, leader_id: LeaderId) {
         let mut guard = self.leader_state.lock();
-        match guard.as_mut().filter(|state| state.table.leader() == mine) {
+        match guard.as_mut().filter(|state| state.table.leader() == leader_id) {
             Some(state) => state.table.abandon_round(),
             None => {
-                tracing::debug!(term = mine.term, "the controller has started");
-                let table = LeaseTable::new(mine, self.env.clock.boot(), self.env.rules);
+                tracing::debug!(term = leader_id.term, "the controller has started");
+                let table = LeaseTable::new(leader_id, self.env.clock.boot(), self.env.rules);
                 *guard = Some(LeaderState::new(table));
             }
         }
     }
 
     /// Calls `work` with the leader state and the current time. Returns `None` if the state does not belong
-    /// to leader id `mine`.
+    /// to leader id `leader_id`.
     fn with_leader<T>(
         &self,
-        mine: LeaderId,
+        leader_id: LeaderId,
         work: impl FnOnce(&mut LeaderState, BootInstant) -> T,
     ) -> Option<T> {
         let mut guard = self.leader_state.lock();
-        let state = guard.as_mut().filter(|state| state.table.leader() == mine)?;
+        let state = guard.as_mut().filter(|state| state.table.leader() == leader_id)?;
         Some(work(state, self.env.clock.boot()))
     }
 
@@ -177,13 +177,13 @@ impl Controller {
     }
 }
 
-/// Waits until this server is no longer the leader under `mine`.
+/// Waits until this server is no longer the leader under `leader_id`.
 async fn leadership_lost(
     raft: &MetaRaft,
     leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>,
-    mine: LeaderId,
+    leader_id: LeaderId,
 ) {
-    while raft.leads() == Some(mine) {
+    while raft.leads() == Some(leader_id) {
         if leader.changed().await.is_err() {
             return;
         }
@@ -194,20 +194,21 @@ impl Controller {
     /// Serves one incarnation's heartbeat stream for as long as this server is the leader.
     pub(crate) fn heartbeat(&self, heartbeats: Heartbeats) -> Result<HeartbeatReplies, Status> {
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
-        let mine = self.raft.leads().ok_or_else(not_leader)?;
-        self.with_leader(mine, |_, _| ()).ok_or_else(not_leader)?;
-        self.open_stream(mine, heartbeats)
+        let leader_id = self.raft.leads().ok_or_else(not_leader)?;
+        self.with_leader(leader_id, |_, _| ()).ok_or_else(not_leader)?;
+        self.open_stream(leader_id, heartbeats)
     }
 
     /// Returns each node's last heartbeat and lease status. The result is empty if this server is not the
     /// leader.
     pub(crate) fn reports(&self) -> Vec<v1::NodeReport> {
-        self.raft.leads().and_then(|mine| self.reports_under(mine)).unwrap_or_default()
+        self.raft.leads().and_then(|leader_id| self.reports_under(leader_id)).unwrap_or_default()
     }
 
-    /// Like `reports`, for leader id `mine`. Returns `None` if the leader state does not belong to that id.
-    pub(crate) fn reports_under(&self, mine: LeaderId) -> Option<Vec<v1::NodeReport>> {
-        self.with_leader(mine, |leader, now| all_reports(leader, &self.raft.state(), now))
+    /// Like `reports`, for leader id `leader_id`. Returns `None` if the leader state does not belong to that
+    /// id.
+    pub(crate) fn reports_under(&self, leader_id: LeaderId) -> Option<Vec<v1::NodeReport>> {
+        self.with_leader(leader_id, |leader, now| all_reports(leader, &self.raft.state(), now))
     }
 
     /// Calls `work` with the lock that allows one rolling restart at a time. Fails with a redirect if this
@@ -219,18 +220,18 @@ impl Controller {
         let worked = self
             .raft
             .leads()
-            .and_then(|mine| self.with_leader(mine, |leader, now| work(&mut leader.restarts, now)));
+            .and_then(|leader_id| self.with_leader(leader_id, |leader, now| work(&mut leader.restarts, now)));
         worked.ok_or_else(|| redirect::not_leader(self.raft.leader_address().as_deref()))
     }
 
     /// Returns why a migration was aborted, if this leader aborted it.
     pub(crate) fn why_undone(&self, migration: MigrationId) -> Option<Rejection> {
-        let mine = self.raft.leads()?;
+        let leader_id = self.raft.leads()?;
         let why = |leader: &mut LeaderState, _| {
             let undone = leader.undone.iter().rev().find(|(id, _)| *id == migration);
             undone.map(|(_, why)| why.clone())
         };
-        self.with_leader(mine, why).flatten()
+        self.with_leader(leader_id, why).flatten()
     }
 
     /// Plans a requested failover. Returns the commands that begin it and the leader id that made the
@@ -240,9 +241,9 @@ impl Controller {
         &self,
         request: &ManualFailover,
     ) -> Option<Result<(LeaderId, FailoverCommands), Rejection>> {
-        let mine = self.raft.leads()?;
-        self.with_leader(mine, |leader, now| self.plan_manual_failover(leader, request, now))
-            .map(|begun| Ok((mine, begun?)))
+        let leader_id = self.raft.leads()?;
+        self.with_leader(leader_id, |leader, now| self.plan_manual_failover(leader, request, now))
+            .map(|begun| Ok((leader_id, begun?)))
     }
 }
 

@@ -8,7 +8,7 @@
 use super::leader_state::LeaderState;
 use crate::planner::Decision;
 use crate::planner::witnesses::COUNTED_PROMISE;
-use crate::state::{Body, State, WitnessChange, WitnessStep};
+use crate::state::{State, WitnessChange, WitnessStep};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, Version};
 use capstan_proto::rpc::v1;
@@ -32,8 +32,8 @@ pub(super) enum OldLease {
 }
 
 impl LeaderState {
-    /// Returns the newest version that this incarnation has reported to this leader as in force. For a node of
-    /// an older release, that is the version that it has confirmed.
+    /// Returns the newest version that this incarnation has reported to this leader as in force. For a node
+    /// of an older release, that is the version that it has confirmed.
     pub(super) fn in_force_on(&self, node: NodeId, incarnation: Incarnation) -> Version {
         let is_sender = |last: &&v1::HeartbeatRequest| last.incarnation == Some((&incarnation).into());
         let last = self.reports.get(&node).map(|report| &report.last).filter(is_sender);
@@ -71,7 +71,7 @@ impl LeaderState {
         let topology = state.topology();
         self.lifts.retain(|shard, _| topology.shards.contains_key(shard));
         decisions.retain(|decision| {
-            let Decision::Record { body: Body::Witnesses(change), .. } = decision else { return true };
+            let Decision::FenceStep { change, .. } = decision else { return true };
             let WitnessChange { shard, step: WitnessStep::Lift, .. } = change else { return true };
             let Some(shard) = topology.shards.get(shard) else { return true };
             self.admit_lift(topology, shard, state.config_version(shard.id), now)
@@ -118,7 +118,8 @@ mod tests {
         Version { generation: 0, index }
     }
 
-    /// Returns a shard whose replica is its witness, and a leader to which the primary has reported version 5.
+    /// Returns a shard whose replica is its witness, and a leader to which the primary has reported version
+    /// 5.
     fn witnessed() -> (Scene, LeaderState) {
         let (mut scene, incarnation) = (Scene::new(&[REPLICA]), nth_incarnation(1));
         scene.topology.level = Level::SEVENTH;

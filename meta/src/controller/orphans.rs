@@ -10,12 +10,13 @@ use crate::state::Body;
 use capstan_proto::ids::LeaderId;
 
 impl Controller {
-    /// Moves spare replicas to primaries without one, for as long as this server is the leader under `mine`.
-    pub(super) async fn migrate_replicas(&self, mine: LeaderId) {
+    /// Moves spare replicas to primaries without one, for as long as this server is the leader under
+    /// `leader_id`.
+    pub(super) async fn migrate_replicas(&self, leader_id: LeaderId) {
         let mut orphans = Orphans::default();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let due = self.with_leader(mine, |leader, now| {
+            let due = self.with_leader(leader_id, |leader, now| {
                 let due = orphans.poll(PollInput {
                     topology: self.raft.state().topology(),
                     heartbeats: &leader.heartbeats,
@@ -27,7 +28,7 @@ impl Controller {
             });
             let Some(what) = due.flatten() else { continue };
             let (node, shard) = (what.node, what.to);
-            let outcome = self.raft.propose(self.command(mine, Body::MoveReplica(what))).await;
+            let outcome = self.raft.propose(self.command(leader_id, Body::MoveReplica(what))).await;
             let why = match outcome {
                 Ok(crate::state::Outcome::Done { .. }) => None,
                 Ok(crate::state::Outcome::Rejected(why)) => Some(self.named(why)),

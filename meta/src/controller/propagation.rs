@@ -1,5 +1,5 @@
-//! Waits until a committed change of the configuration is in force: every primary with slots has it, or cannot
-//! serve without it (docs/internals/witnesses.md). `old_config.rs` judges each primary.
+//! Waits until a committed change of the configuration is in force: every primary with slots has it, or
+//! cannot serve without it (docs/internals/witnesses.md). `old_config.rs` judges each primary.
 //!
 //! The other members get a short time to apply the change, so that a client finds it on any node.
 
@@ -120,8 +120,8 @@ impl Controller {
         let wait = Wait { change, version, began: self.env.clock.boot(), shards };
         let (mut fenced, mut pause) = (BTreeSet::new(), PAUSE_MIN);
         loop {
-            let mine = self.raft.leads().ok_or_else(leadership_lost)?;
-            let polled = self.with_leader(mine, |leader, now| {
+            let leader_id = self.raft.leads().ok_or_else(leadership_lost)?;
+            let polled = self.with_leader(leader_id, |leader, now| {
                 let state = self.raft.state();
                 let old = wait.old_leases(leader, &state, self.ttl_max(&state), now);
                 let mut awaited = wait.late_members(leader, &state, now);
@@ -137,8 +137,8 @@ impl Controller {
             match polled.ok_or_else(leadership_lost)? {
                 Poll::Over(verdict) => return Ok(verdict),
                 Poll::Waiting { awaited, fences } => {
-                    self.request_heartbeats(mine, &awaited);
-                    self.propose_fences(mine, fences).await;
+                    self.request_heartbeats(leader_id, &awaited);
+                    self.propose_fences(leader_id, fences).await;
                 }
             }
             tokio::time::sleep(pause).await;
@@ -147,12 +147,12 @@ impl Controller {
     }
 
     /// Proposes `fences`, which the planner then confirms. The outcome shows in the cluster state.
-    async fn propose_fences(&self, mine: LeaderId, fences: Vec<Body>) {
+    async fn propose_fences(&self, leader_id: LeaderId, fences: Vec<Body>) {
         if fences.is_empty() {
             return;
         }
-        let commands = fences.into_iter().map(|body| self.command(mine, body)).collect();
-        if let Err(error) = self.raft.propose(self.command(mine, Body::Batch(commands))).await {
+        let commands = fences.into_iter().map(|body| self.command(leader_id, body)).collect();
+        if let Err(error) = self.raft.propose(self.command(leader_id, Body::Batch(commands))).await {
             tracing::debug!(%error, "cannot fence the silent primaries that lack a change");
         }
     }

@@ -2,9 +2,8 @@
 //! `stop-granting-first`).
 //!
 //! A proposal is settled when it is committed or rejected. While a promotion's outcome is unknown, the old
-//! primary's lease
-//! is not renewed, and the command is proposed again under the same request id until the outcome is known or
-//! the leader id changes.
+//! primary's lease is not renewed, and the command is proposed again under the same request id until the
+//! outcome is known or the leader id changes.
 //!
 //! The loop wakes on every change of the cluster state, on heartbeats with news for the planner, and at
 //! deadlines, so it acts on a proof of death within milliseconds.
@@ -31,12 +30,12 @@ const TICK_MIN: Duration = Duration::from_millis(1);
 /// ms; below 250 nodes it is under `TICK_MIN`, and is ignored.
 const PASS_INTERVAL_PER_NODE: Duration = Duration::from_micros(4);
 /// How long the planner skips a shard after a promotion or planned failover was rejected or aborted.
-const REJECTED_PAUSE: Duration = Duration::from_secs(1);
+const REJECTED_BACKOFF: Duration = Duration::from_secs(1);
 /// How long the planner skips a shard whose failover candidates did not report their positions, so that a
 /// primary that has returned can renew its lease.
-const UNANSWERED_PAUSE: Duration = Duration::from_millis(200);
+const UNANSWERED_BACKOFF: Duration = Duration::from_millis(200);
 /// The delay before proposing the end of a migration again, after the state machine has rejected it.
-const MIGRATION_PAUSE: Duration = Duration::from_millis(100);
+const MIGRATION_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum number of commands in one Raft log entry.
 const BATCH_COMMANDS_MAX: usize = 256;
 
@@ -48,39 +47,44 @@ struct Proposal {
 
 enum ProposalSubject {
     Migration(MigrationId),
-    Attempt(ShardId, Option<Situation>),
-    News(NodeId),
+    PlannedFailover(ShardId, Option<Situation>),
+    Node(NodeId),
+    Fence { shard: ShardId, primary: NodeId },
 }
 
 #[derive(Default)]
 struct PassActions {
-    ask: BTreeSet<NodeId>,
+    /// The failover candidates to ask for their positions.
+    to_query: BTreeSet<NodeId>,
     promotions: Vec<(ShardId, Command)>,
     proposals: Vec<Proposal>,
     next: Option<BootInstant>,
 }
 
 impl Controller {
-    /// Runs the reconcile loop for as long as this server is the leader under `mine`.
-    pub(super) async fn reconcile(&self, mine: LeaderId) {
+    /// Runs the reconcile loop for as long as this server is the leader under `leader_id`.
+    pub(super) async fn reconcile(&self, leader_id: LeaderId) {
         // Everything that earlier leaders committed must be applied before any decision.
         while self.raft.read_index().await.is_err() {
             tokio::time::sleep(TICK).await;
         }
-        self.with_leader(mine, |leader, _| leader.ready = true);
+        self.with_leader(leader_id, |leader, _| leader.ready = true);
         let mut changes = self.raft.watch();
         loop {
             // Skip the queued notifications: one pass covers all changes so far.
             changes = changes.resubscribe();
             let nodes = self.raft.state().topology().nodes.len() as u32;
             let not_before = self.env.clock.boot().after(PASS_INTERVAL_PER_NODE * nodes);
-            let Some(due) = self.with_leader(mine, |leader, now| self.due(mine, leader, now)) else { return };
-            self.request_heartbeats(mine, &due.ask);
+            let Some(due) = self.with_leader(leader_id, |leader, now| self.due(leader_id, leader, now))
+            else {
+                return;
+            };
+            self.request_heartbeats(leader_id, &due.to_query);
             for chunk in due.promotions.chunks(BATCH_COMMANDS_MAX) {
-                self.promote(mine, chunk).await;
+                self.promote(leader_id, chunk).await;
             }
             for chunk in due.proposals.chunks(BATCH_COMMANDS_MAX) {
-                self.propose_once(mine, chunk).await;
+                self.propose_once(leader_id, chunk).await;
             }
             let left = due.next.map_or(TICK, |next| next.since(self.env.clock.boot()));
             tokio::select! {
@@ -99,7 +103,7 @@ impl Controller {
         }
     }
 
-    fn due(&self, mine: LeaderId, leader: &mut LeaderState, now: BootInstant) -> PassActions {
+    fn due(&self, leader_id: LeaderId, leader: &mut LeaderState, now: BootInstant) -> PassActions {
         let state = self.raft.state();
         leader.tidy(&state, now);
         let moment = leader.snapshot(&state, self.ttl_max(&state), now);
@@ -117,7 +121,7 @@ impl Controller {
             ..PassActions::default()
         };
         for decision in decisions {
-            self.handle_decision(mine, leader, &moment, decision, &mut due);
+            self.handle_decision(leader_id, leader, &moment, decision, &mut due);
         }
         due.promotions = leader.pending.iter().map(|(shard, p)| (*shard, p.command.clone())).collect();
         due
@@ -125,7 +129,7 @@ impl Controller {
 
     fn handle_decision(
         &self,
-        mine: LeaderId,
+        leader_id: LeaderId,
         leader: &mut LeaderState,
         snapshot: &PlanningSnapshot<'_>,
         decision: Decision,
@@ -134,17 +138,17 @@ impl Controller {
         let PlanningSnapshot { state, now, .. } = *snapshot;
         let situation = |shard| Situation::of(state.topology(), shard);
         match decision {
-            Decision::Ask { old, fence, candidates } => {
+            Decision::QueryPositions { old, fence, candidates } => {
                 if stop_granting(leader, old, fence, snapshot) {
                     let query = PositionQuery { old, at: now, after: leader.heartbeat_count };
                     leader.asked.insert(old.shard, query);
-                    due.ask.extend(candidates);
+                    due.to_query.extend(candidates);
                 }
             }
             Decision::ResumeGranting(old) => {
                 leader.asked.remove(&old.shard);
                 leader.resume(old, state.version());
-                leader.pauses.begin(old.shard, situation(old.shard), now.after(UNANSWERED_PAUSE));
+                leader.backoffs.begin(old.shard, situation(old.shard), now.after(UNANSWERED_BACKOFF));
             }
             Decision::StopGranting(old) => {
                 leader.table.stop_unconditionally(old);
@@ -157,52 +161,64 @@ impl Controller {
             Decision::Promote(promotion) => {
                 if stop_granting(leader, promotion.old, promotion.fence, snapshot) {
                     let old = promotion.old;
-                    let command = self.command(mine, self.with_loss(leader, snapshot, promote(*promotion)));
+                    let command =
+                        self.command(leader_id, self.with_loss(leader, snapshot, promote(*promotion)));
                     let pending = Pending { command, old, situation: situation(old.shard) };
                     leader.pending.insert(old.shard, pending);
                     leader.proposed.insert(old.shard, now);
                 }
             }
-            Decision::Attempt { body, .. } if leader.must_delay_failover(state.topology(), &body, now) => {}
-            Decision::Attempt { shard, body } => due
+            Decision::PlannedFailover { body, .. }
+                if leader.must_delay_failover(state.topology(), &body, now) => {}
+            Decision::PlannedFailover { shard, body } => due
                 .proposals
-                .push(Proposal { about: ProposalSubject::Attempt(shard, situation(shard)), body }),
+                .push(Proposal { about: ProposalSubject::PlannedFailover(shard, situation(shard)), body }),
             Decision::Migration { id, end, why } => {
                 why.into_iter().for_each(|why| leader.record_undone(id, why));
                 let body = Body::EndMigration { migration: id, end: with_statistics(leader, id, end) };
                 due.proposals.push(Proposal { about: ProposalSubject::Migration(id), body });
             }
-            Decision::Record { node, body } => {
-                let mut refused = leader.refused.get(&node).into_iter().flatten();
-                if refused.any(|refused| is_same_report(refused, &body)) {
-                    return;
+            Decision::FenceStep { primary, change } => {
+                let about = ProposalSubject::Fence { shard: change.shard, primary };
+                let body = Body::Witnesses(change);
+                if !is_handled(leader, primary, &body) {
+                    due.proposals.push(Proposal { about, body });
                 }
+            }
+            Decision::UpdateNode { node, body } if is_handled(leader, node, &body) => {}
+            Decision::UpdateNode { node, body } => {
                 // The history already has this event, recorded by an earlier leader.
                 if let Body::Note { shard, what, .. } = &body
                     && state.is_noted(*shard, node, *what)
                 {
-                    return leader.refuse(node, body);
+                    return leader.mark_handled(node, body);
                 }
                 let body = with_failover_timeline(leader, body);
-                due.proposals.push(Proposal { about: ProposalSubject::News(node), body });
+                due.proposals.push(Proposal { about: ProposalSubject::Node(node), body });
             }
         }
     }
 
-    pub(super) fn command(&self, mine: LeaderId, body: Body) -> Command {
+    pub(super) fn command(&self, leader_id: LeaderId, body: Body) -> Command {
         let mut request = [0; 16];
         self.env.random.fill(&mut request);
         let at = self.env.clock.wall();
-        Command { request: RequestId(request), author: "planner".to_owned(), at, leader: Some(mine), body }
+        Command {
+            request: RequestId(request),
+            author: "planner".to_owned(),
+            at,
+            leader: Some(leader_id),
+            body,
+        }
     }
 
     /// Proposes `commands` in a single Raft log entry. Returns the outcome of each, or `None` if the outcomes
     /// are unknown.
-    async fn propose(&self, mine: LeaderId, commands: Vec<Command>) -> Option<Vec<Outcome>> {
+    async fn propose(&self, leader_id: LeaderId, commands: Vec<Command>) -> Option<Vec<Outcome>> {
         let count = commands.len();
         let command = match <[Command; 1]>::try_from(commands) {
             Ok([one]) => one,
-            Err(many) => self.command(mine, Body::Batch(many)),
+            Err(many) => self.command(leader_id, Body::Batch(many)),
         };
         match self.raft.propose(command).await {
             Ok(Outcome::Done { done: Done::Batch(outcomes), .. }) => Some(outcomes),
@@ -216,13 +232,13 @@ impl Controller {
         }
     }
 
-    async fn promote(&self, mine: LeaderId, chunk: &[(ShardId, Command)]) {
+    async fn promote(&self, leader_id: LeaderId, chunk: &[(ShardId, Command)]) {
         let commands = chunk.iter().map(|(_, command)| command.clone()).collect();
         // If the Raft entry was not written or its outcome is unknown, the old primaries still get no grants,
         // and the next pass proposes the commands again.
-        let Some(outcomes) = self.propose(mine, commands).await else { return };
+        let Some(outcomes) = self.propose(leader_id, commands).await else { return };
         for ((shard, _), outcome) in chunk.iter().zip(outcomes) {
-            self.settle(mine, *shard, &outcome);
+            self.settle(leader_id, *shard, &outcome);
         }
     }
 
@@ -231,8 +247,8 @@ impl Controller {
         self.raft.state().topology().with_names(&text.to_string())
     }
 
-    fn settle(&self, mine: LeaderId, shard: ShardId, outcome: &Outcome) {
-        self.with_leader(mine, |leader, now| {
+    fn settle(&self, leader_id: LeaderId, shard: ShardId, outcome: &Outcome) {
+        self.with_leader(leader_id, |leader, now| {
             let Some(pending) = leader.pending.remove(&shard) else { return };
             let proposed = leader.proposed.remove(&shard).unwrap_or(now);
             leader.asked.remove(&shard);
@@ -245,58 +261,64 @@ impl Controller {
                     let text = format!("promoted {} to primary of shard {shard}", primary.unwrap_or_default());
                     tracing::info!(%version, old = %self.named(pending.old.node), "{}", self.named(text));
                     if let Done::Promoted { epoch, .. } = done {
-                        let course = PromotionTimes { epoch: *epoch, proposed, committed: now, granted: None };
-                        leader.promotion_times.insert(shard, course);
+                        let times = PromotionTimes { epoch: *epoch, proposed, committed: now, granted: None };
+                        leader.promotion_times.insert(shard, times);
                     }
                 }
                 Outcome::Rejected(rejection) => {
                     tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a promotion was rejected");
-                    leader.pauses.begin(shard, pending.situation, now.after(REJECTED_PAUSE));
+                    leader.backoffs.begin(shard, pending.situation, now.after(REJECTED_BACKOFF));
                 }
             }
         });
     }
 
-    async fn propose_once(&self, mine: LeaderId, proposals: &[Proposal]) {
-        let commands = proposals.iter().map(|request| self.command(mine, request.body.clone())).collect();
+    async fn propose_once(&self, leader_id: LeaderId, proposals: &[Proposal]) {
+        let commands =
+            proposals.iter().map(|request| self.command(leader_id, request.body.clone())).collect();
         // If the outcome is unknown, the next pass decides again.
-        let Some(outcomes) = self.propose(mine, commands).await else { return };
-        self.with_leader(mine, |leader, now| {
+        let Some(outcomes) = self.propose(leader_id, commands).await else { return };
+        self.with_leader(leader_id, |leader, now| {
             for (Proposal { about, body }, outcome) in proposals.iter().zip(outcomes) {
                 match (about, outcome) {
-                    (ProposalSubject::Attempt(shard, _), Outcome::Done { done, .. }) => {
+                    (ProposalSubject::PlannedFailover(shard, _), Outcome::Done { done, .. }) => {
                         let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
                         tracing::info!("a planned failover of shard {} {step}", self.named(shard));
                         // Make the planner skip the shard briefly, so that its next decision sees that the
                         // attempt has ended and a repeated request is not retried in a tight loop.
                         if matches!(done, Done::AttemptEnded) {
                             let situation = Situation::of(self.raft.state().topology(), *shard);
-                            leader.pauses.begin(*shard, situation, now.after(REJECTED_PAUSE));
+                            leader.backoffs.begin(*shard, situation, now.after(REJECTED_BACKOFF));
                             if let Some(row) = self.raft.state().topology().shards.get(shard) {
                                 leader.drains.failed(row, now);
                             }
                         }
                     }
-                    (ProposalSubject::Attempt(shard, situation), Outcome::Rejected(rejection)) => {
+                    (ProposalSubject::PlannedFailover(shard, situation), Outcome::Rejected(rejection)) => {
                         tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a planned failover was rejected");
-                        leader.pauses.begin(*shard, *situation, now.after(REJECTED_PAUSE));
+                        leader.backoffs.begin(*shard, *situation, now.after(REJECTED_BACKOFF));
                     }
                     (ProposalSubject::Migration(id), Outcome::Done { .. }) => {
                         tracing::info!("migration {} has ended", self.named(id))
                     }
                     (ProposalSubject::Migration(id), Outcome::Rejected(rejection)) => {
                         tracing::warn!(migration = self.named(id), why = self.named(rejection), "the end of a migration was rejected");
-                        if let Some(course) = leader.migrations.get_mut(id) {
-                            course.not_before = now.after(MIGRATION_PAUSE);
+                        if let Some(times) = leader.migrations.get_mut(id) {
+                            times.not_before = now.after(MIGRATION_BACKOFF);
                         }
                     }
-                    (ProposalSubject::News(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
-                        leader.refuse(*node, body.clone());
+                    (ProposalSubject::Node(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
+                        leader.mark_handled(*node, body.clone());
                     }
-                    (ProposalSubject::News(_), Outcome::Done { .. }) => self.log_fence(body),
-                    (ProposalSubject::News(node), Outcome::Rejected(rejection)) => {
-                        tracing::warn!(node = %self.named(node), why = self.named(rejection), "a node's report was rejected");
-                        leader.refuse(*node, body.clone());
+                    (ProposalSubject::Node(_), Outcome::Done { .. }) => {}
+                    (ProposalSubject::Node(node), Outcome::Rejected(rejection)) => {
+                        tracing::warn!(node = %self.named(node), why = self.named(rejection), "an update of a node was rejected");
+                        leader.mark_handled(*node, body.clone());
+                    }
+                    (ProposalSubject::Fence { .. }, Outcome::Done { .. }) => self.log_fence(body),
+                    (ProposalSubject::Fence { shard, primary }, Outcome::Rejected(rejection)) => {
+                        tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a step of a fence was rejected");
+                        leader.mark_handled(*primary, body.clone());
                     }
                 }
             }
@@ -320,6 +342,11 @@ fn stop_granting(
         }
         Fence::LeaseOver => leader.table.stop(old, snapshot.ttl_max, snapshot.now).is_ok(),
     }
+}
+
+/// Returns whether `body` was passed to [`LeaderState::mark_handled`] for `node`.
+fn is_handled(leader: &LeaderState, node: NodeId, body: &Body) -> bool {
+    leader.handled.get(&node).into_iter().flatten().any(|known| is_same_report(known, body))
 }
 
 /// Returns whether two commands report the same fact. Two `Body::Note`s may differ in their evidence.
@@ -346,17 +373,17 @@ fn with_statistics(leader: &LeaderState, id: MigrationId, end: MigrationOutcome)
 fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
-        (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(heartbeat))
-            if course.epoch == epoch =>
+        (Some(times), crate::state::NodeEvent::FirstServed { epoch }, Some(heartbeat))
+            if times.epoch == epoch =>
         {
             let ago = heartbeat.first_served.map(|(_, ago)| ago).unwrap_or_default();
             let since =
-                |later: BootInstant| format!("{:.1} ms", later.since(course.proposed).as_secs_f64() * 1e3);
+                |later: BootInstant| format!("{:.1} ms", later.since(times.proposed).as_secs_f64() * 1e3);
             let served = BootInstant(heartbeat.received.0.saturating_sub(ago.as_nanos() as u64));
             format!(
                 "after the promotion was proposed: committed {}, granted {}, first command {}",
-                since(course.committed),
-                course.granted.map_or_else(|| "by another leader".to_owned(), since),
+                since(times.committed),
+                times.granted.map_or_else(|| "by another leader".to_owned(), since),
                 since(served)
             )
         }

@@ -123,7 +123,7 @@ impl Controller {
     /// Accepts a node's heartbeat stream, and spawns a task that reads it.
     pub(super) fn open_stream(
         &self,
-        mine: LeaderId,
+        leader_id: LeaderId,
         heartbeats: Heartbeats,
     ) -> Result<HeartbeatReplies, Status> {
         let (replies, answers) = mpsc::channel(REPLIES_MAX);
@@ -133,7 +133,7 @@ impl Controller {
             stream.ok_or_else(|| Status::resource_exhausted("too many heartbeat streams are open"))?;
         let me = self.me.clone();
         tokio::spawn(async move {
-            let reading = read(&me, mine, stream, heartbeats);
+            let reading = read(&me, leader_id, stream, heartbeats);
             let why = tokio::select! {
                 biased;
                 why = reading => why,
@@ -142,20 +142,20 @@ impl Controller {
             };
             if let Some(controller) = me.upgrade() {
                 controller.streams.lock().close(stream, why);
-                controller.with_leader(mine, |leader, _| leader.table.stream_closed(stream));
+                controller.with_leader(leader_id, |leader, _| leader.table.stream_closed(stream));
             }
         });
         Ok(Box::pin(ReceiverStream::new(answers)))
     }
 
     /// Asks `nodes` for an immediate heartbeat. A node without an open stream will send one soon anyway.
-    pub(super) fn request_heartbeats(&self, mine: LeaderId, nodes: &BTreeSet<NodeId>) {
+    pub(super) fn request_heartbeats(&self, leader_id: LeaderId, nodes: &BTreeSet<NodeId>) {
         if nodes.is_empty() {
             return;
         }
         let ttl_ms = self.raft.state().topology().lease_ttl_ms();
         let ask = v1::HeartbeatReply { ask: true, ttl_ms, ..v1::HeartbeatReply::default() };
-        if self.raft.leads() == Some(mine) {
+        if self.raft.leads() == Some(leader_id) {
             self.streams.lock().ask(nodes, &ask);
         }
     }
@@ -180,7 +180,7 @@ impl Controller {
 
     fn receive_heartbeat(
         &self,
-        mine: LeaderId,
+        leader_id: LeaderId,
         stream: StreamId,
         request: v1::HeartbeatRequest,
     ) -> Result<(), Status> {
@@ -193,7 +193,7 @@ impl Controller {
             return Err(Status::invalid_argument("another incarnation is using this heartbeat stream"));
         }
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
-        if self.raft.leads() != Some(mine) {
+        if self.raft.leads() != Some(leader_id) {
             return Err(not_leader());
         }
         if let Some(why) = self.raft.level().refuses(Level::announced(beat.last.level)) {
@@ -201,13 +201,13 @@ impl Controller {
             // or be promoted. Reply with the reason, and keep the heartbeat only for status output.
             let (sequence, refused_why) = (beat.last.sequence, why.clone());
             let report = Report { last: beat.last, refused: why };
-            self.with_leader(mine, |leader, _| leader.reports.insert(sender.0, report));
+            self.with_leader(leader_id, |leader, _| leader.reports.insert(sender.0, report));
             let ttl_ms = self.raft.state().topology().lease_ttl_ms();
             let reply = v1::HeartbeatReply { sequence, refused_why, ttl_ms, ..v1::HeartbeatReply::default() };
             self.streams.lock().reply(stream, reply);
             return Ok(());
         }
-        let taken = self.with_leader(mine, |leader, now| {
+        let taken = self.with_leader(leader_id, |leader, now| {
             let users = beat.last.users.and_then(|version| version.try_into().ok()).unwrap_or_default();
             leader.users.record(sender, users, self.users_ttl_max(&self.raft.state()), now);
             let known = self.raft.state().topology().nodes.get(&sender.0).map(|row| (row.shard, row.reach));
@@ -246,7 +246,7 @@ impl Controller {
 
 async fn read(
     me: &std::sync::Weak<Controller>,
-    mine: LeaderId,
+    leader_id: LeaderId,
     stream: StreamId,
     mut heartbeats: Heartbeats,
 ) -> Option<Status> {
@@ -257,7 +257,7 @@ async fn read(
             Err(_) => return Some(Status::deadline_exceeded("no heartbeat arrived")),
         };
         let controller = me.upgrade()?;
-        if let Err(why) = controller.receive_heartbeat(mine, stream, request) {
+        if let Err(why) = controller.receive_heartbeat(leader_id, stream, request) {
             return Some(why);
         }
     }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_that_is_short_of_a_field_or_too_long_is_refused() {
+    fn incomplete_or_oversized_heartbeat_is_refused() {
         let whole = v1::HeartbeatRequest {
             sequence: 1,
             node: Bytes::from_static(&[1; 20]),

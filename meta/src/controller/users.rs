@@ -198,13 +198,14 @@ impl Controller {
     ) -> Result<Option<NodeId>, Status> {
         let (began, mut pause) = (self.env.clock.boot(), PAUSE_MIN);
         loop {
-            let mine = self.raft.leads().ok_or_else(leadership_lost)?;
-            let nodes =
-                self.with_leader(mine, |leader, now| awaited(leader, now)).ok_or_else(leadership_lost)?;
+            let leader_id = self.raft.leads().ok_or_else(leadership_lost)?;
+            let nodes = self
+                .with_leader(leader_id, |leader, now| awaited(leader, now))
+                .ok_or_else(leadership_lost)?;
             if nodes.is_empty() || self.env.clock.boot().since(began) >= limit {
                 return Ok(nodes.first().copied());
             }
-            self.request_heartbeats(mine, &nodes);
+            self.request_heartbeats(leader_id, &nodes);
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         }

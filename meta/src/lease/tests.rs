@@ -80,7 +80,7 @@ fn a_primary_gets_a_grant_with_the_version_it_was_computed_from() {
 }
 
 #[test]
-fn the_leader_counts_from_receipt_and_one_percent_longer_than_the_node() {
+fn leader_counts_a_lease_from_receipt_and_a_fifth_longer_than_the_node() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
     let round = table.start_round().expect("one waits");
@@ -128,7 +128,7 @@ fn primary_with_a_valid_lease_is_never_stopped() {
 }
 
 #[test]
-fn once_stopped_no_round_grants_not_even_one_that_began_before() {
+fn stopped_primary_gets_no_grant_even_from_a_round_in_progress() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
     let round = table.start_round().expect("one waits");
@@ -147,7 +147,7 @@ fn granting_goes_on_after_a_rejected_proposal() {
 }
 
 #[test]
-fn a_state_that_is_older_than_the_outcome_grants_nothing() {
+fn state_from_before_a_proposals_outcome_grants_nothing() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
     let round = table.start_round().expect("one waits");
@@ -223,7 +223,7 @@ fn a_round_that_no_quorum_confirms_grants_nothing_and_extends_nothing() {
 }
 
 #[test]
-fn a_quorum_that_needs_longer_than_a_lease_grants_nothing() {
+fn round_that_outlasts_a_lease_grants_nothing() {
     let mut table = table();
     table.arrived(beat(1, 1, 1), ms(10_000));
     assert_eq!(answer(&mut table, TTL, ms(16_000)), Verdict::Refused(Refusal::Late));

@@ -1,6 +1,5 @@
 //! The leader's periodic maintenance: raising the feature level, evicting unused nodes, and taking initial
-//! settings
-//! from nodes' configurations.
+//! settings from nodes' configurations.
 //!
 //! The level is raised once every process supports the next one:
 //!
@@ -185,21 +184,23 @@ pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, PASS_INTERVAL)).await;
         leases.observe_ttl(&raft.state());
-        let mine = raft.leads();
+        let leader_id = raft.leads();
         let _kept = raft.lock_level().await;
-        let reports = mine.and_then(|mine| leases.reports_under(mine));
-        let listening = timer.listening(mine, clock.boot());
+        let reports = leader_id.and_then(|leader_id| leases.reports_under(leader_id));
+        let listening = timer.listening(leader_id, clock.boot());
         let state = raft.state();
-        let (Some(mine), Some(reports), Some(_)) = (mine, reports, state.group()) else { continue };
+        let (Some(leader_id), Some(reports), Some(_)) = (leader_id, reports, state.group()) else { continue };
         let census = Census { topology: state.topology(), reports: &reports, listening };
         let body = match census.topology.level < Level::NEWEST {
             true => raise(&raft, census, &mut last_logged).await,
-            false => batch(&raft, mine, [settings::initial(&state, &reports), evictions(census)].concat()),
+            false => {
+                batch(&raft, leader_id, [settings::initial(&state, &reports), evictions(census)].concat())
+            }
         };
         drop(state);
         if let Some(body) = body {
             let before = raft.level();
-            propose(&raft, command(&raft, mine, body)).await;
+            propose(&raft, command(&raft, leader_id, body)).await;
             let level = raft.level();
             if level > before {
                 tracing::info!(
@@ -243,19 +244,19 @@ fn evictions(census: Census<'_>) -> Vec<Body> {
         .collect()
 }
 
-fn batch(raft: &MetaRaft, mine: LeaderId, bodies: Vec<Body>) -> Option<Body> {
-    let commands: Vec<Command> = bodies.into_iter().map(|body| command(raft, mine, body)).collect();
+fn batch(raft: &MetaRaft, leader_id: LeaderId, bodies: Vec<Body>) -> Option<Body> {
+    let commands: Vec<Command> = bodies.into_iter().map(|body| command(raft, leader_id, body)).collect();
     (!commands.is_empty()).then_some(Body::Batch(commands))
 }
 
-/// Builds a maintenance command. It is based on the heartbeats that leader `mine` received, so it carries
-/// that id, and is rejected if the leader has changed by now (rule `decision-names-leader`).
-fn command(raft: &MetaRaft, mine: LeaderId, body: Body) -> Command {
+/// Builds a maintenance command. It is based on the heartbeats that leader `leader_id` received, so it
+/// carries that id, and is rejected if the leader has changed by now (rule `decision-names-leader`).
+fn command(raft: &MetaRaft, leader_id: LeaderId, body: Body) -> Command {
     let env = raft.env();
     let mut request = [0; 16];
     env.random.fill(&mut request);
     let author = format!("meta {}", raft.me());
-    Command { request: RequestId(request), author, at: env.clock.wall(), leader: Some(mine), body }
+    Command { request: RequestId(request), author, at: env.clock.wall(), leader: Some(leader_id), body }
 }
 
 async fn propose(raft: &MetaRaft, command: Command) {
@@ -376,22 +377,22 @@ mod tests {
 
     /// Returns the timer of a leader that has run one pass per second for longer than [`ABANDONED_AFTER`],
     /// and the current time.
-    fn long_running_leader(mine: LeaderId) -> (ListeningTimer, BootInstant) {
+    fn long_running_leader(leader_id: LeaderId) -> (ListeningTimer, BootInstant) {
         let mut ear = ListeningTimer { leader: None, since: BootInstant(0), last_pass: BootInstant(0) };
         let (mut now, mut listening) = (BootInstant(0), Duration::ZERO);
         while listening <= ABANDONED_AFTER {
             now = now.after(PASS_INTERVAL);
-            listening = ear.listening(Some(mine), now);
+            listening = ear.listening(Some(leader_id), now);
         }
         (ear, now)
     }
 
     #[test]
     fn paused_leader_treats_no_node_as_abandoned() {
-        let mine = LeaderId { term: 3, node: MetaId(1) };
-        let (mut timer, paused) = long_running_leader(mine);
+        let leader_id = LeaderId { term: 3, node: MetaId(1) };
+        let (mut timer, paused) = long_running_leader(leader_id);
         let pause = 6 * ABANDONED_AFTER;
-        let listening = timer.listening(Some(mine), paused.after(pause));
+        let listening = timer.listening(Some(leader_id), paused.after(pause));
         let mut topology = Topology::default();
         (0..NODES_MAX).for_each(|number| topology.set(row(number, None, false)));
         // All nodes sent a heartbeat just before the pause, except those that never sent one to this leader.
@@ -403,10 +404,10 @@ mod tests {
 
     #[test]
     fn new_leader_id_resets_the_listening_time() {
-        let mine = LeaderId { term: 3, node: MetaId(1) };
-        let (mut timer, now) = long_running_leader(mine);
-        let next = LeaderId { term: 5, ..mine };
-        assert!(timer.listening(Some(mine), now.after(PASS_INTERVAL)) > ABANDONED_AFTER);
+        let leader_id = LeaderId { term: 3, node: MetaId(1) };
+        let (mut timer, now) = long_running_leader(leader_id);
+        let next = LeaderId { term: 5, ..leader_id };
+        assert!(timer.listening(Some(leader_id), now.after(PASS_INTERVAL)) > ABANDONED_AFTER);
         assert_eq!(timer.listening(Some(next), now.after(2 * PASS_INTERVAL)), Duration::ZERO);
     }
 

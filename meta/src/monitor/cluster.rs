@@ -8,13 +8,11 @@ use crate::state::{Event, State};
 use capstan_io::metrics::Page;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
+use capstan_proto::timing::UNREACHABLE_AFTER_MS;
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun, Topology};
 use capstan_proto::witness::Witness;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// A node counts as down if its last heartbeat is older than this, as in `capstan check`.
-const HEARTBEAT_AGE_MAX_MS: u64 = 3000;
 
 /// Adds the metrics about past failovers and migrations, which every server reports.
 pub(super) fn history(page: &mut Page, state: &State) {
@@ -87,7 +85,7 @@ impl Cluster<'_> {
     /// Returns the node's last heartbeat, or `None` if the node is down.
     fn heartbeat(&self, node: &NodeRow) -> Option<&v1::HeartbeatRequest> {
         let report =
-            self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < HEARTBEAT_AGE_MAX_MS);
+            self.reports.get(&node.id).filter(|it| !node.dead && it.heartbeat_age_ms < UNREACHABLE_AFTER_MS);
         report?.last.as_ref()
     }
 

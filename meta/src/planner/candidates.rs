@@ -12,12 +12,12 @@
 
 use super::{LastHeartbeat, View, disks};
 use capstan_proto::ids::{NodeId, Position};
+use capstan_proto::timing::HEARTBEAT_STALE_AFTER_MS;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
-/// A replica whose last heartbeat is older than this is not chosen for a planned failover. Equals 2.5
-/// heartbeat intervals.
-pub(super) const HEARTBEAT_AGE_MAX: Duration = Duration::from_millis(1250);
+/// The planner does not act on a heartbeat that is older than this.
+pub(super) const HEARTBEAT_STALE_AFTER: Duration = Duration::from_millis(HEARTBEAT_STALE_AFTER_MS);
 
 const EXITED: &str = "its process has exited";
 const UNREACHABLE: &str = "it is unreachable";
@@ -142,7 +142,7 @@ pub fn best_by_force(view: &View<'_>, shard: &ShardRow) -> Option<NodeId> {
 
 pub(super) fn is_unreachable(view: &View<'_>, node: NodeId) -> bool {
     view.current_heartbeat(node)
-        .is_none_or(|heartbeat| view.now.since(heartbeat.received) > HEARTBEAT_AGE_MAX)
+        .is_none_or(|heartbeat| view.now.since(heartbeat.received) > HEARTBEAT_STALE_AFTER)
 }
 
 /// Returns the position that the current incarnation of `node` last reported.

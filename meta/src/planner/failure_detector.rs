@@ -54,7 +54,7 @@ impl Detector {
             };
             let what = NodeUpdate::Reachable(is_heard);
             let body = Body::Update { node: row.id, incarnation: row.incarnation, what };
-            is_due.then_some(Decision::Record { node: row.id, body })
+            is_due.then_some(Decision::UpdateNode { node: row.id, body })
         };
         topology.nodes.values().filter(|row| !row.dead).filter_map(change).collect()
     }
@@ -87,7 +87,7 @@ mod tests {
 
     fn replica_is(reachable: bool) -> [Decision; 1] {
         let what = NodeUpdate::Reachable(reachable);
-        [Decision::Record {
+        [Decision::UpdateNode {
             node: REPLICA,
             body: Body::Update { node: REPLICA, incarnation: nth_incarnation(1), what },
         }]
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_keeps_the_marks_it_finds_and_marks_a_node_it_has_never_heard() {
+    fn new_leader_keeps_fail_marks_and_marks_nodes_without_heartbeats() {
         let (mut scene, mut detector) = scene();
         scene.node(REPLICA).reach.unreachable = true;
         assert_eq!(listen(&mut scene, &mut detector, 100), []);

@@ -1,5 +1,5 @@
-//! Tells from the cluster state whether a replica may lack acknowledged writes, so that waiting for the primary
-//! is better than a failover (rules `dropped-replica-is-outdated`, `record-lag-first`).
+//! Tells from the cluster state whether a replica may lack acknowledged writes, so that waiting for the
+//! primary is better than a failover (rules `dropped-replica-is-outdated`, `record-lag-first`).
 
 use super::{View, disks};
 use capstan_proto::rules::Rule;
@@ -24,9 +24,9 @@ pub(super) fn keeps_up(view: &View<'_>, shard: &ShardRow, replica: &NodeRow) -> 
         && !is_recorded(view, shard)
 }
 
-/// Returns whether nothing limits the writes that `best`, the candidate with the highest position, lacks. That
-/// is so if the primary has dropped it as a witness, and no replica that is still a witness has answered the
-/// query for positions.
+/// Returns whether nothing limits the writes that `best`, the candidate with the highest position, lacks.
+/// That is so if the primary has dropped it as a witness, and no replica that is still a witness has answered
+/// the query for positions.
 pub(super) fn has_unbounded_loss(view: &View<'_>, shard: &ShardRow, best: &NodeRow) -> bool {
     let has_answered = |row: &NodeRow| {
         let query = view.asked.get(&shard.id);
@@ -173,7 +173,8 @@ mod tests {
             let what =
                 NodeUpdate::ReplicaLag { shard: SHARD, epoch: ShardEpoch(4), counter: LagCounter(reported) };
             let body = Body::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
-            let expected = Vec::from_iter(is_proposed.then_some(Decision::Record { node: PRIMARY, body }));
+            let expected =
+                Vec::from_iter(is_proposed.then_some(Decision::UpdateNode { node: PRIMARY, body }));
             assert_eq!(scene.plan(), expected, "level {level}: {recorded} to {reported}");
         }
     }

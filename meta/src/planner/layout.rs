@@ -1,6 +1,5 @@
 //! Computes the next steps towards a declared layout. It does no I/O and works from the current state alone,
-//! so a new leader continues
-//! where the previous one stopped.
+//! so a new leader continues where the previous one stopped.
 //!
 //! Every step is a command that an operator could issue, and no step can lose a key. Slots are copied,
 //! primaries change by planned failover, a replica leaves only a shard that is being served, and a shard is

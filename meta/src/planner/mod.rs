@@ -4,7 +4,7 @@
 //! The planner does no I/O. It returns decisions, and `controller` stops granting leases, checks again and
 //! proposes them (rule `stop-granting-first`). It is also level-triggered: each call examines the whole
 //! state, so nothing depends on having seen an event. The caller lists shards with an unsettled proposal in
-//! `busy`, so that no decision is made twice.
+//! `skipped_shards`, so that no decision is made twice.
 //!
 //! * [`failover`] promotes a replica when the primary has failed.
 //! * [`witnesses`] first stops a primary that may be serving on promises.
@@ -36,7 +36,7 @@ pub(crate) mod scene;
 pub mod witnesses;
 
 use crate::lease::LeaseHolder;
-use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection};
+use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection, WitnessChange};
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
@@ -136,7 +136,7 @@ pub struct View<'a> {
     /// The last heartbeat of each node.
     pub heartbeats: &'a BTreeMap<NodeId, LastHeartbeat>,
     /// Shards to skip, because the outcome of a proposal is not yet known or because they are backing off.
-    pub busy: &'a BTreeSet<ShardId>,
+    pub skipped_shards: &'a BTreeSet<ShardId>,
     /// Shards whose primary's grant has expired, by this leader's count. The primary may still be serving on
     /// promises.
     pub lease_expired: &'a BTreeSet<ShardId>,
@@ -205,8 +205,8 @@ pub struct Promotion {
 pub enum Decision {
     /// Stop granting leases to the primary, and ask the candidates for their positions (rule
     /// `stop-granting-first`).
-    Ask {
-        /// The primary that holds the lease.
+    QueryPositions {
+        /// The primary to replace.
         old: LeaseHolder,
         /// The known or expected proof that the primary no longer serves.
         fence: Fence,
@@ -221,17 +221,19 @@ pub enum Decision {
     /// Propose a promotion.
     Promote(Box<Promotion>),
     /// Begin or end a planned failover.
-    Attempt {
+    PlannedFailover {
         shard: ShardId,
         /// `BeginPlanned` or `EndAttempt`.
         body: Body,
     },
-    /// Record a change in a node's status, or in the witnesses of its shard.
-    Record {
+    /// Record what the heartbeats of `node` report, or that they have stopped.
+    UpdateNode {
         node: NodeId,
-        /// `Update`, `Note` or `Witnesses`.
+        /// `Update`, `Note`, or the in-sync set or the witnesses that the node proposes as a primary.
         body: Body,
     },
+    /// Fence the shard of `primary`, or confirm or lift its fence.
+    FenceStep { primary: NodeId, change: WitnessChange },
     /// End a migration.
     Migration {
         id: MigrationId,
@@ -246,7 +248,7 @@ pub enum Decision {
 #[must_use]
 pub fn plan(view: &View<'_>) -> Vec<Decision> {
     let mut decisions = Vec::new();
-    for shard in view.topology.shards.values().filter(|shard| !view.busy.contains(&shard.id)) {
+    for shard in view.topology.shards.values().filter(|shard| !view.skipped_shards.contains(&shard.id)) {
         let decision = planned::plan(view, shard)
             .or_else(|| failover::plan(view, shard))
             .or_else(|| restart::plan(view, shard));

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_promoted_up_to_the_limit_and_if_it_lacks_nothing() {
+    fn disconnected_replica_is_promoted_within_the_limit_or_if_it_lacks_no_write() {
         for (factor, disconnected_ms, batch, is_promoted) in [
             (10, 0, 99, true),
             (10, 60_000, 99, true),

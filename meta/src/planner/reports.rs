@@ -13,7 +13,7 @@ use capstan_proto::topology::NodeRow;
 
 /// Returns the updates to propose from the nodes' last heartbeats.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
-    let mut news = Vec::new();
+    let mut updates = Vec::new();
     for (node, heartbeat) in view.heartbeats {
         let Some(row) = view.topology.nodes.get(node) else { continue };
         if row.incarnation != heartbeat.incarnation || row.dead {
@@ -31,9 +31,9 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
             pause_note(view, *node, heartbeat),
         ];
         let bodies = bodies.into_iter().flatten().chain(missed_writes(view, row, heartbeat));
-        news.extend(bodies.map(|body| Decision::Record { node: *node, body }));
+        updates.extend(bodies.map(|body| Decision::UpdateNode { node: *node, body }));
     }
-    news
+    updates
 }
 
 fn update(row: &NodeRow, what: NodeUpdate) -> Body {
@@ -66,13 +66,13 @@ fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Opti
 fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Vec<Body> {
     let led = view.topology.led_by(row.id).filter(|shard| heartbeat.claim == Some((shard.id, shard.epoch)));
     let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };
-    let news = |replica: &NodeRow| {
+    let updates = |replica: &NodeRow| {
         let missed = heartbeat.disconnected.contains(&replica.id);
         let what = NodeUpdate::MissedWrites { shard: shard.id, epoch: shard.epoch, missed };
         (replica.whole && !replica.dead && replica.holding.missed_writes != missed)
             .then(|| update(replica, what))
     };
-    replicas::replicas_of(view.topology, shard).filter_map(news).collect()
+    replicas::replicas_of(view.topology, shard).filter_map(updates).collect()
 }
 
 /// Returns the update that records whether the replicas of the primary `row` lag (rule `record-lag-first`). A
@@ -123,7 +123,7 @@ mod tests {
         scene.heartbeat(PRIMARY).addresses = addresses.clone();
         let what = NodeUpdate::Addresses(addresses);
         let body = Body::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
-        assert_eq!(scene.plan(), [Decision::Record { node: PRIMARY, body }]);
+        assert_eq!(scene.plan(), [Decision::UpdateNode { node: PRIMARY, body }]);
         scene.heartbeat(PRIMARY).incarnation = nth_incarnation(2);
         assert_eq!(scene.plan(), []);
     }
@@ -133,7 +133,7 @@ mod tests {
         let mut scene = Scene::new(&[]);
         scene.heartbeat(PRIMARY).dir_birth_ns = Some(9);
         let body = update(scene.node(PRIMARY), NodeUpdate::DirBirth { birth_ns: 9 });
-        let proposal = Decision::Record { node: PRIMARY, body };
+        let proposal = Decision::UpdateNode { node: PRIMARY, body };
         scene.topology.level = Level::SEVENTH;
         assert!(!scene.plan().contains(&proposal));
         scene.topology.level = Level::EIGHTH;
@@ -163,7 +163,7 @@ mod tests {
         let mut scene = Scene::new(&[]);
         scene.heartbeat(PRIMARY).first_served = Some((ShardEpoch(4), std::time::Duration::from_millis(3)));
         let decisions = scene.plan();
-        let [Decision::Record { body: Body::Note { what, evidence, .. }, .. }] = &decisions[..] else {
+        let [Decision::UpdateNode { body: Body::Note { what, evidence, .. }, .. }] = &decisions[..] else {
             panic!("{decisions:?}")
         };
         assert_eq!(*what, NodeEvent::FirstServed { epoch: ShardEpoch(4) });

@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_shard_whose_proposal_is_not_settled_is_left_alone() {
         let mut scene = alone(2);
-        scene.busy.insert(SHARD);
+        scene.skipped_shards.insert(SHARD);
         assert_eq!(scene.plan(), []);
     }
 

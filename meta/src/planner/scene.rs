@@ -31,7 +31,7 @@ pub(crate) fn at(epoch: u64, batch: u64) -> Position {
 pub(crate) struct Scene {
     pub(crate) topology: Topology,
     pub(crate) heartbeats: BTreeMap<NodeId, LastHeartbeat>,
-    pub(crate) busy: BTreeSet<ShardId>,
+    pub(crate) skipped_shards: BTreeSet<ShardId>,
     pub(crate) lease_expired: BTreeSet<ShardId>,
     pub(crate) newly_promoted: BTreeSet<ShardId>,
     pub(crate) asked: BTreeMap<ShardId, PositionQuery>,
@@ -76,7 +76,7 @@ impl Scene {
         Self {
             topology,
             heartbeats: BTreeMap::new(),
-            busy: BTreeSet::new(),
+            skipped_shards: BTreeSet::new(),
             lease_expired: BTreeSet::new(),
             newly_promoted: BTreeSet::new(),
             asked: BTreeMap::new(),
@@ -143,7 +143,7 @@ impl Scene {
         View {
             topology: &self.topology,
             heartbeats: &self.heartbeats,
-            busy: &self.busy,
+            skipped_shards: &self.skipped_shards,
             lease_expired: &self.lease_expired,
             newly_promoted: &self.newly_promoted,
             asked: &self.asked,
@@ -162,7 +162,9 @@ impl Scene {
     /// candidates.
     pub(crate) fn ask(&mut self) -> Vec<NodeId> {
         let decisions = self.plan();
-        let [Decision::Ask { old, candidates, .. }] = &decisions[..] else { panic!("{decisions:?}") };
+        let [Decision::QueryPositions { old, candidates, .. }] = &decisions[..] else {
+            panic!("{decisions:?}")
+        };
         self.asked.insert(old.shard, PositionQuery { old: *old, at: self.now, after: self.beats });
         candidates.clone()
     }
@@ -180,7 +182,7 @@ impl Scene {
     pub(crate) fn attempt(&self) -> Body {
         let mut decisions = self.plan();
         match (decisions.pop(), decisions.len()) {
-            (Some(Decision::Attempt { body, .. }), 0) => body,
+            (Some(Decision::PlannedFailover { body, .. }), 0) => body,
             (last, _) => panic!("{decisions:?} and {last:?}"),
         }
     }

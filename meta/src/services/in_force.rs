@@ -14,8 +14,8 @@ use tonic::Status;
 /// The longest wait for a primary. It outlasts a grant of 5 s and a fence, and ends before the 10 s for which
 /// the CLI and the nodes wait for a reply.
 const PROPOSAL_WAIT: Duration = Duration::from_millis(7500);
-/// The same for a query of an outcome. It outlasts the default grant and a fence, and ends before the shortest
-/// timeout of a call.
+/// The same for a query of an outcome. It outlasts the default grant and a fence, and ends before the
+/// shortest timeout of a call.
 const OUTCOME_WAIT: Duration = Duration::from_secs(2);
 
 /// What must be in force before the reply is sent.

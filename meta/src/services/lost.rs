@@ -22,14 +22,11 @@ use capstan_proto::in_sync::Member;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
+use capstan_proto::timing::PRESUMED_RUNNING_MS;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use capstan_proto::witness::FenceStage;
 use std::time::Duration;
 use tonic::Status;
-
-/// A statement about a process is refused if its last heartbeat is newer than this. It spans several
-/// heartbeat intervals.
-const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
 
 /// Returns the reply that refuses a request without a proposal.
 fn refusal(member: &GroupMember, code: &str, text: String) -> v1::ProposeReply {
@@ -40,8 +37,8 @@ fn refusal(member: &GroupMember, code: &str, text: String) -> v1::ProposeReply {
 /// Returns the refusal of a statement about `process`, if that still sends heartbeats.
 fn refuse_if_alive(member: &GroupMember, process: Member, remedy: &str) -> Option<v1::ProposeReply> {
     let Member { node, incarnation } = process;
-    let ago =
-        member.controller.heartbeat_age(node, incarnation).filter(|ago| *ago < ALIVE_WINDOW)?.as_millis();
+    let age = member.controller.heartbeat_age(node, incarnation);
+    let ago = age.filter(|age| *age < Duration::from_millis(PRESUMED_RUNNING_MS))?.as_millis();
     Some(refusal(
         member,
         "ALIVE",

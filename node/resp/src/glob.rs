@@ -137,12 +137,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_last_star_alone_decides(pattern in "[ab*?\\[\\]^\\\\-]{0,9}", text in "[ab\\]-]{0,9}") {
+        fn matcher_agrees_with_a_reference_model(pattern in "[ab*?\\[\\]^\\\\-]{0,9}", text in "[ab\\]-]{0,9}") {
             prop_assert_eq!(is(&pattern, &text), model(pattern.as_bytes(), text.as_bytes()));
         }
 
         #[test]
-        fn no_bytes_make_it_panic(pattern: Vec<u8>, text: Vec<u8>) {
+        fn arbitrary_patterns_cause_no_panic(pattern: Vec<u8>, text: Vec<u8>) {
             let _ = matches(&pattern, &text, Case::Exact);
             let _ = matches(&pattern, &text, Case::Ignored);
         }

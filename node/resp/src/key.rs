@@ -56,7 +56,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_are_the_same_if_every_byte_is(key in prop::collection::vec(any::<u8>(), 0..40), at: usize, bit in 0..8) {
+        fn keys_are_compared_byte_by_byte(key in prop::collection::vec(any::<u8>(), 0..40), at: usize, bit in 0..8) {
             prop_assert!(same(&key, &key.clone()));
             prop_assert!(!same(&key, &[&key[..], b"x"].concat()));
             let mut other = key.clone();

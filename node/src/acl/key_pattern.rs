@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_matches_what_the_glob_matches() {
+    fn key_pattern_agrees_with_glob_matching() {
         let starts = (0..=10).map(|len| &"abcdefghij"[..len]);
         let ends = ["", "*", "**", "?", "*z", "[a-j]*", "\\*", "\\", "\0", "\0*", "z", "z*"];
         let texts = Vec::from_iter(starts.flat_map(|start| ends.map(|end| format!("{start}{end}"))));

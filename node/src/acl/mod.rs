@@ -69,9 +69,9 @@ pub struct Acl {
     generation: AtomicU64,
     /// The instant from which commands are refused unless the meta leader confirms the ACL users again, or
     /// [`u64::MAX`] for never.
-    fence: AtomicU64,
-    /// The instant until which the meta leader or the witnesses have confirmed the ACL users. Unlike `fence`,
-    /// it is maintained even while the cluster has no users.
+    valid_until: AtomicU64,
+    /// The instant until which the meta leader or the witnesses have confirmed the ACL users. Unlike
+    /// `valid_until`, it is maintained even while the cluster has no users.
     confirmed_until: AtomicU64,
     unconfirmed_ticks: AtomicU32,
     /// Notified when the ACL users are confirmed for longer, and at every tick.
@@ -100,7 +100,7 @@ impl Acl {
         let table = Table::new(engine.mode, engine.config.text(Key::Requirepass), &catalog);
         Self {
             generation: AtomicU64::new(0),
-            fence: AtomicU64::new(u64::MAX),
+            valid_until: AtomicU64::new(u64::MAX),
             confirmed_until: AtomicU64::new(if engine.mode == Mode::Cluster { 0 } else { u64::MAX }),
             unconfirmed_ticks: AtomicU32::new(0),
             trust_may_have_changed: Notify::new(),
@@ -119,12 +119,12 @@ impl Acl {
     }
 
     /// Returns whether the table of ACL users with this `generation` is still in force and still confirmed.
-    /// `fence` is read first: it is extended only after new users are installed, so a newer `fence` cannot be
-    /// paired with an older generation.
+    /// `valid_until` is read first: it is extended only after new users are installed, so a newer
+    /// `valid_until` cannot be paired with an older generation.
     #[inline]
     #[must_use]
     pub fn is_current(&self, generation: u64, now: BootInstant) -> bool {
-        now.0 < self.fence.load(Acquire) && self.generation.load(Acquire) == generation
+        now.0 < self.valid_until.load(Acquire) && self.generation.load(Acquire) == generation
     }
 
     /// Returns the change counter of the table of ACL users. A later call of [`Self::table`] returns this
@@ -301,10 +301,10 @@ impl Acl {
             self.unconfirmed_ticks.store(0, Relaxed);
             self.trust_may_have_changed.notify_waiters();
         }
-        let is_fenced = self.table.load().cluster.stage() != Stage::Unused;
-        let fence = if is_fenced { until } else { u64::MAX };
-        if self.fence.swap(fence, Release) != fence {
-            self.pubsub.gate.open_until(BootInstant(fence));
+        let has_cluster_users = self.table.load().cluster.stage() != Stage::Unused;
+        let valid_until = if has_cluster_users { until } else { u64::MAX };
+        if self.valid_until.swap(valid_until, Release) != valid_until {
+            self.pubsub.gate.open_until(BootInstant(valid_until));
         }
     }
 

@@ -32,7 +32,7 @@ fn assert_reads_back(user: &User) {
 
 /// Bytes of 128 and above are replaced with rule fragments, so that random input gets past the first check.
 #[test]
-fn any_rules_are_refused_or_read_back() {
+fn arbitrary_rules_are_refused_or_round_trip() {
     const PIECES: &str = "\n+ \n- \n~ \n%R~ \n%W~ \n& \n( ) \n> \n< \n# * |0 |get get config select @all @read @admin @slow \
                           \nreset \nresetkeys \nallkeys \nallchannels \nresetchannels \non \nnopass \nclearselectors \n(+get";
     let pieces = Vec::from_iter(PIECES.split(' ').map(str::as_bytes));

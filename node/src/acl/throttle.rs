@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_wait_longer_by_address_are_logged_in_sums_and_are_forgotten() {
+    fn failed_logins_are_delayed_per_address_logged_in_totals_and_forgotten() {
         let (mut throttle, address) = (Throttle::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
         let delays = Vec::from_iter((0..20).map(|_| throttle.fail(address(1), BootInstant(0)).as_millis()));
         assert_eq!((delays[4], delays[5], delays[6], delays[19]), (0, 20, 40, 200));

@@ -11,23 +11,23 @@ pub struct Answer {
     /// The reply, encoded in the client's protocol version. `Ok(None)` means that the wait timed out.
     pub reply: Result<Option<Vec<u8>>, Error>,
     /// The conditions that must hold before the reply is sent.
-    pub stamp: ReplyConditions,
+    pub conditions: ReplyConditions,
 }
 
 impl Answer {
     /// Creates an answer that reveals no data, and so may be sent unconditionally.
     #[must_use]
     pub fn without_data(reply: Result<Option<Vec<u8>>, Error>) -> Self {
-        Self { reply, stamp: ReplyConditions::default() }
+        Self { reply, conditions: ReplyConditions::default() }
     }
 
     /// Returns the conditions that must hold before the reply is sent. In strict mode a timeout needs the
     /// lease like a read, because it reveals that there was nothing to take (I8). `was_strict` means that the
     /// wait began on a strict primary, which may have just been demoted.
     #[must_use]
-    pub fn stamp_on(&self, engine: &Engine, was_strict: bool) -> ReplyConditions {
+    pub fn conditions_on(&self, engine: &Engine, was_strict: bool) -> ReplyConditions {
         if !(matches!(self.reply, Ok(None)) && (was_strict || engine.log.in_sync().is_strict())) {
-            return self.stamp;
+            return self.conditions;
         }
         ReplyConditions { batch: 0, under_lease: true, tenure: engine.serving.tenure(engine.now()) }
     }

@@ -41,7 +41,7 @@ mod tests {
     use capstan_proto::env::BootInstant;
 
     #[test]
-    fn the_largest_clients_go_until_the_rest_fits_and_protected_ones_stay() {
+    fn largest_unprotected_clients_are_evicted_until_the_rest_fits() {
         let clients = Arc::new(Clients::default());
         let places = [100, 900, 0, 300, 500].map(|bytes| {
             let place = enter(&clients, 9, BootInstant(0)).expect("room");

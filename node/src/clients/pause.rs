@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_zero_is_none_and_the_longest_lasts_until_it_is_lifted() {
+    fn zero_timeout_pauses_nothing_and_the_maximum_lasts_until_unpause() {
         let pause = Pause::default();
         pause.begin(Mode::All, 0, at(1));
         assert!(!pause.is_on(at(1)));

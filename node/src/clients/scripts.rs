@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_either_writes_or_is_killed() {
+    fn killing_a_script_and_its_first_write_exclude_each_other() {
         let script = || LongScript::new(Kind::Eval, String::new(), BootInstant(0), None, false);
         let (writer, victim) = (script(), script());
         assert!(writer.begin_writing() && !writer.kill() && writer.begin_writing() && !writer.is_killed());

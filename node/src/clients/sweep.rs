@@ -2,8 +2,8 @@
 //! limit.
 //!
 //! [`judge`] decides for one client, and the caller iterates over all clients once a second. A connection
-//! that exceeds a *hard* limit detects that itself at once. Time in which the node was suspended or overloaded
-//! does not count against a client.
+//! that exceeds a *hard* limit detects that itself at once. Time in which the node was suspended or
+//! overloaded does not count against a client.
 
 use super::Client;
 use crate::config::{OutputLimits, Verdict};
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_client_is_cut_off_after_the_timeout_and_without_one_never() {
+    fn idle_client_is_disconnected_only_if_a_timeout_is_set() {
         let clients = Arc::new(Clients::default());
         let place = enter(&clients, 9, at(0)).expect("room");
         let limits = OutputLimits::default();

@@ -118,7 +118,7 @@ fn admit(core: &Arc<NodeCore>, stream: TcpStream, connected_in_tenure: u64) {
     let most = core.config().size(Key::Maxclients);
     let now = core.now();
     match core.clients.register(stream.clone(), stream.as_raw_fd(), most, now) {
-        Ok(place) => start(core, stream, place, connected_in_tenure),
+        Ok(guard) => start(core, stream, guard, connected_in_tenure),
         Err(full @ TooManyClients) => {
             core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
             // A new socket can always buffer one line. If the write fails anyway, the client just sees the
@@ -139,14 +139,14 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
     let socket = (stream.clone(), Some(Box::new(session)));
     match core.clients.register_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
         // The client has just completed its handshake, so none of its commands has waited yet.
-        Ok(place) => start(core, stream, place, core.engine.serving.tenure_count()),
+        Ok(guard) => start(core, stream, guard, core.engine.serving.tenure_count()),
         // Another client has just reached `maxclients`. This connection is closed without an error message.
         Err(TooManyClients) => _ = core.engine.stats.connections_rejected.fetch_add(1, Relaxed),
     }
 }
 
-fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, place: ClientGuard, connected_in_tenure: u64) {
-    tokio::spawn(connection::serve(core.clone(), stream, place, connected_in_tenure));
+fn start(core: &Arc<NodeCore>, stream: Arc<TcpStream>, guard: ClientGuard, connected_in_tenure: u64) {
+    tokio::spawn(connection::serve(core.clone(), stream, guard, connected_in_tenure));
 }
 
 /// Enables `TCP_NODELAY`, so that small replies are sent at once, and TCP keepalive, to detect dead client

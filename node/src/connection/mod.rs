@@ -71,7 +71,7 @@ struct Read {
 struct Connection {
     core: Arc<NodeCore>,
     stream: Arc<TcpStream>,
-    place: ClientGuard,
+    client_guard: ClientGuard,
     session: Session,
     input: Input,
     /// All output to the client goes through this outbox.
@@ -80,29 +80,33 @@ struct Connection {
     connected_in_tenure: u64,
 }
 
-/// Serves a client until its connection ends. `connected_in_tenure` is the tenure count from before the client
-/// connected.
+/// Serves a client until its connection ends. `connected_in_tenure` is the tenure count from before the
+/// client connected.
 pub async fn serve(
     core: Arc<NodeCore>,
     stream: Arc<TcpStream>,
-    place: ClientGuard,
+    client_guard: ClientGuard,
     connected_in_tenure: u64,
 ) {
     core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let mut session = Session { client: Some(place.client().clone()), ..Session::default() };
+    let mut session = Session { client: Some(client_guard.client().clone()), ..Session::default() };
     crate::commands::framework::login::reset_to_default_user(&core, &mut session);
-    let outbox = place.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
+    let outbox =
+        client_guard.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
     if let Some(tls) = outbox.tls() {
         crate::commands::framework::login::log_in_by_certificate(&core, &mut session, tls);
     }
     let input = Input::default();
-    let mut connection = Connection { core, stream, place, session, input, outbox, connected_in_tenure };
+    let mut connection =
+        Connection { core, stream, client_guard, session, input, outbox, connected_in_tenure };
     match connection.run().await {
         Ok(()) | Err(End::Closed | End::Killed) => {}
         Err(End::LeaseLost) => {
-            tracing::debug!(client = connection.place.client().id, "closed: the lease ended")
+            tracing::debug!(client = connection.client_guard.client().id, "closed: the lease ended")
         }
-        Err(End::Failed(error)) => tracing::debug!(client = connection.place.client().id, %error, "closed"),
+        Err(End::Failed(error)) => {
+            tracing::debug!(client = connection.client_guard.client().id, %error, "closed")
+        }
     }
 }
 
@@ -112,7 +116,7 @@ impl Drop for Connection {
         self.end_pushes();
         self.outbox.close_tls();
         if self.outbox.has_overflowed() {
-            let client = self.place.client();
+            let client = self.client_guard.client();
             tracing::warn!(
                 client = client.id,
                 from = %client.from,
@@ -138,7 +142,7 @@ impl Connection {
     /// Ends the client's subscriptions, and accepts no more pushes for it.
     fn end_pushes(&self) {
         self.outbox.close_pushes();
-        self.core.pubsub.forget(self.place.client());
+        self.core.pubsub.forget(self.client_guard.client());
     }
 
     async fn turns(&mut self) -> Result<(), End> {
@@ -242,7 +246,7 @@ impl Connection {
     /// Waits until at most `bytes_max` bytes of replies are unsent. If the outbox has found the socket full,
     /// this task writes the rest as the socket becomes writable.
     async fn drain_output_to(&mut self, bytes_max: usize) -> Result<(), End> {
-        let Self { core, stream, place, outbox, .. } = self;
+        let Self { core, stream, client_guard, outbox, .. } = self;
         loop {
             match poll_fn(|context| outbox.poll_at_most(bytes_max, context)).await {
                 None => return Ok(()),
@@ -255,9 +259,9 @@ impl Connection {
                 }
                 Some(OutboxError::Blocked) => {
                     while !outbox.write(&core.engine) {
-                        wait_for_socket(core, stream, place.client(), outbox).await?;
+                        wait_for_socket(core, stream, client_guard.client(), outbox).await?;
                     }
-                    place.client().note_drained(core.now());
+                    client_guard.client().note_drained(core.now());
                 }
             }
         }
@@ -300,12 +304,12 @@ impl Connection {
             }
             Step::Close => Err(End::Closed),
             Step::Busy(busy) => {
-                dispatch::turn(&self.core, busy).await;
+                dispatch::wait_for_lane(&self.core, busy).await;
                 Ok(false)
             }
             Step::Paused => self.wait_while_paused().await.map(|()| false),
-            Step::Moving(way) => {
-                way.wait(&*self.core.engine.env.clock).await;
+            Step::Moving(transfer) => {
+                transfer.wait(&*self.core.engine.env.clock).await;
                 Ok(false)
             }
             Step::Long(call) => self.run_long_command(call).await.map(|()| false),
@@ -316,7 +320,7 @@ impl Connection {
     /// Updates what CLIENT LIST shows for this client, after `dispatch::run` has returned.
     fn record_activity(&self, ran: &RunSummary, step: &Step) {
         let session = &self.session;
-        self.place.client().note(&Activity {
+        self.client_guard.client().note(&Activity {
             // `ran.at` is unset if no command ran just now: the request is incomplete, or a long command has
             // already run on another thread.
             at: if ran.at == BootInstant::default() { self.core.now() } else { ran.at },
@@ -356,7 +360,7 @@ impl Connection {
             match ran {
                 Ok(_) if self.session.closing => return Err(End::Closed),
                 Ok(_) => return self.await_deferred_reply().await,
-                Err(Some(way)) => way.wait(clock).await,
+                Err(Some(transfer)) => transfer.wait(clock).await,
                 Err(None) => self.wait_while_paused().await?,
             }
         }
@@ -373,7 +377,7 @@ impl Connection {
         let Some(DeferredReply { mut answer, on_disconnect: if_left }) = self.session.later.take() else {
             return Ok(());
         };
-        self.place.client().note_blocked(true);
+        self.client_guard.client().note_blocked(true);
         let was_strict = self.core.engine.log.in_sync().is_strict();
         let most = self.core.config().size(Key::ClientQueryBufferLimit);
         let outbox = self.outbox.clone();
@@ -388,22 +392,22 @@ impl Connection {
                 read = self.read(), if if_left == OnDisconnect::Cancel => self.handle_read_ahead(read?).await?,
             }
         };
-        self.place.client().note_blocked(false);
-        let stamp = answer.stamp_on(&self.core.engine, was_strict);
+        self.client_guard.client().note_blocked(false);
+        let conditions = answer.conditions_on(&self.core.engine, was_strict);
         let mut out = Reply::over(output::borrow(), self.session.resp);
         match answer.reply {
             Ok(Some(bytes)) => out.raw(&bytes),
             Ok(None) => out.null_array(),
             Err(error) => {
-                dispatch::count_late_error(&self.core, self.place.client().last_command(), &error);
+                dispatch::count_late_error(&self.core, self.client_guard.client().last_command(), &error);
                 out.error(&error);
             }
         }
         if !self.session.wants_late_answer() {
             out.truncate(0);
         }
-        self.session.note_written(answer.stamp.tenure.epoch, answer.stamp.batch);
-        if outbox.answered(&self.core.engine, out.into_bytes(), stamp) {
+        self.session.note_written(answer.conditions.tenure.epoch, answer.conditions.batch);
+        if outbox.answered(&self.core.engine, out.into_bytes(), conditions) {
             return Ok(());
         }
         self.drain_output_to(PENDING_BYTES_MAX).await
@@ -419,7 +423,7 @@ impl Connection {
             drop(permit);
             let Some((piece, rest)) = next else { return Err(End::Closed) };
             self.drain_output_to(0).await?;
-            if self.place.client().is_killed() {
+            if self.client_guard.client().is_killed() {
                 // Deleting the client's ACL user closes only the read side of the socket. This loop never
                 // reads and would not notice that, so it checks for a kill here.
                 return Err(End::Killed);
@@ -437,19 +441,19 @@ impl Connection {
         if std::mem::take(&mut self.session.has_subscribed) {
             Box::pin(self.core.pubsub.wait_until_announced()).await;
         }
-        if self.outbox.end_turn(&self.core.engine, out, ran.stamp()) {
+        if self.outbox.end_turn(&self.core.engine, out, ran.reply_conditions()) {
             return Ok(());
         }
         self.drain_output_to(PENDING_BYTES_MAX).await
     }
 
     /// Sends `bytes` through the outbox, and waits if too much output is pending.
-    async fn send(&mut self, bytes: Vec<u8>, stamp: ReplyConditions) -> Result<(), End> {
+    async fn send(&mut self, bytes: Vec<u8>, conditions: ReplyConditions) -> Result<(), End> {
         if bytes.is_empty() {
             output::give_back(bytes);
             return Ok(());
         }
-        if self.outbox.put(&self.core.engine, bytes, stamp) {
+        if self.outbox.put(&self.core.engine, bytes, conditions) {
             return Ok(());
         }
         self.drain_output_to(PENDING_BYTES_MAX).await

@@ -51,9 +51,9 @@ impl Connection {
         Box::pin(async {
             let core = self.core.clone();
             if std::mem::take(&mut self.session.is_paused) {
-                self.place.client().note_blocked(true);
+                self.client_guard.client().note_blocked(true);
                 self.read_during(core.pause.wait(&*core.engine.env.clock), WhenFull::Disconnect).await?;
-                self.place.client().note_blocked(false);
+                self.client_guard.client().note_blocked(false);
             } else {
                 self.read_during(wait_until_servable(&core), WhenFull::StopReading).await?;
             }
@@ -104,7 +104,7 @@ impl Connection {
         let mut wait_left = INPUT_WAIT_MAX;
         loop {
             let (pending, now) = (self.input.pending().len(), self.core.now());
-            let (received, state) = (pending - pending_before, self.place.client().peer_state());
+            let (received, state) = (pending - pending_before, self.client_guard.client().peer_state());
             match state {
                 PeerState::Closed => return Err(End::Closed),
                 // A client that has not logged in must not make the node buffer much.
@@ -133,7 +133,7 @@ impl Connection {
         match read {
             Some(Read { len: 0, .. }) => Err(End::Closed),
             Some(_) => {
-                self.place.client().note_query_buffer(self.input.size());
+                self.client_guard.client().note_query_buffer(self.input.size());
                 Ok(())
             }
             None => self.drain_output_to(PENDING_BYTES_MAX).await,
@@ -147,8 +147,8 @@ impl Connection {
     }
 }
 
-/// Returns the tenure count at which input or a connection has arrived that was noticed just now. The wait for
-/// it began at the count `before`.
+/// Returns the tenure count at which input or a connection has arrived that was noticed just now. The wait
+/// for it began at the count `before`.
 #[inline]
 pub(super) fn tenure_of_fresh_input(core: &NodeCore, before: u64) -> u64 {
     let serving = &core.engine.serving;

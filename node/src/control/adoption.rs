@@ -42,7 +42,7 @@ impl AdoptionHandler<'_> {
     pub(super) fn apply(&self, adoption: &Adoption) -> Result<(), BadList> {
         let (group, meta) = (adoption.group, self.core.engine.config.text(Key::Meta));
         let servers = adoption.servers(&meta);
-        self.groups.iter().try_for_each(|way| way.set_servers(servers))?;
+        self.groups.iter().try_for_each(|group| group.set_servers(servers))?;
         self.core
             .engine
             .group_binding

@@ -227,7 +227,7 @@ mod tests {
             group.mark_unreachable(&first);
             (first, picked(&group))
         };
-        let ways: std::collections::BTreeSet<_> = (0..300).map(first_two).collect();
-        assert!(ways.len() == 6 && ways.iter().all(|(first, second)| first != second), "{ways:?}");
+        let orders: std::collections::BTreeSet<_> = (0..300).map(first_two).collect();
+        assert!(orders.len() == 6 && orders.iter().all(|(first, second)| first != second), "{orders:?}");
     }
 }

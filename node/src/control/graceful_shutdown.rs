@@ -16,7 +16,7 @@ use crate::replication::status::SessionPhase;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use capstan_proto::settings::HOLD_LIMIT;
-use capstan_proto::timing::{HEARTBEAT_MAX_MS, busy_max};
+use capstan_proto::timing::{MAINTENANCE_UNREACHABLE_AFTER_MS, busy_max};
 use capstan_proto::topology::Topology;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use std::time::Duration;
 pub(crate) const MARGIN: Duration = Duration::from_secs(3);
 /// The meta group counts as unreachable, and unable to plan a failover, after this long without a heartbeat
 /// response.
-const META_UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * HEARTBEAT_MAX_MS);
+const META_UNREACHABLE_AFTER: Duration = Duration::from_millis(MAINTENANCE_UNREACHABLE_AFTER_MS);
 /// After a handover, clients are assumed to have found the new primary once this node has received no command
 /// for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);

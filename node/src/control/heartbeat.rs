@@ -11,7 +11,7 @@ use super::leader_search::{self, Opened, RETRY_DELAY};
 use super::on_disk;
 use super::watch_lag::Lag;
 use crate::engine::addresses;
-use crate::view::lease::{Grant, GrantOutcome, Lead, LeaseSource, StreamNumber};
+use crate::view::lease::{Grant, GrantOutcome, LeaseSource, PrimaryRole, StreamNumber};
 use crate::view::report::ImportProgress;
 use bytes::Bytes;
 use capstan_proto::env::BoxFuture;
@@ -236,8 +236,10 @@ impl<'a> Stream<'a> {
             version: Some((&reached).into()),
             confirmed: Some((&confirmed).into()),
             role: role(incarnation, claim),
-            shard: claim.map(|lead| Bytes::copy_from_slice(&lead.shard.0)).unwrap_or_default(),
-            epoch: claim.map(|lead| lead.epoch.0).unwrap_or_default(),
+            shard: claim
+                .map(|primary_role| Bytes::copy_from_slice(&primary_role.shard.0))
+                .unwrap_or_default(),
+            epoch: claim.map(|primary_role| primary_role.epoch.0).unwrap_or_default(),
             health: Some(health),
             addresses: Some((&**incarnation.addresses.load()).into()),
             level: Level::NEWEST.0,
@@ -319,13 +321,14 @@ fn password_tag(incarnation: &IncarnationContext) -> u32 {
 /// Returns a heartbeat with only its status fields set: log position, disk, handover, migrations and so on.
 /// The time at which this primary served its first command is included only if that was in the epoch of
 /// `claim`.
-fn status_fields(incarnation: &IncarnationContext, claim: Option<Lead>) -> v1::HeartbeatRequest {
+fn status_fields(incarnation: &IncarnationContext, claim: Option<PrimaryRole>) -> v1::HeartbeatRequest {
     let report = &incarnation.core.engine.report;
     let (told, disk) = (report.snapshot(), on_disk::disk_log_report(incarnation));
     let position = Some(incarnation.core.engine.log.last()).filter(|last| *last != Position::default());
     let now = incarnation.core.engine.now();
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-    let first = told.first_served.filter(|(epoch, _)| claim.is_some_and(|lead| lead.epoch == *epoch));
+    let first =
+        told.first_served.filter(|(epoch, _)| claim.is_some_and(|primary_role| primary_role.epoch == *epoch));
     v1::HeartbeatRequest {
         disk,
         set_aside: crate::persistence::aside::heartbeat_status(&incarnation.core.services.disk),
@@ -379,7 +382,7 @@ fn taken_in((id, taken): (MigrationId, ImportProgress)) -> v1::TakenIn {
 
 /// Returns how long a replica's link to its primary has been down. On a primary, this clears the time of the
 /// last disconnection, which would be misleading after a later demotion.
-fn link_down(incarnation: &IncarnationContext, claim: Option<Lead>) -> Duration {
+fn link_down(incarnation: &IncarnationContext, claim: Option<PrimaryRole>) -> Duration {
     let now = incarnation.core.engine.now();
     incarnation.core.services.replication.with_link(|link| {
         link.down_since = link.down_since.filter(|_| claim.is_none());
@@ -387,7 +390,7 @@ fn link_down(incarnation: &IncarnationContext, claim: Option<Lead>) -> Duration 
     })
 }
 
-fn role(incarnation: &IncarnationContext, claim: Option<Lead>) -> u32 {
+fn role(incarnation: &IncarnationContext, claim: Option<PrimaryRole>) -> u32 {
     let topology = incarnation.core.engine.topology();
     let member = topology.nodes.get(&incarnation.node).is_some_and(|node| node.shard.is_some());
     match claim {
@@ -401,7 +404,10 @@ fn grant(grant: v1::Grant) -> Result<Grant, BadMessage> {
     Ok(Grant {
         node: NodeId::from_slice(&grant.node)?,
         incarnation: grant.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?,
-        lead: Lead { shard: ShardId::from_slice(&grant.shard)?, epoch: ShardEpoch(grant.epoch) },
+        primary_role: PrimaryRole {
+            shard: ShardId::from_slice(&grant.shard)?,
+            epoch: ShardEpoch(grant.epoch),
+        },
         duration: Duration::from_millis(grant.duration_ms.min(LEASE_TTL_CEILING_MS)),
         version: grant.version.ok_or(BadMessage::Missing("version"))?.try_into()?,
     })

@@ -171,9 +171,9 @@ impl IncarnationContext {
     pub fn with_lease<T>(&self, change: impl FnOnce(&mut NodeLease, BootInstant) -> T) -> T {
         let mut lease = self.lease.lock();
         let now = self.core.engine.now();
-        let before = lease.lead();
+        let before = lease.primary_role();
         let done = change(&mut lease, now);
-        if lease.lead() != before {
+        if lease.primary_role() != before {
             // The previous role may have had the same epoch number in another shard.
             self.core.engine.serving.set_lease(ShardEpoch::default(), BootInstant::default(), now);
         }
@@ -188,11 +188,11 @@ impl IncarnationContext {
             self.core.acl.confirm_by_promises(lease.promises().users_trusted_until(users));
         }
         // The clients of a replaced primary wait until its lanes redirect them.
-        let may_wait = lease.lead().is_some() || !lease.is_up_to_date();
+        let may_wait = lease.primary_role().is_some() || !lease.is_up_to_date();
         let waits = may_wait && !self.has_stopped.load(Ordering::Relaxed);
         engine.serving.set_wait_max(if waits { timeout } else { Duration::ZERO });
         engine.serving.set_grant(lease.granted_until(), now);
-        let epoch = lease.lead().map(|lead| lead.epoch).unwrap_or_default();
+        let epoch = lease.primary_role().map(|primary_role| primary_role.epoch).unwrap_or_default();
         engine.serving.set_lease(epoch, lease.until().unwrap_or_default(), now);
         let lately = lease.granted_until().map(|until| until.after(timeout.saturating_sub(self.ttl())));
         engine.group_binding.set_granted_lately_until(lately.unwrap_or_default());

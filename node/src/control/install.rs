@@ -69,22 +69,22 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.core.engine.libraries.follow(&topology, incarnation.node);
         let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
         let before = *incarnation.duty.borrow();
-        let lead = duty.lead();
-        let is_new_lead = incarnation.with_lease(|lease, _| {
-            let before = lease.lead();
+        let primary_role = duty.primary_role();
+        let is_new_role = incarnation.with_lease(|lease, _| {
+            let before = lease.primary_role();
             lease.set_attempt(duty.attempt().map(|attempt| attempt.id));
-            lease.reach(version, lead);
-            before != lead
+            lease.reach(version, primary_role);
+            before != primary_role
         });
         log_role(&topology, &before, &duty);
-        if is_new_lead {
-            lead.iter().for_each(|lead| {
-                incarnation.report.epoch_begins(lead.epoch);
-                incarnation.core.engine.set_log_shard(lead.shard);
+        if is_new_role {
+            primary_role.iter().for_each(|primary_role| {
+                incarnation.report.epoch_begins(primary_role.epoch);
+                incarnation.core.engine.set_log_shard(primary_role.shard);
             });
         }
         slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
-        incarnation.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
+        incarnation.core.promoting.store(is_new_role && primary_role.is_some(), SeqCst);
         let is_installed = installer.run_steps(&topology, &role::steps(&before, &duty)).await;
         incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
@@ -109,7 +109,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
         }
         incarnation.in_force.send_replace(version);
-        if is_new_lead {
+        if is_new_role {
             incarnation.heartbeat_now.notify_one();
         }
     }
@@ -117,11 +117,12 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
 
 /// Logs a change of role, or of the primary that a replica follows.
 fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
-    let is_same = before.lead() == duty.lead() && (duty.lead().is_some() || before == duty);
+    let is_same =
+        before.primary_role() == duty.primary_role() && (duty.primary_role().is_some() || before == duty);
     match duty {
         _ if is_same => {}
-        ShardRole::Primary { lead, .. } => {
-            tracing::info!(epoch = %lead.epoch, "this node is now the primary of shard {}", topology.shard_name(lead.shard));
+        ShardRole::Primary { primary_role, .. } => {
+            tracing::info!(epoch = %primary_role.epoch, "this node is now the primary of shard {}", topology.shard_name(primary_role.shard));
         }
         ShardRole::Replica(source) => {
             let (shard, primary) = (topology.shard_name(source.shard), topology.node_name(source.primary));
@@ -131,9 +132,9 @@ fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
     }
 }
 
-/// Lets heartbeats confirm each version of the cluster state once all commands admitted under earlier
-/// versions have finished (rule `check-under-lane-lock`). Clients blocked on keys in slots that have moved
-/// away are unblocked only then, when no further client can block on those slots.
+/// Waits for the commands that were admitted under an older cluster state, and then lets heartbeats report
+/// the new version (rule `check-under-lane-lock`). Only then does it unblock the clients that wait for keys
+/// in slots that have moved away, because no further client can block on those slots.
 pub(crate) async fn settle(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
     let mut taken = Version::default();
@@ -304,7 +305,7 @@ pub(crate) async fn import_slots(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
     let mut imports = Imports::default();
     loop {
-        imports.follow(&incarnation.core.services.migrations, incarnation.duty.borrow().lead());
+        imports.follow(&incarnation.core.services.migrations, incarnation.duty.borrow().primary_role());
         if in_force.changed().await.is_err() {
             return;
         }

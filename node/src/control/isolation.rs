@@ -2,8 +2,8 @@
 //! primary soon learns whether it is isolated (rule `isolation-withholds-replies`). Once its lease is lost,
 //! closes the connections whose replies were being withheld (rule `reply-under-lease`).
 //!
-//! `log/isolation.rs` defines isolation and decides which replies wait. The same timer also reports whether the
-//! replicas lag (rule `record-lag-first`), and logs outages and unused settings.
+//! `log/isolation.rs` defines isolation and decides which replies wait. The same timer also reports whether
+//! the replicas lag (rule `record-lag-first`), and logs outages and unused settings.
 
 use super::incarnation::IncarnationContext;
 use super::outage::Outages;

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_found_by_what_it_announces_or_as_a_neighbour_by_its_port() {
+    fn node_is_found_by_its_announced_address_or_by_its_port_on_this_host() {
         let mut topology = cluster();
         assert_eq!(found(&topology, "10.0.0.1", 7005), Some(node(5)));
         assert_eq!(found(&topology, "10.0.0.1", 7009), None);

@@ -75,15 +75,15 @@ impl Outages {
 
     /// Checks the node's state, and logs the start or end of an outage.
     pub(super) fn check(&mut self, incarnation: &IncarnationContext, now: BootInstant) {
-        let (lead, source, is_stalled) = incarnation.read_lease(|lease| {
+        let (primary_role, source, is_stalled) = incarnation.read_lease(|lease| {
             (
-                lease.lead().filter(|_| lease.handed_over().is_none()),
+                lease.primary_role().filter(|_| lease.handed_over().is_none()),
                 lease.source(now),
                 lease.claim().is_none(),
             )
         });
         let (core, view) = (&incarnation.core, incarnation.core.engine.view());
-        let cause = match lead {
+        let cause = match primary_role {
             None => (now.since(incarnation.last_leader_reply().max(incarnation.registered))
                 > incarnation.failure_timeout())
             .then_some(Cause::NoMetaGroup),
@@ -91,13 +91,16 @@ impl Outages {
             Some(_) if !view.is_up() && view.coverage().assigned > 0 => Some(Cause::ClusterDown),
             Some(_) => core.engine.log.lacks_replicas().then_some(Cause::TooFewReplicas),
         };
-        let events = [self.next(lead.map(|lead| lead.epoch), cause, now), self.next_source(source, now)];
+        let events = [
+            self.next(primary_role.map(|primary_role| primary_role.epoch), cause, now),
+            self.next_source(source, now),
+        ];
         if events == [None; 2] {
             return;
         }
         let shard = view.shard().map(|shard| view.topology().shard_name(shard.id)).unwrap_or_default();
         let why = match incarnation.heartbeat_error.lock().as_str() {
-            _ if lead.is_some() && is_stalled => "the replication log has stalled".to_owned(),
+            _ if primary_role.is_some() && is_stalled => "the replication log has stalled".to_owned(),
             "" => "no heartbeat was answered in time".to_owned(),
             why => why.to_owned(),
         };

@@ -5,7 +5,7 @@
 
 use super::incarnation::IncarnationContext;
 use crate::config::Config;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::level::Level;
@@ -44,9 +44,9 @@ pub(super) async fn next_state(
             .all(|own| state.settings.contains_key(&own.name))
     };
     let state = Arc::clone(&states.borrow_and_update());
-    let founds =
-        Lead::of(&state, incarnation.node, incarnation.id).is_some_and(|lead| lead.epoch == ShardEpoch(1));
-    if !founds || incarnation.duty.borrow().lead().is_some() || is_decided(&state) {
+    let founds = PrimaryRole::of(&state, incarnation.node, incarnation.id)
+        .is_some_and(|primary_role| primary_role.epoch == ShardEpoch(1));
+    if !founds || incarnation.duty.borrow().primary_role().is_some() || is_decided(&state) {
         return state;
     }
     // During an upgrade the meta group takes over no settings yet, so this times out and the node serves

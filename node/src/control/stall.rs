@@ -31,8 +31,8 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Takes a sample, and returns how long the write path counts as stalled. `progress` is `None` if it has no
-    /// work. At most `gap_max` of the time since the last sample counts, because the process may have been
+    /// Takes a sample, and returns how long the write path counts as stalled. `progress` is `None` if it has
+    /// no work. At most `gap_max` of the time since the last sample counts, because the process may have been
     /// suspended. `threads` is called only if there was no progress.
     pub(crate) fn observe(
         &mut self,

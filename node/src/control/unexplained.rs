@@ -11,7 +11,7 @@ use crate::control::Control;
 use crate::migration::release::{self, is_explained};
 use crate::replication::snapshot::with_lane;
 use crate::store::Lane;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, asked::Ask};
@@ -46,7 +46,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>) {
         tokio::time::sleep(COUNT_INTERVAL_MIN).await;
         // `changed` cannot fail, because `incarnation` owns the sender. An error is the timeout.
         if tokio::time::timeout(again, in_force.changed()).await.is_err() {
-            counter.last = counter.last.map(|(lead, _)| (lead, None));
+            counter.last = counter.last.map(|(primary_role, _)| (primary_role, None));
         }
     }
 }
@@ -55,7 +55,7 @@ struct Counter<'a> {
     incarnation: &'a IncarnationContext,
     /// The shard and epoch in which the keys were last counted, and the last version that had changed the
     /// view by then. The version is `None` when a recount is due.
-    last: Option<(Lead, Option<Version>)>,
+    last: Option<(PrimaryRole, Option<Version>)>,
     /// The keys per slot that the last count found, including those in slots without an owner.
     found: Counts,
     /// The slots that held unexplained keys when this node became the primary, and that are not open yet.
@@ -67,35 +67,36 @@ impl Counter<'_> {
     /// check.
     async fn check(&mut self, version: Version) -> Duration {
         let (incarnation, core) = (self.incarnation, &self.incarnation.core);
-        let Some(lead) = incarnation.duty.borrow().lead() else {
+        let Some(primary_role) = incarnation.duty.borrow().primary_role() else {
             self.last = None;
             return RECOUNT_WITHOUT_KEYS;
         };
-        let ended = incarnation.unrecorded.lock().ended(&core.engine.topology(), lead.shard);
+        let ended = incarnation.unrecorded.lock().ended(&core.engine.topology(), primary_role.shard);
         // Freeing keys locks lanes, which the control path's thread must never do, so it runs as a task on a
         // worker thread.
         if !ended.is_empty() {
-            let freed = core.engine.spawn(release::free(Arc::clone(&core.engine), lead, ended.clone())).await;
+            let freed =
+                core.engine.spawn(release::free(Arc::clone(&core.engine), primary_role, ended.clone())).await;
             let Ok(Some(())) = freed else { return Duration::ZERO };
-            incarnation.unrecorded.lock().freed(&core.engine.topology(), lead.shard, &ended);
+            incarnation.unrecorded.lock().freed(&core.engine.topology(), primary_role.shard, &ended);
         }
         // `last_view_change` may already name a later version that has not taken effect. This count may not
         // reflect that one, so label the count with at most `version`.
         let affected = Some(version.min(*incarnation.last_view_change.lock()));
-        if self.last != Some((lead, affected)) {
-            let Ok(found) = core.engine.spawn(count(Arc::clone(core), lead.shard)).await else {
+        if self.last != Some((primary_role, affected)) {
+            let Ok(found) = core.engine.spawn(count(Arc::clone(core), primary_role.shard)).await else {
                 return RECOUNT_WITH_KEYS;
             };
-            if self.last.is_none_or(|(before, _)| before != lead) {
+            if self.last.is_none_or(|(before, _)| before != primary_role) {
                 self.to_open = found.keys().copied().collect();
             }
-            (self.last, self.found) = (Some((lead, affected)), found);
+            (self.last, self.found) = (Some((primary_role, affected)), found);
         }
         self.to_open.retain(|slot| self.found.contains_key(slot));
         let topology = core.engine.topology_snapshot();
         let mut elsewhere = self.found.clone();
         elsewhere.retain(|slot, _| topology.owner(*slot).is_some());
-        core.engine.report.set_unexplained(lead, report(version, &elsewhere));
+        core.engine.report.set_unexplained(primary_role, report(version, &elsewhere));
         let can_open = |slot: &Slot| elsewhere.contains_key(slot) && topology.migration_of(*slot).is_none();
         let slots: BTreeSet<Slot> = self.to_open.iter().copied().filter(can_open).collect();
         if !slots.is_empty() && topology.level >= Level::FIFTH && open(incarnation, &slots).await {

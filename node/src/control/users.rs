@@ -33,7 +33,7 @@ impl Stamps {
     pub(super) fn of(&mut self, state: &Topology) -> UsersStamp {
         let known = self.0.take().filter(|(users, _)| *users == state.users);
         let digest = known.map_or_else(|| digest(&state.users), |(_, digest)| digest);
-        // Keep the newest clone, with which later states compare by pointer.
+        // Store the newest `Users`, so that the next comparison is a pointer check.
         self.0 = Some((state.users.clone(), digest));
         UsersStamp { version: state.version, digest }
     }

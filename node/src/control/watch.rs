@@ -14,6 +14,7 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::watch_client::WatchClient;
 use capstan_proto::rpc::{redirect, v1};
+use capstan_proto::timing::PRECAUTION_AFTER_MS;
 use capstan_proto::topology::{Row, Topology};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay of the retry backoff.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The meta leader is not chosen for a new stream once it has answered no heartbeat for this long.
-const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
+const LEADER_SILENCE_MAX: Duration = Duration::from_millis(PRECAUTION_AFTER_MS);
 /// In a cluster of up to this many nodes, each node fetches the cluster state from the meta leader, whose
 /// loss its heartbeats reveal at once. In a larger one, it picks a server at random, to spread the load.
 const SMALL_CLUSTER_NODES: usize = 32;
@@ -286,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_add_up_and_a_whole_state_replaces_everything() {
+    fn changes_accumulate_and_a_full_state_replaces_them() {
         let first = apply_event(&Topology::default(), event(1, true, &[setting("a")]), OURS).expect("good");
         let first = first.expect("newer");
         let second =

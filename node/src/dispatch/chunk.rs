@@ -154,7 +154,7 @@ impl Scratch {
 
     /// Returns the commands that `read` has parsed. `bytes` must be the input's pending bytes.
     #[must_use]
-    pub fn batch<'a>(&'a self, bytes: &'a [u8]) -> Chunk<'a> {
+    pub fn chunk<'a>(&'a self, bytes: &'a [u8]) -> Chunk<'a> {
         Chunk { scratch: self, bytes }
     }
 }

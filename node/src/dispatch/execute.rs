@@ -79,7 +79,7 @@ impl LongCall {
         let mut runner = Runner { wait_policy: WaitPolicy::Blocks, now, account };
         ran.under_lease = match run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
-            Err(WaitReason::Moving(way)) => return Err(Some(way)),
+            Err(WaitReason::Moving(transfer)) => return Err(Some(transfer)),
             // `Busy` and `Long` do not occur on a thread that may block.
             Err(WaitReason::Paused | WaitReason::Lease | WaitReason::Busy(_) | WaitReason::Long) => {
                 return Err(None);
@@ -246,8 +246,8 @@ fn attempt(
     Ok(under_lease)
 }
 
-/// Locks the lanes of any command into `ctx`, and returns this node's access to the slots of its keys. `routed`
-/// is the row that decides whether this node may serve them.
+/// Locks the lanes of any command into `ctx`, and returns this node's access to the slots of its keys.
+/// `routed` is the row that decides whether this node may serve them.
 #[inline(never)]
 fn lock(
     ctx: &mut Ctx<'_>,

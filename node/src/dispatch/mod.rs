@@ -1,6 +1,6 @@
 //! The hot path, which turns received bytes into replies and never waits.
 //!
-//! [`run`] processes the complete commands of one read in chunks. `batch` parses the commands, finds their
+//! [`run`] processes the complete commands of one read in chunks. `chunk` parses the commands, finds their
 //! table rows, keys, slots and hashes, and prefetches the memory that they will access. `execute` then checks
 //! each command and locks its lanes, and `commands/framework/invoke/call.rs` runs it. When dispatch would
 //! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run on a
@@ -30,7 +30,7 @@ use crate::store::{Busy, WaitPolicy};
 use crate::view::serving::Tenure;
 pub use chunk::Scratch;
 pub use execute::LongCall;
-pub use script::turn;
+pub use script::wait_for_lane;
 
 use capstan_proto::env::BootInstant;
 use chunk::{Chunk, End};
@@ -106,7 +106,7 @@ pub struct RunSummary {
 impl RunSummary {
     /// Returns the conditions that must be checked before the replies are sent.
     #[must_use]
-    pub const fn stamp(&self) -> ReplyConditions {
+    pub const fn reply_conditions(&self) -> ReplyConditions {
         ReplyConditions { batch: self.batch, under_lease: self.under_lease, tenure: self.tenure }
     }
 
@@ -139,14 +139,14 @@ pub fn run(
         }
         let limits = limits(core, session);
         let (read, end) = scratch.read(core, input, &limits);
-        let batch = scratch.batch(input.pending());
-        let all = batch.len();
-        let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, batch, ran) };
+        let chunk = scratch.chunk(input.pending());
+        let all = chunk.len();
+        let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, chunk, ran) };
         ran.note_logged(session);
         if done == all {
             input.consume(read);
         } else {
-            let executed = batch.end_of(done);
+            let executed = chunk.end_of(done);
             input.consume(executed);
             input.parser.reset();
         }
@@ -216,13 +216,13 @@ fn protocol_error(
     Step::Close
 }
 
-/// Executes the parsed commands in `batch`, which is not empty. Returns how many were consumed, and the step
+/// Executes the parsed commands in `chunk`, which is not empty. Returns how many were consumed, and the step
 /// for the connection to take, if any.
 fn run_chunk(
     core: &NodeCore,
     session: &mut Session,
     out: &mut Reply,
-    batch: Chunk<'_>,
+    chunk: Chunk<'_>,
     ran: &mut RunSummary,
 ) -> (usize, Option<Step>) {
     let now = Now::read(core);
@@ -234,9 +234,9 @@ fn run_chunk(
     let mut touched = TracedChunk::begin(&core.engine, core.trace.get(), now.boot);
     let account = Account::of_chunk(core, now.boot);
     let mut runner = Runner { wait_policy: WaitPolicy::Worker, now, account };
-    batch.prefetch(core.lanes());
+    chunk.prefetch(core.lanes());
     let (mut done, mut step) = (0, None);
-    for call in batch.calls() {
+    for call in chunk.calls() {
         ran.last_command = call.command.map(|command| command.id).or(ran.last_command);
         match execute::run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => {
@@ -269,7 +269,7 @@ fn run_chunk(
     }
     let tries_before = if done == 0 { session.lock_attempts } else { 0 };
     session.lock_attempts = if matches!(step, Some(Step::Busy(_))) { tries_before + 1 } else { 0 };
-    let commands = batch.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
+    let commands = chunk.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
     if let Some(touched) = touched {
         touched.end();
@@ -277,11 +277,11 @@ fn run_chunk(
     // A long command has not run yet, but it leaves the input like the executed ones.
     let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
     let writes =
-        batch.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
+        chunk.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     let delay = core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot);
     ran.reply_delay = ran.reply_delay.max(delay);
     if core.engine.log.wal().is_on() || core.engine.log.in_sync().is_strict() {
-        set_log_wait(core, session, batch.calls().take(taken), ran);
+        set_log_wait(core, session, chunk.calls().take(taken), ran);
     }
     core.engine.stats.processed.fetch_add(taken as u64, Ordering::Relaxed);
     (taken, step)

@@ -125,7 +125,7 @@ pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: WaitReason)
 
 /// Waits until the lane or gate in `busy` can be tried again, or until the script that holds it is past
 /// `busy-reply-threshold`.
-pub async fn turn(core: &NodeCore, busy: Busy) {
+pub async fn wait_for_lane(core: &NodeCore, busy: Busy) {
     let overdue = async {
         loop {
             let holder = core.running_scripts.holder(|lane| lane == busy.lane);

@@ -41,8 +41,8 @@ pub(crate) fn refresh_available_memory(config: &crate::config::Config) {
     }
 }
 
-/// Returns the bytes of memory that this process may use. Returns `None` if a file cannot be read just now, as
-/// when no file descriptor is free, because that file may hold the limit.
+/// Returns the bytes of memory that this process may use. Returns `None` if a file cannot be read just now,
+/// as when no file descriptor is free, because that file may hold the limit.
 pub(crate) fn available_memory() -> Option<u64> {
     limit_within(physical_memory(), |path| std::fs::read_to_string(path))
 }
@@ -79,8 +79,8 @@ fn has_memory(controllers: &str) -> bool {
     controllers.split(',').any(|name| name == "memory")
 }
 
-/// Parses a line of `/proc/self/mountinfo`, if it mounts the memory controller of `version`. Returns the cgroup
-/// that is mounted, and the mount point.
+/// Parses a line of `/proc/self/mountinfo`, if it mounts the memory controller of `version`. Returns the
+/// cgroup that is mounted, and the mount point.
 fn mount(line: &str, version: Version) -> Option<(&str, &str)> {
     let (place, file_system) = line.split_once(" - ")?;
     let (mut place, mut file_system) = (place.split(' ').skip(3), file_system.split(' '));

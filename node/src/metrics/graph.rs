@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_graph_is_the_one_that_redis_draws_for_the_same_samples() {
+    fn latency_graph_matches_redis() {
         let samples = [(7, 10), (8, 50), (9, 30)].map(|(at, milliseconds)| Sample { at, milliseconds });
         let event = Event { samples: samples.into(), worst: 50 };
         let heading = "command - high 50 ms, low 10 ms (all time high 50 ms)";

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_and_bounds_are_those_that_redis_reports_for_the_same_times() {
+    fn percentiles_and_bucket_bounds_match_redis() {
         let histograms = Histograms::new(2);
         for nanos in [10_100_000, 50_100_000, 30_100_000] {
             histograms.record(1, nanos);

@@ -44,8 +44,8 @@ impl Process {
     }
 }
 
-/// Returns the resident bytes that are not mapped from files, or `None` if they cannot be read just now, as when
-/// no file descriptor is free. Much cheaper than [`Process::now`].
+/// Returns the resident bytes that are not mapped from files, or `None` if they cannot be read just now, as
+/// when no file descriptor is free. Much cheaper than [`Process::now`].
 pub(crate) fn resident_heap() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages = |field| statm.split(' ').nth(field)?.parse::<u64>().ok();

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_remembers_the_worst_of_each_second() {
+    fn latency_event_keeps_the_maximum_of_each_second() {
         let (slow, config) = (SlowCommands::default(), Config::default());
         note(&slow, &config, &["get", "k"], (1, 900));
         assert!(slow.events().is_empty(), "nobody has asked for it");

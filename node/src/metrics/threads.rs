@@ -2,8 +2,8 @@
 
 use std::fs;
 
-/// Returns whether any thread of this process, other than the caller, runs or waits for a CPU. That includes a
-/// thread that its cgroup has throttled. Returns `false` if `/proc` cannot be read.
+/// Returns whether any thread of this process, other than the caller, runs or waits for a CPU. That includes
+/// a thread that its cgroup has throttled. Returns `false` if `/proc` cannot be read.
 pub(crate) fn is_another_runnable() -> bool {
     let (Ok(caller), Ok(threads)) = (fs::read_link("/proc/thread-self"), fs::read_dir("/proc/self/task"))
     else {

@@ -56,7 +56,7 @@ impl ServingTrace {
 pub(crate) struct TracedChunk<'c> {
     core: &'c Engine,
     trace: &'c ServingTrace,
-    lead: (ShardId, ShardEpoch),
+    primary_role: (ShardId, ShardEpoch),
     from: BootInstant,
     lanes: [bool; LANES_MAX],
     all_lanes: bool,
@@ -77,8 +77,8 @@ impl<'c> TracedChunk<'c> {
     fn on(core: &'c Engine, trace: &'c ServingTrace, from: BootInstant) -> Option<Self> {
         let topology = core.topology();
         let shard = topology.led_by(*core.id()?)?;
-        let lead = (shard.id, shard.epoch);
-        Some(Self { core, trace, lead, from, lanes: [false; LANES_MAX], all_lanes: false })
+        let primary_role = (shard.id, shard.epoch);
+        Some(Self { core, trace, primary_role, from, lanes: [false; LANES_MAX], all_lanes: false })
     }
 
     /// Moves the start time to `from`, for a command whose lease check came later because it waited for its
@@ -98,7 +98,7 @@ impl<'c> TracedChunk<'c> {
     pub(crate) fn end(self) {
         let to = self.core.env.clock.boot();
         let kind = if self.core.serving.covers(to) { "served" } else { "late" };
-        let ((shard, epoch), from) = (self.lead, self.from.0);
+        let ((shard, epoch), from) = (self.primary_role, self.from.0);
         let mut lines = String::new();
         let mut line = |lane: &dyn std::fmt::Display| {
             // Writing to a `String` cannot fail.

@@ -225,7 +225,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_body_is_refused_or_is_exactly_a_record(tag in 0..11u8, body in proptest::collection::vec(0..3u8, 0..48), long in any::<bool>()) {
+        fn arbitrary_body_is_refused_or_round_trips(tag in 0..11u8, body in proptest::collection::vec(0..3u8, 0..48), long in any::<bool>()) {
             let length = if long { u32::MAX } else { body.len() as u32 };
             let bytes = [&[tag][..], &length.to_le_bytes(), &body].concat();
             let mut records = Records::beginning_with(bytes[..].into());

@@ -1,8 +1,7 @@
 //! The two accounts of a node's memory: the keys that count against `maxmemory`, and those that do not.
 //!
 //! A slot's [`Access`] alone decides its account, so a slot changes accounts under the lane lock, together
-//! with
-//! its owner.
+//! with its owner.
 //!
 //! # Invariants
 //!
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shadow_counts_from_its_swap_on() {
+    fn shadow_counts_as_data_only_after_its_swap() {
         let (lanes, staged) = (Lanes::new(4, 1, 1), Slot::of_key(b"staged"));
         lanes.set_access(|slot| if slot == staged { Access::Staged } else { Access::Replica });
         write(&lanes, 0, b"old");

@@ -318,7 +318,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_sealed_is_read_back_with_every_entry(
+        fn sealed_frame_round_trips_with_every_entry(
             keys in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 0..9),
             epoch in any::<u64>(), number in any::<u64>()
         ) {
@@ -331,7 +331,7 @@ mod tests {
         }
 
         #[test]
-        fn any_flipped_bit_is_found_and_any_cut_is_refused(
+        fn bit_flips_and_truncations_are_detected(
             keys in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 0..5),
             at_bit in any::<usize>(), cut in any::<usize>()
         ) {
@@ -345,7 +345,7 @@ mod tests {
         }
 
         #[test]
-        fn made_up_bytes_are_refused_without_a_panic(
+        fn arbitrary_bytes_are_refused_without_a_panic(
             bytes in proptest::collection::vec(any::<u8>(), 0..120)
         ) {
             prop_assert!(Frame::parse(Bytes::from(bytes)).is_err());
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_the_whole_node_and_opened_epochs_read_back() {
+    fn node_wide_and_epoch_frames_round_trip() {
         for record in [NodeWide::FlushAll, NodeWide::FlushDb(7), NodeWide::SwapDb(1, 2)] {
             let frame = Frame::node_wide(at(2, 9), record);
             let read = Frame::parse(frame.bytes().clone()).expect("was sealed here");
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_frame_are_a_format_that_does_not_change() {
+    fn frame_encoding_is_stable() {
         let bytes = Frame::node_wide(at(2, 9), NodeWide::FlushDb(7)).bytes().to_vec();
         let head = [
             1, 0xCA, 1, 0, 3, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0,

@@ -38,9 +38,9 @@ impl Hasher {
         self.tables_created.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns a number by which a scan can notice that the order of a table has changed. `layout` is how often
-    /// a slot's table has been rebuilt, or the serial number of a collection's table. The result repeats only
-    /// after 65,536 layouts, and its starting value depends on the process's seed.
+    /// Returns a number by which a scan can notice that the order of a table has changed. `layout` is how
+    /// often a slot's table has been rebuilt, or the serial number of a collection's table. The result
+    /// repeats only after 65,536 layouts, and its starting value depends on the process's seed.
     #[must_use]
     pub fn tag(&self, layout: u32) -> u16 {
         (self.hash(b"") as u16).wrapping_add(layout as u16)

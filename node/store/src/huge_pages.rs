@@ -1,7 +1,7 @@
 //! Turns the process's huge pages off and on. The server decides when.
 //!
-//! Huge pages save about a tenth of the CPU time on a large data set. In a small heap they mostly hold nothing:
-//! the allocator spreads its first few MiB over seven of them.
+//! Huge pages save about a tenth of the CPU time on a large data set. In a small heap they mostly hold
+//! nothing: the allocator spreads its first few MiB over seven of them.
 //!
 //! The switch belongs to the process, and its children inherit it. So it is used only in a program that asks
 //! for that with [`start_with_small_pages`](crate::start_with_small_pages), and never if the operator has
@@ -60,8 +60,8 @@ impl DenseRegion {
 
 /// Sets which pages the heap gets from now on. Huge pages are faulted in ahead of use. Blocking.
 ///
-/// When huge pages are first turned on, returns the full regions of the heap. The caller converts them, because
-/// the kernel would take most of a minute.
+/// When huge pages are first turned on, returns the full regions of the heap. The caller converts them,
+/// because the kernel would take most of a minute.
 #[must_use]
 pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
     static FIRST_HUGE_PAGES: Once = Once::new();
@@ -76,8 +76,8 @@ pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
     dense
 }
 
-/// Returns the full regions of the heap, and excludes the partly used ones from huge pages, with which the kernel
-/// would fill them up.
+/// Returns the full regions of the heap, and excludes the partly used ones from huge pages, with which the
+/// kernel would fill them up.
 fn classify_early_regions() -> Vec<DenseRegion> {
     let probe = Box::new(0u8);
     let middle = (&raw const *probe).addr() / HUGE_PAGE_BYTES;

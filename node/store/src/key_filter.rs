@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marked_key_may_be_there_and_nearly_no_other_may() {
+    fn filter_has_no_false_negatives_and_few_false_positives() {
         for letters in ["", "key:", "{user1000}.following:"] {
             let mut marks = KeyFilter::default();
             marks.add(format!("{letters}77").as_bytes());

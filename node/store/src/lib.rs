@@ -157,7 +157,8 @@ impl<'a> Data<'a> {
         self.lanes
     }
 
-    /// Locks lane `number` if it is free, and makes it the only lane of the command, which must hold none yet.
+    /// Locks lane `number` if it is free, and makes it the only lane of the command, which must hold none
+    /// yet.
     #[inline(always)]
     pub fn try_lock(&mut self, number: usize) -> Option<&LaneGuard<'a>> {
         self.locked = Locked::One(self.lanes.try_lock(number)?);

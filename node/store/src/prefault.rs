@@ -41,7 +41,7 @@ pub fn start() {
         let (sender, parts) = sync_channel(WAITING_MAX);
         let thread = std::thread::Builder::new().name("ahead".into()).spawn(move || run(&parts));
         if let Err(error) = &thread {
-            tracing::warn!(%error, "no thread for preparing memory in the background");
+            tracing::warn!(%error, "cannot start the thread that prepares memory in the background");
         }
         thread.is_ok().then_some(sender)
     });

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_is_one_change() {
+    fn string_is_rebuilt_by_a_single_change() {
         let (lanes, copy) = (Lanes::new(1, 1, 1), Lanes::new(2, 1, 2));
         apply(&lanes, Change::set(b"value", Some(UnixMs(7))));
         assert_eq!(rebuilt(&lanes, &copy), 1);

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_holds_what_was_put_into_it_and_nothing_else() {
+    fn slot_set_contains_exactly_the_added_slots() {
         let range = |first, last| SlotRange {
             first: Slot::new(first).expect("a slot"),
             last: Slot::new(last).expect("a slot"),

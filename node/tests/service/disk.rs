@@ -55,7 +55,7 @@ fn wal_enabled_at_runtime_includes_existing_data() {
 }
 
 #[test]
-fn files_that_were_left_behind_do_not_claim_to_hold_everything() {
+fn abandoned_wal_is_marked_as_incomplete() {
     let home = TestDir::new();
     let (node, mut client) = home.start(1, &[ON]);
     let is_complete =

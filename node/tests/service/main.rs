@@ -63,7 +63,7 @@ fn info_has_what_redis_exporter_redis_py_and_redis_cli_read() {
 }
 
 #[test]
-fn keyspace_and_commandstats_follow_what_happens() {
+fn keyspace_and_commandstats_track_commands() {
     let node = Node::start(&[]);
     let mut client = node.client();
     client.ok("SET a 1");
@@ -177,7 +177,7 @@ fn client_reply_off_and_skip_hold_answers_back() {
 }
 
 #[test]
-fn clients_beyond_maxclients_are_told_so_and_closed() {
+fn clients_beyond_maxclients_get_an_error_and_are_closed() {
     let node = Node::start(&[("maxclients", "2")]);
     let (mut a, mut b) = (node.client(), node.client());
     a.ask("PING");
@@ -286,7 +286,7 @@ fn hello_and_info_report_the_announced_version() {
 }
 
 #[test]
-fn without_a_password_auth_says_so_and_hello_needs_none() {
+fn without_a_password_auth_fails_and_hello_succeeds() {
     let node = Node::start(&[]);
     let mut client = node.client();
     assert!(client.error("AUTH x").starts_with("ERR AUTH <password> called without any password configured"));
@@ -305,7 +305,7 @@ fn without_a_password_auth_says_so_and_hello_needs_none() {
 }
 
 #[test]
-fn every_command_has_ten_elements_and_docs() {
+fn command_info_and_docs_cover_every_command() {
     let node = Node::start(&[]);
     for protocol in ["2", "3"] {
         let mut client = node.client();

@@ -3,7 +3,7 @@
 use super::wire::{Node, Value};
 
 #[test]
-fn a_pattern_with_too_much_after_its_first_star_is_refused() {
+fn pattern_with_a_long_tail_after_its_first_star_is_refused() {
     let node = Node::start(&[]);
     let (mut client, mut subscriber) = (node.client(), node.client());
     let (prefix, tail) = ("p".repeat(4000), "a".repeat(256));

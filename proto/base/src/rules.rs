@@ -102,11 +102,11 @@ pub enum Rule {
     /// Rule `fence-ends-promises`: the expiry of a grant lets a primary with witnesses be replaced only while
     /// its shard's fence is confirmed.
     FenceEndsPromises = 33,
-    /// Rule `dropped-replica-is-outdated`: a replica that its primary has dropped as a witness counts as having
-    /// missed writes.
+    /// Rule `dropped-replica-is-outdated`: a replica that its primary has dropped as a witness counts as
+    /// having missed writes.
     DroppedReplicaIsOutdated = 34,
-    /// Rule `record-lag-first`: a primary acknowledges a write that no replica was sent only while the cluster
-    /// state records that its replicas lag. A silent primary then gets the failure timeout.
+    /// Rule `record-lag-first`: a primary acknowledges a write that no replica was sent only while the
+    /// cluster state records that its replicas lag. A silent primary then gets the failure timeout.
     RecordLagFirst = 35,
 }
 

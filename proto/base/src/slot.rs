@@ -194,7 +194,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_tag_is_found_behind_any_bytes(mut before: Vec<u8>, after: Vec<u8>) {
+        fn hash_tag_is_found_after_any_prefix(mut before: Vec<u8>, after: Vec<u8>) {
             before.retain(|byte| *byte != b'{');
             prop_assert_eq!(hash_tag(&before), &before[..]);
             let key = [&before[..], b"{tag}", &after].concat();
@@ -202,7 +202,7 @@ mod tests {
         }
 
         #[test]
-        fn slicing_by_eight_equals_the_crate(bytes: Vec<u8>) {
+        fn sliced_crc16_matches_the_reference_crate(bytes: Vec<u8>) {
             prop_assert_eq!(crc16(&bytes), crc16::State::<crc16::XMODEM>::calculate(&bytes));
         }
     }

@@ -54,8 +54,32 @@ pub const PROMISE_INTERVAL_MS: u64 = 200;
 pub const HEARTBEAT_MIN_MS: u64 = 200;
 /// The longest interval between a node's heartbeats.
 pub const HEARTBEAT_MAX_MS: u64 = 500;
-/// The number of heartbeats that a node sends per lease duration, within those two limits.
+/// The heartbeat interval is the lease divided by this, clamped to those two limits.
 pub const HEARTBEATS_PER_TTL: u64 = 10;
+
+// The ages of its last heartbeat from which a server counts as unreachable. The more a false alarm would
+// cost, the longer the threshold, up to the failure timeout. All are multiples of the longest heartbeat
+// interval, not of the current one: they then hold for every lease, and a short lease does not turn a brief
+// stall into an alarm.
+
+/// The threshold for a precaution that costs almost nothing: a node watches another meta server than the
+/// silent leader, and `capstan apply` checks again that a change is in force on a silent primary.
+pub const PRECAUTION_AFTER_MS: u64 = 2 * HEARTBEAT_MAX_MS;
+/// The planner acts only on heartbeats newer than this, such as when it chooses the replica for a planned
+/// failover. It tolerates one lost heartbeat and a late one.
+pub const HEARTBEAT_STALE_AFTER_MS: u64 = 5 * HEARTBEAT_MAX_MS / 2;
+/// The threshold for maintenance that needs the silent server. A rolling restart then takes no further step,
+/// and a stopping primary no longer waits for the meta group to plan its failover.
+pub const MAINTENANCE_UNREACHABLE_AFTER_MS: u64 = 3 * HEARTBEAT_MAX_MS;
+/// The meta leader presumes that a process still runs for this long after its last heartbeat. Meanwhile it
+/// refuses an operator's statement that the process is gone, and treats a primary as able to hand over or to
+/// move slots.
+pub const PRESUMED_RUNNING_MS: u64 = 5 * HEARTBEAT_MAX_MS;
+/// The CLI and the metrics report a node as unreachable after this long. That may alert somebody, so it
+/// outlasts a meta election.
+pub const UNREACHABLE_AFTER_MS: u64 = 6 * HEARTBEAT_MAX_MS;
+const _: () = assert!(UNREACHABLE_AFTER_MS <= FAILURE_TIMEOUT_FLOOR_MS, "a failed node must be reported");
+
 /// The minimum interval between two rounds, in each of which the meta leader has a quorum confirm its
 /// leadership and then answers all waiting heartbeats.
 pub const GRANT_ROUND_MIN_MS: u64 = 5;

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_wait_for_the_client_counts() {
+    async fn timeout_counts_only_the_wait_for_the_client() {
         let (places, limit) = (Places::new(1), Duration::from_millis(20));
         let computed = async {
             let _own_work = OwnWork::begin();

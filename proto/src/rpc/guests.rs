@@ -43,8 +43,14 @@ impl Guest {
     }
 
     /// Records that a call has presented a valid credential, so the connection may stay open.
-    pub fn has_logged_in(&self) {
+    pub fn mark_logged_in(&self) {
         self.logged_in.notify_one();
+    }
+
+    /// The former name of [`Self::mark_logged_in`].
+    #[deprecated(since = "0.4.0", note = "renamed to `mark_logged_in`")]
+    pub fn has_logged_in(&self) {
+        self.mark_logged_in();
     }
 }
 
@@ -149,7 +155,7 @@ mod tests {
     async fn anonymous_guests_evict_only_the_oldest_anonymous_guest() {
         let guests = Guests::with_capacity(2);
         let (admin, mut admin_stays) = guests.add(None);
-        admin.has_logged_in();
+        admin.mark_logged_in();
         assert!(!is_closed(&mut admin_stays));
         let mut oldest = guests.add(None).1;
         (0..10).for_each(|_| drop(guests.add(None)));

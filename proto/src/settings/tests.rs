@@ -47,7 +47,7 @@ fn sizes_are_read_as_in_redis() {
 }
 
 #[test]
-fn a_topology_without_a_row_answers_the_default() {
+fn unset_setting_has_its_default() {
     let topology = Topology::default();
     assert!(topology.setting_on(FULL_COVERAGE) && !topology.setting_on(READS_WHEN_DOWN));
     assert_eq!(topology.setting_number(NODE_TIMEOUT), topology.lease_ttl_ms());

@@ -4,7 +4,7 @@ use super::*;
 use capstan_proto::env::{Clock, RealClock};
 
 #[test]
-fn a_cut_link_holds_bytes_back_and_gives_them_up_when_it_is_mended() {
+fn cut_link_buffers_bytes_and_delivers_them_after_healing() {
     let target = TcpListener::bind("127.0.0.1:0").expect("loopback");
     let front = crate::ports::local(crate::ports::free_port().expect("a free port"));
     let cuts = Arc::new(Cuts::default());

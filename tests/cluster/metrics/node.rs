@@ -19,7 +19,7 @@ fn start() -> (Server, u16) {
 }
 
 #[test]
-fn a_node_counts_and_times_its_commands_and_a_label_from_a_user_stays_a_label() {
+fn node_counts_and_times_commands_and_escapes_labels_from_users() {
     let (node, port) = start();
     await_readiness(port, "ok");
     let mut client = Talk::to(node.address().port());

@@ -115,7 +115,7 @@ fn fix_closes_open_slots_and_no_client_notices() {
 }
 
 #[test]
-fn fix_gives_a_slot_without_an_owner_to_whoever_has_most_of_its_keys() {
+fn fix_assigns_an_unowned_slot_to_the_node_with_most_of_its_keys() {
     on(7, |cluster| {
         let [owner, other, _] = cluster.three();
         let give_up = |slot: u16| tell(owner, &format!("CLUSTER DELSLOTS {slot}"));
@@ -144,7 +144,7 @@ fn fix_gives_a_slot_without_an_owner_to_whoever_has_most_of_its_keys() {
 }
 
 #[test]
-fn fix_finds_keys_in_the_slot_of_another_and_brings_them_together() {
+fn fix_merges_keys_held_outside_the_owner_of_their_slot() {
     on(6, |cluster| {
         let [owner, other, _] = cluster.three();
         assert_eq!(ask(other, "CLUSTER ADDSLOTS 0"), "-ERR Slot 0 is already busy");
@@ -160,7 +160,7 @@ fn fix_finds_keys_in_the_slot_of_another_and_brings_them_together() {
 }
 
 #[test]
-fn a_key_that_may_be_fetched_is_waited_for_but_not_for_ever() {
+fn command_waits_a_limited_time_for_a_key_that_fix_may_bring() {
     on(6, |cluster| {
         let [owner, other, _] = cluster.three();
         let (slot, mut tool) = (SLOTS_COUNTED, Wire::connect(owner).expect("it listens"));

@@ -153,7 +153,7 @@ fn import_brings_the_keys_of_a_real_redis() {
 }
 
 #[test]
-fn backup_writes_files_in_which_a_real_redis_finds_every_count_of_that_time() {
+fn backup_writes_files_from_which_redis_loads_every_counter() {
     let Some(program) = redis() else { return };
     on(8, |cluster| {
         let dir = tempfile::tempdir().expect("a directory");

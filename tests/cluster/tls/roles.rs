@@ -246,7 +246,7 @@ fn in_time(step: impl Future<Output = ()>) {
 }
 
 #[test]
-fn each_role_may_do_its_part_and_no_more_and_the_history_names_it() {
+fn roles_are_enforced_and_recorded_in_the_history() {
     let site = Site::start(2, 1);
     in_time(walk_all_routes(&site));
     assert_eq!(

@@ -112,7 +112,7 @@ fn a_hash_of_release_0_2_0_alone_deletes_and_overwrites_nothing() {
 }
 
 #[test]
-fn a_swap_at_the_source_does_not_make_other_keys_those_of_release_0_2_0() {
+fn swapdb_at_the_source_claims_no_foreign_keys_for_an_import_of_0_2_0() {
     let Some(source) = redis(&[]) else { return };
     let target = capstan_node(&[]).expect("a node");
     let job = interrupted_import(&source, &target);

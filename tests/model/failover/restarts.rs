@@ -136,7 +136,7 @@ impl Restarts {
         let view = View {
             topology: state.topology(),
             heartbeats: &world.said,
-            busy: &BTreeSet::new(),
+            skipped_shards: &BTreeSet::new(),
             lease_expired: &(world.members[primary].phase == Phase::Down)
                 .then_some(SHARD)
                 .into_iter()
@@ -152,12 +152,15 @@ impl Restarts {
         world.said.values_mut().for_each(|said| said.number = 0);
         world.asked = None;
         match decision {
-            Decision::Ask { old, .. } => world.asked = Some(PositionQuery { old, at: world.now, after: 0 }),
+            Decision::QueryPositions { old, .. } => {
+                world.asked = Some(PositionQuery { old, at: world.now, after: 0 })
+            }
             Decision::Promote(promotion) => self.tell(world, &promote(*promotion)).expect("`apply` agrees"),
-            Decision::Record { body, .. } => self.tell(world, &body)?,
+            Decision::UpdateNode { body, .. } => self.tell(world, &body)?,
             Decision::ResumeGranting(_)
             | Decision::StopGranting(_)
-            | Decision::Attempt { .. }
+            | Decision::PlannedFailover { .. }
+            | Decision::FenceStep { .. }
             | Decision::Migration { .. } => {}
         }
         Some(())
@@ -276,7 +279,7 @@ fn members_that_are_killed_at_once_lose_nothing_in_whichever_order_they_come_bac
 }
 
 #[test]
-fn a_primary_that_does_not_say_that_it_still_reads_is_wiped_by_its_replica() {
+fn primary_that_does_not_report_loading_is_wiped_by_its_replica() {
     explore::breaks(
         "loading unsaid",
         "I11",

@@ -43,7 +43,7 @@ fn without(rule: Rule, bounds: Bounds) -> Bounds {
 }
 
 #[test]
-fn one_server_at_a_time_and_no_loss_unsaid_while_processes_die_and_come_back() {
+fn one_server_at_a_time_and_no_unreported_loss_while_processes_restart() {
     // One heartbeat fewer: two would take over ten million transitions, and `elections` covers two.
     holds("deaths", Bounds { beats: 1, ..deaths() });
 }

@@ -7,7 +7,7 @@ use capstan_meta::lease::{Heartbeat, LeaseHolder, NodeStatus, Read, StreamId, Ve
 use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, Promotion, View};
 use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
 use capstan_node::control::handover::outcome::{self, AttemptOutcome};
-use capstan_node::view::lease::{Grant, Lead, StreamNumber};
+use capstan_node::view::lease::{Grant, PrimaryRole, StreamNumber};
 use capstan_node::view::role::ShardRole;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, Position};
@@ -48,11 +48,11 @@ impl World {
         let topology = state.topology();
         let process = &mut self.processes[number];
         process.knows = self.state;
-        let lead = Lead::of(topology, process.node, process.incarnation);
+        let primary_role = PrimaryRole::of(topology, process.node, process.incarnation);
         // As `install.rs` begins to take a state over.
         let duty = ShardRole::of(topology, process.node, process.incarnation);
         process.lease.set_attempt(duty.attempt().map(|attempt| attempt.id));
-        process.lease.reach(topology.version, lead);
+        process.lease.reach(topology.version, primary_role);
     }
 
     pub(super) fn put_in_force(&mut self, number: usize, committed: &Committed) {
@@ -63,14 +63,15 @@ impl World {
         let topology = state.topology();
         // As `install.rs` ends.
         let duty = ShardRole::of(topology, process.node, process.incarnation);
-        let lead = duty.lead();
+        let primary_role = duty.primary_role();
         process.lease.in_force(topology.version);
         process.lease.settled(topology.version);
         // And as `handover.rs` follows an attempt (rule `commit-ends-attempt`).
-        let begun = duty.attempt().map(|attempt| Hold { attempt, lead, since: time, handed_over: false });
+        let begun =
+            duty.attempt().map(|attempt| Hold { attempt, primary_role, since: time, handed_over: false });
         process.hold = match process.hold {
             None => begun,
-            Some(hold) => match outcome::of(hold.attempt, hold.lead, &duty) {
+            Some(hold) => match outcome::of(hold.attempt, hold.primary_role, &duty) {
                 AttemptOutcome::InProgress => Some(hold),
                 AttemptOutcome::Superseded => begun,
                 AttemptOutcome::Aborted | AttemptOutcome::PrimaryAgain | AttemptOutcome::Demoted => None,
@@ -88,7 +89,7 @@ impl World {
             ShardRole::Primary { .. } | ShardRole::Nothing => None,
         };
         process.beats += 1;
-        let claim = process.lease.claim().map(|lead| (lead.shard, lead.epoch));
+        let claim = process.lease.claim().map(|primary_role| (primary_role.shard, primary_role.epoch));
         let heartbeat = Heartbeat {
             stream: StreamId(number as u64),
             sequence: process.lease.send(stream, now),
@@ -208,8 +209,9 @@ impl Failover {
                 continue;
             };
             let LeaseHolder { node, incarnation, shard, epoch } = grant.holder;
-            let lead = Lead { shard, epoch };
-            let grant = Grant { node, incarnation, lead, duration: grant.duration, version: grant.version };
+            let primary_role = PrimaryRole { shard, epoch };
+            let grant =
+                Grant { node, incarnation, primary_role, duration: grant.duration, version: grant.version };
             process.lease.answered(stream, answer.sequence, Some(grant), now);
         }
         Some(())
@@ -223,7 +225,7 @@ impl Failover {
         leader.tidy(topology, now);
         let one = |holds: bool| holds.then_some(SHARD).into_iter().collect::<BTreeSet<_>>();
         // Nobody is spared for being young: that would only hide schedules.
-        let (busy, over, young) = (one(leader.pending.is_some()), one(leader.is_over(now)), one(false));
+        let (skipped, over, young) = (one(leader.pending.is_some()), one(leader.is_over(now)), one(false));
         // The leader learns that a restarted primary has no WAL without using up one of the model's few
         // heartbeats. `restarts.rs` covers restarts with a WAL.
         let (mut said, primary) = (leader.reports.clone(), &topology.nodes[&topology.shards[&SHARD].primary]);
@@ -233,7 +235,7 @@ impl Failover {
         let decisions = planner::plan(&View {
             topology,
             heartbeats: &said,
-            busy: &busy,
+            skipped_shards: &skipped,
             lease_expired: &over,
             newly_promoted: &young,
             asked: &leader.asked,
@@ -258,7 +260,7 @@ impl Failover {
             Fence::LeaseOver => leader.table.stop(old, TTL, now).is_ok(),
         };
         match decision {
-            Decision::Ask { old, fence, .. } => {
+            Decision::QueryPositions { old, fence, .. } => {
                 if stop(leader, old, fence) {
                     leader.asked.insert(SHARD, PositionQuery { old, at: now, after: leader.heard });
                 }
@@ -273,11 +275,11 @@ impl Failover {
                     leader.pending = Some(proposed(leader.id, &promotion));
                 }
             }
-            Decision::Attempt { body, .. } | Decision::Record { body, .. } => {
+            Decision::PlannedFailover { body, .. } | Decision::UpdateNode { body, .. } => {
                 self.tell(world, &body);
             }
-            // No slot moves here.
-            Decision::Migration { .. } => {}
+            // No slot moves here, and the shard has no witnesses.
+            Decision::Migration { .. } | Decision::FenceStep { .. } => {}
         }
     }
 
@@ -324,7 +326,7 @@ impl Failover {
 
     /// The replica takes over what the primary has, as long as that runs.
     fn replicate(&self, world: &mut World) {
-        let leads = |process: &&Process| process.runs && process.lease.lead().is_some();
+        let leads = |process: &&Process| process.runs && process.lease.primary_role().is_some();
         let Some(primary) = world.processes.iter().find(leads) else { return };
         let (node, writes) = (primary.node, primary.writes);
         let others = world.processes.iter_mut().filter(|other| other.runs && other.node != node);

@@ -7,7 +7,7 @@ use super::committed::{Committed, Id, nth_incarnation};
 use capstan_meta::lease::{LeaseHolder, LeaseTable};
 use capstan_meta::planner::{LastHeartbeat, PositionQuery};
 use capstan_meta::state::Fence;
-use capstan_node::view::lease::{Lead, NodeLease};
+use capstan_node::view::lease::{NodeLease, PrimaryRole};
 use capstan_node::view::role::{Attempt, ShardRole};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId};
@@ -110,7 +110,7 @@ pub(super) struct Leader {
 pub(super) struct Hold {
     pub(super) attempt: Attempt,
     /// The primary's leadership of the shard when the pause began.
-    pub(super) lead: Option<Lead>,
+    pub(super) primary_role: Option<PrimaryRole>,
     pub(super) since: u64,
     /// Whether the primary has released its lease and reported that the candidate has all writes.
     pub(super) handed_over: bool,
@@ -174,7 +174,7 @@ impl Process {
     /// Whether it may execute a command now: it leads by its own copy of the state, holds a lease, holds no
     /// clients.
     pub(super) fn serves(&self, now: BootInstant) -> bool {
-        self.runs && self.lease.holds(now) && self.lease.lead().is_some() && self.hold.is_none()
+        self.runs && self.lease.holds(now) && self.lease.primary_role().is_some() && self.hold.is_none()
     }
 }
 
@@ -252,7 +252,9 @@ impl World {
     /// I10: after a planned failover the new primary has every acknowledged write.
     pub(super) fn nothing_is_lost(&self) -> bool {
         let first = ShardEpoch(1);
-        let led = |process: &&Process| process.lease.lead().is_some_and(|lead| lead.epoch > first);
+        let led = |process: &&Process| {
+            process.lease.primary_role().is_some_and(|primary_role| primary_role.epoch > first)
+        };
         !self.planned || self.serving().filter(led).all(|process| process.writes >= self.acknowledged)
     }
 }

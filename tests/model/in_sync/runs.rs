@@ -88,7 +88,7 @@ const THREE: Bounds = Bounds {
 };
 
 #[test]
-fn a_strict_pair_keeps_what_it_has_told_through_any_two_faults() {
+fn strict_pair_keeps_acknowledged_writes_through_any_two_faults() {
     explore::holds("in-sync pair", &PAIR, InSync::new(PAIR));
 }
 
@@ -100,7 +100,7 @@ fn a_strict_pair_keeps_two_writes_whose_acknowledgements_come_late() {
 }
 
 #[test]
-fn three_strict_nodes_keep_what_they_have_told_whichever_replica_takes_over() {
+fn three_strict_nodes_keep_acknowledged_writes_through_any_failover() {
     explore::holds("in-sync three", &THREE, InSync::new(THREE));
 }
 

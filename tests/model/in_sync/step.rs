@@ -210,7 +210,7 @@ impl InSync {
         let view = View {
             topology,
             heartbeats: &heard.map(says).collect::<BTreeMap<NodeId, LastHeartbeat>>(),
-            busy: &BTreeSet::new(),
+            skipped_shards: &BTreeSet::new(),
             lease_expired: &BTreeSet::from([SHARD]),
             newly_promoted: &BTreeSet::new(),
             asked: &BTreeMap::from([(SHARD, PositionQuery { old, at: BootInstant(0), after: 0 })]),

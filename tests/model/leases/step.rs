@@ -9,7 +9,7 @@ use super::world::{
     version,
 };
 use capstan_meta::lease::{Heartbeat, Read, Verdict};
-use capstan_node::view::lease::{Grant, Lead};
+use capstan_node::view::lease::{Grant, PrimaryRole};
 use stateright::{Model, Property};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -176,7 +176,7 @@ impl Leases {
         for answer in answers {
             let Verdict::Granted(grant) = answer.verdict else { continue };
             let from = (0..world.processes.len()).find(|p| stream(*p, leader).0 == answer.stream)?;
-            let lead = Lead { shard: grant.holder.shard, epoch: grant.holder.epoch };
+            let primary_role = PrimaryRole { shard: grant.holder.shard, epoch: grant.holder.epoch };
             world.replies.insert(Reply {
                 to: from,
                 stream: stream(from, leader).1,
@@ -184,7 +184,7 @@ impl Leases {
                 grant: Grant {
                     node: grant.holder.node,
                     incarnation: grant.holder.incarnation,
-                    lead,
+                    primary_role,
                     duration: grant.duration,
                     version: grant.version,
                 },
@@ -204,7 +204,7 @@ impl Leases {
             sequence,
             node: process.node,
             incarnation: process.incarnation,
-            claim: process.lease.claim().map(|lead| (lead.shard, lead.epoch)),
+            claim: process.lease.claim().map(|primary_role| (primary_role.shard, primary_role.epoch)),
             confirmed: process.lease.confirmed(),
         };
         world.beats.push(Beat { to, heartbeat, arrived: 0 });
@@ -214,7 +214,7 @@ impl Leases {
         for (number, process) in world.processes.iter().enumerate().filter(|(_, p)| p.runs) {
             // Two that change nothing are left out: a heartbeat to a leader that cannot confirm itself any
             // more, and one that claims no shard (in *take*: one of B).
-            let useful = process.lease.claim().is_some_and(|lead| lead.shard == SHARD);
+            let useful = process.lease.claim().is_some_and(|primary_role| primary_role.shard == SHARD);
             if useful && process.sent < self.bounds.heartbeats {
                 steps.push(Step::Send { process: number, to: world.leaders.len() - 1 });
             }
@@ -311,8 +311,8 @@ impl Model for Leases {
                 let index = world.processes[process].lease.reached().index as usize;
                 let rows = world.history.get(index)?.clone();
                 let process = &mut world.processes[process];
-                let lead = rows.lead(self.bounds.scenario, process.node, process.incarnation);
-                process.lease.reach(version(index), lead);
+                let primary_role = rows.primary_role(self.bounds.scenario, process.node, process.incarnation);
+                process.lease.reach(version(index), primary_role);
                 process.lease.in_force(version(index));
                 if !self.bounds.slow_lanes {
                     process.lanes = Some(index);

@@ -3,7 +3,7 @@
 //! It defines which processes *could* execute a command right now. State changes are in `step.rs`.
 
 use capstan_meta::lease::{LeaseHolder, LeaseTable, NodeStatus, RoundId, StreamId};
-use capstan_node::view::lease::{Grant, Lead, NodeLease, StreamNumber};
+use capstan_node::view::lease::{Grant, NodeLease, PrimaryRole, StreamNumber};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, MetaId, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
 use capstan_proto::rules::Rules;
@@ -100,10 +100,16 @@ impl Rows {
         NodeStatus { incarnation: self.registered(node), dead: false, leads }
     }
 
-    pub(super) fn lead(&self, story: Scenario, node: NodeId, incarnation: Incarnation) -> Option<Lead> {
+    pub(super) fn primary_role(
+        &self,
+        story: Scenario,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Option<PrimaryRole> {
         let standing = self.standing(story, node);
         let (shard, promoted, epoch) = standing.leads?;
-        (standing.incarnation == incarnation && promoted == incarnation).then_some(Lead { shard, epoch })
+        (standing.incarnation == incarnation && promoted == incarnation)
+            .then_some(PrimaryRole { shard, epoch })
     }
 }
 
@@ -219,8 +225,8 @@ impl World {
         };
         let mut processes = vec![Process::new(A, 1, bounds.node), Process::new(B, 1, bounds.node)];
         for process in &mut processes {
-            let lead = rows.lead(bounds.scenario, process.node, process.incarnation);
-            process.lease.reach(version(0), lead);
+            let primary_role = rows.primary_role(bounds.scenario, process.node, process.incarnation);
+            process.lease.reach(version(0), primary_role);
             process.lease.in_force(version(0));
             process.lease.settled(version(0));
             process.lanes = Some(0);
@@ -290,8 +296,8 @@ impl World {
             Owner::Revoked => return None,
             Owner::Other => OTHER,
         };
-        let lead = rows.lead(bounds.scenario, process.node, process.incarnation)?;
-        (lead.shard == shard).then_some(shard)
+        let primary_role = rows.primary_role(bounds.scenario, process.node, process.incarnation)?;
+        (primary_role.shard == shard).then_some(shard)
     }
 
     /// A command that outlasts its lease is not answered (rule `reply-under-lease`), so it does not count as

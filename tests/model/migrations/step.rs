@@ -166,7 +166,7 @@ impl Migrations {
         let decisions = planner::plan(&View {
             topology: state.topology(),
             heartbeats: &said,
-            busy: &SHARDS.into_iter().collect(),
+            skipped_shards: &SHARDS.into_iter().collect(),
             lease_expired: &none,
             newly_promoted: &none,
             asked: &BTreeMap::new(),

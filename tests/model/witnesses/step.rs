@@ -9,7 +9,7 @@ use capstan_meta::lease::{Heartbeat, LeaseHolder, LeaseTable, NodeStatus, Read, 
 use capstan_meta::planner::witnesses::{FenceReason, Fences};
 use capstan_meta::planner::{self, Decision, LastHeartbeat, View, failover};
 use capstan_meta::state::{Body, Fence, State, WitnessChange, WitnessStep};
-use capstan_node::view::lease::{Grant, Lead, LeaseSource, NodeLease, StreamNumber, UsersStamp};
+use capstan_node::view::lease::{Grant, LeaseSource, NodeLease, PrimaryRole, StreamNumber, UsersStamp};
 use capstan_node::view::witness::{PromiseRequest, WitnessState};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{NodeId, Version};
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const PRIMARY: Member = Node::P.member();
-const LEAD: Lead = Lead { shard: SHARD, epoch: EPOCH };
+const PRIMARY_ROLE: PrimaryRole = PrimaryRole { shard: SHARD, epoch: EPOCH };
 const HOLDER: LeaseHolder =
     LeaseHolder { node: PRIMARY.node, incarnation: PRIMARY.incarnation, shard: SHARD, epoch: EPOCH };
 
@@ -168,7 +168,7 @@ impl Witnesses {
             sequence: 0,
             node: PRIMARY.node,
             incarnation: PRIMARY.incarnation,
-            claim: world.primary.claim().map(|lead| (lead.shard, lead.epoch)),
+            claim: world.primary.claim().map(|primary_role| (primary_role.shard, primary_role.epoch)),
             confirmed: Version::default(),
         };
         let read =
@@ -181,8 +181,13 @@ impl Witnesses {
         let Verdict::Granted(granted) = answers.first()?.verdict else { return None };
         // The grant waits for no version, so the primary may use it with any stale copy of the state.
         let Member { node, incarnation } = PRIMARY;
-        let grant =
-            Grant { node, incarnation, lead: LEAD, duration: granted.duration, version: Version::default() };
+        let grant = Grant {
+            node,
+            incarnation,
+            primary_role: PRIMARY_ROLE,
+            duration: granted.duration,
+            version: Version::default(),
+        };
         world.primary.update(|lease| {
             let sequence = lease.send(StreamNumber(0), sent);
             lease.answered(StreamNumber(0), sequence, Some(grant), sent)
@@ -192,7 +197,12 @@ impl Witnesses {
 
     fn promise(&self, world: &mut World, node: Node) -> Option<()> {
         let (sent, received) = (world.primary_clock(), world.other_clocks());
-        let request = PromiseRequest { group: GROUP, lead: LEAD, primary: PRIMARY, witness: node.member() };
+        let request = PromiseRequest {
+            group: GROUP,
+            primary_role: PRIMARY_ROLE,
+            primary: PRIMARY,
+            witness: node.member(),
+        };
         let witness = world.witnesses[node as usize].as_mut()?;
         let copy = self.committed.state(witness.copy);
         witness.update(|witness| witness.state.answer(&request, copy.topology(), received)).then_some(())?;
@@ -221,8 +231,8 @@ impl Witnesses {
         let topology = state.topology();
         if node == Node::P {
             world.primary.update(|lease| {
-                lease.reach(topology.version, Lead::of(topology, PRIMARY.node, PRIMARY.incarnation));
-                lease.follow_witnesses(LEAD, &topology.shards[&SHARD].witness_set);
+                lease.reach(topology.version, PrimaryRole::of(topology, PRIMARY.node, PRIMARY.incarnation));
+                lease.follow_witnesses(PRIMARY_ROLE, &topology.shards[&SHARD].witness_set);
                 lease.in_force(topology.version);
             });
         } else if let Some(witness) = &mut world.witnesses[node as usize] {
@@ -279,7 +289,7 @@ impl Witnesses {
         with(&View {
             topology: state.topology(),
             heartbeats,
-            busy: &BTreeSet::new(),
+            skipped_shards: &BTreeSet::new(),
             lease_expired: &left.is_zero().then_some(SHARD).into_iter().collect(),
             newly_promoted: &BTreeSet::new(),
             asked: &BTreeMap::new(),
@@ -373,8 +383,9 @@ impl Witnesses {
         world.history.push(next);
         world.behind.iter_mut().for_each(|behind| *behind += 1);
         self.forget_seen_states(world);
-        let lead = Lead::of(self.committed.state(next).topology(), PRIMARY.node, PRIMARY.incarnation);
-        world.is_replaced |= lead != Some(LEAD);
+        let primary_role =
+            PrimaryRole::of(self.committed.state(next).topology(), PRIMARY.node, PRIMARY.incarnation);
+        world.is_replaced |= primary_role != Some(PRIMARY_ROLE);
         Some(())
     }
 
@@ -393,7 +404,9 @@ impl Witnesses {
 /// Returns the change of the witness set among `decisions`.
 fn witness_change(decisions: Vec<Decision>) -> Option<WitnessChange> {
     decisions.into_iter().find_map(|decision| {
-        if let Decision::Record { body: Body::Witnesses(change), .. } = decision {
+        if let Decision::FenceStep { change, .. }
+        | Decision::UpdateNode { body: Body::Witnesses(change), .. } = decision
+        {
             Some(change)
         } else {
             None

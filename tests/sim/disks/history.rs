@@ -76,7 +76,7 @@ impl History {
 }
 
 #[test]
-fn a_copy_is_placed_in_the_tree_by_its_keys() {
+fn keys_of_a_copy_identify_its_state_in_the_history() {
     let mut history = History::default();
     [None, None, Some(1)].into_iter().for_each(|deleted| history.push(ShardEpoch(1), deleted));
     history.head = 2;

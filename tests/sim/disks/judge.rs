@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connected_replica_or_consent_about_the_very_copy_excuses_a_loss() {
+    fn loss_is_allowed_for_a_connected_replica_or_with_consent_for_that_copy() {
         assert!(accepts_the_replica(&mut one_write(Log::Always, Stop::Process, 1_000)));
         for (given_up, may) in [(PRIMARY, true), (REPLICA, false)] {
             let mut judge = one_write(Log::Always, Stop::Process, 1_000);

@@ -17,6 +17,7 @@ use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, asked::Ask, verb::Verb};
 use capstan_proto::settings::{NODE_TIMEOUT, RESTART_WAIT};
 use capstan_proto::slot::SLOTS;
+use capstan_proto::timing::UNREACHABLE_AFTER_MS;
 use capstan_proto::topology::{NodeRow, Topology};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -31,8 +32,6 @@ const LOST_PAUSE: Duration = Duration::from_millis(500);
 const LOST_TRIES: usize = 30;
 /// Maximum number of times that `repair` polls the cluster.
 const REPAIR_POLLS_MAX: usize = 8;
-/// The commands treat a node as unreachable if its last heartbeat is this old.
-const UNREACHABLE_AFTER_MS: u64 = 3_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Command {

@@ -65,8 +65,8 @@ fn every_seed_is_served_again_from_copies_and_other_machines_without_giving_up_a
     }
 }
 
-/// Asserts that the shard stays down in `planted` when all its nodes stop in this way and return as copies, and
-/// that the same seed is sound without the bug.
+/// Asserts that the shard stays down in `planted` when all its nodes stop in this way and return as copies,
+/// and that the same seed is sound without the bug.
 fn stays_down(planted: Scenario, stop: Stop) {
     let could_show_it = |seed: &u64| Plan::with_returns(*seed).setup.finale == Some((stop, Return::Copy));
     let seed = planted.search(None, (1..).filter(could_show_it).take(BUDGET), &[NOT_SERVED]);

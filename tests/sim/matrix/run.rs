@@ -14,7 +14,7 @@ use crate::world::World;
 use crate::{contents, healed};
 use capstan_node::core::NodeCore;
 use capstan_node::store::Access;
-use capstan_node::view::lease::Lead;
+use capstan_node::view::lease::PrimaryRole;
 use capstan_proto::ids::{AttemptId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
@@ -219,9 +219,14 @@ impl Run {
             let is_left = self.has_moved() && self.users.held_by(&replica).contains(&true);
             return is_left.then_some(if is_held { Phase::Committed } else { Phase::Freeing });
         }
-        let lead = Lead { shard: self.shard(Side::Target), epoch: target.engine.log.primary_epoch() };
-        let is_whole =
-            target.engine.report.imports(Some(lead)).iter().any(|(_, taken)| taken.complete_at.is_some());
+        let primary_role =
+            PrimaryRole { shard: self.shard(Side::Target), epoch: target.engine.log.primary_epoch() };
+        let is_whole = target
+            .engine
+            .report
+            .imports(Some(primary_role))
+            .iter()
+            .any(|(_, taken)| taken.complete_at.is_some());
         let copied = self.users.held_by(&target);
         Some(match (is_whole, is_held, copied.contains(&true), copied.contains(&false)) {
             (true, ..) => Phase::Whole,

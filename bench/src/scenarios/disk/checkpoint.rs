@@ -1,5 +1,5 @@
-//! Measures a checkpoint under writes. It is compared with the peers' forks, and with another process that uses as
-//! much CPU as the checkpoint did.
+//! Measures a checkpoint under writes. It is compared with the peers' forks, and with another process that
+//! uses as much CPU as the checkpoint did.
 
 use super::{Run, rewrite};
 use crate::commands::{CommandKind, Commands, Keys};

@@ -84,8 +84,8 @@ impl Shape {
         }
     }
 
-    /// Returns the arguments that add the element `index` of a key. Scores are integers below a million, in no
-    /// order.
+    /// Returns the arguments that add the element `index` of a key. Scores are integers below a million, in
+    /// no order.
     fn element(self, index: u64) -> Vec<String> {
         let text =
             |letter: char, bytes: u16| format!("{letter}{index:0digits$x}", digits = usize::from(bytes) - 1);

@@ -32,8 +32,8 @@ const CLUSTER: Topic = ("cluster", "Resident bytes per string in a cluster: 16 b
 /// The options of the `memory` scenario.
 #[derive(Debug, Clone, clap::Parser)]
 pub(crate) struct Options {
-    /// Total number of elements, or of strings, in each measurement. Those of integers and of 6 bytes in small
-    /// collections have twice as many, and those of 100 bytes half.
+    /// Total number of elements, or of strings, in each measurement. Those of integers and of 6 bytes in
+    /// small collections have twice as many, and those of 100 bytes half.
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..))]
     pub(crate) elements: u64,
     /// Numbers of elements per key, separated by commas (default: 100, 400, and all in one key).
@@ -92,8 +92,8 @@ impl Plan<'_> {
         servers::start_standalone(self.kinds, &[])
     }
 
-    /// Returns a row for each name and label, unless `only` excludes them all. In each round, `measure` gets the servers
-    /// of `start`, and returns every server's figure for each name.
+    /// Returns a row for each name and label, unless `only` excludes them all. In each round, `measure` gets
+    /// the servers of `start`, and returns every server's figure for each name.
     fn rows<const N: usize>(
         &self,
         names: [(String, String); N],

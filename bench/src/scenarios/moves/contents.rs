@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_doubled_or_back_again_is_noticed() {
+    fn lost_duplicated_and_resurrected_data_is_detected() {
         let done = |write, reply| {
             let values = vec![Some(5), None];
             Contents { tags: vec![], values, fields: vec![], string: vec![], drawn: 0 }

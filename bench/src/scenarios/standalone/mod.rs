@@ -186,7 +186,8 @@ impl Plan<'_> {
         Ok(rows)
     }
 
-    /// Measures SET and GET on a node with one worker and on a node with two, in the same rounds as the peers.
+    /// Measures SET and GET on a node with one worker and on a node with two, in the same rounds as the
+    /// peers.
     fn workers(&self, peers: &[&Server]) -> io::Result<Vec<Row>> {
         if !"workers".contains(self.only) {
             return Ok(Vec::new());

@@ -12,9 +12,9 @@ use crate::scenarios::memory::at_rest;
 use crate::servers::Server;
 use std::io;
 
-/// Element counts of the smaller value as multiples of [`Plan::elements`], spread evenly over one doubling. Bytes per element vary with a
-/// table's load factor, and each server's tables double at different sizes, so a single size would compare
-/// load factors and not growth.
+/// Element counts of the smaller value as multiples of [`Plan::elements`], spread evenly over one doubling.
+/// Bytes per element vary with a table's load factor, and each server's tables double at different sizes, so
+/// a single size would compare load factors and not growth.
 const STEPS: [f64; 4] = [1.0, 1.19, 1.42, 1.68];
 /// Number of times that the two values and the servers alternate, since a shared machine's speed changes from
 /// second to second.

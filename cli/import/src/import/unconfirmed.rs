@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_name_survives_the_file_which_has_the_databases_of_the_target() {
+    fn file_round_trips_any_key_name_and_uses_the_target_databases() {
         let selection = Selection { database: Some((2, 5)), ..Selection::default() };
         let mut keys = Unconfirmed::from([(Key::new(2, b"a \"b\\x41\n"), Doubt::Gone)]);
         assert_eq!(encode(&keys, &selection), "gone 5 \"a \\x22b\\x5cx41\\x0a\"\n");

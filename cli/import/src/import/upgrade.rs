@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_keys_with_one_hash_only_that_of_the_only_imported_database_is_claimed() {
+    fn hash_collision_claims_only_the_key_in_the_imported_database() {
         let keys = twins();
         let doubts = |imported: &[u8]| {
             keys.each_ref().map(|key| evidence(&keys, &[1], imported).doubt(key, AtSource::OtherValue))
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_in_a_database_of_someone_else_is_not_claimed_after_its_twin_has_expired() {
+    fn foreign_key_is_not_claimed_after_an_imported_key_with_its_hash_expired() {
         let [_, key] = twins();
         let evidence = evidence(std::slice::from_ref(&key), &[1], &[0]);
         assert_eq!(evidence.doubt(&key, AtSource::OtherValue), Some(Doubt::Ambiguous));

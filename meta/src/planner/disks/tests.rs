@@ -64,7 +64,7 @@ fn first_back(node: NodeId, disk: Disk, batch: u64) -> Scene {
 }
 
 #[test]
-fn a_replica_that_has_kept_up_waits_for_nobody() {
+fn caught_up_replica_is_promoted_without_waiting_for_disks() {
     let mut scene = killed(80);
     is_back(&mut scene, PRIMARY, LOADING, 0);
     let promotion = scene.promotion();
@@ -159,15 +159,15 @@ fn holders_and_missed_writes_are_committed_from_level_6() {
     scene.heartbeats.get_mut(&PRIMARY).expect("heard").disconnected = vec![REPLICA];
     assert_eq!(scene.plan(), []);
     scene.topology.level = Level::SIXTH;
-    let news = |by, node, what| Decision::Record {
+    let update = |by, node, what| Decision::UpdateNode {
         node: by,
         body: Body::Update { node, incarnation: nth_incarnation(1), what },
     };
     let missed = NodeUpdate::MissedWrites { shard: SHARD, epoch: at(4, 9).epoch, missed: true };
     let all = [
-        news(PRIMARY, PRIMARY, NodeUpdate::KeptLog { shard: SHARD, kept: true }),
-        news(PRIMARY, REPLICA, missed),
-        news(REPLICA, REPLICA, NodeUpdate::KeptLog { shard: SHARD, kept: false }),
+        update(PRIMARY, PRIMARY, NodeUpdate::KeptLog { shard: SHARD, kept: true }),
+        update(PRIMARY, REPLICA, missed),
+        update(REPLICA, REPLICA, NodeUpdate::KeptLog { shard: SHARD, kept: false }),
     ];
     assert_eq!(scene.plan(), all);
     scene.node(REPLICA).holding.log = DiskLog::Kept;
@@ -238,7 +238,7 @@ fn empty_primary_waits_for_every_disk_and_ignores_other_shards_data() {
 }
 
 #[test]
-fn a_copy_below_the_floor_is_promoted_only_when_nobody_can_have_more() {
+fn copy_below_the_floor_is_promoted_only_if_no_node_can_have_more() {
     let mut scene = scene(&[REPLICA]);
     scene.shard().floor = Some(at(4, 10));
     scene.node(REPLICA).dead = true;
@@ -290,7 +290,7 @@ fn stalled_primary_hands_over_to_a_replica_that_has_not_stalled() {
 }
 
 #[test]
-fn a_replica_that_writes_its_first_checkpoint_is_passed_over_and_says_why() {
+fn replica_writing_its_first_checkpoint_is_skipped_with_a_reason() {
     let mut scene = scene(&[REPLICA, OTHER]);
     report(&mut scene, REPLICA, Disk { needs_checkpoint: true, ..TRUNCATED }, 9);
     report(&mut scene, OTHER, TRUNCATED, 8);

@@ -16,7 +16,7 @@
 //! quorum of the meta group. [`super::disks`] adds the rules for WALs, and [`super::in_sync`] those of strict
 //! mode.
 
-use super::candidates::{self, CandidatePosition};
+use super::candidates::{self, CandidatePosition, HEARTBEAT_STALE_AFTER};
 use super::{
     Decision, PositionQuery, Promotion, View, disks, holder, in_sync, lag, last_heartbeat, replica_validity,
 };
@@ -25,6 +25,7 @@ use crate::state::{Consent, Fence};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rules::Rule;
+use capstan_proto::timing::PRESUMED_RUNNING_MS;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
@@ -35,10 +36,6 @@ pub const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 /// grants leases again, so the old primary may renew its lease if it returns. If it does not, the candidates
 /// are asked again.
 pub const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A primary is not failed over for an expired lease if, within this time, it sent a heartbeat as the primary
-/// of the shard's current epoch. It is still running, and its next heartbeat can renew the lease. With a
-/// short lease the window is three quarters of the lease, so that it never delays a failover.
-const ALIVE_WINDOW: Duration = Duration::from_millis(1250);
 
 /// Returns the next step of an automatic failover of `shard`, if one is due.
 #[must_use]
@@ -51,7 +48,7 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     let candidates = candidates::of(view, shard);
     let Some(asked) = asked else {
         let candidates: Vec<NodeId> = candidates.iter().map(|row| row.id).collect();
-        return (!candidates.is_empty()).then_some(Decision::Ask { old, fence, candidates });
+        return (!candidates.is_empty()).then_some(Decision::QueryPositions { old, fence, candidates });
     };
     let answers = answers(view, shard, &candidates, asked);
     let waited = view.now.since(asked.at);
@@ -200,23 +197,27 @@ pub(super) fn primary_exited(view: &View<'_>, shard: &ShardRow) -> bool {
     primary.is_some_and(|row| row.dead || row.incarnation != shard.incarnation)
 }
 
-/// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within
-/// `ALIVE_WINDOW` that claims the shard in its current epoch.
+/// Returns whether the primary of `shard`, in the incarnation that was promoted, has recently sent a
+/// heartbeat that claims the shard in its current epoch. Such a primary is not failed over for an expired
+/// lease, because its next heartbeat can renew it. The heartbeat counts for at most three quarters of the
+/// lease, so that it never delays a failover.
 pub(super) fn claims(view: &View<'_>, shard: &ShardRow) -> bool {
     let heartbeat =
         view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation);
-    let window = ALIVE_WINDOW.min(Duration::from_millis(view.topology.lease_ttl_ms()) * 3 / 4);
+    let window = HEARTBEAT_STALE_AFTER.min(Duration::from_millis(view.topology.lease_ttl_ms()) * 3 / 4);
     heartbeat.is_some_and(|heartbeat| {
         heartbeat.claim == Some((shard.id, shard.epoch)) && view.now.since(heartbeat.received) < window
     })
 }
 
-/// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within the
-/// last five heartbeat intervals.
+/// Returns whether the primary of `shard`, in the incarnation that was promoted, sent a heartbeat within
+/// [`PRESUMED_RUNNING_MS`].
 pub(crate) fn is_primary_reachable(view: &View<'_>, shard: &ShardRow) -> bool {
     let heartbeat =
         view.heartbeats.get(&shard.primary).filter(|heartbeat| heartbeat.incarnation == shard.incarnation);
-    heartbeat.is_some_and(|heartbeat| view.now.since(heartbeat.received) < 2 * ALIVE_WINDOW)
+    heartbeat.is_some_and(|heartbeat| {
+        view.now.since(heartbeat.received) < Duration::from_millis(PRESUMED_RUNNING_MS)
+    })
 }
 
 /// Returns the positions that candidates reported after they were asked, omitting those below the shard's
@@ -251,7 +252,7 @@ fn evidence(
     (fence, candidates): (Fence, &[&NodeRow]),
     (answers, waited): (&[CandidatePosition], Duration),
 ) -> String {
-    let witness = match (fence, view.topology.nodes.get(&old.node)) {
+    let proof = match (fence, view.topology.nodes.get(&old.node)) {
         (Fence::ProvenDead, Some(row)) if row.incarnation != old.incarnation => {
             format!("the registration of its incarnation {}", row.incarnation.counter)
         }
@@ -265,7 +266,7 @@ fn evidence(
     };
     let listed: Vec<String> = candidates.iter().map(one).collect();
     format!(
-        "{}; confirmed by: {witness}; candidates asked {} ms before: {}",
+        "{}; confirmed by: {proof}; candidates asked {} ms before: {}",
         last_heartbeat(view, old),
         waited.as_millis(),
         listed.join(", ")

@@ -27,7 +27,7 @@ fn failover_starts_only_when_the_lease_has_expired() {
 }
 
 #[test]
-fn a_primary_that_still_claims_its_shard_lacks_only_a_quorum() {
+fn expired_lease_starts_no_failover_while_the_primary_claims_its_shard() {
     let mut scene = Scene::new(&[REPLICA]);
     scene.lease_expired.insert(SHARD);
     scene.heartbeat(PRIMARY);
@@ -84,7 +84,7 @@ fn highest_position_reported_after_the_query_wins() {
 }
 
 #[test]
-fn a_candidate_that_does_not_answer_is_left_out_after_a_while_if_another_has() {
+fn silent_candidate_is_skipped_after_a_timeout_if_another_has_answered() {
     let mut scene = dead(&[REPLICA, OTHER]);
     scene.ask();
     scene.heartbeat(OTHER);
@@ -117,7 +117,7 @@ fn dead_or_unsynced_replicas_are_not_candidates() {
 }
 
 #[test]
-fn a_drained_replica_takes_over_only_with_what_no_other_copy_has() {
+fn drained_replica_is_promoted_only_if_it_has_the_most_data() {
     let mut scene = dead(&[REPLICA, OTHER]);
     scene.topology.drained.insert(REPLICA);
     scene.ask();

@@ -47,7 +47,7 @@ pub struct MigrationTimes {
 /// Returns a decision for each migration that should end now.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
     let paused = |migration: &&Migration| {
-        view.migrations.get(&migration.id).is_some_and(|course| course.not_before > view.now)
+        view.migrations.get(&migration.id).is_some_and(|times| times.not_before > view.now)
     };
     let due = view.topology.migrations.values().filter(|migration| !paused(migration));
     let ends = due.filter_map(|migration| {
@@ -189,11 +189,11 @@ pub(crate) fn with_statistics<'a>(
 
 /// Returns the instant at which `migration` is aborted unless it has ended.
 pub(super) fn deadline(view: &View<'_>, migration: &Migration) -> Option<BootInstant> {
-    let course = view.migrations.get(&migration.id)?;
+    let times = view.migrations.get(&migration.id)?;
     let since = match migration.way {
         // The copy itself has no time limit.
-        MigrationKind::Copied => course.source_stopped?,
-        MigrationKind::Emptied | MigrationKind::Left => course.begun,
+        MigrationKind::Copied => times.source_stopped?,
+        MigrationKind::Emptied | MigrationKind::Left => times.begun,
     };
     Some(since.after(hold_limit(view) + MARGIN))
 }

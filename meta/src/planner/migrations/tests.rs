@@ -26,8 +26,8 @@ fn scene(way: MigrationKind) -> (Scene, MigrationId) {
     ] {
         scene.topology.set(row);
     }
-    let course = MigrationTimes { begun: scene.now, source_stopped: None, not_before: BootInstant(0) };
-    scene.migrations.insert(id, course);
+    let times = MigrationTimes { begun: scene.now, source_stopped: None, not_before: BootInstant(0) };
+    scene.migrations.insert(id, times);
     (scene, id)
 }
 

@@ -7,20 +7,21 @@
 //! [`super::plan`], and moves at most one replica per poll.
 
 use super::LastHeartbeat;
-use super::candidates::HEARTBEAT_AGE_MAX;
+use super::candidates::HEARTBEAT_STALE_AFTER;
 use crate::state::{REPLICAS_MAX, ReplicaMove, replicas};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::settings::REPLICA_MIGRATION;
+use capstan_proto::timing::HEARTBEAT_MAX_MS;
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often the leader looks for primaries without a replica. This is two heartbeat intervals, so that a
-/// replica that keeps up has reported the position that its primary had at the previous poll.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the leader looks for primaries without a replica. This is at least two heartbeat intervals, so
+/// that a replica that keeps up has reported the position that its primary had at the previous poll.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2 * HEARTBEAT_MAX_MS);
 /// The longest normal gap between two polls. A longer one means that the leader was stalled and may have
 /// missed heartbeats, so it discards its observations.
 const POLL_GAP_MAX: Duration = Duration::from_millis(2500);
@@ -39,7 +40,7 @@ impl PollInput<'_> {
         let row = self.topology.nodes.get(&node).filter(|row| !row.dead)?;
         let lately = |heartbeat: &&LastHeartbeat| {
             heartbeat.incarnation == row.incarnation
-                && self.now.since(heartbeat.received) <= HEARTBEAT_AGE_MAX
+                && self.now.since(heartbeat.received) <= HEARTBEAT_STALE_AFTER
         };
         self.heartbeats.get(&node).filter(lately)
     }

@@ -76,7 +76,7 @@ fn orphan_gets_a_replica_after_one_node_timeout_without_changes() {
 }
 
 #[test]
-fn no_replica_moves_that_is_needed_where_it_is_or_is_not_needed_elsewhere() {
+fn replica_moves_only_if_it_is_spare_and_another_shard_needs_it() {
     let never = |why: &str, so: fn(&mut Scene)| assert_eq!(moved(|scene, _| so(scene)), None, "{why}");
     never("the other is silent", |scene| _ = scene.heartbeats.remove(&OTHER));
     never("the other falls behind", |scene| scene.heartbeat(OTHER).position = Some(at(4, 100)));

@@ -84,7 +84,7 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         last_attempt: shard.last_attempt,
         why: why.to_owned(),
     };
-    Some(Decision::Attempt { shard: shard.id, body })
+    Some(Decision::PlannedFailover { shard: shard.id, body })
 }
 
 /// Returns how long the primary's current command has been running, if that is too long to begin a handover.
@@ -177,7 +177,10 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
             }
         }
     };
-    Some(Decision::Attempt { shard: shard.id, body: Body::EndAttempt { shard: shard.id, attempt, why } })
+    Some(Decision::PlannedFailover {
+        shard: shard.id,
+        body: Body::EndAttempt { shard: shard.id, attempt, why },
+    })
 }
 
 /// Returns whether the candidate has restarted or is repeating a full sync. A candidate that has not yet sent

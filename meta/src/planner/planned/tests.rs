@@ -148,7 +148,7 @@ fn forced_failover_accepts_an_unsynced_candidate_but_not_a_dead_one() {
 }
 
 #[test]
-fn every_wait_has_a_deadline_to_wake_for() {
+fn every_wait_of_the_planner_sets_a_deadline() {
     let scene = planned();
     let due = super::super::next_deadline(&scene.view()).expect("the hold limit");
     assert_eq!(due, scene.now.after(Duration::from_millis(2500)));

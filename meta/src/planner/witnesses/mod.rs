@@ -97,8 +97,7 @@ impl Fences {
         let witnessed = view.topology.shards.values().filter(|shard| shard.witness_set.witnesses.is_some());
         let decide = |shard: &ShardRow| {
             let (step, why) = self.next_step(view, shard)?;
-            let body = Body::Witnesses(WitnessChange::of(shard, step, why));
-            Some(Decision::Record { node: shard.primary, body })
+            Some(Decision::FenceStep { primary: shard.primary, change: WitnessChange::of(shard, step, why) })
         };
         witnessed.filter_map(decide).collect()
     }
@@ -124,7 +123,7 @@ impl Fences {
     fn next_step(&self, view: &View<'_>, shard: &ShardRow) -> Option<(WitnessStep, String)> {
         let stage = shard.witness_set.stage;
         if stage == FenceStage::Open && !view.lease_expired.contains(&shard.id)
-            || view.busy.contains(&shard.id)
+            || view.skipped_shards.contains(&shard.id)
             || failover::primary_exited(view, shard)
         {
             return None;
@@ -273,7 +272,7 @@ fn fresh_reports<'a>(
 ) -> impl Iterator<Item = (&'a Witness, &'a WitnessReport)> {
     shard.witness_set.listed().iter().filter_map(|witness| {
         let (heartbeat, report) = report(view, shard, witness)?;
-        (view.now.since(heartbeat.received) <= candidates::HEARTBEAT_AGE_MAX).then_some((witness, report))
+        (view.now.since(heartbeat.received) <= candidates::HEARTBEAT_STALE_AFTER).then_some((witness, report))
     })
 }
 

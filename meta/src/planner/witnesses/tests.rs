@@ -52,7 +52,7 @@ impl Shard {
     fn step(&mut self) -> Option<WitnessStep> {
         match &self.fences.plan(&self.scene.view())[..] {
             [] => None,
-            [Decision::Record { body: Body::Witnesses(change), .. }] => Some(change.step.clone()),
+            [Decision::FenceStep { change, .. }] => Some(change.step.clone()),
             other => panic!("{other:?}"),
         }
     }
@@ -101,7 +101,7 @@ fn a_leader_that_no_node_could_reach_gives_the_primary_the_failure_timeout() {
 }
 
 #[test]
-fn a_primary_that_nothing_waits_for_is_not_fenced() {
+fn primary_is_not_fenced_without_a_successor_or_a_request() {
     assert_eq!(Shard::new(FenceStage::Open).first_step(|_| ()), None, "no replica is reachable");
     let mut shard = Shard::new(FenceStage::Open);
     shard.scene.node(REPLICA).whole = false;
@@ -222,7 +222,7 @@ fn only_a_proposal_for_the_current_open_revision_is_committed() {
         let mut shard = Shard::new(stage);
         let proposal = WitnessProposal { epoch: ShardEpoch(4), revision, witnesses: None };
         shard.scene.heartbeat(PRIMARY).witness_proposal = Some(proposal);
-        let is_change = |it: &&Decision| matches!(it, Decision::Record { body: Body::Witnesses(_), .. });
+        let is_change = |it: &&Decision| matches!(it, Decision::UpdateNode { body: Body::Witnesses(_), .. });
         shard.scene.plan().iter().filter(is_change).count()
     };
     assert_eq!(count(FenceStage::Open, REVISION), 1);

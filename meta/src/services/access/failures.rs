@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_waits_longer_with_each_failure_until_it_has_rested() {
+    fn login_delay_grows_with_each_failure_and_resets_after_a_quiet_period() {
         let (mut failures, address) = (Failures::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
         let waits = Vec::from_iter((0..20).map(|_| failures.add(address(0), BootInstant(0)).as_millis()));
         assert_eq!((&waits[3..8], waits[19]), (&[0, 0, 20, 40, 60][..], 200));

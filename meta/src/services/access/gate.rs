@@ -189,7 +189,7 @@ impl Gate {
         if route.0 != Requirement::Nothing {
             let shown = PresentedCredential::of(request.headers(), &guest);
             let admin = self.guard.check(route, &shown, from).await?;
-            guest.has_logged_in();
+            guest.mark_logged_in();
             match admin.credential.role {
                 Role::Viewer => {}
                 Role::Operator => routes = self.for_operators,

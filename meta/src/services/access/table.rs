@@ -1,6 +1,5 @@
 //! The table of the roles required for each gRPC route and each admin command. It does no I/O. A route that
-//! is not
-//! listed requires the cluster secret.
+//! is not listed requires the cluster secret.
 
 use capstan_proto::access::Role::{self, Operator, Owner, Viewer};
 use capstan_proto::migration::{Migration, MigrationKind};

@@ -45,9 +45,9 @@ enum Refusal {
     Stopping,
     #[error("it cannot be adopted: {0}")]
     Adoption(#[from] AdoptionError),
-    #[error("the request has no place here")]
+    #[error("it did not expect this request")]
     UnexpectedRequest,
-    #[error("it is not the primary that it was, or has no lease")]
+    #[error("it is no longer the primary, or has no lease")]
     NotPrimary,
     #[error("slot {0} is moving, has moved, or is not served (`capstan check`)")]
     Slot(Slot),

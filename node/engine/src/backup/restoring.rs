@@ -22,7 +22,7 @@ use crate::store::object::{Kind, Preallocation};
 use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Effect, SlotTable, codec, rebuild};
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::Position;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use tokio::sync::OwnedMutexGuard;
 const BYTES_PER_LOCK: usize = 64 * 1024;
 
 pub(super) struct Restoring {
-    lead: Lead,
+    primary_role: PrimaryRole,
     slots: SlotSet,
     shadow: Shadow,
     /// The slots that remain to be written, with the next one last. The field `bucket` is the next hash table
@@ -58,10 +58,11 @@ impl Restoring {
         let _alone = turn.await.map_err(|_| Refusal::Restoring)?;
         let view = core.engine.view();
         let shard = view.shard().filter(|shard| view.leads(shard)).ok_or(Refusal::NotPrimary)?;
-        let (lead, left) = (Lead { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
+        let (primary_role, left) =
+            (PrimaryRole { shard: shard.id, epoch: shard.epoch }, slots.slots().collect());
         tracing::info!(slots = slots.count(), "a backup is being restored");
         Ok(Self {
-            lead,
+            primary_role,
             slots,
             shadow: Shadow::of(&core.engine.lanes),
             remaining: left,
@@ -153,10 +154,12 @@ impl Restoring {
             Ok((self, take_logged()))
         });
         let (this, batch) = putting.await?;
-        let mut kept = std::pin::pin!(replica_acks::floor(&core.engine, this.lead, batch));
+        let mut kept = std::pin::pin!(replica_acks::floor(&core.engine, this.primary_role, batch));
         loop {
             let floor = tokio::time::timeout(STEP_TIME, &mut kept).await;
-            (core.engine.log.primary_epoch() == this.lead.epoch).then_some(()).ok_or(Refusal::NotPrimary)?;
+            (core.engine.log.primary_epoch() == this.primary_role.epoch)
+                .then_some(())
+                .ok_or(Refusal::NotPrimary)?;
             if let Ok(position) = floor {
                 return Ok(Self { position, ..this });
             }

@@ -103,7 +103,7 @@ struct LastStamp {
 pub async fn run(core: Arc<Engine>, mut in_force: Receiver<Version>, duty: Receiver<ShardRole>) {
     let mut last = LastStamp::default();
     loop {
-        if core.topology().setting_number(LOG_RETENTION) == 0 || duty.borrow().lead().is_none() {
+        if core.topology().setting_number(LOG_RETENTION) == 0 || duty.borrow().primary_role().is_none() {
             let Ok(()) = in_force.changed().await else { return };
             continue;
         }

@@ -75,7 +75,7 @@ async fn the_cut_fails_after_losing_a_slot_or_the_primary_role() {
 }
 
 #[tokio::test]
-async fn a_checksum_tells_values_and_expiries_apart_but_not_the_order_of_writes() {
+async fn checksum_depends_on_values_and_expiries_but_not_on_write_order() {
     let sum = async |writes: [(&[u8; 4], &[u8; 1]); 2], expires, seed| {
         let (lanes, slot) = (Lanes::new(1, 1, seed), Slot::of_key(b"s"));
         for (key, value) in writes {

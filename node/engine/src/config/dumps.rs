@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn turning_the_wal_off_brings_the_default_unless_save_was_set() {
+    fn disabling_the_wal_enables_the_default_save_schedule_unless_save_is_set() {
         let config = loaded("dir = 'd'\nappendonly = true");
         set(&config, "appendonly", "no");
         assert_eq!(config.shown(Key::Save), REDIS_SAVE);

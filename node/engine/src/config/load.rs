@@ -2,8 +2,7 @@
 //! precedence.
 //!
 //! It does no I/O: the caller supplies the inputs. An invalid value is an error that names its location. So
-//! is a name
-//! that neither Capstan nor Redis knows, because a mistyped limit must not go unnoticed.
+//! is a name that neither Capstan nor Redis knows, because a mistyped limit must not go unnoticed.
 
 use super::configured::Configured;
 use super::file::{self, Contents, Format};

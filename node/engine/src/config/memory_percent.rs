@@ -1,7 +1,7 @@
 //! `maxmemory` as a percentage of the memory that the process may use, such as `75%`.
 //!
-//! The setting keeps the percentage as its text, for CONFIG REWRITE, and the resulting bytes as its number, for
-//! everything else.
+//! The setting keeps the percentage as its text, for CONFIG REWRITE, and the resulting bytes as its number,
+//! for everything else.
 
 use super::{Config, Key, Value};
 use std::sync::atomic::Ordering::Relaxed;

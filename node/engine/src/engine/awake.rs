@@ -1,8 +1,8 @@
 //! Measures the time in which this process was awake: not suspended, and not waiting for a CPU.
 //!
 //! A timeout that blames a peer, a disk or a client must count their delay, not this node's own. Both tools
-//! here check at short intervals, and do not count the time by which a check is late. Limits that safety rests
-//! on must not use them (docs/internals/timeouts.md).
+//! here check at short intervals, and do not count the time by which a check is late. Limits that safety
+//! rests on must not use them (docs/internals/timeouts.md).
 
 use capstan_proto::env::BootInstant;
 use std::collections::VecDeque;

@@ -12,7 +12,7 @@
 use crate::engine::Engine;
 use crate::store::{Access, Lane};
 use crate::view::View;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use crate::view::report::FailoverPause;
 use crate::view::slot_pause::PauseUntil;
 use capstan_proto::ids::NodeId;
@@ -35,10 +35,10 @@ pub struct SlotHandoff(Mutex<State>);
 struct State {
     /// The migrations whose copy has nearly finished, so that their slots are to be paused. Each has the
     /// shard and epoch in which that was requested, and is ignored in any other epoch.
-    requested: BTreeMap<MigrationId, Lead>,
+    requested: BTreeMap<MigrationId, PrimaryRole>,
     /// This primary's shard and epoch, and the migrations whose slots are paused for every command that locks
     /// a lane from now on. `None` if this node is not a primary.
-    in_force: Option<(Lead, Vec<Migration>)>,
+    in_force: Option<(PrimaryRole, Vec<Migration>)>,
 }
 
 impl State {
@@ -46,9 +46,9 @@ impl State {
     fn paused<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Migration> {
         let due = move |migration: &&Migration| {
             let source = view.topology().shards.get(&migration.id.source).filter(|shard| view.leads(shard));
-            let lead = source.map(|shard| Lead { shard: shard.id, epoch: shard.epoch });
-            let asked = || self.requested.get(&migration.id) == lead.as_ref();
-            lead.is_some() && (migration.way != MigrationKind::Copied || asked())
+            let primary_role = source.map(|shard| PrimaryRole { shard: shard.id, epoch: shard.epoch });
+            let asked = || self.requested.get(&migration.id) == primary_role.as_ref();
+            primary_role.is_some() && (migration.way != MigrationKind::Copied || asked())
         };
         view.topology().migrations.values().filter(due)
     }
@@ -56,10 +56,10 @@ impl State {
 
 impl SlotHandoff {
     /// Returns whether this node has paused the slots of migration `id` to finish copying them, in the shard
-    /// and epoch `lead`.
+    /// and epoch `primary_role`.
     #[must_use]
-    pub(crate) fn is_paused(&self, id: MigrationId, lead: Lead) -> bool {
-        self.0.lock().requested.get(&id) == Some(&lead)
+    pub(crate) fn is_paused(&self, id: MigrationId, primary_role: PrimaryRole) -> bool {
+        self.0.lock().requested.get(&id) == Some(&primary_role)
     }
 }
 
@@ -79,8 +79,9 @@ impl Engine {
         }
         let access = |slot: Slot| table.get(slot.index()).copied().unwrap_or_default();
         self.lanes.put_access_and_versions_in_force(access, wanted_versions(self, &view));
-        let lead = view.shard().filter(|shard| view.leads(shard));
-        state.in_force = lead.map(|shard| (Lead { shard: shard.id, epoch: shard.epoch }, held));
+        let primary_role = view.shard().filter(|shard| view.leads(shard));
+        state.in_force =
+            primary_role.map(|shard| (PrimaryRole { shard: shard.id, epoch: shard.epoch }, held));
     }
 
     /// Pauses the slots of a migration whose target has nearly caught up. The caller must then lock each of
@@ -88,17 +89,17 @@ impl Engine {
     ///
     /// Returns `false` if the migration is over or another one is paused. A heartbeat reports only one pause,
     /// so migrations take turns.
-    pub(crate) fn pause_for_migration(&self, migration: &Migration, lead: Lead) -> bool {
+    pub(crate) fn pause_for_migration(&self, migration: &Migration, primary_role: PrimaryRole) -> bool {
         let mut state = self.slot_handoff.0.lock();
         // Check under the lock that `end` also takes. Otherwise this could pause the slots again just after
         // `end` has resumed them.
-        if state.requested.values().any(|of| *of == lead)
+        if state.requested.values().any(|of| *of == primary_role)
             || !self.topology().migrations.contains_key(&migration.id)
         {
             return false;
         }
         self.pause_clients_of(migration);
-        state.requested.insert(migration.id, lead);
+        state.requested.insert(migration.id, primary_role);
         drop(state);
         self.update_slot_access();
         true
@@ -107,7 +108,8 @@ impl Engine {
     /// Makes clients of the slots wait for the end of the migration, unless it has already ended. Called on
     /// the target once all data has arrived.
     pub(crate) fn expect_arrival_of(&self, migration: &Migration) {
-        let _as_in_hold_for = self.slot_handoff.0.lock();
+        // Check under the lock that `end` also takes, as in `pause_for_migration`.
+        let _guard = self.slot_handoff.0.lock();
         if self.topology().migrations.contains_key(&migration.id) {
             self.pause_clients_of(migration);
         }
@@ -165,7 +167,7 @@ pub fn end(core: &Engine, topology: &Topology) {
 pub fn settle(core: &Engine) {
     let held = core.slot_handoff.0.lock().in_force.clone();
     core.lanes.settle_access();
-    let Some((lead, held)) = held else {
+    let Some((primary_role, held)) = held else {
         // This node was not a primary, so clear the report of stopped slots, unless it has become one
         // meanwhile and may have made a new report.
         let state = core.slot_handoff.0.lock();
@@ -179,7 +181,7 @@ pub fn settle(core: &Engine) {
     let counted = held.iter().filter(|migration| migration.way != MigrationKind::Copied);
     report_stopped(
         core,
-        lead,
+        primary_role,
         counted.map(|migration| (migration.id, count_live_keys(core, migration))).collect(),
     );
 }
@@ -187,29 +189,29 @@ pub fn settle(core: &Engine) {
 /// Reports to the meta group that the slots of a migration that copies keys are no longer served. `let_go` is
 /// the migration and its key count. The caller must have locked each lane of these slots since their pause
 /// began.
-pub(crate) fn confirm_stopped(core: &Engine, lead: Lead, let_go: (MigrationId, u64)) {
-    report_stopped(core, lead, vec![let_go]);
+pub(crate) fn confirm_stopped(core: &Engine, primary_role: PrimaryRole, let_go: (MigrationId, u64)) {
+    report_stopped(core, primary_role, vec![let_go]);
 }
 
-/// Cancels the pause of migration `id` that was requested in the shard and epoch `lead` but never took
-/// effect, and resumes its clients.
-pub(crate) fn cancel_pause(core: &Engine, lead: Lead, id: MigrationId) {
+/// Cancels the pause of migration `id` that was requested in the shard and epoch `primary_role` but never
+/// took effect, and resumes its clients.
+pub(crate) fn cancel_pause(core: &Engine, primary_role: PrimaryRole, id: MigrationId) {
     let mut state = core.slot_handoff.0.lock();
-    if state.requested.get(&id) == Some(&lead) {
+    if state.requested.get(&id) == Some(&primary_role) {
         state.requested.remove(&id);
         core.pauses.end(PauseUntil::Migrated(id));
     }
 }
 
 /// Updates the heartbeat's list of migrations whose slots this node no longer serves. Adds `let_go`
-/// (migrations with their key counts) if `lead` is still current, and removes the migrations that are no
-/// longer paused.
-fn report_stopped(core: &Engine, lead: Lead, let_go: Vec<(MigrationId, u64)>) {
+/// (migrations with their key counts) if `primary_role` is still current, and removes the migrations that are
+/// no longer paused.
+fn report_stopped(core: &Engine, primary_role: PrimaryRole, let_go: Vec<(MigrationId, u64)>) {
     let state = core.slot_handoff.0.lock();
     let Some((present, held)) = &state.in_force else { return core.report.set_stopped_serving(None) };
     let mut told: BTreeMap<MigrationId, u64> =
         core.report.stopped_serving(Some(*present)).into_iter().collect();
-    if lead == *present {
+    if primary_role == *present {
         told.extend(let_go);
     }
     told.retain(|id, _| held.iter().any(|migration| migration.id == *id));

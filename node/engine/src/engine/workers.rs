@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-/// The worker threads count as late if the task that calls [`Workers::record_turn`] has not run for this long.
+/// The worker threads count as late if the task that calls [`Workers::record_turn`] has not run for this
+/// long.
 pub const LATE_AFTER: Duration = Duration::from_millis(250);
 
 /// The signs of life of the worker threads.
@@ -30,7 +31,8 @@ impl Workers {
         self.last_turn.store(now.0, Relaxed);
     }
 
-    /// Returns whether tasks currently wait long for a worker thread. What peers have sent may then be unread.
+    /// Returns whether tasks currently wait long for a worker thread. What peers have sent may then be
+    /// unread.
     #[must_use]
     pub fn are_late(&self, now: BootInstant) -> bool {
         let last_turn = self.last_turn.load(Relaxed);
@@ -63,8 +65,9 @@ impl Engine {
         self.releases.release(self, self.log.sent());
     }
 
-    /// Returns a number that changes with each step of progress on the write path, or `None` if the write path
-    /// has no work. While the batcher task waits for its turn, the work of the tasks before it is progress.
+    /// Returns a number that changes with each step of progress on the write path, or `None` if the write
+    /// path has no work. While the batcher task waits for its turn, the work of the tasks before it is
+    /// progress.
     #[must_use]
     pub fn write_path_progress(&self) -> Option<u64> {
         let Workers { batcher_is_overdue, handoffs, .. } = &self.workers;

@@ -1,9 +1,8 @@
 //! An arena for frames. Segments are filled once, and reused when all their frames have been dropped.
 //!
 //! Touching fresh memory costs more than copying into it, so segments that the backlog has released are
-//! reused,
-//! oldest first. The memory kept for reuse is bounded. A frame is contiguous within one segment, and a long
-//! frame gets a larger segment.
+//! reused, oldest first. The memory kept for reuse is bounded. A frame is contiguous within one segment, and
+//! a long frame gets a larger segment.
 
 use crate::store::frame::FRAME_HEADER_BYTES;
 use bytes::BytesMut;
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_piece_by_piece_is_one_frame_whatever_its_size() {
+    fn pieces_form_one_frame_of_any_size() {
         let mut arena = Arena::new(4 * SEGMENT_BYTES);
         for len in [0, 1, 700_000, 700_001, SEGMENT_BYTES, 3 * SEGMENT_BYTES, 5] {
             let body: Vec<u8> = (0..len).map(|i| (i * 7) as u8).collect();
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_frame_that_comes_in_many_pieces_is_moved_a_few_times_only() {
+    fn large_frame_in_many_pieces_is_reallocated_only_a_few_times() {
         let mut arena = Arena::new(4 * SEGMENT_BYTES);
         arena.begin();
         let mut places = Vec::new();

@@ -267,8 +267,7 @@ impl Log {
 }
 
 /// Moves the most recently woken task out of tokio's LIFO slot, where other worker threads cannot steal it,
-/// by
-/// spawning an empty task.
+/// by spawning an empty task.
 pub(crate) fn displace_lifo_task() {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(async {});

@@ -334,8 +334,8 @@ impl Log {
     }
 
     /// Returns the newest batch whose replies may be sent. It must be in a replica's socket unless a lag is
-    /// recorded, be on disk as `appendfsync` requires and, in strict mode, be acknowledged by the in-sync set.
-    /// Returns 0 while the primary can reach neither its replicas nor the meta group.
+    /// recorded, be on disk as `appendfsync` requires and, in strict mode, be acknowledged by the in-sync
+    /// set. Returns 0 while the primary can reach neither its replicas nor the meta group.
     #[inline]
     #[must_use]
     pub fn reply_gate(&self) -> u64 {

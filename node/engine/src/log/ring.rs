@@ -37,7 +37,7 @@ pub enum BacklogError {
 
 /// The error for a frame that is out of sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{got} cannot follow {last}")]
+#[error("batch {got} is out of sequence: the log ends with batch {last}")]
 pub struct OutOfSequence {
     /// The end of the log.
     pub last: Position,
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_is_a_prefix_if_its_epoch_had_that_number_here() {
+    fn position_is_a_prefix_if_this_log_has_its_batch_in_the_same_epoch() {
         let mut ring = Ring::new(1 << 20);
         for (epoch, batch) in [(1, 1), (1, 2), (4, 3), (4, 4), (4, 5)] {
             ring.append(frame(epoch, batch, 5)).expect("in order");
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_ends_at_the_bytes_that_are_wanted_but_gives_one_frame_at_least() {
+    fn read_respects_its_byte_limit_but_returns_at_least_one_frame() {
         let mut ring = Ring::new(1 << 20);
         (1..=4).for_each(|batch| ring.append(frame(1, batch, 60)).expect("in order"));
         for (most, want) in [(1, 1), (100, 1), (200, 2), (299, 2), (1000, 4)] {

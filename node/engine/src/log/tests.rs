@@ -277,7 +277,7 @@ fn unwanted_log_records_nothing_and_empty_drain_makes_no_batch() {
 }
 
 #[test]
-fn a_value_of_many_megabytes_is_a_batch_like_any_other() {
+fn large_value_is_logged_as_an_ordinary_batch() {
     let (lanes, log) = primary(4);
     let big = vec![7; 5 << 20];
     write(&lanes, b"big", &big);
@@ -318,7 +318,7 @@ fn opening_batch_puts_a_new_primary_above_every_older_tail() {
 }
 
 #[test]
-fn a_promoted_replica_goes_on_where_the_log_it_received_ends() {
+fn promoted_replica_continues_from_the_end_of_its_log() {
     let (lanes, old) = primary(4);
     write(&lanes, b"a", b"1");
     old.drain();
@@ -380,7 +380,7 @@ fn unlogged_period_forces_a_full_sync_of_every_replica() {
 }
 
 #[test]
-fn a_log_that_is_wanted_no_more_has_no_work_left() {
+fn disabled_log_has_no_pending_work() {
     let (lanes, log) = primary(4);
     write(&lanes, b"a", b"1");
     log.set_wanted(LogWanted::No);

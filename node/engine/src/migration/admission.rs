@@ -6,12 +6,12 @@
 
 use crate::replication::wire::migration::{MigrationRequest, Refusal};
 use crate::view::View;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::migration::{Migration, MigrationKind};
 
 /// Validates the request of a migration's target for the slots. Returns this primary's shard and epoch, and
 /// the migration.
-pub(super) fn admit(request: &MigrationRequest, view: &View) -> Result<(Lead, Migration), Refusal> {
+pub(super) fn admit(request: &MigrationRequest, view: &View) -> Result<(PrimaryRole, Migration), Refusal> {
     let topology = view.topology();
     if topology.group != Some(request.group) {
         return Err(Refusal::OtherGroup);
@@ -27,7 +27,7 @@ pub(super) fn admit(request: &MigrationRequest, view: &View) -> Result<(Lead, Mi
             == (request.target_epoch, request.node, request.incarnation)
     });
     match asks && source.epoch == request.source_epoch {
-        true => Ok((Lead { shard: source.id, epoch: source.epoch }, migration.clone())),
+        true => Ok((PrimaryRole { shard: source.id, epoch: source.epoch }, migration.clone())),
         false => Err(Refusal::OtherEpoch),
     }
 }

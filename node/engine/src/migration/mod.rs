@@ -26,7 +26,7 @@ pub(crate) mod source;
 mod target;
 
 use crate::engine::{Engine, flush};
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,24 +56,24 @@ impl Drop for Import {
 /// The tasks that import migrating slots into this node. Each is keyed by its migration, and by the shard and
 /// epoch in which this node is the primary.
 #[derive(Default)]
-pub struct Imports(BTreeMap<(MigrationId, Lead), Import>);
+pub struct Imports(BTreeMap<(MigrationId, PrimaryRole), Import>);
 
 impl Imports {
     /// Starts the imports that the newest cluster state calls for, and stops all others.
-    pub fn follow(&mut self, core: &Arc<Migrations>, lead: Option<Lead>) {
+    pub fn follow(&mut self, core: &Arc<Migrations>, primary_role: Option<PrimaryRole>) {
         let topology = core.engine.topology();
         let wanted = |migration: &&Migration| {
             migration.way == MigrationKind::Copied
-                && lead.is_some_and(|lead| migration.target == Some(lead.shard))
+                && primary_role.is_some_and(|primary_role| migration.target == Some(primary_role.shard))
         };
         let wanted: BTreeMap<MigrationId, &Migration> =
             topology.migrations.values().filter(wanted).map(|migration| (migration.id, migration)).collect();
-        self.0.retain(|(id, of), _| lead == Some(*of) && wanted.contains_key(id));
+        self.0.retain(|(id, of), _| primary_role == Some(*of) && wanted.contains_key(id));
         core.engine.report.retain_imports(|id| wanted.contains_key(id));
         for (id, migration) in wanted {
-            let Some(lead) = lead else { continue };
-            self.0.entry((id, lead)).or_insert_with(|| {
-                let importing = target::run(Arc::clone(core), migration.clone(), lead);
+            let Some(primary_role) = primary_role else { continue };
+            self.0.entry((id, primary_role)).or_insert_with(|| {
+                let importing = target::run(Arc::clone(core), migration.clone(), primary_role);
                 Import(core.engine.spawn(importing))
             });
         }

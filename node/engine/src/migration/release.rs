@@ -10,7 +10,7 @@
 use crate::engine::Engine;
 use crate::replication::snapshot::with_lane;
 use crate::store::{Access, Lane, SlotTable};
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::ShardId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
@@ -77,9 +77,9 @@ impl Unrecorded {
 
 /// Frees the keys that ended migrations left behind in `slots` (see [`Unrecorded`]), one slot at a time.
 /// Returns `None` if this node may not write at present, and the call must be retried.
-pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Option<()> {
+pub async fn free(core: Arc<Engine>, primary_role: PrimaryRole, slots: BTreeSet<Slot>) -> Option<()> {
     for slot in slots {
-        with_lane(&core.lanes, core.lanes.of(slot), |lane| empty(&core, lead, lane, slot)).await?;
+        with_lane(&core.lanes, core.lanes.of(slot), |lane| empty(&core, primary_role, lane, slot)).await?;
     }
     // Request an fsync of the deletions. If a crash brought these keys back, the node would no longer know
     // that they may be freed.
@@ -89,12 +89,12 @@ pub async fn free(core: Arc<Engine>, lead: Lead, slots: BTreeSet<Slot>) -> Optio
 
 /// Deletes the keys of `slot`, unless the shard owns the slot again, has it open or is importing it. Returns
 /// `None` if this node may not write at present.
-fn empty(core: &Engine, lead: Lead, lane: &mut Lane, slot: Slot) -> Option<()> {
-    if lane.slot(slot).is_empty() || is_explained(&core.topology(), lead.shard, slot) {
+fn empty(core: &Engine, primary_role: PrimaryRole, lane: &mut Lane, slot: Slot) -> Option<()> {
+    if lane.slot(slot).is_empty() || is_explained(&core.topology(), primary_role.shard, slot) {
         return Some(());
     }
     let now = core.serving.now(&*core.env.clock);
-    let leads = core.serving.covers(now) && core.serving.tenure(now).epoch == lead.epoch;
+    let leads = core.serving.covers(now) && core.serving.tenure(now).epoch == primary_role.epoch;
     (leads && matches!(lane.slot(slot).access(), Access::Elsewhere | Access::Unassigned))
         .then(|| lane.empty(slot))
 }

@@ -11,7 +11,7 @@
 
 use crate::engine::Engine;
 use crate::log::Log;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::{BatchNumber, Position, ShardId};
 use capstan_proto::rules::Rule;
 use capstan_proto::topology::Topology;
@@ -23,15 +23,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Waits until imported data is durable here and present on every promotable replica. Returns the floor: the
 /// first position that includes all of that data. `batch` is the newest batch of the import, or 0 if no log
 /// was kept; replicas that joined later then got the data by full sync.
-pub(crate) async fn floor(core: &Engine, lead: Lead, batch: u64) -> Position {
+pub(crate) async fn floor(core: &Engine, primary_role: PrimaryRole, batch: u64) -> Position {
     let floor = match batch {
         0 => core.log.last(),
-        _ => Position { epoch: lead.epoch, batch: BatchNumber(batch) },
+        _ => Position { epoch: primary_role.epoch, batch: BatchNumber(batch) },
     };
     // Wait for the fsync, because the source will free its keys next, and they may be the only copy on any
     // disk.
     core.log.wal().until_durable(floor.batch.0).await;
-    until_replicated(core, lead.shard, floor.batch.0).await;
+    until_replicated(core, primary_role.shard, floor.batch.0).await;
     floor
 }
 
@@ -77,10 +77,10 @@ mod tests {
     async fn floor_waits_for_the_replica(topology: Topology) {
         let core = crate::services::Services::bare(Env::real(), Config::default());
         let shard = topology.led_by(node(1)).expect("it leads");
-        let (lead, incarnation) =
-            (Lead { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
+        let (primary_role, incarnation) =
+            (PrimaryRole { shard: shard.id, epoch: shard.epoch }, topology.nodes[&node(4)].incarnation);
         core.engine.replace_topology(Arc::new(topology));
-        core.engine.log.open_epoch(lead.epoch);
+        core.engine.log.open_epoch(primary_role.epoch);
         core.engine.log.begin(LogWanted::No);
         core.engine.log.set_wanted(LogWanted::Yes);
         let (last, replica) = (
@@ -89,11 +89,11 @@ mod tests {
         );
         assert_eq!(replica.start_streaming(last), Ok(true));
         for batch in [last.batch.0, 0] {
-            let named = tokio::time::timeout(Duration::ZERO, floor(&core.engine, lead, batch)).await;
+            let named = tokio::time::timeout(Duration::ZERO, floor(&core.engine, primary_role, batch)).await;
             assert_eq!(named.ok(), None, "a floor that the replica has not reached (import up to {batch})");
         }
         replica.acked(last.batch.0, 0);
-        assert_eq!(floor(&core.engine, lead, 0).await, last);
+        assert_eq!(floor(&core.engine, primary_role, 0).await, last);
     }
 
     #[tokio::test]

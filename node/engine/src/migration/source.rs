@@ -24,7 +24,7 @@ use crate::replication::{COPY_WINDOW_BYTES, ECHO_INTERVAL, LINK_TIMEOUT};
 use crate::store::Access;
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::StreamCursor;
-use crate::view::lease::{Lead, LeaseSource};
+use crate::view::lease::{LeaseSource, PrimaryRole};
 use capstan_proto::env::Stream;
 use capstan_proto::ids::Position;
 use capstan_proto::level::Level;
@@ -72,7 +72,7 @@ pub(crate) enum SourceError {
     UnexpectedMessage,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("it fell out of the log: {0}")]
+    #[error("the target has fallen behind the backlog: {0}")]
     Gone(#[from] BacklogError),
     #[error("the log cannot be read: {0}")]
     Log(#[from] FrameError),
@@ -88,7 +88,7 @@ pub(crate) async fn serve(
     inbox: Inbox,
     request: MigrationRequest,
 ) -> SourceError {
-    let (lead, migration) = match admit(core, &request).await {
+    let (primary_role, migration) = match admit(core, &request).await {
         Ok(judged) => judged,
         Err(refusal) => return refuse(&out, refusal).await,
     };
@@ -102,7 +102,7 @@ pub(crate) async fn serve(
     let session = Session {
         core,
         request,
-        lead,
+        primary_role,
         migration,
         slots,
         lanes,
@@ -125,10 +125,10 @@ pub(crate) async fn serve(
     // If the connection was lost while the slots are paused, report the migration as broken. Not below
     // feature level 4, where a target closes the connection once it has everything.
     if session.has_paused.load(Relaxed)
-        && core.engine.slot_handoff.is_paused(id, lead)
+        && core.engine.slot_handoff.is_paused(id, primary_role)
         && core.engine.topology().level >= Level::FOURTH
     {
-        core.engine.report.set_broken(id, lead);
+        core.engine.report.set_broken(id, primary_role);
     }
     let Err(ended) = ended;
     tracing::info!(migration = name, %ended, "the target of a migration has disconnected");
@@ -136,12 +136,12 @@ pub(crate) async fn serve(
 }
 
 /// Validates a target's request, waiting briefly for a newer cluster state before refusing it.
-async fn admit(core: &Migrations, request: &MigrationRequest) -> Result<(Lead, Migration), Refusal> {
+async fn admit(core: &Migrations, request: &MigrationRequest) -> Result<(PrimaryRole, Migration), Refusal> {
     let until = core.engine.now().after(ADMISSION_WAIT);
     loop {
         let judged = admission::admit(request, &core.engine.view());
         match judged {
-            Ok((lead, _)) if core.engine.slot_handoff.is_paused(request.id(), lead) => {
+            Ok((primary_role, _)) if core.engine.slot_handoff.is_paused(request.id(), primary_role) => {
                 return Err(Refusal::LetGo);
             }
             Ok(judged) => return Ok(judged),
@@ -170,7 +170,7 @@ type Endless = Result<Infallible, SourceError>;
 struct Session<'a> {
     core: &'a Arc<Migrations>,
     request: MigrationRequest,
-    lead: Lead,
+    primary_role: PrimaryRole,
     migration: Migration,
     slots: Arc<SlotSet>,
     /// The lanes that contain `slots`.
@@ -224,7 +224,9 @@ impl Session<'_> {
             tokio::time::sleep(ECHO_INTERVAL).await;
             let judged = admission::admit(&self.request, &self.core.engine.view());
             match judged {
-                Ok((lead, _)) if lead == self.lead => self.send_message(MigrationMessage::Keepalive).await?,
+                Ok((primary_role, _)) if primary_role == self.primary_role => {
+                    self.send_message(MigrationMessage::Keepalive).await?
+                }
                 Ok(_) | Err(_) => return Err(SourceError::Over),
             }
         }
@@ -400,7 +402,9 @@ impl Session<'_> {
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
                 Verdict::CaughtUp if !has_grant() => tokio::time::sleep(GRANT_POLL_INTERVAL).await,
-                Verdict::CaughtUp if self.core.engine.pause_for_migration(&self.migration, self.lead) => {
+                Verdict::CaughtUp
+                    if self.core.engine.pause_for_migration(&self.migration, self.primary_role) =>
+                {
                     return Ok(());
                 }
                 Verdict::CaughtUp => tokio::time::sleep(POLL_INTERVAL).await,
@@ -420,7 +424,7 @@ impl Session<'_> {
         // Use a separate task, which survives a failure of this connection. The meta group can end the pause
         // only after `settle` has confirmed that the slots are no longer served.
         let (core, lanes, slots) = (Arc::clone(self.core), self.lanes.clone(), Arc::clone(&self.slots));
-        let settling = settle(core, (self.lead, self.migration.id), lanes, slots, copy);
+        let settling = settle(core, (self.primary_role, self.migration.id), lanes, slots, copy);
         let settled = self.core.engine.spawn(settling).await;
         if !settled.unwrap_or(false) {
             return Err(SourceError::Over);
@@ -435,7 +439,7 @@ impl Session<'_> {
 /// still served, because this node's role has just changed.
 async fn settle(
     core: Arc<Migrations>,
-    (lead, id): (Lead, MigrationId),
+    (primary_role, id): (PrimaryRole, MigrationId),
     lanes: BTreeSet<usize>,
     slots: Arc<SlotSet>,
     copy: u64,
@@ -450,11 +454,11 @@ async fn settle(
             keys
         });
         let Some(ended) = ended.await else {
-            slot_handoff::cancel_pause(&core.engine, lead, id);
+            slot_handoff::cancel_pause(&core.engine, primary_role, id);
             return false;
         };
         keys += ended as u64;
     }
-    slot_handoff::confirm_stopped(&core.engine, lead, (id, keys));
+    slot_handoff::confirm_stopped(&core.engine, primary_role, (id, keys));
     true
 }

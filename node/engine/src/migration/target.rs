@@ -21,7 +21,7 @@ use crate::replication::{ECHO_INTERVAL, LINK_TIMEOUT, apply, receiver};
 use crate::store::codec::DecodeError;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Access, Lane};
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use crate::view::report::ImportProgress;
 use crate::view::slot_pause::PauseUntil;
 use capstan_proto::auth::Service;
@@ -70,21 +70,21 @@ enum TargetError {
         "maxmemory has room for {left} bytes more, the slots take {bytes}: raise it on the target, or cancel"
     )]
     Memory { bytes: u64, left: u64 },
-    #[error("this node has no lease, or the whole node was changed meanwhile")]
+    #[error("this node has lost its lease, or a command such as FLUSHALL ran during the import")]
     Interrupted,
     #[error("the source has another primary")]
     OtherSource,
 }
 
 /// Runs the import, retrying after failures, until the task is aborted.
-pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead) {
+pub(super) async fn run(core: Arc<Migrations>, migration: Migration, primary_role: PrimaryRole) {
     let mut pause = BACK_OFF_FIRST;
     loop {
-        let turn = acquire_permit(&core, &migration, lead).await;
+        let turn = acquire_permit(&core, &migration, primary_role).await;
         let began = core.engine.now();
         let source = core.engine.topology().shards.get(&migration.id.source).map(|shard| shard.epoch);
         let source = source.unwrap_or_default();
-        let Err(error) = import(&core, &migration, (lead, source), turn).await;
+        let Err(error) = import(&core, &migration, (primary_role, source), turn).await;
         core.engine.pauses.end(PauseUntil::Migrated(migration.id));
         let mut status = ImportProgress { source, ..ImportProgress::default() };
         if matches!(error, TargetError::Refused(Refusal::Full)) {
@@ -93,23 +93,26 @@ pub(super) async fn run(core: Arc<Migrations>, migration: Migration, lead: Lead)
             tracing::warn!(migration = core.engine.topology().migration_name(migration.id), %error, "the import of slots has failed: retrying");
             status.trouble = error.to_string();
         }
-        core.engine.report.set_import_progress(lead, migration.id, status);
+        core.engine.report.set_import_progress(primary_role, migration.id, status);
         if core.engine.now().since(began) > LINK_TIMEOUT {
             pause = BACK_OFF_FIRST;
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(BACK_OFF_MAX);
-        until_replicas_ready(&core, &migration, lead).await;
+        until_replicas_ready(&core, &migration, primary_role).await;
     }
 }
 
 /// Waits until this shard's promotable replicas have caught up. An import cannot complete without them, so
 /// retrying it earlier would only put load on the source.
-async fn until_replicas_ready(core: &Migrations, migration: &Migration, lead: Lead) {
+async fn until_replicas_ready(core: &Migrations, migration: &Migration, primary_role: PrimaryRole) {
     let batch = core.engine.log.last().batch.0;
-    while tokio::time::timeout(ECHO_INTERVAL, replica_acks::until_replicated(&core.engine, lead.shard, batch))
-        .await
-        .is_err()
+    while tokio::time::timeout(
+        ECHO_INTERVAL,
+        replica_acks::until_replicated(&core.engine, primary_role.shard, batch),
+    )
+    .await
+    .is_err()
     {
         let trouble = match core.engine.log.in_sync().refuses_writes() {
             true => "the target has fewer in-sync replicas than min-in-sync: see `capstan shards`",
@@ -117,7 +120,7 @@ async fn until_replicas_ready(core: &Migrations, migration: &Migration, lead: Le
         };
         let trouble = trouble.to_owned();
         core.engine.report.set_import_progress(
-            lead,
+            primary_role,
             migration.id,
             ImportProgress { trouble, ..ImportProgress::default() },
         );
@@ -125,14 +128,18 @@ async fn until_replicas_ready(core: &Migrations, migration: &Migration, lead: Le
 }
 
 /// Waits for a permit under `migrations-per-node`.
-async fn acquire_permit<'c>(core: &'c Migrations, migration: &Migration, lead: Lead) -> Permit<'c> {
+async fn acquire_permit<'c>(
+    core: &'c Migrations,
+    migration: &Migration,
+    primary_role: PrimaryRole,
+) -> Permit<'c> {
     let turns = &core.limits.incoming;
     loop {
         if let Some(turn) = turns.try_acquire(core.engine.topology().setting_number(MIGRATIONS_PER_NODE)) {
             return turn;
         }
         core.engine.report.set_import_progress(
-            lead,
+            primary_role,
             migration.id,
             ImportProgress { is_queued: true, ..ImportProgress::default() },
         );
@@ -147,10 +154,10 @@ type Endless = Result<Infallible, TargetError>;
 async fn import(
     core: &Arc<Migrations>,
     migration: &Migration,
-    (lead, source): (Lead, ShardEpoch),
+    (primary_role, source): (PrimaryRole, ShardEpoch),
     turn: Permit<'_>,
 ) -> Endless {
-    let (stream, wanted) = dial(core, migration, lead, source).await?;
+    let (stream, wanted) = dial(core, migration, primary_role, source).await?;
     let (read, write) = tokio::io::split(stream);
     let lanes = 0..core.engine.lanes.count();
     let mut swept = Vec::with_capacity(lanes.len());
@@ -160,7 +167,7 @@ async fn import(
     let import = Import {
         core,
         migration,
-        lead,
+        primary_role,
         request: wanted,
         node_wide_changes: swept,
         slots: SlotSet::of(&migration.slots),
@@ -187,7 +194,7 @@ async fn import(
 async fn dial(
     core: &Migrations,
     migration: &Migration,
-    lead: Lead,
+    primary_role: PrimaryRole,
     source: ShardEpoch,
 ) -> Result<(Stream, MigrationRequest), TargetError> {
     let view = core.engine.view_snapshot();
@@ -197,8 +204,8 @@ async fn dial(
         source: owner.id,
         source_epoch: source,
         attempt: migration.id.attempt,
-        target: lead.shard,
-        target_epoch: lead.epoch,
+        target: primary_role.shard,
+        target_epoch: primary_role.epoch,
         node: view.me(),
         incarnation: view.incarnation().ok_or(TargetError::Unknown)?,
     };
@@ -224,7 +231,7 @@ struct ReceiveProgress {
 struct Import<'a> {
     core: &'a Arc<Migrations>,
     migration: &'a Migration,
-    lead: Lead,
+    primary_role: PrimaryRole,
     request: MigrationRequest,
     /// For each lane, its count of changes to all keys (such as FLUSHALL) when the import began. A later one
     /// interrupts the import.
@@ -279,7 +286,11 @@ impl Import<'_> {
                     }
                 }
                 (status.slots, status.took) = (begun.count(), clock.boot().since(began));
-                self.core.engine.report.set_import_progress(self.lead, self.migration.id, status.clone());
+                self.core.engine.report.set_import_progress(
+                    self.primary_role,
+                    self.migration.id,
+                    status.clone(),
+                );
                 yield_to_clients().await;
             }
             match awake::timeout(LINK_TIMEOUT, read.read_buf(inbox.buffer_mut())).await {
@@ -327,9 +338,9 @@ impl Import<'_> {
         let serving = &self.core.engine.serving;
         let now = serving.now(&*self.core.engine.env.clock);
         serving.covers(now)
-            && serving.tenure(now).epoch == self.lead.epoch
+            && serving.tenure(now).epoch == self.primary_role.epoch
             && lane.slot(slot).access() == Access::Staged
-            && !release::is_due(&self.core.engine, self.lead.shard, slot, lane.slot(slot))
+            && !release::is_due(&self.core.engine, self.primary_role.shard, slot, lane.slot(slot))
             && self.node_wide_changes.get(lane.number()) == Some(&lane.node_wide_changes())
     }
 
@@ -348,7 +359,7 @@ impl Import<'_> {
                     // Confirm the data only once it is fsynced here. Otherwise unsynced data could pile up,
                     // and the final fsync would prolong the clients' pause.
                     self.core.engine.log.wal().until_durable(batch).await;
-                    replica_acks::until_replicated(&self.core.engine, self.lead.shard, batch).await;
+                    replica_acks::until_replicated(&self.core.engine, self.primary_role.shard, batch).await;
                     self.progress.lock().confirmed = applied;
                 }
             };
@@ -378,9 +389,9 @@ impl Import<'_> {
                 return Err(TargetError::Interrupted);
             }
         }
-        let position = replica_acks::floor(&self.core.engine, self.lead, batch).await;
+        let position = replica_acks::floor(&self.core.engine, self.primary_role, batch).await;
         let whole = ImportProgress { complete_at: Some(position), ..status };
-        self.core.engine.report.set_import_progress(self.lead, self.migration.id, whole);
+        self.core.engine.report.set_import_progress(self.primary_role, self.migration.id, whole);
         Ok(position)
     }
 

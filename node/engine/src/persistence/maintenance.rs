@@ -137,7 +137,7 @@ pub async fn close(core: &Persistence) -> Closed {
     let mut closed = Closed { is_busy: !task.is_finished(), failure: None };
     task.abort();
     if (wal.is_on() || is_wal_configured(core)) && wal.durable() < Some(core.engine.log.last().batch.0) {
-        tracing::warn!(synced = wal.durable(), last = %core.engine.log.last(), "the disk does not hold everything");
+        tracing::warn!(synced = wal.durable(), last = %core.engine.log.last(), "stopping although the newest writes are not on disk");
         // Report a failure only if the disk caused it. A replica in a full sync also lacks its data on disk,
         // but that is expected.
         closed.failure = match wal.disk_failure() {
@@ -181,7 +181,7 @@ async fn run_disk_jobs(core: &Arc<Persistence>) -> Infallible {
     if let Err(error) =
         std::thread::Builder::new().name("stand-in".into()).spawn(move || watchdog::watch(&of.engine))
     {
-        tracing::error!(%error, "cannot start the watchdog thread: a frozen file system may block a worker");
+        tracing::error!(%error, "cannot start the watchdog thread: a frozen file system may block a worker thread");
     }
     std::future::pending().await
 }

@@ -86,7 +86,9 @@ pub(super) fn retain_obsolete(core: &Persistence, dir: &WalDir, obsolete: &mut L
         let _alone = core.retention_lock.lock();
         match dir.files.rename(&segment.path(dir), &Segment { since, ..segment }.path(dir)) {
             Ok(()) => _ = obsolete.remove(&segment.name()),
-            Err(error) => tracing::warn!(%error, segment = %segment.name(), "a part of the log is not kept"),
+            Err(error) => {
+                tracing::warn!(%error, segment = %segment.name(), "cannot keep a WAL segment for log-retention")
+            }
         }
     }
     Ok(())
@@ -171,7 +173,7 @@ pub async fn run(
             && seconds > 0
             && !has_failed
         {
-            tracing::warn!(%error, "the log may not be kept as log-retention says");
+            tracing::warn!(%error, "cannot apply log-retention: the retained log may be shorter or longer than configured");
         }
         (is_clean, has_failed) = (tended.is_ok() && seconds == 0, tended.is_err());
         if !is_clean {

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_disk_that_hangs_alone_is_outrun() {
+    fn stall_is_reported_only_if_a_replicas_disk_keeps_working() {
         assert_eq!(outrun_at(99, 3, 500), Some(5));
         assert_eq!(outrun_at(99, 99, 500), None, "all hang");
         assert_eq!(outrun_at(30, 28, 500), None, "all have hung, and the replica's is back first");

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dump_is_newer_only_than_the_wal_it_started_from() {
+    fn dump_counts_as_newer_only_if_it_continues_this_wal() {
         let age = |stamp: &str, is_own| Stamp::new(stamp.as_bytes()).age_relative_to((0xa, 5), is_own);
         assert_eq!(age("a-5 ahead", true), Age::Newer);
         assert_eq!(age("a-6 ahead", true), Age::Newer, "a power cut has shortened the log");

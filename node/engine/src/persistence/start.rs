@@ -214,7 +214,7 @@ fn load(core: &Persistence, wal_dir: &WalDir) -> Result<Option<(StoredLog, Recov
             if let Ok(Some(found)) = StoredLog::in_dir(wal_dir)
                 && let Err(error) = found.mark_incomplete(found.synced())
             {
-                tracing::warn!(%dir, %error, "it could not be marked as stale");
+                tracing::warn!(%dir, %error, "cannot mark the unused WAL as stale");
             }
         }
         return Ok(None);
@@ -230,7 +230,7 @@ fn load(core: &Persistence, wal_dir: &WalDir) -> Result<Option<(StoredLog, Recov
     recovered.keys = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();
     let Recovered { keys, position, batches, bytes, complete, .. } = recovered;
     if let Some(cut) = &recovered.cut {
-        tracing::warn!(%cut, last = %position, "the end of the log is cut off");
+        tracing::warn!(%cut, last = %position, "the end of the WAL is incomplete: recovered up to the last complete batch");
     }
     let seconds = core.engine.now().since(began).as_secs_f64();
     tracing::info!(keys, %position, batches, bytes, seconds, complete, "the data is recovered");

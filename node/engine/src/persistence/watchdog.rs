@@ -52,7 +52,9 @@ pub(super) fn watch(core: &Arc<Engine>) {
         };
         checks = if std::mem::replace(&mut seen, write) == write { STUCK_CHECKS.min(checks) + 1 } else { 1 };
         if let Some(began) = write.filter(|_| checks == STUCK_CHECKS) {
-            tracing::warn!("a worker is stuck in a write to the log: another takes its place");
+            tracing::warn!(
+                "a worker thread is stuck in a write to the WAL: another thread takes over its tasks"
+            );
             SPARE.lock().take();
             core.spawn(stand_in(Arc::clone(core), began));
         }

@@ -5,12 +5,12 @@
 
 use super::wire::{Hello, Refusal};
 use crate::view::View;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::{Incarnation, NodeId, ShardId};
 
 /// Checks whether this node may serve the replica that sent `hello`. If so, returns the shard and epoch in
 /// which this node is its primary.
-pub(crate) fn admit(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
+pub(crate) fn admit(hello: &Hello, view: &View) -> Result<PrimaryRole, Refusal> {
     if view.topology().group != Some(hello.group) {
         return Err(Refusal::OtherGroup);
     }
@@ -20,7 +20,7 @@ pub(crate) fn admit(hello: &Hello, view: &View) -> Result<Lead, Refusal> {
         return Err(Refusal::OtherEpoch);
     }
     match is_replica(view, hello.shard, hello.node, hello.incarnation) {
-        true => Ok(Lead { shard: shard.id, epoch: shard.epoch }),
+        true => Ok(PrimaryRole { shard: shard.id, epoch: shard.epoch }),
         false => Err(Refusal::NoReplica),
     }
 }
@@ -34,10 +34,10 @@ pub(crate) fn is_ahead(hello: &Hello, view: &View) -> bool {
 }
 
 /// Returns whether the replica that sent `hello` would still be admitted in `view`, for the same shard and
-/// epoch (`lead`) as before.
+/// epoch (`primary_role`) as before.
 #[must_use]
-pub(crate) fn is_still_admitted(hello: &Hello, lead: Lead, view: &View) -> bool {
-    admit(hello, view) == Ok(lead)
+pub(crate) fn is_still_admitted(hello: &Hello, primary_role: PrimaryRole, view: &View) -> bool {
+    admit(hello, view) == Ok(primary_role)
 }
 
 fn is_replica(view: &View, shard: ShardId, node: NodeId, incarnation: Incarnation) -> bool {

@@ -101,7 +101,8 @@ impl IncomingFullSync {
         Ok(())
     }
 
-    /// Returns whether applying `frame` may take long, because it is huge or may hold the marker of a huge piece.
+    /// Returns whether applying `frame` may take long, because it is huge or may hold the marker of a huge
+    /// piece.
     pub(super) fn is_slow_to_apply(&self, frame: &Frame) -> bool {
         frame.bytes().len() >= HUGE_FRAME_BYTES
             || self.waiting_bytes >= COPY_WINDOW_BYTES + HUGE_FRAME_BYTES as u64

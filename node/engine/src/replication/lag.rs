@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn echo_never_overtakes_batches_sent_before_its_clock_was_received() {
+    fn echo_stays_behind_the_batches_that_precede_its_clock_reading() {
         let mut echoes = Echoes::default();
         assert_eq!(echoes.choose(Some((100, 7)), 7), 100, "level");
         assert_eq!(echoes.choose(Some((200, 20)), 10), 0, "behind");

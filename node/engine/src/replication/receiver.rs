@@ -342,8 +342,8 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Processes one message or frame. If that may take long, repeats the last acknowledgement meanwhile, which
-    /// tells the primary that this replica is alive and claims nothing new.
+    /// Processes one message or frame. If that may take long, repeats the last acknowledgement meanwhile,
+    /// which tells the primary that this replica is alive and claims nothing new.
     async fn process(&mut self, received: Received) -> Result<(), LinkError> {
         let (true, Some(acks), Some(ack)) = (self.intake.may_take_long(&received), &self.acks, self.sent_ack)
         else {

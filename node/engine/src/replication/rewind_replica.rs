@@ -97,7 +97,7 @@ impl Rewinding {
             Received::Frame(frame) => self.frame(frame)?,
         }
         if self.bytes > BUFFERED_BYTES_MAX {
-            Err(LinkError::NoRewind("too much has changed"))
+            Err(LinkError::NoRewind("the changes exceed the buffer for a rewind"))
         } else {
             Ok(())
         }
@@ -173,7 +173,7 @@ impl Rewinding {
 fn effects_of(frame: &Frame) -> Result<impl Iterator<Item = Result<Effect<'_>, LinkError>>, LinkError> {
     match frame.kind() {
         Kind::Effects | Kind::EpochOpened => Ok(frame.entries().map(|effect| Ok(effect?))),
-        Kind::NodeWide => Err(LinkError::NoRewind("the whole node was changed")),
+        Kind::NodeWide => Err(LinkError::NoRewind("the log contains a FLUSHALL, FLUSHDB or SWAPDB")),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::log::holds::Hold;
 use crate::log::{BacklogError, Follower, FollowerOut};
 use crate::replication::Replication;
 use crate::view::View;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::env::{BootInstant, Stream};
 use capstan_proto::ids::Position;
 use capstan_proto::in_sync::Member;
@@ -38,8 +38,8 @@ const NEWER_STATE_WAIT: Duration = Duration::from_millis(500);
 /// Interval between checks for a newer cluster state, while a replica that knows a newer epoch waits to be
 /// admitted.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long the backlog keeps the frames of a replica whose link has timed out. Redis keeps such a link for as
-/// long (`repl-timeout`), so a replica that was suspended needs no full sync.
+/// How long the backlog keeps the frames of a replica whose link has timed out. Redis keeps such a link for
+/// as long (`repl-timeout`), so a replica that was suspended needs no full sync.
 const SILENT_REPLICA_WAIT: Duration = Duration::from_secs(60);
 /// Bytes of frames that are read from the backlog at a time while a replica catches up.
 pub(super) const CATCH_UP_BYTES: usize = 1 << 20;
@@ -53,15 +53,17 @@ pub(crate) enum SessionError {
     Closed,
     #[error("nothing received for {} s", LINK_TIMEOUT.as_secs())]
     TimedOut,
-    #[error("no hello in time")]
+    #[error("the peer did not send its hello message in time")]
     NoHello,
     #[error(transparent)]
     Wire(#[from] WireError),
-    #[error("a second hello")]
+    #[error("the peer sent a second hello message")]
     SecondHello,
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("it fell out of the log: {0}. If this repeats, raise `client-output-buffer-limit replica`")]
+    #[error(
+        "the replica has fallen behind the backlog: {0}. If this repeats, raise `client-output-buffer-limit replica`"
+    )]
     Gone(#[from] BacklogError),
     #[error("it cannot be rewound by keys: {0}")]
     NoRewind(&'static str),
@@ -77,8 +79,8 @@ pub(crate) async fn serve(
     permit: Result<SemaphorePermit<'_>, Refusal>,
 ) -> SessionError {
     let (view, judged) = admit(core, &hello).await;
-    let (lead, _place) = match (judged, permit) {
-        (Ok(lead), Ok(place)) => (lead, place),
+    let (primary_role, _place) = match (judged, permit) {
+        (Ok(primary_role), Ok(place)) => (primary_role, place),
         (Err(refusal), _) | (Ok(_), Err(refusal)) => return refuse(&out, refusal).await,
     };
     let follower = core.engine.log.follow(hello.node, hello.incarnation, out.clone());
@@ -90,7 +92,7 @@ pub(crate) async fn serve(
     let session = Session {
         core,
         hello,
-        lead,
+        primary_role,
         out,
         follower,
         hold,
@@ -121,7 +123,7 @@ pub(crate) async fn serve(
 
 /// Checks a replica against the current view. If the replica knows a newer epoch, waits briefly for the view
 /// to catch up.
-async fn admit(core: &Replication, hello: &Hello) -> (Arc<View>, Result<Lead, Refusal>) {
+async fn admit(core: &Replication, hello: &Hello) -> (Arc<View>, Result<PrimaryRole, Refusal>) {
     let until = core.engine.now().after(NEWER_STATE_WAIT);
     loop {
         let view = core.engine.view_snapshot();
@@ -150,7 +152,7 @@ async fn refuse(out: &FollowerOut, refusal: Refusal) -> SessionError {
 pub(super) struct Session<'a> {
     pub(super) core: &'a Arc<Replication>,
     pub(super) hello: Hello,
-    lead: Lead,
+    primary_role: PrimaryRole,
     pub(super) out: FollowerOut,
     pub(super) follower: Follower,
     /// Keeps the frames that the replica still needs in the backlog.
@@ -210,7 +212,7 @@ impl Session<'_> {
     fn check(&self, view: &mut Arc<View>) -> Result<(), SessionError> {
         let present = self.core.engine.view();
         if !Arc::ptr_eq(&present, view) {
-            if !admission::is_still_admitted(&self.hello, self.lead, &present) {
+            if !admission::is_still_admitted(&self.hello, self.primary_role, &present) {
                 return Err(SessionError::Ended);
             }
             *view = Arc::clone(&present);
@@ -223,7 +225,7 @@ impl Session<'_> {
             (&self.core.engine.log, Member { node: self.hello.node, incarnation: self.hello.incarnation });
         // Release the replies that waited for this acknowledgement first, so that they have been sent when
         // `acked` wakes a planned failover.
-        if log.record_in_sync_ack(self.lead.epoch, member, ack.number) {
+        if log.record_in_sync_ack(self.primary_role.epoch, member, ack.number) {
             self.core.engine.releases.release(&self.core.engine, log.sent());
         }
         self.follower.acked(ack.number, ack.clock_ms);
@@ -271,7 +273,7 @@ impl Session<'_> {
             // The replica's socket queue is full. Flush it, then catch up from the backlog.
             self.out.flush().await?;
             let batch = self.follower.queued_up_to();
-            position = Position { epoch: self.lead.epoch, batch };
+            position = Position { epoch: self.primary_role.epoch, batch };
         }
     }
 

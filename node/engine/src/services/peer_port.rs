@@ -37,7 +37,10 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The peer port could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("peer port {address}: {error}. Peers use the client port + {PEER_PORT_OFFSET}: choose a client port below {} whose peer port is free", u16::MAX - PEER_PORT_OFFSET + 1)]
+#[error(
+    "peer port {address}: {error}. Peers use the client port + {PEER_PORT_OFFSET}: choose a client port whose peer port is free and at most {}. Outgoing connections can occupy any port of the ephemeral range, by default from 32768",
+    u16::MAX
+)]
 pub struct BindError {
     address: String,
     error: io::Error,
@@ -102,7 +105,7 @@ pub async fn run(core: Arc<Services>, mut listener: Box<dyn Listener>, secret: S
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "no further peer can be accepted now");
+                tracing::warn!(%error, "cannot accept a connection on the peer port");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }

@@ -2,9 +2,8 @@
 //! the cluster is up, and cached replies to frequent CLUSTER commands.
 //!
 //! A [`View`] is built from the cluster state and the node's identity, and is immutable. The control path
-//! installs
-//! a new one with `Engine::install`. A view knows nothing of the lease, which is checked when a command runs
-//! (rule `check-under-lane-lock`).
+//! installs a new one with `Engine::install`. A view knows nothing of the lease, which is checked when a
+//! command runs (rule `check-under-lane-lock`).
 
 mod client_endpoint;
 mod coverage;
@@ -106,8 +105,8 @@ impl View {
     ) -> Self {
         let failed = self.failed.after(&self.topology, &topology);
         // A primary may serve on promises while it is marked as unreachable, and knows better than that mark.
-        let own = incarnation.and_then(|incarnation| lease::Lead::of(&topology, me, incarnation));
-        let coverage = failed.coverage(shown_runs(&topology, me), own.map(|lead| lead.shard));
+        let own = incarnation.and_then(|incarnation| lease::PrimaryRole::of(&topology, me, incarnation));
+        let coverage = failed.coverage(shown_runs(&topology, me), own.map(|primary_role| primary_role.shard));
         let (offsets, cached) = (Arc::clone(&self.offsets), Cached::default());
         Self { topology, me, incarnation, source, installed, failed, coverage, offsets, cached }
     }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn both_shards_remember_how_their_moves_have_ended_and_nobody_else_does() {
+    fn only_source_and_target_remember_the_outcome_of_a_migration() {
         let states = || [moving(1), moving(2), moving(2), arrived()];
         for (byte, side) in [(1, Side::Source), (4, Side::Source), (2, Side::Target)] {
             assert_eq!(
@@ -171,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten() {
+    fn oldest_ended_migrations_are_forgotten() {
         let seen = seen(1, (1..=140).map(moving));
         assert_eq!((seen.len(), seen[0]), (ENDED_MAX + 1, (140, Side::Source, MoveState::Running)));
     }
 
     #[test]
-    fn a_move_that_nobody_has_cancelled_has_failed() {
+    fn aborted_migration_counts_as_failed_unless_it_was_cancelled() {
         let id = *moving(1).migrations.keys().next().expect("one");
         let told = |who: &str, attempt: u64| {
             let what = format!("undid migration {attempt} of shard 1: slots 200 to shard 2");

@@ -231,14 +231,14 @@ mod tests {
     const BEGUN: &str = ">3 SMIGRATING :9 200";
 
     #[test]
-    fn clients_of_the_owner_hear_that_a_move_begins_and_all_that_it_has_ended() {
+    fn migration_start_is_notified_on_the_source_and_its_end_on_every_node() {
         let (states, ended) = ([moving(1), moving(1), arrived()], ">3 SMIGRATED :9 *1 *3 7001 7002 200");
         assert_eq!(notifications(1, &states, 1), format!("{BEGUN} {ended}"));
         assert_eq!(notifications(2, &states, 1), ended);
     }
 
     #[test]
-    fn a_move_that_is_undone_ends_where_it_began_before_the_next_begins() {
+    fn aborted_migration_is_notified_as_ended_before_the_next_one_starts() {
         let states = [moving(1), moving(2)];
         assert_eq!(
             notifications(1, &states, 1),

@@ -4,7 +4,7 @@
 //! The log, replication, role changes and the supervisor write it, and the heartbeat reads it. The only
 //! decision made here is which changes trigger an immediate heartbeat. No lock is held across an await.
 
-use super::lease::Lead;
+use super::lease::PrimaryRole;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Position, ShardEpoch, ShardId};
 use capstan_proto::migration::MigrationId;
@@ -43,7 +43,7 @@ pub struct FailoverPause {
 
 /// This primary's shard and epoch, and the migrations whose slots it has stopped serving, each with the
 /// number of keys that it still holds in them (rule `owner-stops-first`).
-pub type StoppedServing = (Lead, Vec<(MigrationId, u64)>);
+pub type StoppedServing = (PrimaryRole, Vec<(MigrationId, u64)>);
 
 /// The progress of a migration on the target's primary (rule `target-has-all-data`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -90,16 +90,17 @@ pub struct Report {
     stopped_serving: Mutex<Option<StoppedServing>>,
     /// The migration whose connection to the target broke after this primary stopped serving its slots. One
     /// entry is enough, because a source stops serving for only one copied migration at a time.
-    broken: Mutex<Option<(MigrationId, Lead)>>,
-    imports: Mutex<BTreeMap<MigrationId, (Lead, ImportProgress)>>,
-    unexplained: Mutex<Option<(Lead, v1::Unexplained)>>,
+    broken: Mutex<Option<(MigrationId, PrimaryRole)>>,
+    imports: Mutex<BTreeMap<MigrationId, (PrimaryRole, ImportProgress)>>,
+    unexplained: Mutex<Option<(PrimaryRole, v1::Unexplained)>>,
     wants_handover: AtomicBool,
     /// The epoch in which this node has become the primary, until its first command has run. 0 otherwise.
     unserved: AtomicU64,
-    /// Two counts: the full syncs that this node has completed, and how many of them were complete when its
-    /// cluster state was last confirmed as current. While they differ, the data may be newer than the cluster
-    /// state.
-    copies: [AtomicU64; 2],
+    /// The number of full syncs that this node has completed.
+    full_syncs: AtomicU64,
+    /// The value of `full_syncs` when this node's cluster state was last confirmed as current. While the two
+    /// differ, the data may be newer than the cluster state.
+    confirmed_full_syncs: AtomicU64,
     urgent: Notify,
 }
 
@@ -107,25 +108,25 @@ impl Report {
     /// Records that the data of a full sync is about to replace this node's. That data may be newer than this
     /// node's cluster state, and lack slots that have left the shard: see `copy_may_be_ahead`.
     pub fn record_full_sync(&self) {
-        self.copies[0].fetch_add(1, Ordering::SeqCst);
+        self.full_syncs.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Returns the number of full syncs recorded.
     pub fn full_syncs(&self) -> u64 {
-        self.copies[0].load(Ordering::SeqCst)
+        self.full_syncs.load(Ordering::SeqCst)
     }
 
-    /// Records that this node's cluster state is at least as new as the data from its first `copies` full
+    /// Records that this node's cluster state is at least as new as the data from its first `full_syncs` full
     /// syncs. Call it when a heartbeat that was sent after those syncs is answered with a version that this
     /// node has applied.
-    pub fn set_current_after(&self, copies: u64) {
-        self.copies[1].fetch_max(copies, Ordering::SeqCst);
+    pub fn set_current_after(&self, full_syncs: u64) {
+        self.confirmed_full_syncs.fetch_max(full_syncs, Ordering::SeqCst);
     }
 
     /// Returns whether the data from the last full sync may be newer than this node's cluster state. If so, a
     /// slot may be empty because it has left the shard.
     pub fn copy_may_be_ahead(&self) -> bool {
-        self.copies[1].load(Ordering::SeqCst) < self.full_syncs()
+        self.confirmed_full_syncs.load(Ordering::SeqCst) < self.full_syncs()
     }
 
     /// Records the handover of a planned failover, or `None` once the attempt has ended. This triggers an
@@ -162,30 +163,30 @@ impl Report {
     /// Returns the migrations whose slots this node has stopped serving as the primary of the shard and epoch
     /// in `claim`.
     #[must_use]
-    pub fn stopped_serving(&self, claim: Option<Lead>) -> Vec<(MigrationId, u64)> {
+    pub fn stopped_serving(&self, claim: Option<PrimaryRole>) -> Vec<(MigrationId, u64)> {
         let let_go = self.stopped_serving.lock();
-        let ours = let_go.as_ref().filter(|(lead, _)| Some(*lead) == claim);
+        let ours = let_go.as_ref().filter(|(primary_role, _)| Some(*primary_role) == claim);
         ours.map(|(_, let_go)| let_go.clone()).unwrap_or_default()
     }
 
     /// Records that the connection to a migration's target broke after this node stopped serving the slots.
     /// This triggers an immediate heartbeat, because clients stay paused until the migration ends.
-    pub fn set_broken(&self, id: MigrationId, lead: Lead) {
-        *self.broken.lock() = Some((id, lead));
+    pub fn set_broken(&self, id: MigrationId, primary_role: PrimaryRole) {
+        *self.broken.lock() = Some((id, primary_role));
         self.urgent.notify_one();
     }
 
     /// Returns whether the connection of migration `id` broke while this node was the primary of the shard
     /// and epoch in `claim`.
     #[must_use]
-    pub fn is_broken(&self, id: MigrationId, claim: Option<Lead>) -> bool {
-        claim.is_some_and(|lead| *self.broken.lock() == Some((id, lead)))
+    pub fn is_broken(&self, id: MigrationId, claim: Option<PrimaryRole>) -> bool {
+        claim.is_some_and(|primary_role| *self.broken.lock() == Some((id, primary_role)))
     }
 
     /// Records the progress of an incoming migration. A complete one triggers an immediate heartbeat.
-    pub fn set_import_progress(&self, lead: Lead, id: MigrationId, taken: ImportProgress) {
+    pub fn set_import_progress(&self, primary_role: PrimaryRole, id: MigrationId, taken: ImportProgress) {
         let is_complete = taken.complete_at.is_some();
-        self.imports.lock().insert(id, (lead, taken));
+        self.imports.lock().insert(id, (primary_role, taken));
         if is_complete {
             self.urgent.notify_one();
         }
@@ -199,24 +200,28 @@ impl Report {
     /// Returns the progress of the migrations that this node is receiving as the primary of the shard and
     /// epoch in `claim`.
     #[must_use]
-    pub fn imports(&self, claim: Option<Lead>) -> Vec<(MigrationId, ImportProgress)> {
+    pub fn imports(&self, claim: Option<PrimaryRole>) -> Vec<(MigrationId, ImportProgress)> {
         let taken_in = self.imports.lock();
-        let ours = taken_in.iter().filter(|(_, (lead, _))| Some(*lead) == claim);
+        let ours = taken_in.iter().filter(|(_, (primary_role, _))| Some(*primary_role) == claim);
         ours.map(|(id, (_, taken))| (*id, taken.clone())).collect()
     }
 
     /// Records this primary's count of unexplained keys. A changed count triggers an immediate heartbeat.
-    pub fn set_unexplained(&self, lead: Lead, counted: v1::Unexplained) {
+    pub fn set_unexplained(&self, primary_role: PrimaryRole, counted: v1::Unexplained) {
         let keys = counted.keys;
-        let before = self.unexplained.lock().replace((lead, counted));
+        let before = self.unexplained.lock().replace((primary_role, counted));
         if before.map_or(0, |(_, before)| before.keys) != keys {
             self.urgent.notify_one();
         }
     }
 
     /// Returns the unexplained keys that this node counted as the primary of the shard and epoch in `claim`.
-    pub fn unexplained(&self, claim: Option<Lead>) -> Option<v1::Unexplained> {
-        self.unexplained.lock().clone().filter(|(lead, _)| Some(*lead) == claim).map(|(_, counted)| counted)
+    pub fn unexplained(&self, claim: Option<PrimaryRole>) -> Option<v1::Unexplained> {
+        self.unexplained
+            .lock()
+            .clone()
+            .filter(|(primary_role, _)| Some(*primary_role) == claim)
+            .map(|(_, counted)| counted)
     }
 
     /// Requests a planned failover because this primary is about to stop, or withdraws the request. This

@@ -7,7 +7,7 @@
 //! A demoted primary first stops serving and then closes its log, so that its position covers everything that
 //! it executed. Its pending replies are never sent (rule `reply-under-lease`).
 
-use super::lease::Lead;
+use super::lease::PrimaryRole;
 use crate::log::{LogWanted, Successors};
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::{Migration, MigrationKind};
@@ -50,7 +50,7 @@ pub enum ShardRole {
     Nothing,
     Primary {
         /// The shard and epoch that this node leads.
-        lead: Lead,
+        primary_role: PrimaryRole,
         /// Whether a replica or a migration reads the log.
         wanted: LogWanted,
         /// The planned failover to another node, if one is in progress.
@@ -67,8 +67,8 @@ impl ShardRole {
         let Some(shard) = present.and_then(|row| topology.shards.get(&row.shard?)) else {
             return Self::Nothing;
         };
-        if let Some(lead) = Lead::of(topology, node, incarnation) {
-            return Self::Primary { lead, wanted: wanted(topology, shard), attempt: attempt(shard) };
+        if let Some(primary_role) = PrimaryRole::of(topology, node, incarnation) {
+            return Self::Primary { primary_role, wanted: wanted(topology, shard), attempt: attempt(shard) };
         }
         if shard.primary == node || !shard.replicas.contains(&node) {
             return Self::Nothing;
@@ -78,9 +78,9 @@ impl ShardRole {
 
     /// Returns the shard and epoch, if this is a primary.
     #[must_use]
-    pub const fn lead(&self) -> Option<Lead> {
+    pub const fn primary_role(&self) -> Option<PrimaryRole> {
         match self {
-            Self::Primary { lead, .. } => Some(*lead),
+            Self::Primary { primary_role, .. } => Some(*primary_role),
             Self::Nothing | Self::Replica(_) => None,
         }
     }
@@ -97,7 +97,7 @@ impl ShardRole {
     const fn shard(&self) -> Option<ShardId> {
         match self {
             Self::Nothing => None,
-            Self::Primary { lead, .. } => Some(lead.shard),
+            Self::Primary { primary_role, .. } => Some(primary_role.shard),
             Self::Replica(source) => Some(source.shard),
         }
     }
@@ -199,7 +199,7 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
         (None, _) => steps_within(before, after),
         // A primary that becomes a replica in another shard needs no step to leave. Before the full sync
         // replaces its data, it sets aside any keys that exist nowhere else.
-        (Some(_), ShardRole::Replica(_)) if before.lead().is_some() => steps_within(before, after),
+        (Some(_), ShardRole::Replica(_)) if before.primary_role().is_some() => steps_within(before, after),
         (Some(_), ShardRole::Nothing) => steps_out(before),
         // Leave the old shard first, as if the node had been without a shard in between. The new shard might
         // promote this node without ever syncing it, and would then serve the old shard's keys.
@@ -212,24 +212,24 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
 /// Returns the steps to leave a shard. Clients are redirected first, so that none sees dropped keys as
 /// missing.
 fn steps_out(before: &ShardRole) -> Vec<Step> {
-    let data = if before.lead().is_some() { DataOnLeave::Kept } else { DataOnLeave::Dropped };
+    let data = if before.primary_role().is_some() { DataOnLeave::Kept } else { DataOnLeave::Dropped };
     steps_within(before, &ShardRole::Nothing).into_iter().chain([Step::Leave(data)]).collect()
 }
 
 fn steps_within(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
     let mut steps = Vec::new();
-    let (left, taken) = (before.lead(), after.lead());
+    let (left, taken) = (before.primary_role(), after.primary_role());
     if before.source().is_some() && before.source() != after.source() {
         steps.push(Step::StopReceiver);
     }
-    match after.lead() {
-        Some(lead) if left != taken => {
+    match after.primary_role() {
+        Some(primary_role) if left != taken => {
             if left.is_some() {
                 // It is safe to close the log before the lanes are updated: the old epoch's lease is void, so
                 // no command executes.
                 steps.push(Step::StepDown);
             }
-            steps.push(Step::OpenEpoch(lead.epoch));
+            steps.push(Step::OpenEpoch(primary_role.epoch));
             steps.push(Step::AwaitLease);
         }
         Some(_) | None => {}
@@ -305,12 +305,12 @@ mod tests {
         Incarnation { counter: 1, token: SpawnToken([byte; 16]) }
     }
 
-    fn lead(epoch: u64) -> Lead {
-        Lead { shard: ShardId([1; 20]), epoch: ShardEpoch(epoch) }
+    fn primary_role(epoch: u64) -> PrimaryRole {
+        PrimaryRole { shard: ShardId([1; 20]), epoch: ShardEpoch(epoch) }
     }
 
     fn primary(epoch: u64, wanted: LogWanted) -> ShardRole {
-        ShardRole::Primary { lead: lead(epoch), wanted, attempt: None }
+        ShardRole::Primary { primary_role: primary_role(epoch), wanted, attempt: None }
     }
 
     fn source(epoch: u64) -> Source {
@@ -320,16 +320,16 @@ mod tests {
     #[test]
     fn role_is_derived_from_the_cluster_state() {
         let mut topology = cluster();
-        let led = |byte| Lead::of(&cluster(), node(byte), incarnation(byte)).expect("leads");
+        let led = |byte| PrimaryRole::of(&cluster(), node(byte), incarnation(byte)).expect("leads");
         let of = |topology: &Topology, byte| ShardRole::of(topology, node(byte), incarnation(byte));
         assert_eq!(
             of(&topology, 1),
-            ShardRole::Primary { lead: led(1), wanted: LogWanted::Yes, attempt: None },
+            ShardRole::Primary { primary_role: led(1), wanted: LogWanted::Yes, attempt: None },
             "with a replica"
         );
         assert_eq!(
             of(&topology, 2),
-            ShardRole::Primary { lead: led(2), wanted: LogWanted::No, attempt: None },
+            ShardRole::Primary { primary_role: led(2), wanted: LogWanted::No, attempt: None },
             "without"
         );
         let follows = Source { shard: led(1).shard, primary: node(1), epoch: led(1).epoch };
@@ -403,12 +403,12 @@ mod tests {
     fn a_replica_that_leaves_its_shard_is_emptied_before_it_can_lead_another() {
         let out = [Step::StopReceiver, Step::UpdateLanes, Step::Leave(DataOnLeave::Dropped)];
         assert_eq!(steps(&ShardRole::Replica(source(3)), &ShardRole::Nothing), out);
-        let lead = Lead { shard: ShardId([2; 20]), epoch: ShardEpoch(1) };
-        let other = ShardRole::Primary { lead, wanted: LogWanted::No, attempt: None };
+        let primary_role = PrimaryRole { shard: ShardId([2; 20]), epoch: ShardEpoch(1) };
+        let other = ShardRole::Primary { primary_role, wanted: LogWanted::No, attempt: None };
         let at_once = steps(&ShardRole::Replica(source(3)), &other);
         assert_eq!(at_once[..3], out, "it has not seen what was in between");
         assert_eq!(at_once[3..], steps(&ShardRole::Nothing, &other));
-        let of_another = Source { shard: lead.shard, ..source(3) };
+        let of_another = Source { shard: primary_role.shard, ..source(3) };
         assert_eq!(
             steps(&ShardRole::Replica(source(3)), &ShardRole::Replica(of_another)),
             [&out[..], &[Step::UpdateLanes, Step::Receive(of_another)]].concat(),
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_follows_another_primary_or_epoch_and_stays_with_the_same() {
+    fn replica_reconnects_only_if_its_primary_or_epoch_changes() {
         let (old, new) = (ShardRole::Replica(source(3)), ShardRole::Replica(source(4)));
         assert_eq!(steps(&old, &new), [Step::StopReceiver, Step::UpdateLanes, Step::Receive(source(4))]);
         assert_eq!(steps(&old, &old), [Step::UpdateLanes]);
@@ -440,7 +440,7 @@ mod tests {
     #[test]
     fn planned_failover_pauses_before_updating_lanes_and_its_end_only_updates_them() {
         let attempt = |id| ShardRole::Primary {
-            lead: lead(3),
+            primary_role: primary_role(3),
             wanted: LogWanted::Yes,
             attempt: Some(Attempt { id: AttemptId(id), candidate: node(4), catch_up: CatchUp::Required }),
         };
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_replica_starts_the_log_and_the_last_one_to_go_ends_it() {
+    fn log_starts_with_the_first_replica_and_stops_after_the_last() {
         let (without, with) = (primary(3, LogWanted::No), primary(3, LogWanted::Yes));
         assert_eq!(
             steps(&without, &with),

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_reads_the_file_until_the_level_is_raised() {
+    fn file_stays_readable_by_the_first_release_until_the_level_rises() {
         let bytes = write(&state(Level::FIRST)).expect("plain data");
         assert_eq!(bytes, b"\x01\x01\x09\x01\x05\x0ehistory-length\x017", "the bytes of the first release");
         assert_eq!(read(&bytes).expect("whole"), Saved { topology: state(Level::FIRST), complete: false });

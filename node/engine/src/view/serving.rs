@@ -192,8 +192,9 @@ impl Serving {
         }
     }
 
-    /// Returns whether a command that has found no lease at `now` should be retried after
-    /// [`Self::until_gap_ends`]. That includes the case that the lease has returned meanwhile.
+    /// Returns whether a command that finds no lease at `now` should wait instead of failing. The caller then
+    /// awaits [`Self::until_gap_ends`] and retries. The result is also true if the lease has returned
+    /// meanwhile.
     #[must_use]
     pub fn is_worth_waiting(&self, now: BootInstant) -> bool {
         now < self.gaps.lock().wait_ends()

@@ -250,7 +250,7 @@ fn standalone_node_owns_every_slot_and_reports_the_address_the_client_used() {
 }
 
 #[test]
-fn each_slot_is_mine_a_replicas_elsewhere_or_unassigned() {
+fn slots_are_classified_as_owned_replicated_foreign_or_unassigned() {
     let accesses = |byte| {
         let view = seen_by(byte, cluster());
         [slot(0), slot(100), slot(8191), slot(16383)].map(|slot| view.access(slot))

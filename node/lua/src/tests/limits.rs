@@ -4,7 +4,7 @@
 use super::{Harness, shown};
 
 #[test]
-fn numbers_become_the_arguments_that_redis_makes_of_them() {
+fn numbers_are_converted_to_arguments_as_in_redis() {
     let mut bench = Harness::new();
     for (number, text) in [
         ("-tonumber('0')", "0"),
@@ -65,7 +65,7 @@ fn a_native_function_refuses_more_arguments_than_its_stack_can_address() {
 }
 
 #[test]
-fn tables_with_a_nil_have_the_length_that_they_have_in_redis() {
+fn length_of_a_table_with_a_nil_matches_redis() {
     let mut bench = Harness::new();
     bench.check(&[
         (r"return #cmsgpack.unpack('\147\161a\192\161c')", ":1"),

@@ -108,7 +108,7 @@ fn source_length_is_limited() {
 }
 
 #[test]
-fn memory_is_limited_and_comes_back() {
+fn memory_is_limited_and_freed_afterwards() {
     let mut bench = Harness::new();
     for greedy in [
         "local s = 'x' while true do s = s .. s end",

@@ -31,7 +31,7 @@ fn results_become_replies() {
 }
 
 #[test]
-fn replies_come_back_as_they_were() {
+fn command_replies_round_trip_through_lua() {
     let mut bench = Harness::new();
     bench.resp = Resp::Three;
     for reply in [

@@ -348,10 +348,10 @@ pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
     let now = data.now();
     drop(data);
     // The batch that records the pops is known only after the lanes are released.
-    let stamp = ReplyConditions { batch: logged(), under_lease: true, tenure };
+    let conditions = ReplyConditions { batch: logged(), under_lease: true, tenure };
     for (sender, reply) in served {
         // If the client has just disconnected, the element is lost, as in Redis.
-        let _ = sender.send(Answer { reply: reply.map(Some), stamp });
+        let _ = sender.send(Answer { reply: reply.map(Some), conditions });
     }
     for (ready, target) in elsewhere {
         serve_across(lanes.clone(), tenure, ready, target, now);

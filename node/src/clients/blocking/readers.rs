@@ -155,10 +155,10 @@ impl KeyPoller {
             offer(&mut data, &self.waiter, key)
         };
         drop(data);
-        let stamp = ReplyConditions { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
+        let conditions = ReplyConditions { batch: logged(), under_lease, tenure: engine.serving.tenure(now) };
         if let Some((sender, reply)) = due {
             // Sending fails only if the client has disconnected.
-            let _ = sender.send(Answer { reply: reply.map(Some), stamp });
+            let _ = sender.send(Answer { reply: reply.map(Some), conditions });
         }
         Some(())
     }

@@ -90,7 +90,7 @@ fn standalone_node_refuses_cluster_changes() {
 }
 
 #[test]
-fn a_key_that_has_expired_is_in_no_slot() {
+fn expired_key_is_not_counted_in_its_slot() {
     let mut node = TestNode::new();
     node.run_line("set {t}1 v px 5");
     node.run_line("set {t}2 v");

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_written_as_one_types_them() {
+    fn arguments_are_shown_in_command_syntax() {
         let usage = |container: &[u8], name: &[u8]| {
             let container = table().command(container).expect("a container");
             usage(table().subcommand(container, name).expect("a subcommand").spec)

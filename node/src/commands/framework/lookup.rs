@@ -203,7 +203,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn folding_equals_lower_casing(name in proptest::collection::vec(any::<u8>(), 0..=NAME_MAX)) {
+        fn case_folding_equals_lower_casing(name in proptest::collection::vec(any::<u8>(), 0..=NAME_MAX)) {
             prop_assert_eq!(fold(&name), fold(&name.to_ascii_lowercase()));
             prop_assert_eq!(fold(&name) == fold(b"get"), name.eq_ignore_ascii_case(b"get"));
         }

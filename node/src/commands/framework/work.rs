@@ -112,8 +112,8 @@ pub(crate) fn counted_last(args: Args<'_>, value: &Value<'_>) -> usize {
     value.part(|len| args.count(last).unwrap_or(0).min(len))
 }
 
-/// Estimates the work of a write to a string that ends at byte `end`. It counts only if the string must grow, or
-/// is shared with an unsent reply, because all its bytes are then copied or zeroed.
+/// Estimates the work of a write to a string that ends at byte `end`. It counts only if the string must grow,
+/// or is shared with an unsent reply, because all its bytes are then copied or zeroed.
 fn up_to(end: usize, value: &Value<'_>) -> usize {
     let (there, is_shared) = value.entry().map_or((0, false), |entry| (entry.allocated(), entry.is_shared()));
     if end > there || is_shared { end.max(there) / BYTES_PER_ELEMENT } else { 0 }

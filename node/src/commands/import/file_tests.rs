@@ -67,7 +67,7 @@ fn file_with_converted_line_ends_is_refused() {
 }
 
 #[test]
-fn end_that_no_crash_can_leave_is_refused() {
+fn file_end_that_cannot_be_a_torn_write_is_refused() {
     let (mut node, first) = (TestNode::new(), commands("SET a 1"));
     for end in
         ["*text", "*-", "*2\r\n$3\nDEL\n", "*2\r\n$x", "*2\r\n$3\r\nDELxx$1", "*2\rx$3", "*2\0\0$3", "#a\rb"]

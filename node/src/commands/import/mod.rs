@@ -437,7 +437,7 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
         unknown if core.config().number(crate::config::Key::LeaveOutUnknown) == 0 => {
             return Err(StartError::Unknown(from.to_owned(), format!("{unknown}. {}", unknown.advice())));
         }
-        unknown => tracing::warn!("left out, as asked: {unknown}"),
+        unknown => tracing::warn!("skipped because of leave-out-unknown: {unknown}"),
     }
     crate::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
     let took = core.now().since(began);

@@ -96,7 +96,7 @@ fn tombstone_cleanup_hides_no_key() {
 }
 
 #[test]
-fn filters_hold_back_what_does_not_match() {
+fn scan_filters_omit_keys_that_do_not_match() {
     let (mut node, _) = filled((0..300).map(|i| format!("key{i}")));
     let shown = all(iterate(&mut node, "MATCH key1?", |_, _| {}));
     assert_eq!(shown, (10..20).map(|i| format!("key{i}")).collect());

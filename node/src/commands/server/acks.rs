@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn write_lost_in_a_failover_and_back_is_never_acknowledged() {
+    fn lost_write_is_not_acknowledged_after_the_node_is_promoted_again() {
         for (newest, says) in [(0, ":1\\r\\n"), (1, ":0\\r\\n")] {
             let mut node = TestNode::new();
             let log = node.core.engine.log.clone();

@@ -226,12 +226,12 @@ mod tests {
         }
 
         #[test]
-        fn any_number_names_a_slot(number: u64, shift in 0..64u32) {
+        fn any_cursor_decodes_to_a_valid_slot(number: u64, shift in 0..64u32) {
             prop_assert!(Cursor::decode(number >> shift).slot().is_some());
         }
 
         #[test]
-        fn the_last_bucket_of_any_table_is_in_a_step_that_fits(buckets in 1usize..1 << 40, shift in 0..40u32) {
+        fn last_bucket_of_any_table_fits_in_a_cursor(buckets in 1usize..1 << 40, shift in 0..40u32) {
             let buckets = (buckets >> shift).max(1);
             for steps_max in [SLOT_STEPS, COLLECTION_STEPS] {
                 prop_assert!((buckets - 1) / step_length(buckets, steps_max) < steps_max);

@@ -3,9 +3,9 @@
 //!
 //! A small collection is always returned in one call. A large one is visited from its highest place
 //! downwards, so it may grow and shrink meanwhile (see `Places`). The cursor holds the number of steps that
-//! remain and the tag of the layout. If the tag has changed, because another value has replaced the collection
-//! or another process serves it, the iteration restarts. After [`RESTARTS_MAX`] restarts the collection is
-//! returned in one call, so every iteration terminates.
+//! remain and the tag of the layout. If the tag has changed, because another value has replaced the
+//! collection or another process serves it, the iteration restarts. After [`RESTARTS_MAX`] restarts the
+//! collection is returned in one call, so every iteration terminates.
 
 use super::cursor::{COLLECTION_STEPS, Cursor, RESTARTS_MAX, step_length};
 use crate::resp::args::Args;
@@ -98,8 +98,8 @@ pub(super) fn write_page<P: Places>(
 /// Visits one page of elements. Returns the cursor for the next page, or `None` after the last.
 fn walk<P: Places>(places: P, cursor: Cursor, count: u64, mut visit: impl FnMut(P::Item)) -> Option<Cursor> {
     let (end, length) = (places.places(), step_length(places.places(), COLLECTION_STEPS));
-    // Mix the step length into the tag, so that the scan restarts when it changes. Reversing its bits keeps it
-    // apart from the table's serial number.
+    // Mix the step length into the tag, so that the scan restarts when it changes. Reversing its bits keeps
+    // it apart from the table's serial number.
     let tag = places.layout_tag().map(|tag| tag ^ ((length - 1) as u16).reverse_bits());
     let is_stale = cursor.position() != 0 && tag != Some(cursor.tag);
     let restarts = cursor.restarts + u8::from(is_stale);

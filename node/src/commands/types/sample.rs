@@ -40,8 +40,8 @@ pub(super) fn place<P: Places>(places: P, random: &mut SplitMix64) -> usize {
 fn place_among<P: Places>(places: P, (len, total): (usize, usize), random: &mut SplitMix64) -> usize {
     loop {
         let at = random.below(total as u64) as usize;
-        // A table is compacted as it empties, so about a third of its positions or more are occupied, and this
-        // loop ends quickly.
+        // A table is compacted as it empties, so about a third of its positions or more are occupied, and
+        // this loop ends quickly.
         if len == 0 || len == total || places.at_place(at).is_some() {
             return at;
         }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_no_memory_could_hold_is_refused() {
+    fn huge_sample_count_is_refused() {
         assert!(Count::of(-(1 << 40)).is_err());
         assert_eq!(Count::of(i64::MAX), Ok(Count::Distinct(i64::MAX as usize)));
         assert_eq!(Count::of(-3), Ok(Count::Repeated(3)));

@@ -62,9 +62,9 @@ async fn hand_over(
     duty: &mut watch::Receiver<ShardRole>,
 ) {
     incarnation.handing_over.store(attempt.id.0, SeqCst);
-    let lead = duty.borrow().lead();
+    let primary_role = duty.borrow().primary_role();
     tracing::info!(attempt = %attempt.id, candidate = %incarnation.core.engine.topology().node_name(attempt.candidate), "clients are paused for a planned failover");
-    let over = |duty: &ShardRole| outcome::of(attempt, lead, duty) != AttemptOutcome::InProgress;
+    let over = |duty: &ShardRole| outcome::of(attempt, primary_role, duty) != AttemptOutcome::InProgress;
     let gave_up = tokio::select! {
         biased;
         // This cannot fail, because the sender lasts as long as the incarnation.
@@ -79,7 +79,7 @@ async fn hand_over(
     if gave_up.is_some() {
         incarnation.core.engine.report.set_handed_over(None);
     }
-    let end = outcome::of(attempt, lead, &duty.borrow_and_update());
+    let end = outcome::of(attempt, primary_role, &duty.borrow_and_update());
     match end {
         AttemptOutcome::InProgress | AttemptOutcome::Superseded => return,
         AttemptOutcome::Aborted => {
@@ -103,9 +103,9 @@ async fn hand_over(
     let hold = incarnation.core.engine.now().since(since);
     let promoted = end != AttemptOutcome::Aborted;
     tracing::info!(attempt = %attempt.id, promoted, hold_us = hold.as_micros() as u64, "clients are resumed");
-    if let Some(lead) = lead {
+    if let Some(primary_role) = primary_role {
         incarnation.core.engine.report.set_last_pause(FailoverPause {
-            shard: lead.shard,
+            shard: primary_role.shard,
             attempt: attempt.id,
             duration: hold,
         });

@@ -4,7 +4,7 @@
 //! An attempt ends only when the committed state no longer contains it, so these functions take no time,
 //! response or error as input. This node's role in that state determines what happens to the paused clients.
 
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use crate::view::role::{Attempt, CatchUp, ShardRole};
 
 /// The state of a planned failover attempt.
@@ -22,14 +22,14 @@ pub enum AttemptOutcome {
     Demoted,
 }
 
-/// Returns the outcome of `attempt`. `lead` is this node's shard and epoch when the attempt began, and `duty`
-/// is its current role.
+/// Returns the outcome of `attempt`. `primary_role` is this node's shard and epoch when the attempt began,
+/// and `duty` is its current role.
 #[must_use]
-pub fn of(attempt: Attempt, lead: Option<Lead>, duty: &ShardRole) -> AttemptOutcome {
-    match (duty.attempt(), duty.lead()) {
+pub fn of(attempt: Attempt, primary_role: Option<PrimaryRole>, duty: &ShardRole) -> AttemptOutcome {
+    match (duty.attempt(), duty.primary_role()) {
         (Some(now), _) if now == attempt => AttemptOutcome::InProgress,
         (Some(_), _) => AttemptOutcome::Superseded,
-        (None, now) if now == lead => AttemptOutcome::Aborted,
+        (None, now) if now == primary_role => AttemptOutcome::Aborted,
         (None, Some(_)) => AttemptOutcome::PrimaryAgain,
         (None, None) => AttemptOutcome::Demoted,
     }
@@ -57,12 +57,12 @@ mod tests {
         Attempt { id: AttemptId(id), candidate: CANDIDATE, catch_up }
     }
 
-    fn lead(epoch: u64) -> Lead {
-        Lead { shard: ShardId([9; 20]), epoch: ShardEpoch(epoch) }
+    fn primary_role(epoch: u64) -> PrimaryRole {
+        PrimaryRole { shard: ShardId([9; 20]), epoch: ShardEpoch(epoch) }
     }
 
     fn primary(epoch: u64, attempt: Option<Attempt>) -> ShardRole {
-        ShardRole::Primary { lead: lead(epoch), wanted: LogWanted::Yes, attempt }
+        ShardRole::Primary { primary_role: primary_role(epoch), wanted: LogWanted::Yes, attempt }
     }
 
     #[test]
@@ -77,7 +77,7 @@ mod tests {
             (primary(6, None), AttemptOutcome::PrimaryAgain),
             (ShardRole::Nothing, AttemptOutcome::Demoted),
         ] {
-            assert_eq!(of(held, Some(lead(4)), &duty), course, "{duty:?}");
+            assert_eq!(of(held, Some(primary_role(4)), &duty), course, "{duty:?}");
         }
     }
 

@@ -3,7 +3,7 @@
 use super::{States, wire};
 use crate::control::incarnation::IncarnationContext;
 use crate::services::witness_link;
-use crate::view::lease::{Ask, Lead, PROMISE, UsersStamp};
+use crate::view::lease::{PROMISE, PendingPromise, PrimaryRole, UsersStamp};
 use crate::view::witness::{PROMISE_INTERVAL, PromiseRequest, Wanted, WitnessChoice};
 use capstan_proto::env::Stream;
 use capstan_proto::ids::GroupId;
@@ -17,12 +17,14 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 /// The meta group, shard and epoch in which this incarnation is a primary.
-type Role = (GroupId, Lead);
+type Role = (GroupId, PrimaryRole);
 
-/// Returns the role that both `state` and the lease show.
+/// Returns the group, shard and epoch, if `state` and the lease agree that this node is a primary.
 fn role(incarnation: &IncarnationContext, state: &Topology) -> Option<Role> {
-    let lead = Lead::of(state, incarnation.node, incarnation.id).filter(|_| incarnation.obeys(state))?;
-    Some((state.group?, lead)).filter(|_| incarnation.read_lease(|lease| lease.lead()) == Some(lead))
+    let primary_role =
+        PrimaryRole::of(state, incarnation.node, incarnation.id).filter(|_| incarnation.obeys(state))?;
+    Some((state.group?, primary_role))
+        .filter(|_| incarnation.read_lease(|lease| lease.primary_role()) == Some(primary_role))
 }
 
 /// Chooses and asks witnesses whenever this node is a primary. Runs until the incarnation ends.
@@ -32,7 +34,7 @@ pub(in crate::control) async fn run(incarnation: Arc<IncarnationContext>, states
         in_force.mark_unchanged();
         let current = role(&incarnation, &Arc::clone(&states.borrow()));
         match current {
-            Some(current) => lead(&incarnation, &states, current).await,
+            Some(current) => ask_witnesses(&incarnation, &states, current).await,
             None if in_force.changed().await.is_err() => return,
             None => {}
         }
@@ -40,7 +42,7 @@ pub(in crate::control) async fn run(incarnation: Arc<IncarnationContext>, states
 }
 
 /// Asks for promises until this node no longer has the role `current`.
-async fn lead(incarnation: &Arc<IncarnationContext>, states: &States, current: Role) {
+async fn ask_witnesses(incarnation: &Arc<IncarnationContext>, states: &States, current: Role) {
     let (mut choice, mut in_force) = (WitnessChoice::default(), incarnation.in_force.subscribe());
     let (mut tasks, mut links) = (JoinSet::new(), BTreeMap::<Member, AbortHandle>::new());
     let mut rounds = tokio::time::interval(PROMISE_INTERVAL);
@@ -77,10 +79,15 @@ async fn lead(incarnation: &Arc<IncarnationContext>, states: &States, current: R
 }
 
 /// Passes the witness set in `state` to the lease, and proposes the list that `choice` wants.
-fn review(incarnation: &IncarnationContext, state: &Topology, lead: Lead, choice: &mut WitnessChoice) {
-    let Some(shard) = state.shards.get(&lead.shard) else { return };
+fn review(
+    incarnation: &IncarnationContext,
+    state: &Topology,
+    primary_role: PrimaryRole,
+    choice: &mut WitnessChoice,
+) {
+    let Some(shard) = state.shards.get(&primary_role.shard) else { return };
     let is_new_proposal = incarnation.with_lease(|lease, now| {
-        lease.follow_witnesses(lead, &shard.witness_set);
+        lease.follow_witnesses(primary_role, &shard.witness_set);
         match choice.review(state, shard, lease, now) {
             Wanted::List(list) => lease.propose(list, now),
             Wanted::Undecided => false,
@@ -119,7 +126,7 @@ impl Link<'_> {
     /// Asks for one promise. After an error the connection is closed, so that an answer is never taken for
     /// that of a later request.
     async fn ask(&mut self) -> io::Result<()> {
-        let (incarnation, (group, lead)) = (self.incarnation, self.current);
+        let (incarnation, (group, primary_role)) = (self.incarnation, self.current);
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.dial().await?,
@@ -128,7 +135,7 @@ impl Link<'_> {
         let is_current = role(incarnation, &state) == Some(self.current);
         if let Some(ask) = incarnation.with_lease(|lease, now| is_current.then(|| lease.ask(now)).flatten()) {
             let request =
-                PromiseRequest { group, lead, primary: incarnation.member(), witness: self.witness };
+                PromiseRequest { group, primary_role, primary: incarnation.member(), witness: self.witness };
             // A later answer would be a promise that has already expired.
             if let Some(users) = tokio::time::timeout(PROMISE, exchange(&mut stream, &request)).await?? {
                 self.record(&state, ask, users);
@@ -145,9 +152,9 @@ impl Link<'_> {
         witness_link::dial(&self.incarnation.core.engine.env, &self.incarnation.secret, address).await
     }
 
-    fn record(&self, state: &Topology, ask: Ask, users: UsersStamp) {
+    fn record(&self, state: &Topology, ask: PendingPromise, users: UsersStamp) {
         let incarnation = self.incarnation;
-        let replicas = state.shards.get(&ask.lead.shard).map_or(&[][..], |shard| &shard.replicas);
+        let replicas = state.shards.get(&ask.primary_role.shard).map_or(&[][..], |shard| &shard.replicas);
         let (is_new, contact) = incarnation.with_lease(|lease, now| {
             let is_new = lease.promises().valid_from(self.witness, now).is_none();
             lease.promised(self.witness, ask, users);

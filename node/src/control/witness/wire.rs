@@ -8,7 +8,7 @@
 //! * Answer: `1 | generation u64 | index u64 | digest [32]` for a promise, with the version of the witness's
 //!   cluster state and the digest of its ACL users. A refusal is all zeros.
 
-use crate::view::lease::{Lead, UsersStamp};
+use crate::view::lease::{PrimaryRole, UsersStamp};
 use crate::view::witness::PromiseRequest;
 use bytes::{Buf, BufMut};
 use capstan_proto::ids::{GroupId, Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken, Version};
@@ -24,8 +24,8 @@ pub(super) fn encode_request(request: &PromiseRequest) -> [u8; REQUEST_BYTES] {
     let mut frame = [0; REQUEST_BYTES];
     let mut out = &mut frame[..];
     out.put_slice(&request.group.0);
-    out.put_slice(&request.lead.shard.0);
-    out.put_u64_le(request.lead.epoch.0);
+    out.put_slice(&request.primary_role.shard.0);
+    out.put_u64_le(request.primary_role.epoch.0);
     for member in [request.primary, request.witness] {
         out.put_slice(&member.node.0);
         out.put_u64_le(member.incarnation.counter);
@@ -38,8 +38,8 @@ pub(super) fn encode_request(request: &PromiseRequest) -> [u8; REQUEST_BYTES] {
 pub(super) fn decode_request(frame: &[u8; REQUEST_BYTES]) -> PromiseRequest {
     let input = &mut &frame[..];
     let group = GroupId(take(input));
-    let lead = Lead { shard: ShardId(take(input)), epoch: ShardEpoch(input.get_u64_le()) };
-    PromiseRequest { group, lead, primary: take_member(input), witness: take_member(input) }
+    let primary_role = PrimaryRole { shard: ShardId(take(input)), epoch: ShardEpoch(input.get_u64_le()) };
+    PromiseRequest { group, primary_role, primary: take_member(input), witness: take_member(input) }
 }
 
 /// Encodes a promise with the witness's ACL users, or a refusal for `None`.
@@ -83,7 +83,7 @@ mod tests {
     fn every_byte_of_a_request_and_of_a_promise_survives_decoding() {
         let request: [u8; REQUEST_BYTES] = std::array::from_fn(|at| at as u8);
         assert_eq!(encode_request(&decode_request(&request)), request);
-        assert_eq!(decode_request(&request).lead.shard.0[0], 16);
+        assert_eq!(decode_request(&request).primary_role.shard.0[0], 16);
         let promise: [u8; ANSWER_BYTES] = std::array::from_fn(|at| PROMISED + at as u8);
         assert_eq!(encode_answer(decode_answer(&promise)), promise);
     }

@@ -163,7 +163,7 @@ fn slot_not_owned_by_the_node_is_not_accessed() {
 }
 
 #[test]
-fn a_lane_that_a_long_command_holds_stops_the_connection_and_not_the_worker() {
+fn busy_lane_blocks_the_connection_but_not_its_worker_thread() {
     let mut bench = Bench::new();
     let core = bench.core.clone();
     let lane = core.lanes().of(capstan_proto::slot::Slot::of_key(b"foo"));

@@ -51,7 +51,7 @@ fn asking_applies_to_a_command_that_had_to_wait() {
 }
 
 #[test]
-fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
+fn lane_locked_under_an_older_cluster_state_is_locked_again() {
     // The lease may already reflect the newer state, so it must never be checked together with the lane's old
     // state (rule `check-under-lane-lock`).
     let bench = Bench::new();
@@ -71,7 +71,7 @@ fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
 }
 
 #[test]
-fn a_transaction_longer_than_a_request_may_be_is_refused() {
+fn transaction_above_the_request_limit_is_refused() {
     let mut bench = Bench::new();
     let changes = bench.core.config().plan(&[(b"client-query-buffer-limit", b"1mb")]).expect("allowed");
     bench.core.config().apply(changes);

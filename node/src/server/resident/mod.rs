@@ -1,8 +1,9 @@
-//! Keeps the resident size close to the size of the data. A background task compares the two ten times a second,
-//! and does what [`policy`] decides: it switches huge pages, has free pages returned, and compacts the heap.
+//! Keeps the resident size close to the size of the data. A background task compares the two ten times a
+//! second, and does what [`policy`] decides: it switches huge pages, has free pages returned, and compacts
+//! the heap.
 //!
-//! Compaction runs on a worker thread, in short slices. A thread of low priority could be preempted while it holds
-//! a lane. Returning pages takes longer, and is left to the `Reclaimer`'s thread.
+//! Compaction runs on a worker thread, in short slices. A thread of low priority could be preempted while it
+//! holds a lane. Returning pages takes longer, and is left to the `Reclaimer`'s thread.
 
 mod policy;
 
@@ -86,8 +87,8 @@ fn sample(core: &NodeCore, previous_heap: u64) -> Sample {
     }
 }
 
-/// Returns by how many bytes the heap may exceed `data_bytes` before it is compacted, or `None` if compaction is
-/// turned off.
+/// Returns by how many bytes the heap may exceed `data_bytes` before it is compacted, or `None` if compaction
+/// is turned off.
 fn tolerated_waste(core: &NodeCore, data_bytes: u64) -> Option<u64> {
     let config = core.config();
     let share = (data_bytes / 100).saturating_mul(config.size(Key::ActiveDefragThresholdLower));
@@ -119,7 +120,8 @@ async fn compact(core: &NodeCore, pass: &mut Pass, interval: Duration) -> Progre
         let (worked, after) = (core.now().since(slice_began), pass.counts());
         core.gauges.compaction.record(before, after, worked);
         if progress == Progress::Done {
-            // Memory that is merely free stays for a while, because a node that was emptied is often refilled.
+            // Memory that is merely free stays for a while, because a node that was emptied is often
+            // refilled.
             if after.moved > 0 {
                 release(core);
             }

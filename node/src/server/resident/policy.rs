@@ -1,5 +1,5 @@
-//! Decides from samples of the resident size when to use huge pages, to return free pages, and to compact the heap.
-//! Pure.
+//! Decides from samples of the resident size when to use huge pages, to return free pages, and to compact the
+//! heap. Pure.
 
 use crate::store::huge_pages::PageSize;
 use capstan_proto::env::BootInstant;
@@ -7,21 +7,22 @@ use std::time::Duration;
 
 /// The smallest heap that gets huge pages. Their unused parts are about 3 MiB.
 const HUGE_HEAP_BYTES_MIN: u64 = 64 << 20;
-/// Data that exceeds its former peak by this many bytes between two samples is being loaded. So a queue that fills
-/// and drains is no load.
+/// Data that exceeds its former peak by this many bytes between two samples is being loaded. So a queue that
+/// fills and drains is no load.
 const LOADING_BYTES_MIN: u64 = 256 << 10;
 /// A load counts as continuing for this long after the data last grew quickly.
 const LOADING_LINGER: Duration = Duration::from_secs(1);
-/// A heap that falls by more than `1 / DROP_DIVISOR` between two samples has returned pages, not just a buffer.
+/// A heap that falls by more than `1 / DROP_DIVISOR` between two samples has returned pages, not just a
+/// buffer.
 const DROP_DIVISOR: u64 = 32;
 /// A heap gets no new huge pages while its holes exceed `1 / HOLES_DIVISOR` of it.
 const HOLES_DIVISOR: u64 = 8;
 
-/// Free memory is returned to the system when the heap exceeds `maxmemory`, or the data size if that is larger, by
-/// more than `1 / SLACK_DIVISOR` of it.
+/// Free memory is returned to the system when the heap exceeds `maxmemory`, or the data size if that is
+/// larger, by more than `1 / SLACK_DIVISOR` of it.
 const SLACK_DIVISOR: u64 = 8;
-/// The heap may exceed its allowed size by at least this many bytes before free memory is returned, for stacks,
-/// buffers and partly used pages.
+/// The heap may exceed its allowed size by at least this many bytes before free memory is returned, for
+/// stacks, buffers and partly used pages.
 const SLACK_BYTES_MIN: u64 = 16 << 20;
 /// How often free memory is returned while the heap is too large but does not grow.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +66,8 @@ impl Sample {
 #[derive(Debug, Default)]
 pub(super) struct PagePolicy {
     size: PageSize,
-    /// The bytes that were returned to the system and not yet refilled, as of the last drop in the heap's size.
+    /// The bytes that were returned to the system and not yet refilled, as of the last drop in the heap's
+    /// size.
     holes: u64,
     /// The size of the data when the heap last returned pages.
     data_at_drop: u64,
@@ -102,8 +104,8 @@ impl PagePolicy {
     }
 }
 
-/// Decides when free pages are returned without the usual delay of a minute. An operator who sets `maxmemory` has
-/// sized the machine by it.
+/// Decides when free pages are returned without the usual delay of a minute. An operator who sets `maxmemory`
+/// has sized the machine by it.
 #[derive(Debug, Default)]
 pub(super) struct ReleasePolicy {
     released_at: Option<BootInstant>,
@@ -127,8 +129,8 @@ impl ReleasePolicy {
 
 /// Decides when the heap is compacted.
 ///
-/// Compaction cannot remove all waste: it does not move client buffers, for example. So unless the waste grows, a
-/// compaction is repeated only after a pause, which doubles each time.
+/// Compaction cannot remove all waste: it does not move client buffers, for example. So unless the waste
+/// grows, a compaction is repeated only after a pause, which doubles each time.
 #[derive(Debug, Default)]
 pub(super) struct CompactionPolicy {
     /// The least waste since the last compaction ended.
@@ -140,8 +142,8 @@ pub(super) struct CompactionPolicy {
 }
 
 impl CompactionPolicy {
-    /// Takes the next sample, and returns whether a compaction starts now. Waste of up to `tolerated` bytes is
-    /// left alone.
+    /// Takes the next sample, and returns whether a compaction starts now. Waste of up to `tolerated` bytes
+    /// is left alone.
     pub(super) fn start_if_due(&mut self, previous: &Sample, current: &Sample, tolerated: u64) -> bool {
         self.waste_min = self.waste_min.min(current.waste());
         if current.waste() <= tolerated {
@@ -194,7 +196,8 @@ mod tests {
         samples(0, rows).iter().map(|(previous, current)| policy.next_change(previous, current)).collect()
     }
 
-    /// Returns the times in milliseconds at which a compaction starts, if each ends at once and frees nothing.
+    /// Returns the times in milliseconds at which a compaction starts, if each ends at once and frees
+    /// nothing.
     fn compactions(maxmemory_mib: u64, rows: &[(u64, u64, u64)]) -> Vec<u128> {
         let (mut policy, mut started) = (CompactionPolicy::default(), Vec::new());
         for (previous, current) in samples(maxmemory_mib, rows) {

@@ -1,17 +1,17 @@
 //! How full the allocator's pages are, judged from the addresses and sizes of the store's blocks. Pure.
 //!
-//! mimalloc keeps blocks of one size in a page, and can free a page only when all its blocks are free. It cannot
-//! tell another thread how full a page is, so compaction counts for itself. A wrong count costs a needless move
-//! or leaves a page in use; it never affects the data.
+//! mimalloc keeps blocks of one size in a page, and can free a page only when all its blocks are free. It
+//! cannot tell another thread how full a page is, so compaction counts for itself. A wrong count costs a
+//! needless move or leaves a page in use; it never affects the data.
 
 use hashbrown::HashMap;
 
-/// mimalloc's kinds of pages: the largest block in each, and the size of the page, which is also its alignment.
-/// A larger block has pages of its own.
+/// mimalloc's kinds of pages: the largest block in each, and the size of the page, which is also its
+/// alignment. A larger block has pages of its own.
 const PAGE_KINDS: [(usize, usize); 3] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10), (512 << 10, 4 << 20)];
 
-/// A page is sparse if at most this many sixteenths of it are used. mimalloc does not allocate from a page that
-/// is fuller than 14 sixteenths.
+/// A page is sparse if at most this many sixteenths of it are used. mimalloc does not allocate from a page
+/// that is fuller than 14 sixteenths.
 const SPARSE_SIXTEENTHS_MAX: usize = 13;
 
 /// One of the allocator's pages.
@@ -61,8 +61,8 @@ impl Census {
         AllocatorPage::of(address, bytes).is_some_and(|page| self.0.contains_key(&page))
     }
 
-    /// Records that a block has moved to `address`. The allocator fills that page before it takes the next, so
-    /// the page is no longer to be emptied.
+    /// Records that a block has moved to `address`. The allocator fills that page before it takes the next,
+    /// so the page is no longer to be emptied.
     pub(super) fn note_destination(&mut self, address: usize, bytes: usize) {
         if let Some(page) = AllocatorPage::of(address, bytes) {
             self.0.remove(&page);

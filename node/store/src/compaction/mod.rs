@@ -1,11 +1,12 @@
-//! Moves entries, tables and large collections out of sparsely used pages, so that the allocator can return those pages.
+//! Moves entries, tables and large collections out of sparsely used pages, so that the allocator can return
+//! those pages.
 //!
-//! A [`Pass`] walks all tables twice, in short steps under one lane's lock each. The first walk counts how full
-//! each page is, and the second copies the blocks of sparse pages to new allocations.
+//! A [`Pass`] walks all tables twice, in short steps under one lane's lock each. The first walk counts how
+//! full each page is, and the second copies the blocks of sparse pages to new allocations.
 //!
-//! A move changes an address and nothing else. Every entry keeps its bucket, its size and its access stamp, so
-//! scans, slot streams, WATCH, the expiry index and the log cannot notice it. Tables may change between two
-//! steps; the pass then misses some blocks or visits them twice.
+//! A move changes an address and nothing else. Every entry keeps its bucket, its size and its access stamp,
+//! so scans, slot streams, WATCH, the expiry index and the log cannot notice it. Tables may change between
+//! two steps; the pass then misses some blocks or visits them twice.
 
 mod census;
 
@@ -107,8 +108,8 @@ impl Relocator {
         });
     }
 
-    /// Visits the block of `bytes` at `address`. `relocate` allocates a new block, then frees the old one, and
-    /// returns the new address.
+    /// Visits the block of `bytes` at `address`. `relocate` allocates a new block, then frees the old one,
+    /// and returns the new address.
     #[inline]
     pub(crate) fn visit(&mut self, address: usize, bytes: usize, relocate: impl FnOnce() -> usize) {
         self.work += 1;

@@ -1,5 +1,5 @@
-//! Tests that compaction moves blocks and changes nothing else. They run on the system's allocator; the tests of
-//! the binary show that memory comes back.
+//! Tests that compaction moves blocks and changes nothing else. They run on the system's allocator; the tests
+//! of the binary show that memory comes back.
 
 use super::*;
 use crate::effect::KeyChange;

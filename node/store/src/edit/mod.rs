@@ -207,8 +207,8 @@ impl<T: Collection> Edit<'_, '_, T> {
         T::of(Value::of(entry))
     }
 
-    /// Checks that a hash, set or sorted set can take `additions` more elements. A command calls this before its
-    /// first change, because [`Self::apply`] cannot fail.
+    /// Checks that a hash, set or sorted set can take `additions` more elements. A command calls this before
+    /// its first change, because [`Self::apply`] cannot fail.
     #[inline]
     pub fn ensure_room(&mut self, additions: usize) -> Result<(), TooManyElements> {
         // An element takes more than a byte, so the size of the value spares most commands the lookup.

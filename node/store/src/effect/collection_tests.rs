@@ -98,7 +98,7 @@ fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, (Kind, Vec<String>)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
     #[test]
-    fn effects_on_collections_count_right_and_mean_the_same_from_their_bytes(
+    fn collection_effects_keep_the_counters_right_and_replay_from_their_encoding(
         steps in proptest::collection::vec(step(), 0..600)
     ) {
         let (direct, through_bytes) = (Lanes::new(2, 1, 1), Lanes::new(4, 1, 2));

@@ -112,7 +112,7 @@ proptest! {
 }
 
 #[test]
-fn a_table_of_any_size_takes_few_bytes_a_key() {
+fn table_of_any_size_has_little_overhead_per_key() {
     let (bits, mut table, mut sum) = (Bits(64), Entries::default(), 0.0);
     for number in 0..4000 {
         let key = key(number);

@@ -85,7 +85,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 64 }, ..Default::default() })]
         #[test]
-        fn the_earliest_leaf_is_the_minimum_of_a_list(
+        fn min_tree_matches_the_minimum_of_a_list(
             mut list in proptest::collection::vec(0u64..1000, 1..100),
             steps in proptest::collection::vec((any::<bool>(), any::<usize>(), 0u64..1000), 1..200)
         ) {

@@ -137,7 +137,7 @@ mod tests {
     use capstan_base::time::UnixMs;
 
     #[test]
-    fn a_holder_of_several_lanes_gives_way_to_a_script_that_wants_a_lower_one() {
+    fn multi_lane_holder_yields_to_a_script_that_needs_a_lower_lane() {
         let lanes = Lanes::new(4, 1, 1);
         let mut script = Data::new(&lanes, Locked::One(lanes.lock(3)), 0, UnixMs(0));
         std::thread::scope(|scope| {

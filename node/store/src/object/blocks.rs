@@ -4,8 +4,8 @@ use super::{Object, list};
 use crate::compaction::Relocator;
 use crate::raw::{Entry, class};
 
-/// A structure whose allocations can be visited in steps. A move changes an address and nothing else, not even
-/// a capacity.
+/// A structure whose allocations can be visited in steps. A move changes an address and nothing else, not
+/// even a capacity.
 pub(super) trait Relocatable {
     /// Returns the number of steps.
     fn steps(&self) -> usize;

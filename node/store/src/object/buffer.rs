@@ -4,8 +4,8 @@ use crate::compaction::Relocator;
 use crate::raw::class;
 use std::ops::{Deref, DerefMut, Range};
 
-/// A byte buffer whose spare capacity is at most half its length, or the rest of its size class. An empty buffer
-/// allocates nothing.
+/// A byte buffer whose spare capacity is at most half its length, or the rest of its size class. An empty
+/// buffer allocates nothing.
 #[derive(Debug, Default)]
 pub(super) struct Buffer(Vec<u8>);
 

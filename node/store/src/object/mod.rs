@@ -296,8 +296,8 @@ impl Object {
 /// sampling.
 ///
 /// Places are the numbers below [`Places::places`]. In a table some may be empty, and a change can move an
-/// element only to a lower place. So a scan that goes from the highest place to 0 may be interrupted by changes,
-/// as long as [`Places::layout_tag`] stays the same.
+/// element only to a lower place. So a scan that goes from the highest place to 0 may be interrupted by
+/// changes, as long as [`Places::layout_tag`] stays the same.
 pub trait Places: Copy {
     /// The element type.
     type Item;

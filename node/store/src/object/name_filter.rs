@@ -14,7 +14,8 @@ impl NameFilter {
         Self([0; WORDS])
     }
 
-    /// Records `name`. Returns `true` if it is certainly new, and `false` if it may have been recorded before.
+    /// Records `name`. Returns `true` if it is certainly new, and `false` if it may have been recorded
+    /// before.
     pub(super) fn insert(&mut self, name: &[u8], hasher: &Hasher) -> bool {
         let hash = hasher.hash(name);
         let (word, bit) = (&mut self.0[hash as usize / 64 % WORDS], 1 << (hash % 64));

@@ -136,7 +136,7 @@ fn scores_are_ordered_and_nan_is_none() {
 }
 
 #[test]
-fn scores_read_back_from_their_codes_and_whole_ones_are_short() {
+fn scores_round_trip_and_integers_have_short_encodings() {
     let mut all = vec![0.5, -0.1, 1e300, f64::INFINITY, f64::NEG_INFINITY, f64::MIN_POSITIVE, 1e18];
     for bits in 0..=53 {
         let power = (1u64 << bits) as f64;

@@ -103,7 +103,8 @@ impl Heap {
     /// Gives up the calling thread's pages that other threads have emptied, so that any thread can reuse or
     /// return them. Makes no system call.
     pub fn collect_own_pages() {
-        // SAFETY: frees nothing that is in use, may be called from any thread at any time, and takes no pointer.
+        // SAFETY: frees nothing that is in use, may be called from any thread at any time, and takes no
+        // pointer.
         unsafe { mi::mi_collect(false) };
     }
 
@@ -120,7 +121,7 @@ mod tests {
     use crate::raw::class;
 
     #[test]
-    fn what_is_allocated_takes_its_size_class_and_is_aligned_as_asked() {
+    fn allocation_has_its_size_class_and_the_requested_alignment() {
         for size in (1..=2048).chain([5000, 70_000, 3_000_000]) {
             for align in [1, 8, 16, 64, 4096] {
                 let layout = Layout::from_size_align(size, align).expect("a layout");
@@ -144,7 +145,7 @@ mod tests {
 
     /// mimalloc reads its options from the environment only once, so this test runs in a child process.
     #[test]
-    fn the_options_are_where_they_are_looked_for() {
+    fn option_numbers_match_those_of_mimalloc() {
         const NAMED: [(&str, &str); 2] =
             [("MIMALLOC_PURGE_DELAY", "4321"), ("MIMALLOC_PAGE_MAX_RECLAIM", "77")];
         if std::env::var_os(NAMED[0].0).is_some() {
@@ -153,7 +154,7 @@ mod tests {
             assert_eq!(found, [4321, 77]);
             return;
         }
-        let test = "raw::heap::tests::the_options_are_where_they_are_looked_for";
+        let test = "raw::heap::tests::option_numbers_match_those_of_mimalloc";
         let program = std::env::current_exe().expect("this program");
         let mut limited = std::process::Command::new("timeout");
         let asked = limited

@@ -22,7 +22,8 @@
 //! # Invariants
 //!
 //! * The pointer comes from `alloc` with the layout `(class(self.size()), 8)` and is owned by this `Entry`
-//!   alone, or together with [`SharedText`] handles. While it is shared, the value and the lengths stay unchanged.
+//!   alone, or together with [`SharedText`] handles. While it is shared, the value and the lengths stay
+//!   unchanged.
 //! * The first `self.size()` bytes are initialised and consistent with the header.
 //! * If `kind` has POINTS, the value is exactly the pointer of a `Box<Object>` that this entry owns.
 #![allow(unsafe_code)]
@@ -74,7 +75,8 @@ const _: () = {
     moves_and_is_shared_between_threads::<Object>();
 };
 
-// SAFETY: an entry's allocation holds plain bytes and at most an object that is `Send`. Other owners only read.
+// SAFETY: an entry's allocation holds plain bytes and at most an object that is `Send`. Other owners only
+// read.
 unsafe impl Send for Entry {}
 // SAFETY: `&Entry` only reads, and the object is `Sync`; every change needs `&mut Entry`.
 unsafe impl Sync for Entry {}
@@ -232,8 +234,8 @@ impl Entry {
         let (klen, vlen) = if wide { (0, 0) } else { (shape.klen as u8, shape.vlen as u16) };
         let header = Header { klen, vlen, kind: shape.kind, db, access };
         // SAFETY: the caller guarantees that the allocation holds at least `shape.size()` bytes, and header,
-        // expiry, lengths and owners end at `shape.key_at() <= shape.size()`; the base is aligned to 8, and so
-        // are offsets 8, 16 and 24.
+        // expiry, lengths and owners end at `shape.key_at() <= shape.size()`; the base is aligned to 8, and
+        // so are offsets 8, 16 and 24.
         unsafe {
             let base = self.0.as_ptr();
             base.cast::<u64>().write(header.pack());

@@ -102,8 +102,8 @@ impl Drop for SharedText {
     fn drop(&mut self) {
         // SAFETY: the handle keeps the allocation alive, and the counter does not move while it is shared.
         if release(unsafe { self.allocation.add(self.owners_at).cast().as_ref() }) {
-            // SAFETY: the value is the last part of the allocation, so `value_at + len` is the allocation's size. No
-            // other owner is left.
+            // SAFETY: the value is the last part of the allocation, so `value_at + len` is the allocation's
+            // size. No other owner is left.
             unsafe { dealloc(self.allocation.as_ptr(), layout(self.value_at + self.len)) }
         }
     }

@@ -54,7 +54,7 @@ fn change() -> impl Strategy<Value = Change> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 8 } else { 256 }, ..Default::default() })]
     #[test]
-    fn an_entry_holds_what_a_plain_struct_would_hold(
+    fn entry_behaves_like_a_plain_struct(
         key in value(), first in value(), changes in proptest::collection::vec(change(), 0..12)
     ) {
         let mut entry = Entry::new(3, &key, &first, None);

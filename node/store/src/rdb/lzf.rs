@@ -108,7 +108,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 256 }, ..Default::default() })]
         #[test]
-        fn what_is_compressed_comes_back(
+        fn compression_round_trips(
             words in proptest::collection::vec((0u8..4, 1usize..400), 0..60), noise in any::<u64>()
         ) {
             let mut bytes = Vec::new();
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_allocated_than_the_bytes_can_fill() {
+    fn allocation_is_bounded_by_the_compressed_length() {
         assert_eq!(decompress(&[0, b'a'], usize::MAX), Err(CORRUPT));
         assert_eq!(decompress(&[0xe0, 0xff, 0], 264), Err(CORRUPT), "a reference to nothing");
     }

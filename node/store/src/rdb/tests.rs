@@ -104,7 +104,7 @@ fn texts() -> impl Strategy<Value = Vec<Vec<u8>>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 128 }, ..Default::default() })]
     #[test]
-    fn a_value_of_each_type_comes_back(texts in texts()) {
+    fn value_of_each_type_round_trips(texts in texts()) {
         for kind in Kind::ALL {
             let entry = build_entry(kind, &texts);
             let back = read(&payload::write(&entry)).expect("what was written can be read");
@@ -113,7 +113,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_bytes_are_refused_or_are_another_value_and_nothing_worse(
+    fn corrupted_payload_is_refused_or_yields_another_value(
         texts in texts(), changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>()
     ) {

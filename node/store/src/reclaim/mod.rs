@@ -97,7 +97,7 @@ impl Reclaimer {
         let its = left.clone();
         let thread = std::thread::Builder::new().name("reclaim".into()).spawn(move || run(&jobs, &its));
         if let Err(error) = thread {
-            tracing::warn!(%error, "no thread for freeing memory in the background");
+            tracing::warn!(%error, "cannot start the thread that frees memory in the background");
         }
         Self { queue, work: left }
     }

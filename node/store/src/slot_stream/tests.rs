@@ -443,7 +443,7 @@ fn change_middle(lanes: &Lanes, index: u32, adds: bool) {
 }
 
 #[test]
-fn a_large_list_is_copied_right_wherever_elements_come_and_go() {
+fn large_list_is_copied_exactly_despite_insertions_and_removals() {
     for seed in 0..40u64 {
         let (source, target) = (with_large(Kind::List, Level::FOURTH, 400), Lanes::new(1, 1, 9));
         let mut draws =

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_and_resident_size_are_found_behind_any_name() {
+    fn cpu_time_and_resident_size_are_parsed_for_any_process_name() {
         let stat = "42 (a b) c) S 1 42 42 0 -1 4194304 1 2 3 4 150 50 7 8 20 0 4 0 100 8192 77 1";
         assert_eq!((usage(stat), usage("nonsense")), (Some((200, 77)), None));
     }

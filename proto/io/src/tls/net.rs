@@ -67,7 +67,7 @@ impl TlsNet {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) if self.mode == ClusterMode::Optional => {
                 if error.kind() == io::ErrorKind::PermissionDenied {
-                    tracing::warn!(target: LOG_TARGET, to, %error, "connecting in plain text instead: mend this before tls-cluster yes");
+                    tracing::warn!(target: LOG_TARGET, to, %error, "connecting in plain text instead: fix this before you set tls-cluster yes");
                 }
                 self.plain.connect(to).await
             }

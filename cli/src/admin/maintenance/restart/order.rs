@@ -9,6 +9,7 @@ use crate::admin::view::{Report, Role, View};
 use crate::admin::witnesses;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
+use capstan_proto::timing::MAINTENANCE_UNREACHABLE_AFTER_MS;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use std::time::Duration;
 
@@ -88,7 +89,10 @@ pub(super) fn nodes(view: &View, elapsed: Duration) -> Vec<&NodeRow> {
 /// Returns whether the node's incarnation has just exited, and the next one has not yet reported whether it
 /// runs the new binary.
 fn is_between_incarnations(view: &View, node: &NodeRow) -> bool {
-    let lately = view.reports.get(&node.id).filter(|report| report.heartbeat_age_ms < UNREACHABLE_AFTER_MS);
+    let lately = view
+        .reports
+        .get(&node.id)
+        .filter(|report| report.heartbeat_age_ms < MAINTENANCE_UNREACHABLE_AFTER_MS);
     lately.is_some_and(|report| node.dead || report.incarnation != Some(node.incarnation))
 }
 
@@ -134,9 +138,6 @@ fn meta_wait_reason(members: &v1::MembersReply) -> Option<String> {
     Some(format!("meta server {} {what}", member.id))
 }
 
-/// A node without a heartbeat for this long counts as unreachable. It spans several heartbeat intervals.
-const UNREACHABLE_AFTER_MS: u64 = 1500;
-
 /// Returns why the shard is not ready for another restart, or `None` if it is ready.
 fn shard_wait_reason(view: &View, shard: &ShardRow) -> Option<String> {
     let (number, slots) = (shard.number, view.topology.runs_of(shard.id));
@@ -147,7 +148,9 @@ fn shard_wait_reason(view: &View, shard: &ShardRow) -> Option<String> {
     let counted: Vec<&NodeRow> = replicas.filter(|node| !view.is_lost(node)).collect();
     let primary = view.topology.nodes.get(&shard.primary).filter(|_| !slots.is_empty());
     let is_unreachable = |node: &&&NodeRow| {
-        view.reports.get(&node.id).is_none_or(|report| report.heartbeat_age_ms >= UNREACHABLE_AFTER_MS)
+        view.reports
+            .get(&node.id)
+            .is_none_or(|report| report.heartbeat_age_ms >= MAINTENANCE_UNREACHABLE_AFTER_MS)
     };
     if let Some(silent) = primary.iter().chain(&counted).find(is_unreachable) {
         return Some(format!("shard {number}: {} is unreachable", view.address(silent.id)));

@@ -10,18 +10,15 @@ use crate::admin::view::View;
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, verb::Verb};
-use capstan_proto::timing::HEARTBEAT_MAX_MS;
+use capstan_proto::timing::PRECAUTION_AFTER_MS;
 use capstan_proto::topology::ShardRow;
 use std::collections::BTreeSet;
-
-/// A primary counts as silent if its last heartbeat is this old.
-const SILENT_AFTER_MS: u64 = 2 * HEARTBEAT_MAX_MS;
 
 /// Returns the shards whose primaries are silent, and are not known to have exited.
 fn silent_shards(view: &View) -> impl Iterator<Item = &ShardRow> {
     view.topology.shards.values().filter(|shard| {
         view.topology.nodes.get(&shard.primary).is_some_and(|row| !row.dead)
-            && view.reports.get(&shard.primary).is_none_or(|it| it.heartbeat_age_ms >= SILENT_AFTER_MS)
+            && view.reports.get(&shard.primary).is_none_or(|it| it.heartbeat_age_ms >= PRECAUTION_AFTER_MS)
     })
 }
 

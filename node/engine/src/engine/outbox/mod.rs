@@ -94,9 +94,9 @@ pub enum OutboxError {
 }
 
 struct PendingReplies {
-    stamp: ReplyConditions,
-    /// The newest batch that contains a write by these commands. `stamp.batch` can be newer, because it also
-    /// covers writes that they may have read.
+    conditions: ReplyConditions,
+    /// The newest batch that contains a write by these commands. `conditions.batch` can be newer, because it
+    /// also covers writes that they may have read.
     wrote: u64,
     /// The offset in the buffer at which these replies end.
     end: usize,
@@ -194,8 +194,8 @@ impl Outbox {
 
     /// Queues complete replies. Returns `false` if the connection must handle an [`OutboxError`] before it
     /// continues.
-    pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: ReplyConditions) -> bool {
-        self.put_locked(self.inner.lock(), core, bytes, stamp)
+    pub fn put(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, conditions: ReplyConditions) -> bool {
+        self.put_locked(self.inner.lock(), core, bytes, conditions)
     }
 
     #[inline]
@@ -204,16 +204,16 @@ impl Outbox {
         mut inner: MutexGuard<'_, Inner>,
         core: &Arc<Engine>,
         bytes: Vec<u8>,
-        stamp: ReplyConditions,
+        conditions: ReplyConditions,
     ) -> bool {
         let (is_first, len) = (inner.buffer.is_empty(), bytes.len());
-        let wrote = stamp.batch;
-        let stamp = stamp.with_reads(core);
-        let is_new = inner.add(bytes, stamp, wrote);
+        let wrote = conditions.batch;
+        let conditions = conditions.with_reads(core);
+        let is_new = inner.add(bytes, conditions, wrote);
         let is_well = inner.trouble.is_none();
-        if stamp.batch > 0 {
+        if conditions.batch > 0 {
             drop(inner);
-            core.releases.enlist(core, self, stamp.batch, is_new);
+            core.releases.enlist(core, self, conditions.batch, is_new);
         } else if is_first && flush::gathers(len, inner.shared.len()) {
             drop(inner);
             flush::enlist(core, self);
@@ -232,7 +232,7 @@ impl Outbox {
     /// Closes the connection if any pending reply can no longer be sent. Returns whether it did.
     pub(super) fn close_if_lease_lost(&self, core: &Engine) -> bool {
         let mut inner = self.inner.lock();
-        let swept = inner.marks.iter().any(|mark| mark.stamp.action(core) == ReplyAction::Discard);
+        let swept = inner.marks.iter().any(|mark| mark.conditions.action(core) == ReplyAction::Discard);
         if swept {
             inner.end(OutboxError::LeaseLost);
         }
@@ -293,22 +293,22 @@ impl Inner {
 
     /// Appends replies. Returns `true` if they wait for a newer batch than `queued_for`, so that the outbox
     /// needs a new entry in the `ReleaseQueue`.
-    fn add(&mut self, bytes: Vec<u8>, stamp: ReplyConditions, wrote: u64) -> bool {
+    fn add(&mut self, bytes: Vec<u8>, conditions: ReplyConditions, wrote: u64) -> bool {
         if self.buffer.is_empty() {
             output::give_back(std::mem::replace(&mut self.buffer, bytes));
         } else {
             self.buffer.extend_from_slice(&bytes);
             output::give_back(bytes);
         }
-        self.marks.push_back(PendingReplies { stamp, wrote, end: self.buffer.len() });
-        let is_new = stamp.batch > self.queued_for;
-        self.queued_for = self.queued_for.max(stamp.batch);
+        self.marks.push_back(PendingReplies { conditions, wrote, end: self.buffer.len() });
+        let is_new = conditions.batch > self.queued_for;
+        self.queued_for = self.queued_for.max(conditions.batch);
         is_new
     }
 
     fn release(&mut self, core: &Engine, outbox: &Outbox, batch: u64) {
-        while let Some(mark) = self.marks.front().filter(|mark| mark.stamp.batch <= batch) {
-            match mark.stamp.action(core) {
+        while let Some(mark) = self.marks.front().filter(|mark| mark.conditions.batch <= batch) {
+            match mark.conditions.action(core) {
                 ReplyAction::Send => {}
                 ReplyAction::Wait => return self.await_lease(core, outbox),
                 ReplyAction::Discard => return self.end(OutboxError::LeaseLost),

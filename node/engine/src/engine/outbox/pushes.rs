@@ -214,12 +214,17 @@ impl Outbox {
 
     /// Like [`Self::put`], for the reply to a command whose result came from [`Self::poll_answer`]. Push
     /// messages that were held back follow the reply.
-    pub fn answered(self: &Arc<Self>, core: &Arc<Engine>, bytes: Vec<u8>, stamp: ReplyConditions) -> bool {
+    pub fn answered(
+        self: &Arc<Self>,
+        core: &Arc<Engine>,
+        bytes: Vec<u8>,
+        conditions: ReplyConditions,
+    ) -> bool {
         let has_room = if bytes.is_empty() {
             output::give_back(bytes);
             true
         } else {
-            self.put(core, bytes, stamp)
+            self.put(core, bytes, conditions)
         };
         self.is_answering.store(false, Release);
         self.release_pushes(core) && has_room
@@ -246,7 +251,12 @@ impl Outbox {
 
     /// Like [`Self::put`], for the replies of the commands that ran since [`Self::begin_turn`]. Push messages
     /// that were held back meanwhile follow them.
-    pub fn end_turn(self: &Arc<Self>, core: &Arc<Engine>, replies: Reply, stamp: ReplyConditions) -> bool {
+    pub fn end_turn(
+        self: &Arc<Self>,
+        core: &Arc<Engine>,
+        replies: Reply,
+        conditions: ReplyConditions,
+    ) -> bool {
         let (mut bytes, shared) = replies.into_parts();
         let mut inner = self.inner.lock();
         if !shared.is_empty() {
@@ -263,7 +273,7 @@ impl Outbox {
             output::give_back(bytes);
             return true;
         }
-        self.put_locked(inner, core, bytes, stamp)
+        self.put_locked(inner, core, bytes, conditions)
     }
 
     fn take(&self, inner: &mut Inner) -> Vec<u8> {

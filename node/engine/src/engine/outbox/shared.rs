@@ -27,8 +27,8 @@ impl Outbox {
 }
 
 impl Inner {
-    /// Makes one write of the bytes before `ready` and their shared values. Returns how many bytes of `buffer`
-    /// were written.
+    /// Makes one write of the bytes before `ready` and their shared values. Returns how many bytes of
+    /// `buffer` were written.
     pub(super) fn write_with_shared(&mut self, core: &Engine, outbox: &Outbox) -> io::Result<usize> {
         let written = {
             let mut pieces = self.shared.pieces(self.buffer.get(..self.ready).unwrap_or_default(), self.sent);

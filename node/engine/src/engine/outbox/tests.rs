@@ -68,8 +68,8 @@ impl Fixture {
         self.answer(reply, ReplyConditions { batch, under_lease: true, tenure: FIRST });
     }
 
-    fn answer(&self, reply: &[u8], stamp: ReplyConditions) {
-        self.outbox.put(&self.core, reply.to_vec(), stamp);
+    fn answer(&self, reply: &[u8], conditions: ReplyConditions) {
+        self.outbox.put(&self.core, reply.to_vec(), conditions);
     }
 
     /// Performs one round of the batcher.
@@ -311,17 +311,17 @@ async fn gathered_replies_leave_together_when_the_worker_parks_or_when_many_wait
     flush::gather_on_this_thread();
     assert!(flush::gathers(10, 0) && !flush::gathers(100_000, 0));
     assert!(flush::gathers(10, 10_000) && !flush::gathers(10, 100_000));
-    let stamp = ReplyConditions { batch: 0, under_lease: true, tenure: FIRST };
+    let conditions = ReplyConditions { batch: 0, under_lease: true, tenure: FIRST };
     let outboxes: Vec<_> = (0..34).map(|_| Arc::new(Outbox::new(scene.outbox.stream.clone()))).collect();
     let waiting = || outboxes.iter().map(|outbox| outbox.waiting()).sum::<usize>();
     for outbox in &outboxes[..2] {
-        assert!(outbox.put(&scene.core, b"+1\r\n".to_vec(), stamp));
+        assert!(outbox.put(&scene.core, b"+1\r\n".to_vec(), conditions));
     }
     assert_eq!(waiting(), 8);
     flush::flush_gathered();
     scene.reads(b"+1\r\n+1\r\n").await;
     for outbox in &outboxes[2..] {
-        assert!(outbox.put(&scene.core, b"+2\r\n".to_vec(), stamp));
+        assert!(outbox.put(&scene.core, b"+2\r\n".to_vec(), conditions));
     }
     assert_eq!(waiting(), 0, "they do not wait for ever");
     scene.reads(&b"+2\r\n".repeat(32)).await;
@@ -392,10 +392,10 @@ async fn a_push_from_a_thread_that_never_parks_is_written() {
 
 impl Fixture {
     /// Queues a bulk string whose bytes are shared.
-    fn answer_shared(&self, value: &[u8], stamp: ReplyConditions) {
+    fn answer_shared(&self, value: &[u8], conditions: ReplyConditions) {
         let mut out = self.outbox.reply_writer(Vec::new(), crate::resp::Resp::Three);
         out.bulk_or_share(value, || Some(value.to_vec()));
-        self.outbox.end_turn(&self.core, out, stamp);
+        self.outbox.end_turn(&self.core, out, conditions);
     }
 }
 

@@ -1,11 +1,10 @@
 //! The primary's state for each connected replica (a follower): its progress, and the frames queued for it.
 //!
 //! While a follower catches up, its task (the *session*) reads the log and sends the frames. Once it has
-//! caught up it is
-//! *streaming*: the batcher writes each new frame to its socket directly, without waiting. Bytes that the
-//! socket does not accept are queued, up to [`QUEUE_BYTES_MAX`], and the session finishes writing them. If
-//! the queue overflows, the follower stops streaming and its session reads the log again. A blocked follower
-//! delays only callers that wait for acknowledgements.
+//! caught up it is *streaming*: the batcher writes each new frame to its socket directly, without waiting.
+//! Bytes that the socket does not accept are queued, up to [`QUEUE_BYTES_MAX`], and the session finishes
+//! writing them. If the queue overflows, the follower stops streaming and its session reads the log again. A
+//! blocked follower delays only callers that wait for acknowledgements.
 
 mod fsync;
 

@@ -1,10 +1,10 @@
-//! Keeps frames in the backlog, beyond `repl-backlog-size`, for the readers that still need them: replicas and
-//! the targets of migrations.
+//! Keeps frames in the backlog, beyond `repl-backlog-size`, for the readers that still need them: replicas
+//! and the targets of migrations.
 //!
 //! These frames are what Redis calls a replica's output buffer, and the `replica` class of
-//! `client-output-buffer-limit` bounds them. All readers share them. A reader that exceeds the limit is no longer
-//! waited for, and learns of that when it next reads the log. As in Redis, a limit below the size of the backlog
-//! has no effect.
+//! `client-output-buffer-limit` bounds them. All readers share them. A reader that exceeds the limit is no
+//! longer waited for, and learns of that when it next reads the log. As in Redis, a limit below the size of
+//! the backlog has no effect.
 
 use super::Log;
 use crate::config::{Limit, Verdict};

@@ -113,8 +113,8 @@ impl Log {
         }
     }
 
-    /// Records what the followers' own tasks have written and the replicas have acknowledged, and releases the
-    /// replies that waited for it.
+    /// Records what the followers' own tasks have written and the replicas have acknowledged, and releases
+    /// the replies that waited for it.
     fn collect_progress(&self) {
         let gate = self.lag.gate();
         for follower in self.followers() {

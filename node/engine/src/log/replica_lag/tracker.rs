@@ -1,9 +1,9 @@
 //! Decides when a primary's replicas begin and cease to lag, and whether replies must wait for the record of
 //! that (rule `record-lag-first`). It does no I/O.
 //!
-//! The replicas lag if a batch has waited too long for the fastest of them. Every change increments a counter,
-//! which heartbeats report. The primary relies on the record only while it equals that counter, so it stops
-//! relying on it before it reports the end of a lag.
+//! The replicas lag if a batch has waited too long for the fastest of them. Every change increments a
+//! counter, which heartbeats report. The primary relies on the record only while it equals that counter, so
+//! it stops relying on it before it reports the end of a lag.
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;

@@ -3,8 +3,7 @@
 //!
 //! There are two jobs, writing and fsyncing. Each is done by one thread at a time, and never under a lock. A
 //! write to the page cache costs less than waking a thread, so the worker thread that has the frames writes
-//! them,
-//! unless the disk has recently been slow. Two background threads do everything else. A failed write is
+//! them, unless the disk has recently been slow. Two background threads do everything else. A failed write is
 //! retried. A failed fsync has lost pages for good, so a new WAL stream begins.
 
 pub(crate) mod dir;

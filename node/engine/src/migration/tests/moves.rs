@@ -5,7 +5,7 @@ use crate::replication::Receiver;
 use crate::replication::tests::pair::{Dice, node, until};
 use crate::store::object::hash;
 use crate::store::{Access, Change};
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use capstan_proto::ids::{ShardEpoch, ShardId};
 use capstan_proto::slot::Slot;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,7 +33,7 @@ impl Clients {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slots_move_under_writes_and_every_key_is_where_its_slot_is() {
+async fn migration_under_writes_leaves_every_key_with_the_owner_of_its_slot() {
     for replicas in [false, true] {
         let (mut shards, mut rng) = (Shards::start(replicas).await, Dice::cast());
         shards.hold_limit = Duration::from_secs(30);
@@ -83,17 +83,17 @@ async fn a_primary_dies(shard: ShardId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_that_dies_in_any_phase_costs_nothing() {
+async fn source_crash_in_any_phase_loses_no_data() {
     a_primary_dies(FROM).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_that_dies_in_any_phase_costs_nothing() {
+async fn target_crash_in_any_phase_loses_no_data() {
     a_primary_dies(TO).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
+async fn broken_connection_in_any_phase_loses_no_data() {
     for phase in [Phase::Copying, Phase::SourceStopped, Phase::TargetComplete] {
         let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
         println!("{phase:?}");
@@ -101,7 +101,8 @@ async fn a_connection_that_breaks_in_any_phase_costs_nothing() {
         let id = shards.begin().await;
         reach(&shards, id, phase).await;
         let source = shards.core(1).clone();
-        let is_told = || source.engine.report.is_broken(id, Some(Lead { shard: FROM, epoch: ShardEpoch(1) }));
+        let is_told =
+            || source.engine.report.is_broken(id, Some(PrimaryRole { shard: FROM, epoch: ShardEpoch(1) }));
         assert!(!is_told(), "a target that has everything stays on the line");
         shards.net.cut();
         if !matches!(phase, Phase::Copying) {
@@ -189,7 +190,7 @@ async fn unresponsive_target_replica_releases_permits_and_is_reported() {
     let id = shards.begin().await;
     let migration = shards.topology.migrations[&id].clone();
     let [source, target] = [1, 2].map(|byte| shards.core(byte).clone());
-    let told = || target.engine.report.imports(Some(Lead { shard: TO, epoch: ShardEpoch(1) }));
+    let told = || target.engine.report.imports(Some(PrimaryRole { shard: TO, epoch: ShardEpoch(1) }));
     until("it says why", || told().iter().any(|(_, taken)| taken.trouble.contains("replica"))).await;
     assert!(
         source.migrations.limits.outgoing.try_acquire(1).is_some()

@@ -191,11 +191,17 @@ impl Shards {
         let installed = tokio::task::spawn_blocking(move || {
             let view = View::new(of, node(byte), Some(incarnation(byte)), ViewSource::Live, UnixMs(0));
             match duty {
-                ShardRole::Primary { lead, wanted, .. } if before.lead() != Some(lead) => {
-                    core.engine.log.open_epoch(lead.epoch);
+                ShardRole::Primary { primary_role, wanted, .. }
+                    if before.primary_role() != Some(primary_role) =>
+                {
+                    core.engine.log.open_epoch(primary_role.epoch);
                     core.engine.log.begin(wanted);
                     core.engine.install(view);
-                    core.engine.serving.set_lease(lead.epoch, BootInstant(u64::MAX - 1), core.engine.now());
+                    core.engine.serving.set_lease(
+                        primary_role.epoch,
+                        BootInstant(u64::MAX - 1),
+                        core.engine.now(),
+                    );
                     core.engine.serving.set_grant(Some(BootInstant(u64::MAX - 1)), core.engine.now());
                 }
                 ShardRole::Primary { wanted, .. } => {
@@ -215,7 +221,7 @@ impl Shards {
         {
             each.receiver = Some(Receiver::start(&each.core.replication, shard, primary, epoch));
         }
-        each.imports.follow(&each.core.migrations, duty.lead());
+        each.imports.follow(&each.core.migrations, duty.primary_role());
     }
 
     /// Starts migrating half of the first shard's slots.
@@ -237,14 +243,20 @@ impl Shards {
 
     pub(super) fn has_let_go(&self, id: MigrationId) -> bool {
         let source = &self.nodes[&self.primary(FROM)];
-        source.core.engine.report.stopped_serving(source.duty.lead()).iter().any(|(let_go, _)| *let_go == id)
+        source
+            .core
+            .engine
+            .report
+            .stopped_serving(source.duty.primary_role())
+            .iter()
+            .any(|(let_go, _)| *let_go == id)
     }
 
     /// Returns whether the target's primary reports that it has all the data.
     pub(super) fn is_import_complete(&self, id: MigrationId) -> bool {
         let target = &self.nodes[&self.primary(TO)];
         let epoch = self.topology.shards[&FROM].epoch;
-        let taken = target.core.engine.report.imports(target.duty.lead());
+        let taken = target.core.engine.report.imports(target.duty.primary_role());
         taken.iter().any(|(it, taken)| *it == id && taken.source == epoch && taken.complete_at.is_some())
     }
 
@@ -326,8 +338,8 @@ impl Shards {
         for shard in [FROM, TO] {
             let Node { core, duty, .. } = &self.nodes[&self.primary(shard)];
             let over: BTreeSet<Slot> = range(0, MOVING).slots().collect();
-            let lead = duty.lead().expect("it leads");
-            release::free(core.engine.clone(), lead, over).await.expect("it has a lease");
+            let primary_role = duty.primary_role().expect("it leads");
+            release::free(core.engine.clone(), primary_role, over).await.expect("it has a lease");
         }
     }
 

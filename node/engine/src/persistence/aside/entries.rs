@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_names_that_a_node_gives_are_entries() {
+    fn foreign_file_names_are_not_listed_as_entries() {
         for reason in Reason::WRITTEN {
             let entry = Entry::written(&name(UnixMs(7999), reason, 0xab), 1).expect("its own name");
             assert_eq!(

@@ -132,7 +132,7 @@ pub(crate) fn read(
             Mode::Emulated => return Err(older),
             // A cluster node starts without the dump instead of failing: its shard may have another copy, and
             // there may be no operator to choose between dump and WAL.
-            Mode::Cluster => tracing::warn!("nothing is read: {older}"),
+            Mode::Cluster => tracing::warn!("starting without loading the dump: {older}"),
         }
         chosen = None;
     }

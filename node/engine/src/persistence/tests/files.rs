@@ -332,7 +332,7 @@ fn assert_a_stop_keeps_everything(has_checkpoint: bool, events: &[fn(&Services)]
 }
 
 #[test]
-fn a_stop_keeps_everything_if_another_history_begins_meanwhile() {
+fn shutdown_loses_nothing_if_the_wal_restarts_meanwhile() {
     for has_checkpoint in [false, true] {
         assert_a_stop_keeps_everything(
             has_checkpoint,

@@ -30,7 +30,7 @@ pub(crate) enum ApplyError {
     #[error(transparent)]
     Entry(#[from] DecodeError),
     /// The task that applied a part of the body did not finish: it panicked, or the process is stopping.
-    #[error("a part of it was not applied: its worker has ended")]
+    #[error("a part of the batch was not applied: its task has ended")]
     Ended,
 }
 
@@ -130,7 +130,7 @@ enum Stop {
     #[error("lane {} is busy", .0.lane)]
     Busy(Busy),
     /// The next effect preallocates a large value, which is too slow to do under the lane lock.
-    #[error("room has to be made")]
+    #[error("a large value must be allocated first")]
     Room(Preallocation),
     /// The next entry cannot be decoded.
     #[error(transparent)]

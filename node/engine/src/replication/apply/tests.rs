@@ -106,7 +106,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn several_workers_make_the_same_data_as_one(
+    fn parallel_apply_gives_the_same_data_as_sequential_apply(
         picks in prop::collection::vec((0..500u16, prop::bool::weighted(0.2)), 3000..6000)
     ) {
         let (one, several) = (Lanes::new(16, 1, 3), Arc::new(Lanes::new(16, 1, 5)));

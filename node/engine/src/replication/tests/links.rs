@@ -49,7 +49,7 @@ async fn replica_converges_under_random_writes_and_cuts_and_its_log_is_a_prefix(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_applies_large_batches_with_all_its_workers_ends_up_equal() {
+async fn replica_matches_its_primary_after_applying_large_batches_in_parallel() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     shard.until_synced(1, 2).await;
     let mut rng = Dice::cast();
@@ -234,7 +234,7 @@ async fn a_receiver_that_is_stopped_has_applied_everything_that_was_acknowledged
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledgements_reach_the_newest_batch_and_the_clock_comes_back() {
+async fn acks_reach_the_newest_batch_and_echoes_return_the_replicas_clock() {
     let shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     shard.core(1).engine.serving.set_until(capstan_proto::env::BootInstant(u64::MAX));
     set(shard.core(1), "key", b"value");
@@ -351,7 +351,7 @@ async fn replica_that_sees_a_promotion_first_is_admitted_once_the_primary_does()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_positions_of_another_shard_mean_nothing() {
+async fn position_from_another_shard_allows_no_partial_sync() {
     let mut shard = Shard::start(1, BACKLOG, Rules::ALL).await;
     set(shard.core(1), "key", b"value");
     shard.until_synced(1, 2).await;

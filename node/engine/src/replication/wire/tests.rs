@@ -66,7 +66,7 @@ fn read_all(side: Side, bytes: &[u8], step: usize) -> Result<Vec<Received>, Wire
 }
 
 #[test]
-fn every_kind_reads_back_on_its_side_and_is_out_of_place_on_the_other() {
+fn messages_round_trip_and_are_refused_in_the_wrong_direction() {
     for message in all() {
         let bytes = message.to_bytes().expect("short enough");
         let side = side_of(&message);
@@ -79,7 +79,7 @@ fn every_kind_reads_back_on_its_side_and_is_out_of_place_on_the_other() {
 }
 
 #[test]
-fn frames_and_messages_come_apart_however_the_bytes_are_cut() {
+fn frames_and_messages_are_separated_for_any_split_of_the_input() {
     let stream = [
         Received::Frame(frame(1, b"first")),
         Received::Message(piece(3, vec![1, 2, 3])),
@@ -133,7 +133,7 @@ fn client_of_another_protocol_is_refused_at_its_first_bytes() {
 
 proptest! {
     #[test]
-    fn garbage_is_refused_or_waited_for_but_never_panics_nor_reserves_much(
+    fn garbage_causes_no_panic_and_no_large_allocation(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..200),
         kind in 0u16..9, known in any::<bool>(), replica in any::<bool>(), step in 1usize..50,
     ) {
@@ -152,7 +152,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_whose_body_is_garbage_is_an_error_or_a_message(
+    fn garbage_in_a_message_body_causes_no_panic(
         body in proptest::collection::vec(any::<u8>(), 0..100), kind in 0u16..9,
     ) {
         let _ = Message::read(kind, body.into());

@@ -6,9 +6,8 @@
 //! shorter than the meta leader assumes.
 //!
 //! A version is *in force* once any command that locks a lane will see it. It is *settled*, and may be
-//! confirmed,
-//! when every lane has been locked once since, so that no command admitted earlier is still running (rule
-//! `check-under-lane-lock`). A lease does not wait for that.
+//! confirmed, when every lane has been locked once since, so that no command admitted earlier is still
+//! running (rule `check-under-lane-lock`). A lease does not wait for that.
 //!
 //! The lease ends at the later of the grant and the promises of the witnesses (`promises.rs`).
 //!
@@ -17,7 +16,7 @@
 
 mod promises;
 
-pub use promises::{Ask, PROMISE, Promises, UsersStamp};
+pub use promises::{PROMISE, PendingPromise, Promises, UsersStamp};
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, ShardEpoch, ShardId, Version};
@@ -48,12 +47,12 @@ pub struct StreamNumber(pub u64);
 /// The shard that this incarnation is the primary of, and the epoch, according to its copy of the cluster
 /// state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Lead {
+pub struct PrimaryRole {
     pub shard: ShardId,
     pub epoch: ShardEpoch,
 }
 
-impl Lead {
+impl PrimaryRole {
     /// Returns the shard and epoch in which `incarnation` of `node` is the primary in `topology`. `None` if
     /// the node is not a primary, or if another of its incarnations was promoted.
     #[must_use]
@@ -70,7 +69,7 @@ pub struct Grant {
     pub node: NodeId,
     pub incarnation: Incarnation,
     /// The shard and epoch that the grant is for.
-    pub lead: Lead,
+    pub primary_role: PrimaryRole,
     /// The length of the lease, counted from when the heartbeat was sent.
     pub duration: Duration,
     /// The version of the cluster state from which the grant was computed.
@@ -122,14 +121,14 @@ struct Early {
 ///
 /// # Invariants
 ///
-/// * `until` comes from a grant for exactly `lead` and this incarnation, computed from a version at or below
-///   `in_force`.
+/// * `until` comes from a grant for exactly `primary_role` and this incarnation, computed from a version at
+///   or below `in_force`.
 /// * `settled <= in_force <= reached`: a version is first received, then visible to new commands, and finally
-///   no older command is running. `lead` and `attempt` reflect the cluster state at `reached`.
+///   no older command is running. `primary_role` and `attempt` reflect the cluster state at `reached`.
 /// * While `handed_over` is set, it equals `attempt`, and `until` is `None`. Only the committed end of that
 ///   planned failover allows a new lease (rule `commit-ends-attempt`).
-/// * When `lead` changes, `until`, the grants in `early` and all of `promises` are discarded, so a new epoch
-///   begins with a fresh grant.
+/// * When `primary_role` changes, `until`, the grants in `early` and all of `promises` are discarded, so a
+///   new epoch begins with a fresh grant.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeLease {
     node: NodeId,
@@ -137,7 +136,7 @@ pub struct NodeLease {
     rules: Rules,
     sequence: u64,
     pending: VecDeque<Pending>,
-    lead: Option<Lead>,
+    primary_role: Option<PrimaryRole>,
     reached: Version,
     in_force: Version,
     settled: Version,
@@ -160,7 +159,7 @@ impl NodeLease {
             rules,
             sequence: 0,
             pending: VecDeque::new(),
-            lead: None,
+            primary_role: None,
             reached: Version { generation: 0, index: 0 },
             in_force: Version { generation: 0, index: 0 },
             settled: Version { generation: 0, index: 0 },
@@ -188,8 +187,8 @@ impl NodeLease {
     /// Returns the shard and epoch that the next heartbeat claims. `None` if this node is not a primary, or
     /// is stalled.
     #[must_use]
-    pub fn claim(&self) -> Option<Lead> {
-        self.lead.filter(|_| !self.given_up)
+    pub fn claim(&self) -> Option<PrimaryRole> {
+        self.primary_role.filter(|_| !self.given_up)
     }
 
     /// Returns the version that this node reports to the meta group as applied. Every lane that the version
@@ -234,7 +233,7 @@ impl NodeLease {
 
     fn apply_grant(&mut self, grant: &Grant, sent: BootInstant, now: BootInstant) -> GrantOutcome {
         let ours = grant.node == self.node && grant.incarnation == self.incarnation;
-        if !ours || self.lead != Some(grant.lead) {
+        if !ours || self.primary_role != Some(grant.primary_role) {
             return GrantOutcome::NotOurs;
         }
         self.last_contact = self.last_contact.max(Some(sent));
@@ -268,17 +267,17 @@ impl NodeLease {
     }
 
     /// Records that the node has received `version` of the cluster state, in which it is the primary given by
-    /// `lead`, if any. Call this before the lanes see that version, so that a node that is no longer the
-    /// primary loses its lease first. Returns whether the lease was lost.
-    pub fn reach(&mut self, version: Version, lead: Option<Lead>) -> bool {
+    /// `primary_role`, if any. Call this before the lanes see that version, so that a node that is no longer
+    /// the primary loses its lease first. Returns whether the lease was lost.
+    pub fn reach(&mut self, version: Version, primary_role: Option<PrimaryRole>) -> bool {
         if version < self.reached {
             return false;
         }
         self.reached = version;
-        if self.lead == lead {
+        if self.primary_role == primary_role {
             return false;
         }
-        self.lead = lead;
+        self.primary_role = primary_role;
         let had_lease = self.until().is_some();
         (self.until, self.promises) = (None, Promises::new(self.rules));
         self.early.clear();
@@ -336,10 +335,10 @@ impl NodeLease {
         self.promises = Promises::new(self.rules);
     }
 
-    /// Records the witness set that the newest cluster state shows for `lead`. Has no effect unless this
-    /// node has reached a version in which it is that primary.
-    pub fn follow_witnesses(&mut self, lead: Lead, set: &WitnessSet) {
-        if self.lead == Some(lead) {
+    /// Records the witness set that the newest cluster state shows for `primary_role`. Has no effect unless
+    /// this node has reached a version in which it is that primary.
+    pub fn follow_witnesses(&mut self, primary_role: PrimaryRole, set: &WitnessSet) {
+        if self.primary_role == Some(primary_role) {
             self.promises.follow(set);
         }
     }
@@ -347,16 +346,16 @@ impl NodeLease {
     /// Records that requests for promises are about to be sent. Must be called *before* sending them (rule
     /// `leader-counts-longer`), and at the same interval by a primary with an empty witness list. Returns
     /// `None` if this node must not ask, because it is not a primary or has given up its lease.
-    pub fn ask(&mut self, now: BootInstant) -> Option<Ask> {
-        let lead = self.claim().filter(|_| self.handed_over.is_none())?;
+    pub fn ask(&mut self, now: BootInstant) -> Option<PendingPromise> {
+        let primary_role = self.claim().filter(|_| self.handed_over.is_none())?;
         let is_early = self.reached > self.in_force && self.rules.on(Rule::GrantWaitsForVersion);
         self.promises.ask(is_early.then_some(self.reached), now);
-        Some(Ask { lead, sent: now })
+        Some(PendingPromise { primary_role, sent: now })
     }
 
     /// Records that `from` has answered `ask` with a promise, and had the ACL users `users`.
-    pub fn promised(&mut self, from: Member, ask: Ask, users: UsersStamp) {
-        if self.lead == Some(ask.lead) {
+    pub fn promised(&mut self, from: Member, ask: PendingPromise, users: UsersStamp) {
+        if self.primary_role == Some(ask.primary_role) {
             self.promises.record(from, ask.sent, users);
         }
     }
@@ -375,7 +374,7 @@ impl NodeLease {
     pub fn proposal(&self) -> Option<WitnessProposal> {
         let witnesses = self.promises.proposal()?.map(<[Member]>::to_vec);
         let revision = self.promises.committed().revision;
-        Some(WitnessProposal { epoch: self.lead?.epoch, revision, witnesses })
+        Some(WitnessProposal { epoch: self.primary_role?.epoch, revision, witnesses })
     }
 
     /// Returns the witness set and the promises.
@@ -450,7 +449,7 @@ impl NodeLease {
     /// Returns the shard and epoch in which this node is the primary according to its newest cluster state,
     /// with or without a lease.
     #[must_use]
-    pub const fn lead(&self) -> Option<Lead> {
-        self.lead
+    pub const fn primary_role(&self) -> Option<PrimaryRole> {
+        self.primary_role
     }
 }

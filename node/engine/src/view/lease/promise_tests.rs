@@ -4,7 +4,7 @@ use super::*;
 use crate::view::samples::{incarnation, node, shard};
 use capstan_proto::witness::{FenceStage, Witness, WitnessStatus};
 
-const LEAD: Lead = Lead { shard: ShardId([0xa1; 20]), epoch: ShardEpoch(1) };
+const PRIMARY_ROLE: PrimaryRole = PrimaryRole { shard: ShardId([0xa1; 20]), epoch: ShardEpoch(1) };
 
 fn ms(ms: u64) -> BootInstant {
     BootInstant(ms * 1_000_000)
@@ -33,9 +33,9 @@ fn set(revision: u64, bytes: &[u8]) -> WitnessSet {
 
 fn primary_under(rules: Rules, set: &WitnessSet) -> NodeLease {
     let mut lease = NodeLease::new(node(1), incarnation(1), rules);
-    lease.reach(version(1), Some(LEAD));
+    lease.reach(version(1), Some(PRIMARY_ROLE));
     lease.in_force(version(1));
-    lease.follow_witnesses(LEAD, set);
+    lease.follow_witnesses(PRIMARY_ROLE, set);
     lease
 }
 
@@ -53,7 +53,7 @@ fn round(lease: &mut NodeLease, at: u64, from: &[u8]) {
 fn grant(lease: &mut NodeLease, at: u64) {
     let (node, incarnation, duration) = (node(1), incarnation(1), Duration::from_millis(100));
     let sequence = lease.send(StreamNumber(1), ms(at));
-    let grant = Grant { node, incarnation, lead: LEAD, duration, version: version(1) };
+    let grant = Grant { node, incarnation, primary_role: PRIMARY_ROLE, duration, version: version(1) };
     lease.answered(StreamNumber(1), sequence, Some(grant), ms(at));
 }
 
@@ -84,13 +84,13 @@ fn a_promise_counts_only_from_the_listed_incarnation_and_for_the_current_epoch()
     let mut lease = primary(&[2]);
     let ask = lease.ask(ms(0)).expect("it asks");
     lease.promised(Member { incarnation: incarnation(9), ..member(2) }, ask, UsersStamp::default());
-    let other = Ask { lead: Lead { shard: shard(2), ..LEAD }, ..ask };
+    let other = PendingPromise { primary_role: PrimaryRole { shard: shard(2), ..PRIMARY_ROLE }, ..ask };
     lease.promised(member(2), other, UsersStamp::default());
     assert_eq!(lease.until(), None);
     round(&mut lease, 200, &[2]);
     lease.promised(member(2), ask, UsersStamp::default());
     assert_eq!(lease.until(), Some(ms(1200)), "a late answer shortens nothing");
-    assert!(lease.reach(version(2), Some(Lead { epoch: ShardEpoch(2), ..LEAD })));
+    assert!(lease.reach(version(2), Some(PrimaryRole { epoch: ShardEpoch(2), ..PRIMARY_ROLE })));
     assert_eq!((lease.until(), lease.promises().committed()), (None, &WitnessSet::default()));
 }
 
@@ -121,13 +121,13 @@ fn a_proposed_witness_is_needed_until_a_later_revision_is_seen() {
     assert!(lease.propose(members(&[3]), ms(200)) && lease.propose(members(&[4]), ms(200)));
     assert_eq!(
         lease.proposal(),
-        Some(WitnessProposal { epoch: LEAD.epoch, revision: 1, witnesses: members(&[4]) })
+        Some(WitnessProposal { epoch: PRIMARY_ROLE.epoch, revision: 1, witnesses: members(&[4]) })
     );
     assert_eq!(lease.until(), Some(ms(1000)), "the first proposal may still be committed");
     round(&mut lease, 400, &[3, 4]);
     assert_eq!(lease.until(), Some(ms(1200)), "node 2 is still listed");
-    lease.follow_witnesses(LEAD, &set(2, &[4]));
-    lease.follow_witnesses(LEAD, &set(1, &[2]));
+    lease.follow_witnesses(PRIMARY_ROLE, &set(2, &[4]));
+    lease.follow_witnesses(PRIMARY_ROLE, &set(1, &[2]));
     assert_eq!((lease.until(), lease.proposal()), (Some(ms(1400)), None));
 }
 
@@ -140,12 +140,12 @@ fn after_proposing_an_absent_list_no_promise_counts() {
     lease.give_up();
     round(&mut lease, 10, &[2]);
     assert_eq!(lease.until(), None);
-    lease.follow_witnesses(LEAD, &set(2, &[2]));
+    lease.follow_witnesses(PRIMARY_ROLE, &set(2, &[2]));
     assert_eq!(lease.until(), Some(ms(1010)));
 }
 
 #[test]
-fn a_sole_node_renews_its_lease_by_asking_nobody() {
+fn sole_node_renews_its_lease_without_promises() {
     let mut lease = primary(&[]);
     round(&mut lease, 500, &[]);
     assert_eq!(lease.until(), Some(ms(1500)));
@@ -157,7 +157,7 @@ fn promises_wait_for_a_version_that_was_reached_and_is_not_in_force() {
     for witnesses in [&[][..], &[2]] {
         let mut lease = primary(witnesses);
         round(&mut lease, 0, witnesses);
-        lease.reach(version(2), Some(LEAD));
+        lease.reach(version(2), Some(PRIMARY_ROLE));
         round(&mut lease, 200, witnesses);
         assert_eq!(lease.until(), Some(ms(1000)));
         lease.in_force(version(2));

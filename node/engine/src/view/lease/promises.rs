@@ -6,7 +6,7 @@
 //!
 //! [`NodeLease`](super::NodeLease) owns a [`Promises`], and applies to it whatever voids or delays a grant.
 
-use super::Lead;
+use super::PrimaryRole;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;
 use capstan_proto::in_sync::Member;
@@ -23,8 +23,8 @@ const PROPOSED_MAX: usize = 2 * WITNESSES_MAX;
 
 /// A primary's record of a request for a promise. The caller keeps it until the answer arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ask {
-    pub lead: Lead,
+pub struct PendingPromise {
+    pub primary_role: PrimaryRole,
     /// A time before the request was sent, from which the promise counts (rule `leader-counts-longer`).
     pub sent: BootInstant,
 }
@@ -64,7 +64,8 @@ pub struct Promises {
     /// The time of the newest request whose version of the cluster state is in force. No promise counts from
     /// a later time. For the sole node of a cluster, this alone determines the lease.
     asked: Option<BootInstant>,
-    /// The newest request that waits for its version to be in force (rule `grant-waits-for-version`).
+    /// A version of the cluster state that is not in force yet, and the time of the newest request sent under
+    /// it. The request counts once that version is in force (rule `grant-waits-for-version`).
     early: Option<(Version, BootInstant)>,
 }
 

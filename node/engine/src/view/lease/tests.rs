@@ -16,8 +16,8 @@ fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, token: SpawnToken([counter as u8; 16]) }
 }
 
-fn lead(epoch: u64) -> Lead {
-    Lead { shard: ShardId([9; 20]), epoch: ShardEpoch(epoch) }
+fn primary_role(epoch: u64) -> PrimaryRole {
+    PrimaryRole { shard: ShardId([9; 20]), epoch: ShardEpoch(epoch) }
 }
 
 fn version(index: u64) -> Version {
@@ -25,13 +25,19 @@ fn version(index: u64) -> Version {
 }
 
 fn grant(epoch: u64, index: u64) -> Grant {
-    Grant { node: ME, incarnation: incarnation(1), lead: lead(epoch), duration: TTL, version: version(index) }
+    Grant {
+        node: ME,
+        incarnation: incarnation(1),
+        primary_role: primary_role(epoch),
+        duration: TTL,
+        version: version(index),
+    }
 }
 
 /// Returns the lease state of a primary in epoch 1 with version 1 in force.
 fn primary() -> NodeLease {
     let mut lease = NodeLease::new(ME, incarnation(1), Rules::ALL);
-    lease.reach(version(1), Some(lead(1)));
+    lease.reach(version(1), Some(primary_role(1)));
     lease.in_force(version(1));
     lease.settled(version(1));
     lease
@@ -48,7 +54,7 @@ fn a_lease_is_counted_from_the_instant_the_heartbeat_was_sent() {
 }
 
 #[test]
-fn an_answer_that_comes_after_its_lease_has_ended_is_worth_nothing() {
+fn grant_that_arrives_after_its_expiry_gives_no_lease() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(6000)), Some(GrantOutcome::Expired));
@@ -88,11 +94,11 @@ fn refusal_does_not_end_the_current_lease() {
 }
 
 #[test]
-fn a_grant_for_another_node_incarnation_shard_or_epoch_is_not_ours() {
+fn grant_for_another_node_incarnation_shard_or_epoch_is_ignored() {
     let foreign = [
         Grant { node: NodeId([2; 20]), ..grant(1, 1) },
         Grant { incarnation: incarnation(2), ..grant(1, 1) },
-        Grant { lead: Lead { shard: ShardId([8; 20]), ..lead(1) }, ..grant(1, 1) },
+        Grant { primary_role: PrimaryRole { shard: ShardId([8; 20]), ..primary_role(1) }, ..grant(1, 1) },
         grant(2, 1),
         grant(0, 1),
     ];
@@ -105,11 +111,11 @@ fn a_grant_for_another_node_incarnation_shard_or_epoch_is_not_ours() {
 }
 
 #[test]
-fn an_early_grant_waits_until_its_version_is_in_force_and_for_no_lane() {
+fn early_grant_waits_for_its_version_but_not_for_the_lanes() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     assert_eq!(lease.answered(STREAM, sequence, Some(grant(1, 3)), ms(1001)), Some(GrantOutcome::Early));
-    lease.reach(version(3), Some(lead(1)));
+    lease.reach(version(3), Some(primary_role(1)));
     assert_eq!(lease.until(), None, "reached, but whoever takes a lane does not know");
     lease.in_force(version(2));
     assert_eq!(lease.until(), None);
@@ -126,7 +132,7 @@ fn early_grants_are_bounded_and_the_newest_stay() {
         lease.answered(STREAM, sequence, Some(grant(1, 3)), ms(1200));
     }
     assert_eq!(lease.early.len(), EARLY_MAX);
-    lease.reach(version(3), Some(lead(1)));
+    lease.reach(version(3), Some(primary_role(1)));
     lease.in_force(version(3));
     assert_eq!(lease.until(), Some(ms(6099)));
 }
@@ -144,7 +150,7 @@ fn heartbeats_that_are_never_answered_are_forgotten_in_order() {
 
 #[test]
 fn change_of_role_or_epoch_ends_the_lease_before_any_lane_changes() {
-    for next in [None, Some(lead(2))] {
+    for next in [None, Some(primary_role(2))] {
         let mut lease = primary();
         let first = lease.send(STREAM, ms(1000));
         let second = lease.send(STREAM, ms(1100));
@@ -160,12 +166,12 @@ fn a_version_that_does_not_change_the_role_leaves_the_lease_alone() {
     let mut lease = primary();
     let sequence = lease.send(STREAM, ms(1000));
     lease.answered(STREAM, sequence, Some(grant(1, 1)), ms(1001));
-    assert!(!lease.reach(version(5), Some(lead(1))));
+    assert!(!lease.reach(version(5), Some(primary_role(1))));
     assert_eq!(lease.until(), Some(ms(6000)));
 }
 
 #[test]
-fn a_version_is_confirmed_when_every_lane_was_taken_since_and_never_before() {
+fn version_is_confirmed_only_after_every_lane_was_locked() {
     let mut lease = primary();
     lease.reach(version(4), None);
     lease.settled(version(4));
@@ -180,8 +186,8 @@ fn a_version_is_confirmed_when_every_lane_was_taken_since_and_never_before() {
 fn an_older_state_never_brings_a_role_back() {
     let mut lease = primary();
     lease.reach(version(4), None);
-    assert!(!lease.reach(version(3), Some(lead(1))));
-    assert_eq!(lease.lead(), None);
+    assert!(!lease.reach(version(3), Some(primary_role(1))));
+    assert_eq!(lease.primary_role(), None);
 }
 
 #[test]

@@ -5,8 +5,7 @@ use crate::view::{LocalEndpoint, View};
 use capstan_proto::topology::{EndpointType, NodeRow, SlotRun};
 
 /// Writes `CLUSTER SLOTS`: one entry per range of slots, sorted by first slot. An entry has the first and
-/// last
-/// slot, the primary, and the replicas that are in sync and have not failed.
+/// last slot, the primary, and the replicas that are in sync and have not failed.
 pub(crate) fn slots(view: &View, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     let entry = |run: &SlotRun| {
         let shard = view.topology().shards.get(&run.owner?)?;

@@ -8,7 +8,7 @@ use capstan_proto::level::Level;
 use capstan_proto::settings::SERVE_WITHOUT_META;
 use capstan_proto::topology::Row;
 
-const LEAD: Lead = Lead { shard: ShardId([0xa1; 20]), epoch: ShardEpoch(1) };
+const PRIMARY_ROLE: PrimaryRole = PrimaryRole { shard: ShardId([0xa1; 20]), epoch: ShardEpoch(1) };
 
 /// Node 1, the primary of shard 1, whose replica is node 4. Node 2 is another primary, and node 5 a spare.
 struct Scene {
@@ -24,7 +24,7 @@ impl Scene {
         let mut topology = cluster();
         topology.level = Level::SEVENTH;
         let mut lease = NodeLease::new(node(1), incarnation(1), Rules::ALL);
-        lease.reach(Version::default(), Some(LEAD));
+        lease.reach(Version::default(), Some(PRIMARY_ROLE));
         Self { topology, lease, choice: WitnessChoice::default(), now_ms: 0, has_meta: true }
     }
 
@@ -35,9 +35,9 @@ impl Scene {
             let (now, row) = (ms(self.now_ms), &self.topology.shards[&shard(1)]);
             let sequence = self.lease.send(StreamNumber(1), now);
             let (node, incarnation, version) = (node(1), incarnation(1), Version::default());
-            let grant = Grant { node, incarnation, lead: LEAD, duration: PROMISE, version };
+            let grant = Grant { node, incarnation, primary_role: PRIMARY_ROLE, duration: PROMISE, version };
             self.lease.answered(StreamNumber(1), sequence, self.has_meta.then_some(grant), now);
-            self.lease.follow_witnesses(LEAD, &row.witness_set);
+            self.lease.follow_witnesses(PRIMARY_ROLE, &row.witness_set);
             if let Wanted::List(list) = self.choice.review(&self.topology, row, &self.lease, now)
                 && self.lease.propose(list.clone(), now)
             {

@@ -15,7 +15,7 @@ mod tests;
 
 pub use choice::{Wanted, WitnessChoice};
 
-use super::lease::{Lead, PROMISE};
+use super::lease::{PROMISE, PrimaryRole};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{GroupId, ShardEpoch, ShardId, Version};
 use capstan_proto::in_sync::Member;
@@ -36,7 +36,7 @@ const SUSPENDED_AFTER: Duration = PROMISE_INTERVAL.saturating_mul(2);
 pub struct PromiseRequest {
     /// The meta group of the primary.
     pub group: GroupId,
-    pub lead: Lead,
+    pub primary_role: PrimaryRole,
     pub primary: Member,
     /// The incarnation that is asked. No other one promises.
     pub witness: Member,
@@ -99,21 +99,22 @@ impl WitnessState {
     /// Handles a request that was received before `now`, and returns whether the answer is a promise. `copy`
     /// is the newest cluster state that this node has received.
     pub fn answer(&mut self, request: &PromiseRequest, copy: &Topology, now: BootInstant) -> bool {
-        let PromiseRequest { group, lead, primary, witness } = *request;
+        let PromiseRequest { group, primary_role, primary, witness } = *request;
         if witness != self.me
             || copy.version < self.version
             || copy.group != Some(group)
-            || Lead::of(copy, primary.node, primary.incarnation) != Some(lead)
+            || PrimaryRole::of(copy, primary.node, primary.incarnation) != Some(primary_role)
         {
             return false;
         }
-        if let Some(listing) = self.listed.get_mut(&lead.shard) {
+        if let Some(listing) = self.listed.get_mut(&primary_role.shard) {
             listing.heard = now;
         }
-        let is_open = copy.shards.get(&lead.shard).is_some_and(|it| it.witness_set.stage == FenceStage::Open);
+        let is_open =
+            copy.shards.get(&primary_role.shard).is_some_and(|it| it.witness_set.stage == FenceStage::Open);
         if is_open {
             self.promised.retain(|_, until| now < *until);
-            self.promised.insert(lead.shard, now.after(counted_by_leader(PROMISE)));
+            self.promised.insert(primary_role.shard, now.after(counted_by_leader(PROMISE)));
         }
         is_open
     }

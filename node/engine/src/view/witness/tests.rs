@@ -27,8 +27,8 @@ pub(super) fn commit(copy: &mut Topology, witnesses: Option<Vec<Member>>, stage:
 }
 
 fn request() -> PromiseRequest {
-    let lead = Lead { shard: shard(1), epoch: ShardEpoch(1) };
-    PromiseRequest { group: GROUP, lead, primary: member(1), witness: member(4) }
+    let primary_role = PrimaryRole { shard: shard(1), epoch: ShardEpoch(1) };
+    PromiseRequest { group: GROUP, primary_role, primary: member(1), witness: member(4) }
 }
 
 /// Node 4, a replica of shard 1, and its copy of the cluster state.
@@ -66,8 +66,14 @@ fn a_witness_promises_only_to_the_living_primary_that_its_copy_shows() {
     let other = |byte| Member { incarnation: incarnation(9), ..member(byte) };
     for wrong in [
         PromiseRequest { group: GroupId([8; 16]), ..request() },
-        PromiseRequest { lead: Lead { epoch: ShardEpoch(2), ..request().lead }, ..request() },
-        PromiseRequest { lead: Lead { shard: shard(2), ..request().lead }, ..request() },
+        PromiseRequest {
+            primary_role: PrimaryRole { epoch: ShardEpoch(2), ..request().primary_role },
+            ..request()
+        },
+        PromiseRequest {
+            primary_role: PrimaryRole { shard: shard(2), ..request().primary_role },
+            ..request()
+        },
         PromiseRequest { primary: member(2), ..request() },
         PromiseRequest { primary: other(1), ..request() },
         PromiseRequest { witness: other(4), ..request() },

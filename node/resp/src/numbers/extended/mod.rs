@@ -398,7 +398,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_makes_it_panic(text in "[-+0-9.e]{0,24}", other in "[-+0-9.e]{0,12}") {
+        fn arbitrary_text_causes_no_panic(text in "[-+0-9.e]{0,24}", other in "[-+0-9.e]{0,12}") {
             if let (Read::Finite(a), Read::Finite(b)) = (read(text.as_bytes()), read(other.as_bytes())) {
                 prop_assert_eq!(add(a, b), add(b, a));
                 let _ = add(a, b).map(Extended::text);
@@ -406,7 +406,7 @@ mod tests {
         }
 
         #[test]
-        fn what_was_taken_away_can_be_added_again(a in -1_000_000i32..1_000_000, b in -1_000_000i32..1_000_000) {
+        fn subtraction_undoes_addition_within_the_precision(a in -1_000_000i32..1_000_000, b in -1_000_000i32..1_000_000) {
             let (a, b) = (number(&format!("{}.{:03}", a / 1000, a.abs() % 1000)), number(&format!("{b}e-4")));
             let minus = Extended { negative: !b.negative, ..b };
             let back = add(add(a, b).expect("finite"), minus).expect("finite");

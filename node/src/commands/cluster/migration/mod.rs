@@ -15,7 +15,7 @@ use crate::control::propose::Proposer;
 use crate::engine::Engine;
 use crate::resp::Reply;
 use crate::view::View;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use crate::view::moves::{Cause, Move, MoveState};
 use capstan_proto::migration::MigrationId;
 use capstan_proto::slot::SlotRange;
@@ -54,8 +54,10 @@ fn error_text(core: &Engine, shown: &Move) -> String {
             }
         },
         MoveState::Running => {
-            let lead = core.view_now().shard().map(|shard| Lead { shard: shard.id, epoch: shard.epoch });
-            let import = core.report.imports(lead).into_iter().find(|(id, _)| *id == shown.migration.id);
+            let primary_role =
+                core.view_now().shard().map(|shard| PrimaryRole { shard: shard.id, epoch: shard.epoch });
+            let import =
+                core.report.imports(primary_role).into_iter().find(|(id, _)| *id == shown.migration.id);
             import.map(|(_, taken)| taken.trouble).unwrap_or_default()
         }
     }

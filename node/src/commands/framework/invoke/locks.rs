@@ -114,10 +114,10 @@ pub(crate) fn may_touch(
                 // updates the lane's slots.
                 return Err(Busy { lane: lane.number() }.into());
             }
-            if let Some(way) = lane.moving.transfer_of(key.hash, now.boot)
+            if let Some(transfer) = lane.moving.transfer_of(key.hash, now.boot)
                 && spec.flags.contains(Flags::WRITE)
             {
-                return Err(WaitReason::Moving(way.clone()).into());
+                return Err(WaitReason::Moving(transfer.clone()).into());
             }
             core.engine.report.served(now.boot);
             Ok(access)
@@ -157,7 +157,9 @@ pub(crate) fn may_touch(
 /// write any key of its lanes and cannot wait once it runs, so this is checked before it starts.
 #[inline]
 pub(crate) fn has_no_moving_keys(lane: &LaneGuard<'_>, now: Now) -> Result<(), Refused> {
-    lane.moving.any_transfer(now.boot).map_or(Ok(()), |way| Err(WaitReason::Moving(way.clone()).into()))
+    lane.moving
+        .any_transfer(now.boot)
+        .map_or(Ok(()), |transfer| Err(WaitReason::Moving(transfer.clone()).into()))
 }
 
 /// Checks that a command which unlocked its lanes to wait may continue on `slot`. The lease must be valid,

@@ -286,7 +286,8 @@ fn parse_weight(text: &[u8]) -> Option<f64> {
     parse_float(text).filter(|weight| *weight != 0.0 || is_written_as_zero())
 }
 
-/// Like [`parse_weight`], with the rules of C's `strtod`: leading blanks are skipped, and an empty string is 0.
+/// Like [`parse_weight`], with the rules of C's `strtod`: leading blanks are skipped, and an empty string is
+/// 0.
 fn parse_weight_before_redis_8(text: &[u8]) -> Option<f64> {
     let text = text.trim_ascii_start();
     if text.is_empty() { Some(0.0) } else { parse_float(text) }

@@ -262,7 +262,7 @@ impl<'c> Run<'_, 'c> {
                 WaitReason::Paused => long::block_on(core.engine.pauses.changed(&*core.engine.env.clock)),
                 // The script holds lanes, so it would delay the role change that may end the gap.
                 WaitReason::Lease => false,
-                WaitReason::Moving(way) => long::block_on(way.wait(&*core.engine.env.clock)),
+                WaitReason::Moving(transfer) => long::block_on(transfer.wait(&*core.engine.env.clock)),
                 // The lane had not yet applied a change of this node's access. Locking it again applies the
                 // change, so there is nothing to wait for.
                 WaitReason::Busy(_) | WaitReason::Long => true,

@@ -5,8 +5,8 @@
 //! thread once it has started. So the other tasks move instead: a new thread takes over the connections of
 //! the worker thread, and the script keeps the old thread.
 //!
-//! More threads than CPUs finish no script sooner, and take CPU time from the thread that renews the lease. So
-//! while many scripts run long already, the next one keeps its worker thread for longer.
+//! More threads than CPUs finish no script sooner, and take CPU time from the thread that renews the lease.
+//! So while many scripts run long already, the next one keeps its worker thread for longer.
 
 use super::run::Run;
 use crate::clients::scripts::{GATE, Kind, LongScript};
@@ -320,7 +320,8 @@ impl Run<'_, '_> {
     }
 }
 
-/// Returns how long a script may block its worker thread while `long_scripts` others run on their own threads.
+/// Returns how long a script may block its worker thread while `long_scripts` others run on their own
+/// threads.
 fn inline_limit(long_scripts: usize, workers: usize) -> Duration {
     let excess = (long_scripts + 1).saturating_sub(workers + EXTRA_LONG_SCRIPTS);
     let limit = CROWDED_INLINE_STEP.saturating_mul(u32::try_from(excess).unwrap_or(u32::MAX));

@@ -26,7 +26,8 @@ use std::sync::atomic::Ordering;
 const REPLICATED: [&str; 3] = ["publish", "spublish", "pfcount"];
 /// `KeyBuffers` with room for more keys than this are freed instead of being reused by the next script.
 const REUSED_KEYS_MAX: usize = 1024;
-/// A command's key is compared with this many declared keys. More comparisons would cost more than hashing it.
+/// A command's key is compared with this many declared keys. More comparisons would cost more than hashing
+/// it.
 const COMPARED_KEYS_MAX: usize = 2;
 
 /// Reusable buffers for the keys of a command.
@@ -244,8 +245,8 @@ impl Host for Run<'_, '_> {
 }
 
 impl KeyBuffers {
-    /// Finds the keys of a command. `script_args` are the arguments of the EVAL or FCALL, whose first keys are
-    /// not hashed again.
+    /// Finds the keys of a command. `script_args` are the arguments of the EVAL or FCALL, whose first keys
+    /// are not hashed again.
     #[inline]
     fn find(&mut self, ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>, script_args: Args<'_>) {
         self.found.clear();

@@ -100,9 +100,10 @@ impl Fixture {
         let version: Version = self.topology.version;
         self.incarnation.with_lease(|lease, now| {
             let sequence = lease.send(StreamNumber(1), now);
-            let lead = lease.lead().expect("leads");
+            let primary_role = lease.primary_role().expect("leads");
             let duration = Duration::from_secs(3600);
-            let grant = Grant { node: node(1), incarnation: incarnation_of(1), lead, duration, version };
+            let grant =
+                Grant { node: node(1), incarnation: incarnation_of(1), primary_role, duration, version };
             lease.answered(StreamNumber(1), sequence, Some(grant), now);
         });
     }

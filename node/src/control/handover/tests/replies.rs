@@ -34,7 +34,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     } else {
         outbox.begin_turn();
     }
-    let stamp = ReplyConditions { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
+    let conditions = ReplyConditions { batch: 0, under_lease: true, tenure: core.engine.serving.tenure(now) };
     let reply = run_command(&core, &format!("INCR {KEY}\n")).expect("served").into_bytes();
     let written = || {
         let mut out = crate::resp::Reply::default();
@@ -44,7 +44,7 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
     if stall == Stall::BeforeItParks {
         // This test's runtime never makes the thread flush its buffered replies.
         flush::gather_on_this_thread();
-        outbox.end_turn(&core.engine, written(), stamp);
+        outbox.end_turn(&core.engine, written(), conditions);
     }
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
     until("what was executed is sealed", || core.engine.log.is_sent(2)).await;
@@ -56,8 +56,8 @@ async fn reply_of_a_slow_worker(stall: Stall) -> String {
             "a reply is owed"
         );
         match stall {
-            Stall::AfterAWait => outbox.answered(&core.engine, reply.clone(), stamp),
-            _ => outbox.end_turn(&core.engine, written(), stamp),
+            Stall::AfterAWait => outbox.answered(&core.engine, reply.clone(), conditions),
+            _ => outbox.end_turn(&core.engine, written(), conditions),
         };
     }
     until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;

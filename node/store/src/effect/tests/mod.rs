@@ -140,7 +140,7 @@ fn contents(lanes: &Lanes) -> Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 4 } else { 128 }, ..Default::default() })]
     #[test]
-    fn lanes_hold_what_a_map_would_hold_and_count_it_right(
+    fn lanes_and_their_counters_match_a_map(
         steps in proptest::collection::vec(step(), 0..60), through_bytes: bool
     ) {
         let lanes = Lanes::new(4, DATABASES, 1);

@@ -45,7 +45,7 @@ proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(if cfg!(miri) { 1 } else { 64 }))]
 
     #[test]
-    fn an_array_holds_what_a_map_holds(steps in steps()) {
+    fn array_behaves_like_a_map(steps in steps()) {
         let (mut array, mut map) = (Array::default(), BTreeMap::new());
         for step @ (_, from, count, _) in steps {
             changes_of(step, |change| {
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn a_copy_in_parts_ends_equal_though_the_array_changes(before in steps(), meanwhile in steps()) {
+    fn array_is_copied_exactly_while_it_changes(before in steps(), meanwhile in steps()) {
         let (mut array, mut copy) = (Array::default(), Array::default());
         before.into_iter().for_each(|step| changes_of(step, |change| _ = array.apply(change)));
         let (mut from, to, mut meanwhile) = (Some(0), array.length(), meanwhile.into_iter());
@@ -85,7 +85,7 @@ proptest! {
     }
 
     #[test]
-    fn a_payload_comes_back_and_one_that_is_cut_off_is_refused(steps in steps(), number in any::<i64>(), cut in any::<usize>()) {
+    fn payload_round_trips_and_a_truncated_one_is_refused(steps in steps(), number in any::<i64>(), cut in any::<usize>()) {
         let (mut array, mut bytes) = (Array::default(), Vec::new());
         steps.into_iter().for_each(|step| changes_of(step, |change| _ = array.apply(change)));
         array.apply(Change::Set { index: 7, value: number.to_string().as_bytes() });

@@ -62,7 +62,7 @@ fn compare(hash: View<'_>, model: &Model, now: UnixMs) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
     #[test]
-    fn a_hash_with_deadlines_holds_what_a_map_would_hold(
+    fn hash_with_deadlines_behaves_like_a_map(
         plain in prop_oneof![3 => 0u16..6, 1 => 504u16..514], more in 1u16..20, longest in prop_oneof![3 => Just(65usize), 1 => Just(67)],
         now in 0u64..12,
         steps in proptest::collection::vec((0u8..6, any::<u16>(), any::<usize>(), proptest::option::weighted(0.8,

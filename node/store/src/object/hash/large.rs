@@ -150,7 +150,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 48 }, ..Default::default() })]
         #[test]
-        fn deadlines_are_those_of_a_map(
+        fn field_deadlines_match_a_map(
             fields in 1u16..400, now in 0u64..40, kept_one_in in 1usize..20,
             steps in proptest::collection::vec((0u8..5, any::<u16>(), proptest::option::weighted(0.8, 1u64..40)), 0..1200)
         ) {

@@ -6,8 +6,8 @@ use crate::object::name_filter::NameFilter;
 use crate::object::{Collection, Done};
 use crate::raw::Entry;
 
-/// Sets `field` as [`Hash::change`] does, but rarely searches a packed hash for it. All fields of the hash must
-/// have been added with the same `names`.
+/// Sets `field` as [`Hash::change`] does, but rarely searches a packed hash for it. All fields of the hash
+/// must have been added with the same `names`.
 pub(crate) fn load_field(
     entry: &mut Entry,
     hasher: &Hasher,

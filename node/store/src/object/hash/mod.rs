@@ -365,7 +365,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 48 }, ..Default::default() })]
         #[test]
-        fn a_hash_holds_what_a_map_would_hold(
+        fn hash_behaves_like_a_map(
             fields in 1u16..1500, longest in 1usize..80,
             steps in proptest::collection::vec((0u8..4, any::<u16>(), any::<usize>()), 0..1500)
         ) {

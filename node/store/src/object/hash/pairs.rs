@@ -1,7 +1,7 @@
 //! The packed form of a hash without deadlines: fields and values alternately, in insertion order.
 //!
-//! A hash of at least [`COUNTED_MIN`] fields starts with the byte [`COUNTED`] and a two-byte field count. A smaller
-//! hash is counted quickly, and three more bytes could push it into the next size class.
+//! A hash of at least [`COUNTED_MIN`] fields starts with the byte [`COUNTED`] and a two-byte field count. A
+//! smaller hash is counted quickly, and three more bytes could push it into the next size class.
 
 use crate::key::same;
 use crate::object::packed::{Head, Packed};
@@ -121,8 +121,8 @@ pub(super) fn set(entry: &mut Entry, field: &[u8], value: &[u8]) -> Option<Done>
     }
 }
 
-/// Adds a new field to a hash in this form that has `count` fields. Returns `None` if the hash would become too
-/// large for it.
+/// Adds a new field to a hash in this form that has `count` fields. Returns `None` if the hash would become
+/// too large for it.
 #[inline]
 pub(super) fn append(entry: &mut Entry, count: usize, field: &[u8], value: &[u8]) -> Option<Done> {
     let fits = count < PACKED_FIELDS_MAX && field.len().max(value.len()) <= PACKED_TEXT_MAX;

@@ -31,8 +31,8 @@ impl Timer {
 #[derive(Debug, Clone, Default)]
 pub(in crate::object) struct Timers {
     heap: Vec<Timer>,
-    /// Indexed by id. A group exists only while one of its fields has a deadline. The vector is empty until the
-    /// heap outgrows [`UNINDEXED_MAX`], and again once the heap is empty.
+    /// Indexed by id. A group exists only while one of its fields has a deadline. The vector is empty until
+    /// the heap outgrows [`UNINDEXED_MAX`], and again once the heap is empty.
     positions: Vec<Option<Box<PositionGroup>>>,
     /// The number of groups in `positions`.
     groups: usize,
@@ -57,7 +57,8 @@ impl Timers {
         self.heap.get(self.position(field)?).map(|timer| timer.at())
     }
 
-    /// Iterates over the fields whose deadlines have passed. Visits only those and their children in the heap.
+    /// Iterates over the fields whose deadlines have passed. Visits only those and their children in the
+    /// heap.
     pub(super) fn due(&self, now: UnixMs) -> impl Iterator<Item = ElementId> {
         let is_due = move |position: &usize| self.heap.get(*position).is_some_and(|timer| timer.at() <= now);
         let mut pending: Vec<usize> = Some(0).into_iter().filter(is_due).collect();

@@ -81,7 +81,7 @@ impl Chunk {
 }
 
 #[test]
-fn a_large_element_of_a_round_size_takes_no_more() {
+fn power_of_two_element_has_no_chunk_overhead() {
     for size in [4 << 10, 16 << 10] {
         let chunk = Chunk::single(&vec![7; size]);
         assert_eq!((chunk.memory(), chunk.elements().get(0).map(<[u8]>::len)), (size, Some(size)));

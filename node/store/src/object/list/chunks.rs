@@ -10,11 +10,13 @@ use crate::object::Done;
 use crate::object::blocks::Relocatable;
 use std::collections::{VecDeque, vec_deque};
 
-/// OBJECT ENCODING shows `quicklist` once a list has more bytes than this (Redis' `list-max-listpack-size -2`).
+/// OBJECT ENCODING shows `quicklist` once a list has more bytes than this (Redis' `list-max-listpack-size
+/// -2`).
 const LISTPACK_BYTES_MAX: usize = 8 * 1024;
 /// A list of one chunk reports the `listpack` encoding again once it shrinks to this many bytes.
 const SHORT_BYTES: usize = LISTPACK_BYTES_MAX / 2;
-/// A full chunk is halved to make room for an element of up to this many bytes. A longer one gets a new chunk.
+/// A full chunk is halved to make room for an element of up to this many bytes. A longer one gets a new
+/// chunk.
 const HALVING_BYTES_MAX: usize = RUN_BYTES_MAX / 8;
 
 const _: () = assert!(RUN_BYTES_MAX + super::small::LENGTH_BYTES_MAX <= LISTPACK_BYTES_MAX);

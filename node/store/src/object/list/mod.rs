@@ -107,8 +107,8 @@ fn enlarge(entry: &mut Entry, change: Change<'_>) -> Done {
     done
 }
 
-/// Iterates over `elements` without those at the ascending indexes in `gone`. `base` is the index of the first
-/// element.
+/// Iterates over `elements` without those at the ascending indexes in `gone`. `base` is the index of the
+/// first element.
 fn without<'a>(
     elements: impl Iterator<Item = &'a [u8]>,
     base: usize,

@@ -1,8 +1,8 @@
 //! Consecutive elements of a list in one buffer: all their bytes, and then all their lengths. A small list is
 //! one run, and so is each chunk of a large list.
 //!
-//! A length below 128 takes one byte. A longer one takes two bytes of seven bits each, and both have their top
-//! bit set, so the lengths can be read in either direction. The owner of the buffer stores the [`Shape`].
+//! A length below 128 takes one byte. A longer one takes two bytes of seven bits each, and both have their
+//! top bit set, so the lengths can be read in either direction. The owner of the buffer stores the [`Shape`].
 //!
 //! A run of one element may omit its length, and is then *bare*.
 
@@ -81,8 +81,8 @@ impl Replacement<'_> {
     }
 }
 
-/// Appends a run of `elements` to `out`, and returns its shape. Returns `None`, and leaves `out` in any state,
-/// if the run would exceed [`RUN_BYTES_MAX`].
+/// Appends a run of `elements` to `out`, and returns its shape. Returns `None`, and leaves `out` in any
+/// state, if the run would exceed [`RUN_BYTES_MAX`].
 pub(super) fn write<'e>(elements: impl Iterator<Item = &'e [u8]>, out: &mut Vec<u8>) -> Option<Shape> {
     let (start, mut lengths, mut count) = (out.len(), Vec::new(), 0);
     for element in elements {
@@ -219,7 +219,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 4 } else { 128 }, ..Default::default() })]
         #[test]
-        fn a_run_holds_what_a_vector_would_hold(steps in proptest::collection::vec((
+        fn run_behaves_like_a_vector(steps in proptest::collection::vec((
             0usize..40, prop_oneof![3 => Just(0), 1 => 0usize..4],
             proptest::option::weighted(0.9, prop_oneof![20 => 0usize..40, 3 => 120usize..260, 1 => 5000usize..20_000]),
         ), 0..80)) {

@@ -94,7 +94,7 @@ fn apply(list: &mut Entry, model: &mut VecDeque<Vec<u8>>, number: usize, step: S
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 64 }, ..Default::default() })]
     #[test]
-    fn a_list_holds_what_a_deque_would_hold(steps in proptest::collection::vec(step(), 0..160)) {
+    fn list_behaves_like_a_deque(steps in proptest::collection::vec(step(), 0..160)) {
         let (mut list, mut model) = (empty(), VecDeque::new());
         for (number, step) in steps.into_iter().enumerate() {
             apply(&mut list, &mut model, number, step);
@@ -132,7 +132,7 @@ fn a_list_is_chunked_when_it_has_many_elements_or_many_bytes() {
 }
 
 #[test]
-fn a_long_list_stays_one_though_little_is_left_in_its_first_chunks() {
+fn list_stays_chunked_when_its_first_chunks_shrink() {
     let mut list = empty();
     for number in 0..40 {
         change(&mut list, Change::Push { end: End::Right, value: &text(number, 5000) });

@@ -1,8 +1,8 @@
-//! A sorted sequence with ranks: a B+ tree whose inner nodes count the elements below each child. It finds the
-//! element at a rank, and the rank of an element, in logarithmic time.
+//! A sorted sequence with ranks: a B+ tree whose inner nodes count the elements below each child. It finds
+//! the element at a rank, and the rank of an element, in logarithmic time.
 //!
-//! The tree does not know the order. Callers pass a predicate that is true for a prefix of the sequence, as for
-//! `slice::partition_point`.
+//! The tree does not know the order. Callers pass a predicate that is true for a prefix of the sequence, as
+//! for `slice::partition_point`.
 //!
 //! # Invariants
 //!
@@ -119,14 +119,15 @@ impl<T: Copy> Ranked<T> {
         }
     }
 
-    /// Overwrites the last element for which `is_in_prefix` is true. `element` must have the same place in the order.
+    /// Overwrites the last element for which `is_in_prefix` is true. `element` must have the same place in
+    /// the order.
     pub(crate) fn replace(&mut self, element: T, mut is_in_prefix: impl FnMut(T) -> bool) {
         self.root.replace(element, &mut is_in_prefix);
     }
 }
 
-/// Step `n` descends to rank `n * MERGE_BELOW_WIDTH`, and visits the tree nodes on that path that no earlier step
-/// has reached. A tree node with fewer elements than that may be missed.
+/// Step `n` descends to rank `n * MERGE_BELOW_WIDTH`, and visits the tree nodes on that path that no earlier
+/// step has reached. A tree node with fewer elements than that may be missed.
 impl<T> Relocatable for Ranked<T> {
     fn steps(&self) -> usize {
         self.len.div_ceil(MERGE_BELOW_WIDTH)
@@ -204,7 +205,8 @@ fn insert_or_split<I>(
 }
 
 impl<T> Child<T> {
-    /// Returns whether the element at `offset` is below this child. If not, makes `offset` relative to the next.
+    /// Returns whether the element at `offset` is below this child. If not, makes `offset` relative to the
+    /// next.
     #[inline]
     fn contains_or_skip(&self, offset: &mut usize) -> bool {
         offset.checked_sub(self.count).map(|rest| *offset = rest).is_none()

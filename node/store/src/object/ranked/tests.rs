@@ -34,7 +34,7 @@ fn tree_of(values: impl Iterator<Item = u32>) -> Ranked<u32> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 48 }, ..Default::default() })]
     #[test]
-    fn a_ranked_tree_holds_what_a_sorted_vector_would_hold(
+    fn ranked_tree_behaves_like_a_sorted_vector(
         steps in proptest::collection::vec((0u8..8, 0u32..20_000), 0..9000), removals_in_eight in 0u8..6
     ) {
         let (mut tree, mut model) = (Ranked::default(), Vec::<u32>::new());

@@ -335,7 +335,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
         #[test]
-        fn a_set_holds_what_a_tree_would_hold(
+        fn set_behaves_like_a_btree_set(
             kinds in 1u8..11,
             steps in proptest::collection::vec((0u8..4, any::<u8>(), -400i64..400), 0..900)
         ) {
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_changes_its_form_where_redis_does() {
+    fn set_changes_its_encoding_at_the_thresholds_of_redis() {
         let hasher = Hasher::seeded(7);
         let add = |set: &mut Entry, member: &str| {
             Set::change(set, &hasher, Change::Add { member: member.as_bytes() });

@@ -2,10 +2,11 @@
 //! ten bytes per element.
 //!
 //! The index consists of segments of a few hundred ids. It grows by splitting one segment and shrinks by
-//! merging two (linear hashing), so no change rehashes more than about a thousand keys. Each segment is a hash
-//! table with a size of its own, made of groups that fill one cache line.
+//! merging two (linear hashing), so no change rehashes more than about a thousand keys. Each segment is a
+//! hash table with a size of its own, made of groups that fill one cache line.
 //!
-//! A hash supplies a bucket's tag in bits 0 to 7, the segment in bits 8 to 31, and the group in bits 32 to 63.
+//! A hash supplies a bucket's tag in bits 0 to 7, the segment in bits 8 to 31, and the group in bits 32 to
+//! 63.
 
 use super::ElementId;
 use crate::compaction::Relocator;
@@ -236,8 +237,8 @@ impl Index {
         self.segments.push(Segment::default());
         let elements = self.segments[parent_of(child)].elements(rehash).into_iter();
         let (moved, kept): (Vec<_>, Vec<_>) = elements.partition(|(hash, _)| self.segment_of(*hash) == child);
-        // Both parts get room to last until their own split. Segments are then freed in the order in which they
-        // were allocated, which leaves no fragments.
+        // Both parts get room to last until their own split. Segments are then freed in the order in which
+        // they were allocated, which leaves no fragments.
         let spare = (kept.len() + moved.len()) / 2;
         self.replace(parent_of(child), Segment::of(&kept, spare));
         self.replace(child, Segment::of(&moved, spare));

@@ -1,5 +1,5 @@
-//! The table behind a large hash, set or sorted set: keys with values, packed into pages, and an index by key.
-//! Design decision 0060 gives the reasons.
+//! The table behind a large hash, set or sorted set: keys with values, packed into pages, and an index by
+//! key. Design decision 0060 gives the reasons.
 //!
 //! An element's [`ElementId`] is its page and its cell in that page. It stays the same while the table grows,
 //! and when the element's value changes. A new element takes a free cell if there is one.
@@ -235,7 +235,8 @@ impl Table {
         self.change_page(found.id, |page, cell| page.set_value(cell, value));
     }
 
-    /// Removes an element. Other elements may then get new ids, and `renumbered` is called after each of them.
+    /// Removes an element. Other elements may then get new ids, and `renumbered` is called after each of
+    /// them.
     pub(super) fn remove(&mut self, found: Found, mut renumbered: impl FnMut(&Self, Renumbered)) {
         let page = found.id.page();
         if self.pages[page].free_cell().is_none() && page + 1 < self.pages.len() {
@@ -395,8 +396,8 @@ impl<'a> Places for &'a Table {
     }
 
     /// Returns a number that changes when another table replaces this one, which tells a scan that its cursor
-    /// is stale. It also differs between processes, because after a failover a client may continue its scan on
-    /// the new primary, whose table has another order.
+    /// is stale. It also differs between processes, because after a failover a client may continue its scan
+    /// on the new primary, whose table has another order.
     fn layout_tag(self) -> Option<u16> {
         Some(self.hasher.tag(self.serial))
     }

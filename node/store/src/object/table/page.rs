@@ -112,7 +112,8 @@ impl Page {
         }
     }
 
-    /// Returns the bytes that the record of `cell` occupies in the buffer, which are none if the cell is free.
+    /// Returns the bytes that the record of `cell` occupies in the buffer, which are none if the cell is
+    /// free.
     #[inline]
     fn range(&self, cell: usize) -> Range<usize> {
         let offsets = self.bytes.get(2 * cell..).and_then(<[u8]>::first_chunk);
@@ -144,8 +145,8 @@ impl Page {
         prefetch(self.bytes.as_ptr().wrapping_add(self.range(cell).start));
     }
 
-    /// Prefetches where the record of `cell` would be if all records had the same size. This does not wait for
-    /// the offsets, so the two cache misses overlap.
+    /// Prefetches where the record of `cell` would be if all records had the same size. This does not wait
+    /// for the offsets, so the two cache misses overlap.
     #[inline]
     pub(super) fn prefetch_likely_record(&self, cell: usize) {
         let record_bytes = self.bytes.len().saturating_sub(OFFSETS_BYTES);

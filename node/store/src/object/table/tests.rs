@@ -68,7 +68,7 @@ fn key(number: usize) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 32 }, ..Default::default() })]
     #[test]
-    fn a_table_holds_what_a_map_would_hold(
+    fn table_behaves_like_a_map(
         seed: u64, keys in prop_oneof![1usize..20, 20usize..300, 300usize..6000],
         removal_percents in proptest::collection::vec(prop_oneof![Just(0), Just(100), 0u32..100], 1..6)
     ) {

@@ -209,7 +209,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the number of leading elements for whose score `is_in_prefix` is true, like `slice::partition_point`.
+    /// Returns the number of leading elements for whose score `is_in_prefix` is true, like
+    /// `slice::partition_point`.
     pub fn partition_by_score(self, mut is_in_prefix: impl FnMut(Score) -> bool) -> usize {
         match self {
             Self::Small(packed) => {

@@ -19,7 +19,7 @@ fn score(value: i32) -> Score {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 96 }, ..Default::default() })]
     #[test]
-    fn a_sorted_set_holds_what_a_sorted_map_would_hold(
+    fn sorted_set_behaves_like_a_sorted_map(
         members in 1u16..400, steps in proptest::collection::vec((0u8..5, any::<u16>(), -9i32..9), 0..700)
     ) {
         let hasher = Hasher::seeded(7);

@@ -156,12 +156,12 @@ impl MigrateJob {
     /// given, and returns MIGRATE's reply.
     pub(super) async fn run(self: Box<Self>, first: Part) -> Answer {
         match self.transfer(first).await {
-            Some((mut job, stamp)) => {
+            Some((mut job, conditions)) => {
                 let reply = job.failure.take().map_or(Ok(Some(b"+OK\r\n".to_vec())), Err);
                 if job.migrating_keys.len() > INLINE_DROP_KEYS_MAX {
                     tokio::task::spawn_blocking(move || drop(job));
                 }
-                Answer { reply, stamp }
+                Answer { reply, conditions }
             }
             None => Answer::without_data(Err(Error::err(CRASHED))),
         }
@@ -204,18 +204,18 @@ impl MigrateJob {
             // Any reply other than NOKEY reveals that a key existed. In strict mode it must therefore wait,
             // like a read, until the in-sync set has the writes that it saw (I8).
             let (job, looked) = self.with_lanes(|_, _| ()).await?;
-            return Some((job, looked.map(|((), stamp)| stamp).unwrap_or_default()));
+            return Some((job, looked.map(|((), conditions)| conditions).unwrap_or_default()));
         }
         if !removes {
             return Some((self, ReplyConditions::default()));
         }
         let removed;
         (self, removed) = self.with_lanes(Self::remove).await?;
-        let (all, stamp) = removed.unwrap_or((true, ReplyConditions::default()));
+        let (all, conditions) = removed.unwrap_or((true, ReplyConditions::default()));
         if !all {
             self.fail(Error::err(CHANGED));
         }
-        Some((self, stamp))
+        Some((self, conditions))
     }
 
     /// Records an error. Only the first one is returned to the client.
