@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of checking whether a migration's target has keys in the slots that are to move.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum TargetCheck {
     Empty,
     Refused(Rejection),
     /// A newer report from this node is needed. The rejection applies if none arrives in time.
@@ -38,10 +38,12 @@ impl Controller {
         // A non-leader skips the check, because it cannot propose anyway.
         while let Some(leader_id) = self.raft.leads() {
             match self.with_leader(leader_id, |leader, _| verdict(&self.raft.state(), leader, request)) {
-                Some(Verdict::Empty) => break,
-                Some(Verdict::Refused(why)) => return Err(why),
-                Some(Verdict::Unknown(_, why)) if self.env.clock.boot() >= until => return Err(why),
-                Some(Verdict::Unknown(primary, _)) => self.request_heartbeats(leader_id, &[primary].into()),
+                Some(TargetCheck::Empty) => break,
+                Some(TargetCheck::Refused(why)) => return Err(why),
+                Some(TargetCheck::Unknown(_, why)) if self.env.clock.boot() >= until => return Err(why),
+                Some(TargetCheck::Unknown(primary, _)) => {
+                    self.request_heartbeats(leader_id, &[primary].into())
+                }
                 None => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -50,17 +52,17 @@ impl Controller {
     }
 }
 
-fn verdict(state: &State, leader: &LeaderState, request: &MigrationRequest) -> Verdict {
+fn verdict(state: &State, leader: &LeaderState, request: &MigrationRequest) -> TargetCheck {
     let topology = state.topology();
     // Below level 6, nodes report no count. `apply` rejects a target that does not exist.
     let target =
         request.target.filter(|_| request.way == MigrationKind::Copied && topology.level >= Level::SIXTH);
-    let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return Verdict::Empty };
+    let Some(target) = target.and_then(|id| topology.shards.get(&id)) else { return TargetCheck::Empty };
     // A node's report of unexplained keys omits open slots, and an open slot may be closed before this
     // migration is committed. Its keys could then be overwritten, so refuse.
     let is_moved = |slot| request.slots.iter().any(|run| run.has(slot));
     if let Some(&(slot, _)) = topology.open.keys().find(|(slot, at)| *at == target.id && is_moved(*slot)) {
-        return Verdict::Refused(Rejection::SlotOpen { slot });
+        return TargetCheck::Refused(Rejection::SlotOpen { slot });
     }
     let reported = leader.reports.get(&target.primary).and_then(|report| report.last.unexplained.as_ref());
     judge(target, reported, state.grant_version(target.id), &request.slots)
@@ -71,7 +73,7 @@ fn judge(
     reported: Option<&v1::Unexplained>,
     changed: Version,
     slots: &[SlotRange],
-) -> Verdict {
+) -> TargetCheck {
     let number = target.number;
     let refusal = |code: &str, text| Rejection::InWords { code: code.to_owned(), text, redis: None };
     let is_current = |told: &&v1::Unexplained| {
@@ -80,16 +82,16 @@ fn judge(
     let Some(told) = reported.filter(is_current) else {
         let text =
             format!("shard {number} has not reported which keys it holds: try again when it is served");
-        return Verdict::Unknown(target.primary, refusal("TARGETAWAY", text));
+        return TargetCheck::Unknown(target.primary, refusal("TARGETAWAY", text));
     };
     let mut within = told.within.iter().filter_map(|run| SlotRange::try_from(run.clone()).ok());
     if !within.any(|held| slots.iter().any(|moved| held.first <= moved.last && moved.first <= held.last)) {
-        return Verdict::Empty;
+        return TargetCheck::Empty;
     }
     let text = format!(
         "shard {number} holds keys in these slots that the move would overwrite: run `capstan repair` first"
     );
-    Verdict::Refused(refusal("UNEXPLAINEDKEYS", text))
+    TargetCheck::Refused(refusal("UNEXPLAINEDKEYS", text))
 }
 
 #[cfg(test)]
@@ -106,9 +108,9 @@ mod tests {
         let within = vec![(&run(10, 20)).into()];
         let told = v1::Unexplained { version: Some((&at(7)).into()), keys: 1, slots: 1, within };
         let free = [run(0, 9), run(21, 30)];
-        assert_eq!(judge(&target, Some(&told), at(7), &free), Verdict::Empty);
-        assert!(matches!(judge(&target, Some(&told), at(7), &[run(20, 30)]), Verdict::Refused(_)));
-        assert!(matches!(judge(&target, Some(&told), at(8), &free), Verdict::Unknown(..)));
-        assert!(matches!(judge(&target, None, at(7), &free), Verdict::Unknown(..)));
+        assert_eq!(judge(&target, Some(&told), at(7), &free), TargetCheck::Empty);
+        assert!(matches!(judge(&target, Some(&told), at(7), &[run(20, 30)]), TargetCheck::Refused(_)));
+        assert!(matches!(judge(&target, Some(&told), at(8), &free), TargetCheck::Unknown(..)));
+        assert!(matches!(judge(&target, None, at(7), &free), TargetCheck::Unknown(..)));
     }
 }

@@ -7,7 +7,7 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::planner::layout::{self as planner, LayoutFacts, NextSteps, Step};
+use crate::planner::layout::{self as planner, LayoutFacts, LayoutStep, NextSteps};
 use crate::state::{Body, LayoutChange, Outcome, Rejection, State, layout};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, Version};
@@ -34,7 +34,7 @@ const UNASSIGNED: u32 = 0;
 #[derive(Default)]
 struct Tries {
     plan: u64,
-    /// For each step, identified by its description ([`Step::what`]), the number of tries and the earliest
+    /// For each step, identified by its description ([`LayoutStep::what`]), the number of tries and the earliest
     /// time of the next one.
     steps: BTreeMap<String, (u32, BootInstant)>,
     /// The steps whose last try was rejected, with the reason.
@@ -43,7 +43,7 @@ struct Tries {
 }
 
 impl Tries {
-    fn may_try(&self, step: &Step, now: BootInstant) -> bool {
+    fn may_try(&self, step: &LayoutStep, now: BootInstant) -> bool {
         self.steps.get(&step.what).is_none_or(|(_, not_before)| *not_before <= now)
     }
 
@@ -146,7 +146,7 @@ impl Controller {
         let state = self.raft.state();
         let moment = leader.snapshot(&state, self.ttl_max(&state), now);
         let is_empty = |row: &NodeRow| own_keys(&state, leader, row) == Ok(0);
-        let may_try = |step: &Step| {
+        let may_try = |step: &LayoutStep| {
             tries.may_try(step, now) && !leader.must_delay_failover(state.topology(), &step.body, now)
         };
         let mut next = planner::next(
@@ -171,7 +171,7 @@ impl Controller {
             // If this is not committed, the next pass reports it again.
             let _ = self.raft.propose(self.command(leader_id, report)).await;
         }
-        for Step { what, body } in next.steps {
+        for LayoutStep { what, body } in next.steps {
             let judged = self.check_migration_target(&body).await.and_then(|()| self.check_leaving(&body));
             if self.active_plan().is_none_or(|active| active.number != plan.number) {
                 return;

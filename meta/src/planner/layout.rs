@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// One step towards the declared layout: a command to propose to the meta group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct LayoutStep {
     /// A description of the step, which is the same for every retry.
     pub(crate) what: String,
     pub(crate) body: Body,
@@ -26,7 +26,7 @@ pub(crate) struct Step {
 #[derive(Debug, Default)]
 pub(crate) struct NextSteps {
     /// The steps to propose now. They are independent of each other.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<LayoutStep>,
     /// Whether the cluster still differs from the layout.
     pub(crate) is_unfinished: bool,
     /// A problem that blocks progress and may need an operator.
@@ -38,7 +38,7 @@ pub(crate) struct LayoutFacts<'a> {
     /// Whether a node is known to hold no key.
     pub(crate) is_empty: &'a dyn Fn(&NodeRow) -> bool,
     /// Whether a step may be tried now.
-    pub(crate) may_try: &'a dyn Fn(&Step) -> bool,
+    pub(crate) may_try: &'a dyn Fn(&LayoutStep) -> bool,
 }
 
 /// The reason that a step cannot be taken yet.
@@ -50,7 +50,7 @@ enum Wait {
 
 /// The result of checking one part of the layout: the step that is needed and the shards that it involves,
 /// `Ok(None)` if the cluster already matches, or the reason that the step must wait.
-type StepResult = Result<Option<(Step, Vec<ShardId>)>, Wait>;
+type StepResult = Result<Option<(LayoutStep, Vec<ShardId>)>, Wait>;
 
 struct LayoutPass<'a> {
     view: &'a View<'a>,
@@ -154,7 +154,7 @@ impl LayoutPass<'_> {
         }
         self.require_empty(row)?;
         let body = Body::Join { node, role: JoinRole::Primary { new_shard: shard } };
-        Ok(Some((Step { what: format!("founding a shard on {node}"), body }, vec![shard])))
+        Ok(Some((LayoutStep { what: format!("founding a shard on {node}"), body }, vec![shard])))
     }
 
     fn join(&self, node: NodeId, shard: &ShardRow) -> StepResult {
@@ -167,7 +167,7 @@ impl LayoutPass<'_> {
         self.require_spare(row)?;
         let what = format!("adding {node} to shard {}", shard.number);
         let shards = row.shard.into_iter().chain([shard.id]).collect();
-        Ok(Some((Step { what, body: Body::Replicate { node, shard: shard.id } }, shards)))
+        Ok(Some((LayoutStep { what, body: Body::Replicate { node, shard: shard.id } }, shards)))
     }
 
     /// Plans a failover to the declared primary, unless that node is down or drained, or another failover has
@@ -218,7 +218,10 @@ impl LayoutPass<'_> {
             last_attempt: shard.last_attempt,
             why: self.why(),
         };
-        Ok(Some((Step { what: format!("the failover of shard {}", shard.number), body }, vec![shard.id])))
+        Ok(Some((
+            LayoutStep { what: format!("the failover of shard {}", shard.number), body },
+            vec![shard.id],
+        )))
     }
 
     fn move_slots(&self, from: Option<ShardId>, to: ShardId, slots: Vec<SlotRange>) -> StepResult {
@@ -226,7 +229,10 @@ impl LayoutPass<'_> {
         let target = shards.get(&to).ok_or(Wait::Turn)?;
         let Some(source) = from.and_then(|id| shards.get(&id)) else {
             let what = format!("giving slots to shard {}", target.number);
-            return Ok(Some((Step { what, body: Body::AddSlots { shard: to, ranges: slots } }, vec![to])));
+            return Ok(Some((
+                LayoutStep { what, body: Body::AddSlots { shard: to, ranges: slots } },
+                vec![to],
+            )));
         };
         self.require_idle(source)?;
         self.require_idle(target)?;
@@ -238,7 +244,7 @@ impl LayoutPass<'_> {
         let request =
             MigrationRequest { source: source.id, target: Some(to), slots, way: MigrationKind::Copied };
         Ok(Some((
-            Step { what, body: Body::BeginMigration { request, why: self.why() } },
+            LayoutStep { what, body: Body::BeginMigration { request, why: self.why() } },
             vec![source.id, to],
         )))
     }
@@ -268,6 +274,6 @@ impl LayoutPass<'_> {
         // running node that received it, and any one will do.
         let asked = nodes.values().find(|row| !row.dead).ok_or(Wait::Turn)?;
         let body = Body::Asked { node: asked.id, ask: ClusterRequest::Forget { node } };
-        Ok(Some((Step { what: format!("removing {node} from its shard"), body }, vec![shard])))
+        Ok(Some((LayoutStep { what: format!("removing {node} from its shard"), body }, vec![shard])))
     }
 }

@@ -6,7 +6,7 @@
 //! overloaded does not count against a client.
 
 use super::Client;
-use crate::config::{OutputLimits, Verdict};
+use crate::config::{LimitVerdict, OutputLimits};
 use crate::engine::awake::AwakeClock;
 use capstan_proto::env::BootInstant;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,9 +40,9 @@ pub(crate) fn judge(
     let is_pushed_to = client.is_subscriber() || 2 * client.unsent_pushes() as u64 > waiting;
     let limit = if is_pushed_to { limits.pubsub } else { limits.normal };
     match limit.check(waiting, since.map(|since| clock.discount(since)), clock.now()) {
-        Verdict::Disconnect => return Some(Reason::Output),
-        Verdict::AboveSoftLimit(now) => client.above_since.store(since.unwrap_or(now).0, Relaxed),
-        Verdict::WithinLimits => client.above_since.store(u64::MAX, Relaxed),
+        LimitVerdict::Disconnect => return Some(Reason::Output),
+        LimitVerdict::AboveSoftLimit(now) => client.above_since.store(since.unwrap_or(now).0, Relaxed),
+        LimitVerdict::WithinLimits => client.above_since.store(u64::MAX, Relaxed),
     }
     if !idle_max.is_zero() && client.outbox().is_some_and(|outbox| outbox.waiting() > 0) {
         // A reply is withheld, as during a gap in the lease. The idle time starts when it is sent.

@@ -18,7 +18,7 @@ use crate::commands::framework::session::sync::RdbTransfer;
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{self, LongCall, RunSummary, Scratch, Step, prefetch};
+use crate::dispatch::{self, LongCall, NextStep, RunSummary, Scratch, prefetch};
 use crate::engine::outbox::{Outbox, OutboxError, PENDING_BYTES_MAX, ReplyConditions};
 use crate::engine::{flush, output};
 use crate::resp::{Reply, Resp};
@@ -277,7 +277,9 @@ impl Connection {
             Scratch::with(|scratch| dispatch::run(core, session, input, &mut out, scratch, &mut ran))
         });
         self.record_activity(&ran, &step);
-        if !matches!(step, Step::Drained | Step::Close) && self.input.pending().len() <= LONG_INPUT_BYTES {
+        if !matches!(step, NextStep::Drained | NextStep::Close)
+            && self.input.pending().len() <= LONG_INPUT_BYTES
+        {
             // Other connections run before this one continues, and each would allocate a buffer.
             self.input.release_buffer();
         }
@@ -287,38 +289,38 @@ impl Connection {
         let last_command = || crate::commands::table().all().get(ran.last_command?).copied();
         if let Some(listening) = self.session.active_notices()
             && let Some(pushes) =
-                listening.pushes_before_replies(last_command(), matches!(step, Step::Paused))
+                listening.pushes_before_replies(last_command(), matches!(step, NextStep::Paused))
         {
             self.send(pushes, ReplyConditions::default()).await?;
         }
         self.end_turn(out, &ran).await?;
         match step {
-            Step::Drained => Ok(true),
+            NextStep::Drained => Ok(true),
             // Yield, because a client that reads its replies as fast as they are produced would otherwise
             // monopolize the worker thread.
-            Step::Flush | Step::Yield => {
+            NextStep::Flush | NextStep::Yield => {
                 tokio::task::yield_now().await;
                 // Send the replies that other clients got meanwhile, so that this client does not delay them.
                 flush::flush_gathered();
                 Ok(false)
             }
-            Step::Close => Err(End::Closed),
-            Step::Busy(busy) => {
+            NextStep::Close => Err(End::Closed),
+            NextStep::Busy(busy) => {
                 dispatch::wait_for_lane(&self.core, busy).await;
                 Ok(false)
             }
-            Step::Paused => self.wait_while_paused().await.map(|()| false),
-            Step::Moving(transfer) => {
+            NextStep::Paused => self.wait_while_paused().await.map(|()| false),
+            NextStep::Moving(transfer) => {
                 transfer.wait(&*self.core.engine.env.clock).await;
                 Ok(false)
             }
-            Step::Long(call) => self.run_long_command(call).await.map(|()| false),
-            Step::Later => self.await_deferred_reply().await.map(|()| false),
+            NextStep::Long(call) => self.run_long_command(call).await.map(|()| false),
+            NextStep::Later => self.await_deferred_reply().await.map(|()| false),
         }
     }
 
     /// Updates what CLIENT LIST shows for this client, after `dispatch::run` has returned.
-    fn record_activity(&self, ran: &RunSummary, step: &Step) {
+    fn record_activity(&self, ran: &RunSummary, step: &NextStep) {
         let session = &self.session;
         self.client_guard.client().note(&Activity {
             // `ran.at` is unset if no command ran just now: the request is incomplete, or a long command has

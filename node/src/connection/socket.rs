@@ -2,7 +2,7 @@
 
 use super::End;
 use crate::clients::Client;
-use crate::config::Verdict;
+use crate::config::LimitVerdict;
 use crate::core::NodeCore;
 use crate::engine::outbox::Outbox;
 use capstan_io::tls;
@@ -23,7 +23,7 @@ pub(super) async fn wait_for_socket(
     let (limits, waiting) = (core.config().output_limits(), outbox.waiting());
     let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
     let now = core.now();
-    if let Verdict::Disconnect = limit.check(waiting as u64, None, now) {
+    if let LimitVerdict::Disconnect = limit.check(waiting as u64, None, now) {
         core.gauges.output_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         return Err(End::Killed);
     }

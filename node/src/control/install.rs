@@ -20,7 +20,7 @@ use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
 use crate::view::local_view::{LocalView, ViewChange};
-use crate::view::role::{self, DataOnLeave, ShardRole, Step};
+use crate::view::role::{self, DataOnLeave, RoleStep, ShardRole};
 use crate::view::slot_pause::PauseUntil;
 use crate::view::{View, ViewSource};
 use capstan_proto::ids::{Position, Version};
@@ -61,7 +61,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         // from a state that does not list this incarnation yet, because it may be older than the data.
         let own = topology.nodes.get(&incarnation.node).filter(|row| row.incarnation == incarnation.id);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
-            installer.run_step(&topology, Step::Leave(DataOnLeave::Dropped)).await;
+            installer.run_step(&topology, RoleStep::Leave(DataOnLeave::Dropped)).await;
         }
         let version = topology.version;
         // Update the function libraries before a heartbeat reports this version, because FUNCTION LOAD
@@ -185,7 +185,7 @@ struct Installer {
 
 impl Installer {
     /// Runs `steps` in order. Stops and returns `false` if one fails.
-    async fn run_steps(&mut self, topology: &Arc<Topology>, steps: &[Step]) -> bool {
+    async fn run_steps(&mut self, topology: &Arc<Topology>, steps: &[RoleStep]) -> bool {
         for step in steps {
             if !self.run_step(topology, *step).await {
                 return false;
@@ -195,23 +195,23 @@ impl Installer {
     }
 
     /// Runs one step of a role change. Returns `false` if it fails.
-    async fn run_step(&mut self, topology: &Arc<Topology>, step: Step) -> bool {
+    async fn run_step(&mut self, topology: &Arc<Topology>, step: RoleStep) -> bool {
         let incarnation = Arc::clone(&self.incarnation);
         let core = Arc::clone(&incarnation.core);
         let done = match step {
-            Step::StopReceiver => {
+            RoleStep::StopReceiver => {
                 if let Some(receiver) = self.receiver.take() {
                     receiver.stop_and_join().await;
                 }
                 Some(())
             }
-            Step::Receive(source) => {
+            RoleStep::Receive(source) => {
                 let started =
                     Receiver::start(&core.services.replication, source.shard, source.primary, source.epoch);
                 self.receiver = Some(started);
                 Some(())
             }
-            Step::OpenEpoch(epoch) => {
+            RoleStep::OpenEpoch(epoch) => {
                 self.wait_for_log_change().await;
                 if let Some(shard) = topology.led_by(incarnation.node) {
                     core.engine.log.wal().set_shard(shard.id);
@@ -219,26 +219,26 @@ impl Installer {
                 }
                 incarnation.offload.run(move || core.engine.log.open_epoch(epoch)).await
             }
-            Step::SetRecording(wanted) => {
+            RoleStep::SetRecording(wanted) => {
                 self.wait_for_log_change().await;
                 incarnation.offload.run(move || core.engine.log.begin(wanted)).await
             }
-            Step::SetRecordingInBackground(wanted) => {
+            RoleStep::SetRecordingInBackground(wanted) => {
                 let before = self.log.take();
                 self.log = incarnation.offload.start(before, move || core.engine.log.set_wanted(wanted));
                 Some(())
             }
-            Step::Pause(attempt) => {
+            RoleStep::Pause(attempt) => {
                 let limit = Duration::from_millis(topology.setting_number(HOLD_LIMIT));
                 core.engine.pauses.begin(core.engine.now(), limit, PauseUntil::HandedOver(attempt));
                 Some(())
             }
-            Step::AwaitLease => {
+            RoleStep::AwaitLease => {
                 core.engine.pauses.begin(core.engine.now(), FIRST_LEASE_LIMIT, PauseUntil::FirstLease);
                 Some(())
             }
-            Step::UpdateLanes => self.publish(topology).await,
-            Step::StepDown => {
+            RoleStep::UpdateLanes => self.publish(topology).await,
+            RoleStep::StepDown => {
                 self.wait_for_log_change().await;
                 let closed = incarnation.offload.run(move || {
                     // Wait for running commands, so that the log contains everything that was executed.
@@ -248,7 +248,7 @@ impl Installer {
                 });
                 closed.await
             }
-            Step::Leave(data) => {
+            RoleStep::Leave(data) => {
                 replaced::before_leaving(&core.services.replication, topology, data).await;
                 incarnation.offload.run(move || leave(&core, data)).await
             }

@@ -4,7 +4,7 @@
 //! table rows, keys, slots and hashes, and prefetches the memory that they will access. `execute` then checks
 //! each command and locks its lanes, and `commands/framework/invoke/call.rs` runs it. When dispatch would
 //! have to wait (for a lane held by a long command, a full reply buffer, or a command that must run on a
-//! blocking thread), it returns a [`Step`] to the connection.
+//! blocking thread), it returns a [`NextStep`] to the connection.
 
 mod chunk;
 mod execute;
@@ -50,7 +50,7 @@ const LANE_TRIES_MAX: u32 = 8;
 
 /// The reason that [`run`] returned, which determines what the connection does next.
 #[derive(Debug)]
-pub enum Step {
+pub enum NextStep {
     /// Every complete command was executed: read more.
     Drained,
     /// The reply buffer is full enough: send it, then run again.
@@ -73,7 +73,7 @@ pub enum Step {
     Close,
 }
 
-impl Step {
+impl NextStep {
     /// Returns whether a command is in progress whose client is waiting for the reply.
     #[must_use]
     pub const fn is_reply_pending(&self) -> bool {
@@ -127,7 +127,7 @@ pub fn run(
     out: &mut Reply,
     scratch: &mut Scratch,
     ran: &mut RunSummary,
-) -> Step {
+) -> NextStep {
     // Forget the batch that this thread last wrote to: that was for another connection, and these replies
     // need not wait for it.
     take_logged();
@@ -135,7 +135,7 @@ pub fn run(
     let mut began = None;
     loop {
         if session.client.as_ref().is_some_and(|client| client.is_killed()) {
-            return Step::Close;
+            return NextStep::Close;
         }
         let limits = limits(core, session);
         let (read, end) = scratch.read(core, input, &limits);
@@ -154,10 +154,10 @@ pub fn run(
             return step;
         }
         match end {
-            End::Full if ran.at.since(*began.get_or_insert(ran.at)) >= TIME_SLICE => return Step::Yield,
+            End::Full if ran.at.since(*began.get_or_insert(ran.at)) >= TIME_SLICE => return NextStep::Yield,
             End::Full => {}
             _ if done < all => {}
-            End::Unfinished => return Step::Drained,
+            End::Unfinished => return NextStep::Drained,
             End::Failed(error) => return protocol_error(core, session, input, out, error),
         }
     }
@@ -187,7 +187,7 @@ fn limits(core: &NodeCore, session: &Session) -> Limits {
     }
 }
 
-/// Handles input that is not a valid request, and returns `Step::Close`. The client gets an error reply,
+/// Handles input that is not a valid request, and returns `NextStep::Close`. The client gets an error reply,
 /// unless its request was too long or was HTTP.
 #[cold]
 fn protocol_error(
@@ -196,7 +196,7 @@ fn protocol_error(
     input: &mut Input,
     out: &mut Reply,
     error: ProtocolError,
-) -> Step {
+) -> NextStep {
     input.consume(input.pending().len());
     if error == ProtocolError::RequestTooLong {
         core.gauges.query_limit_disconnects.fetch_add(1, Ordering::Relaxed);
@@ -213,7 +213,7 @@ fn protocol_error(
         core.note_error(&error);
         out.error(&error);
     }
-    Step::Close
+    NextStep::Close
 }
 
 /// Executes the parsed commands in `chunk`, which is not empty. Returns how many were consumed, and the step
@@ -224,7 +224,7 @@ fn run_chunk(
     out: &mut Reply,
     chunk: Chunk<'_>,
     ran: &mut RunSummary,
-) -> (usize, Option<Step>) {
+) -> (usize, Option<NextStep>) {
     let now = Now::read(core);
     crate::commands::framework::login::refresh(core, session, now.boot);
     if ran.at == BootInstant::default() {
@@ -250,9 +250,9 @@ fn run_chunk(
                     WaitReason::Busy(_) if done == 0 && session.lock_attempts >= LANE_TRIES_MAX => {
                         Some(long(&call))
                     }
-                    WaitReason::Busy(busy) => Some(Step::Busy(busy)),
-                    WaitReason::Paused | WaitReason::Lease => Some(Step::Paused),
-                    WaitReason::Moving(transfer) => Some(Step::Moving(transfer)),
+                    WaitReason::Busy(busy) => Some(NextStep::Busy(busy)),
+                    WaitReason::Paused | WaitReason::Lease => Some(NextStep::Paused),
+                    WaitReason::Moving(transfer) => Some(NextStep::Moving(transfer)),
                     // Send the replies of the earlier commands before the long one runs.
                     WaitReason::Long if done > 0 => None,
                     WaitReason::Long => Some(long(&call)),
@@ -268,14 +268,14 @@ fn run_chunk(
         }
     }
     let tries_before = if done == 0 { session.lock_attempts } else { 0 };
-    session.lock_attempts = if matches!(step, Some(Step::Busy(_))) { tries_before + 1 } else { 0 };
+    session.lock_attempts = if matches!(step, Some(NextStep::Busy(_))) { tries_before + 1 } else { 0 };
     let commands = chunk.calls().take(done).filter_map(|call| Some((call.command?.spec, call.args)));
     runner.account.close_chunk(session, now.wall, commands);
     if let Some(touched) = touched {
         touched.end();
     }
     // A long command has not run yet, but it leaves the input like the executed ones.
-    let taken = done + usize::from(matches!(step, Some(Step::Long(_))));
+    let taken = done + usize::from(matches!(step, Some(NextStep::Long(_))));
     let writes =
         chunk.calls().take(taken).filter(|call| call.command.is_some_and(|it| may_write(it.spec.flags)));
     let delay = core.migrations.pressure.delay_for(writes.map(|call| (call.keys, call.args)), now.boot);
@@ -319,22 +319,22 @@ const fn may_write(flags: Flags) -> bool {
 }
 
 #[cold]
-fn long(call: &Call<'_>) -> Step {
-    Step::Long(Box::new(call.to_long()))
+fn long(call: &Call<'_>) -> NextStep {
+    NextStep::Long(Box::new(call.to_long()))
 }
 
 /// Returns the step that the connection must take before the next command, if any.
 #[inline]
-fn pending_step(session: &mut Session, out: &Reply) -> Option<Step> {
+fn pending_step(session: &mut Session, out: &Reply) -> Option<NextStep> {
     if session.closing {
-        Some(Step::Close)
+        Some(NextStep::Close)
     } else if session.answers_later() {
-        Some(Step::Later)
+        Some(NextStep::Later)
     } else if out.total_len() >= FLUSH_BYTES {
-        Some(Step::Flush)
+        Some(NextStep::Flush)
     } else if session.scripts.must_yield {
         session.scripts.must_yield = false;
-        Some(Step::Yield)
+        Some(NextStep::Yield)
     } else {
         None
     }

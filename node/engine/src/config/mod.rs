@@ -29,7 +29,7 @@ mod toml;
 pub mod units;
 
 pub use kind::{Kind, Value};
-pub use output_limits::{Limit, OutputLimits, Verdict};
+pub use output_limits::{Limit, LimitVerdict, OutputLimits};
 pub use rows::{Key, Mutability, ROWS, Row, Scope};
 
 pub use mode::{Mode, PEER_PORT_OFFSET};

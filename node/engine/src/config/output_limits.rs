@@ -25,7 +25,7 @@ pub struct Limit {
 
 /// The result of checking a client against its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LimitVerdict {
     /// Below both limits.
     WithinLimits,
     /// At or above the soft limit since this time. The caller must check again later.
@@ -38,18 +38,18 @@ impl Limit {
     /// Checks `waiting` pending bytes against the limits. `since` is the time at which the soft limit was
     /// first exceeded, from the previous verdict.
     #[must_use]
-    pub fn check(&self, waiting: u64, since: Option<BootInstant>, now: BootInstant) -> Verdict {
+    pub fn check(&self, waiting: u64, since: Option<BootInstant>, now: BootInstant) -> LimitVerdict {
         if self.hard != 0 && waiting >= self.hard {
-            return Verdict::Disconnect;
+            return LimitVerdict::Disconnect;
         }
         if self.soft == 0 || waiting < self.soft {
-            return Verdict::WithinLimits;
+            return LimitVerdict::WithinLimits;
         }
         let since = since.unwrap_or(now);
         if now.since(since) > Duration::from_secs(self.soft_seconds.into()) {
-            return Verdict::Disconnect;
+            return LimitVerdict::Disconnect;
         }
-        Verdict::AboveSoftLimit(since)
+        LimitVerdict::AboveSoftLimit(since)
     }
 }
 
@@ -119,11 +119,11 @@ mod tests {
     fn hard_limit_applies_at_once_and_soft_limit_after_its_delay() {
         let limit = Limit { hard: 100, soft: 10, soft_seconds: 5 };
         let at = |s: u64| BootInstant(s * 1_000_000_000);
-        assert_eq!(limit.check(100, None, at(0)), Verdict::Disconnect);
-        assert_eq!(limit.check(9, Some(at(0)), at(50)), Verdict::WithinLimits);
-        assert_eq!(limit.check(10, None, at(1)), Verdict::AboveSoftLimit(at(1)));
-        assert_eq!(limit.check(10, Some(at(1)), at(6)), Verdict::AboveSoftLimit(at(1)));
-        assert_eq!(limit.check(10, Some(at(1)), at(7)), Verdict::Disconnect);
-        assert_eq!(Limit::default().check(u64::MAX, None, at(0)), Verdict::WithinLimits);
+        assert_eq!(limit.check(100, None, at(0)), LimitVerdict::Disconnect);
+        assert_eq!(limit.check(9, Some(at(0)), at(50)), LimitVerdict::WithinLimits);
+        assert_eq!(limit.check(10, None, at(1)), LimitVerdict::AboveSoftLimit(at(1)));
+        assert_eq!(limit.check(10, Some(at(1)), at(6)), LimitVerdict::AboveSoftLimit(at(1)));
+        assert_eq!(limit.check(10, Some(at(1)), at(7)), LimitVerdict::Disconnect);
+        assert_eq!(Limit::default().check(u64::MAX, None, at(0)), LimitVerdict::WithinLimits);
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 /// How far the shutdown has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub(crate) enum ShutdownStage {
     /// No shutdown was requested.
     Running,
     /// The node keeps serving until another node has taken over, or the handover has failed.
@@ -30,7 +30,7 @@ pub enum ShutdownMode {
 /// The shutdown stage, and the reason for the shutdown.
 #[derive(Debug)]
 pub struct Stopping {
-    stage: watch::Sender<Stage>,
+    stage: watch::Sender<ShutdownStage>,
     orphaned: AtomicBool,
     shut_down: AtomicBool,
     restart_requested: AtomicBool,
@@ -39,7 +39,7 @@ pub struct Stopping {
 impl Default for Stopping {
     fn default() -> Self {
         Self {
-            stage: watch::Sender::new(Stage::Running),
+            stage: watch::Sender::new(ShutdownStage::Running),
             orphaned: AtomicBool::new(false),
             shut_down: AtomicBool::new(false),
             restart_requested: AtomicBool::new(false),
@@ -50,12 +50,12 @@ impl Default for Stopping {
 impl Stopping {
     /// Requests an immediate shutdown. Idempotent.
     pub fn begin(&self) {
-        self.raise(Stage::Exiting);
+        self.raise(ShutdownStage::Exiting);
     }
 
     /// Requests a shutdown after the node has handed over its role as primary.
     pub fn hand_over_first(&self) {
-        self.raise(Stage::HandingOver);
+        self.raise(ShutdownStage::HandingOver);
     }
 
     /// Records that the supervisor has exited, and starts a graceful shutdown. Without the supervisor, a
@@ -98,7 +98,7 @@ impl Stopping {
         self.orphaned.load(Ordering::Relaxed)
     }
 
-    fn raise(&self, to: Stage) {
+    fn raise(&self, to: ShutdownStage) {
         self.stage.send_if_modified(|stage| {
             let raised = *stage < to;
             if raised {
@@ -111,26 +111,26 @@ impl Stopping {
     /// Returns whether a shutdown was requested, with or without a handover.
     #[must_use]
     pub fn is_requested(&self) -> bool {
-        *self.stage.borrow() >= Stage::HandingOver
+        *self.stage.borrow() >= ShutdownStage::HandingOver
     }
 
     /// Returns whether the node is exiting.
     #[must_use]
     pub fn has_begun(&self) -> bool {
-        *self.stage.borrow() == Stage::Exiting
+        *self.stage.borrow() == ShutdownStage::Exiting
     }
 
     /// Waits until the node is exiting.
     pub async fn begun(&self) {
-        self.reached(Stage::Exiting).await;
+        self.reached(ShutdownStage::Exiting).await;
     }
 
     /// Waits until a shutdown is requested, with or without a handover.
     pub async fn requested(&self) {
-        self.reached(Stage::HandingOver).await;
+        self.reached(ShutdownStage::HandingOver).await;
     }
 
-    async fn reached(&self, wanted: Stage) {
+    async fn reached(&self, wanted: ShutdownStage) {
         let mut receiver = self.stage.subscribe();
         // This cannot fail, because `self` owns the sender.
         let _ = receiver.wait_for(|stage| *stage >= wanted).await;

@@ -44,7 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// What a migration's source does after one round of relaying clients' new writes to the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum RoundVerdict {
     /// Pause the clients and send the remainder.
     CaughtUp,
     /// Run another round, with this delay per write.
@@ -61,12 +61,12 @@ pub(super) struct Rounds {
 
 impl Rounds {
     /// Records a round that sent `bytes` in the time `took`, and decides what comes next.
-    pub(super) fn took(&mut self, took: Duration, bytes: u64) -> Verdict {
+    pub(super) fn took(&mut self, took: Duration, bytes: u64) -> RoundVerdict {
         // Finish if the round was short enough. The threshold grows so that the migration always ends: it is
         // 13 ms after ten rounds, 37 ms after twenty, and one second after eighty.
         if took <= SHORT_ROUND + Duration::from_millis(1) * (self.count + self.count.saturating_pow(3) / 512)
         {
-            return Verdict::CaughtUp;
+            return RoundVerdict::CaughtUp;
         }
         // Slow the writers down further, unless this round was at least a third shorter than the last, or
         // sent little data.
@@ -74,7 +74,7 @@ impl Rounds {
             self.write_delay = (self.write_delay * 2).clamp(WRITE_DELAY_FIRST, WRITE_DELAY_MAX);
         }
         (self.count, self.last) = (self.count + 1, Some(took));
-        Verdict::Again(self.write_delay)
+        RoundVerdict::Again(self.write_delay)
     }
 
     /// Returns the current delay per write.
@@ -164,16 +164,16 @@ mod tests {
     fn shrinking_or_latency_bound_rounds_do_not_slow_writers() {
         let mut rounds = Rounds::default();
         let verdicts = [900, 300, 90, 20, 5].map(|took| rounds.took(ms(took), 1 << 20));
-        assert_eq!(verdicts[..4], [Verdict::Again(Duration::ZERO); 4]);
-        assert_eq!(verdicts[4], Verdict::CaughtUp);
-        assert_eq!([30; 3].map(|took| rounds.took(ms(took), 100)), [Verdict::Again(Duration::ZERO); 3]);
+        assert_eq!(verdicts[..4], [RoundVerdict::Again(Duration::ZERO); 4]);
+        assert_eq!(verdicts[4], RoundVerdict::CaughtUp);
+        assert_eq!([30; 3].map(|took| rounds.took(ms(took), 100)), [RoundVerdict::Again(Duration::ZERO); 3]);
     }
 
     #[test]
     fn price_rises_while_rounds_do_not_shrink_and_rounds_end() {
         let mut rounds = Rounds::default();
         let mut delays = Vec::new();
-        while let Verdict::Again(write_delay) = rounds.took(ms(900), 1 << 20) {
+        while let RoundVerdict::Again(write_delay) = rounds.took(ms(900), 1 << 20) {
             delays.push(write_delay);
         }
         assert_eq!(delays[..5], [0, 4, 8, 16, 32].map(Duration::from_micros));

@@ -7,7 +7,7 @@
 //! `commit-ends-attempt`). No error here resumes them, and no other connection can fetch them in the same
 //! attempt.
 
-use super::pressure::{Rounds, Verdict, WRITE_DELAY_MAX};
+use super::pressure::{RoundVerdict, Rounds, WRITE_DELAY_MAX};
 use super::relay::{FINAL_MARKER, Relay};
 use super::{admission, yield_to_clients};
 use crate::config::Key;
@@ -401,14 +401,14 @@ impl Session<'_> {
             self.until_confirmed(course, course.sent).await?;
             let took = clock.boot().since(began);
             match course.rounds.took(took, course.sent - sent) {
-                Verdict::CaughtUp if !has_grant() => tokio::time::sleep(GRANT_POLL_INTERVAL).await,
-                Verdict::CaughtUp
+                RoundVerdict::CaughtUp if !has_grant() => tokio::time::sleep(GRANT_POLL_INTERVAL).await,
+                RoundVerdict::CaughtUp
                     if self.core.engine.pause_for_migration(&self.migration, self.primary_role) =>
                 {
                     return Ok(());
                 }
-                Verdict::CaughtUp => tokio::time::sleep(POLL_INTERVAL).await,
-                Verdict::Again(_) => {
+                RoundVerdict::CaughtUp => tokio::time::sleep(POLL_INTERVAL).await,
+                RoundVerdict::Again(_) => {
                     tracing::debug!(took_ms = took.as_millis() as u64, "the target has not caught up yet")
                 }
             }

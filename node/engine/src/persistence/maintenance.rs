@@ -2,7 +2,7 @@
 //! syncs the data at shutdown.
 
 use super::checkpoint::{self, CheckpointError};
-use super::stall_detector::{StallDetector, Verdict, Wait};
+use super::stall_detector::{StallDetector, StallVerdict, Wait};
 use super::status::{Checkpoints, Progress, Trouble};
 use super::{Persistence, aside, high_water_mark, watchdog};
 use crate::config::Key;
@@ -226,12 +226,12 @@ fn check_for_stall(core: &Persistence, detector: &mut StallDetector, clock: &Awa
     };
     let ahead = wait.map(|wait| core.engine.log.have_synced(wait.batch)).unwrap_or_default();
     let by = match detector.check(wait, ahead, patience, now) {
-        Verdict::NoAction => Vec::new(),
-        Verdict::RequestSync => {
+        StallVerdict::NoAction => Vec::new(),
+        StallVerdict::RequestSync => {
             (core.urge_replicas)(&core.engine);
             Vec::new()
         }
-        Verdict::OutrunBy(replicas) => replicas,
+        StallVerdict::OutrunBy(replicas) => replicas,
     };
     if by != wal.outrun().0 {
         if !by.is_empty() {

@@ -24,7 +24,7 @@ pub(super) struct Wait {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum StallVerdict {
     NoAction,
     /// Ask the replicas to fsync now.
     RequestSync,
@@ -49,22 +49,22 @@ impl StallDetector {
         ahead: Vec<NodeId>,
         patience: Duration,
         now: BootInstant,
-    ) -> Verdict {
+    ) -> StallVerdict {
         if std::mem::replace(&mut self.wait, wait) != wait || ahead.is_empty() {
             self.ahead = None;
         }
         let waited = wait.map(|wait| now.since(wait.since)).unwrap_or_default();
         if patience.is_zero() || waited < patience / 3 {
-            return Verdict::NoAction;
+            return StallVerdict::NoAction;
         }
         if !ahead.is_empty() {
             let (since, looks) = self.ahead.get_or_insert((now, 0));
             *looks = looks.saturating_add(1);
             if waited >= patience && *looks >= AHEAD_CHECKS_MIN && now.since(*since) >= patience / 3 {
-                return Verdict::OutrunBy(ahead);
+                return StallVerdict::OutrunBy(ahead);
             }
         }
-        Verdict::RequestSync
+        StallVerdict::RequestSync
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
             let ahead = Vec::from_iter((look % call >= ahead_from).then_some(NodeId([2; 20])));
             matches!(
                 detector.check(Some(wait), ahead, Duration::from_millis(patience_ms), at(*look)),
-                Verdict::OutrunBy(_)
+                StallVerdict::OutrunBy(_)
             )
         })
     }

@@ -155,7 +155,7 @@ pub fn successors(topology: &Topology, node: NodeId) -> Successors {
 
 /// One step of a role change. The lease is updated before the first step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum RoleStep {
     /// Stop following the primary, once everything received is logged and applied.
     StopReceiver,
     /// Open the epoch in the log (rule `batch-opens-epoch`).
@@ -193,7 +193,7 @@ pub enum DataOnLeave {
 
 /// Returns the steps from one role to the next, in a safe order.
 #[must_use]
-pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
+pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
     let left = before.shard().filter(|shard| after.shard() != Some(*shard));
     match (left, after) {
         (None, _) => steps_within(before, after),
@@ -211,51 +211,51 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
 
 /// Returns the steps to leave a shard. Clients are redirected first, so that none sees dropped keys as
 /// missing.
-fn steps_out(before: &ShardRole) -> Vec<Step> {
+fn steps_out(before: &ShardRole) -> Vec<RoleStep> {
     let data = if before.primary_role().is_some() { DataOnLeave::Kept } else { DataOnLeave::Dropped };
-    steps_within(before, &ShardRole::Nothing).into_iter().chain([Step::Leave(data)]).collect()
+    steps_within(before, &ShardRole::Nothing).into_iter().chain([RoleStep::Leave(data)]).collect()
 }
 
-fn steps_within(before: &ShardRole, after: &ShardRole) -> Vec<Step> {
+fn steps_within(before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
     let mut steps = Vec::new();
     let (left, taken) = (before.primary_role(), after.primary_role());
     if before.source().is_some() && before.source() != after.source() {
-        steps.push(Step::StopReceiver);
+        steps.push(RoleStep::StopReceiver);
     }
     match after.primary_role() {
         Some(primary_role) if left != taken => {
             if left.is_some() {
                 // It is safe to close the log before the lanes are updated: the old epoch's lease is void, so
                 // no command executes.
-                steps.push(Step::StepDown);
+                steps.push(RoleStep::StepDown);
             }
-            steps.push(Step::OpenEpoch(primary_role.epoch));
-            steps.push(Step::AwaitLease);
+            steps.push(RoleStep::OpenEpoch(primary_role.epoch));
+            steps.push(RoleStep::AwaitLease);
         }
         Some(_) | None => {}
     }
     if let Some(wanted) = after.wanted() {
         if left != taken {
-            steps.push(Step::SetRecording(wanted));
+            steps.push(RoleStep::SetRecording(wanted));
         } else if before.wanted() != Some(wanted) {
             // Recording may start late without harm. If writes were missed meanwhile, the log notes the gap,
             // and replicas get a full sync.
-            steps.push(Step::SetRecordingInBackground(wanted));
+            steps.push(RoleStep::SetRecordingInBackground(wanted));
         }
     }
     if let Some(attempt) = after.attempt()
         && before.attempt() != Some(attempt)
     {
-        steps.push(Step::Pause(attempt.id));
+        steps.push(RoleStep::Pause(attempt.id));
     }
-    steps.push(Step::UpdateLanes);
+    steps.push(RoleStep::UpdateLanes);
     if left.is_some() && taken.is_none() {
-        steps.push(Step::StepDown);
+        steps.push(RoleStep::StepDown);
     }
     if let Some(source) = after.source()
         && before.source() != Some(source)
     {
-        steps.push(Step::Receive(source));
+        steps.push(RoleStep::Receive(source));
     }
     steps
 }
@@ -369,20 +369,20 @@ mod tests {
         assert_eq!(
             steps(&ShardRole::Replica(source(3)), &primary(4, LogWanted::Yes)),
             [
-                Step::StopReceiver,
-                Step::OpenEpoch(ShardEpoch(4)),
-                Step::AwaitLease,
-                Step::SetRecording(LogWanted::Yes),
-                Step::UpdateLanes
+                RoleStep::StopReceiver,
+                RoleStep::OpenEpoch(ShardEpoch(4)),
+                RoleStep::AwaitLease,
+                RoleStep::SetRecording(LogWanted::Yes),
+                RoleStep::UpdateLanes
             ]
         );
         assert_eq!(
             steps(&ShardRole::Nothing, &primary(1, LogWanted::No)),
             [
-                Step::OpenEpoch(ShardEpoch(1)),
-                Step::AwaitLease,
-                Step::SetRecording(LogWanted::No),
-                Step::UpdateLanes
+                RoleStep::OpenEpoch(ShardEpoch(1)),
+                RoleStep::AwaitLease,
+                RoleStep::SetRecording(LogWanted::No),
+                RoleStep::UpdateLanes
             ]
         );
     }
@@ -391,17 +391,17 @@ mod tests {
     fn demotion_updates_lanes_and_closes_the_log_before_following() {
         assert_eq!(
             steps(&primary(3, LogWanted::Yes), &ShardRole::Replica(source(4))),
-            [Step::UpdateLanes, Step::StepDown, Step::Receive(source(4))]
+            [RoleStep::UpdateLanes, RoleStep::StepDown, RoleStep::Receive(source(4))]
         );
         assert_eq!(
             steps(&primary(3, LogWanted::Yes), &ShardRole::Nothing),
-            [Step::UpdateLanes, Step::StepDown, Step::Leave(DataOnLeave::Kept)]
+            [RoleStep::UpdateLanes, RoleStep::StepDown, RoleStep::Leave(DataOnLeave::Kept)]
         );
     }
 
     #[test]
     fn a_replica_that_leaves_its_shard_is_emptied_before_it_can_lead_another() {
-        let out = [Step::StopReceiver, Step::UpdateLanes, Step::Leave(DataOnLeave::Dropped)];
+        let out = [RoleStep::StopReceiver, RoleStep::UpdateLanes, RoleStep::Leave(DataOnLeave::Dropped)];
         assert_eq!(steps(&ShardRole::Replica(source(3)), &ShardRole::Nothing), out);
         let primary_role = PrimaryRole { shard: ShardId([2; 20]), epoch: ShardEpoch(1) };
         let other = ShardRole::Primary { primary_role, wanted: LogWanted::No, attempt: None };
@@ -411,7 +411,7 @@ mod tests {
         let of_another = Source { shard: primary_role.shard, ..source(3) };
         assert_eq!(
             steps(&ShardRole::Replica(source(3)), &ShardRole::Replica(of_another)),
-            [&out[..], &[Step::UpdateLanes, Step::Receive(of_another)]].concat(),
+            [&out[..], &[RoleStep::UpdateLanes, RoleStep::Receive(of_another)]].concat(),
             "promoted before its first copy, it must not have the keys of its old shard"
         );
     }
@@ -421,11 +421,11 @@ mod tests {
         assert_eq!(
             steps(&primary(3, LogWanted::Yes), &primary(5, LogWanted::Yes)),
             [
-                Step::StepDown,
-                Step::OpenEpoch(ShardEpoch(5)),
-                Step::AwaitLease,
-                Step::SetRecording(LogWanted::Yes),
-                Step::UpdateLanes
+                RoleStep::StepDown,
+                RoleStep::OpenEpoch(ShardEpoch(5)),
+                RoleStep::AwaitLease,
+                RoleStep::SetRecording(LogWanted::Yes),
+                RoleStep::UpdateLanes
             ]
         );
     }
@@ -433,8 +433,11 @@ mod tests {
     #[test]
     fn replica_reconnects_only_if_its_primary_or_epoch_changes() {
         let (old, new) = (ShardRole::Replica(source(3)), ShardRole::Replica(source(4)));
-        assert_eq!(steps(&old, &new), [Step::StopReceiver, Step::UpdateLanes, Step::Receive(source(4))]);
-        assert_eq!(steps(&old, &old), [Step::UpdateLanes]);
+        assert_eq!(
+            steps(&old, &new),
+            [RoleStep::StopReceiver, RoleStep::UpdateLanes, RoleStep::Receive(source(4))]
+        );
+        assert_eq!(steps(&old, &old), [RoleStep::UpdateLanes]);
     }
 
     #[test]
@@ -445,10 +448,10 @@ mod tests {
             attempt: Some(Attempt { id: AttemptId(id), candidate: node(4), catch_up: CatchUp::Required }),
         };
         let steady = primary(3, LogWanted::Yes);
-        assert_eq!(steps(&steady, &attempt(1)), [Step::Pause(AttemptId(1)), Step::UpdateLanes]);
-        assert_eq!(steps(&attempt(1), &attempt(1)), [Step::UpdateLanes]);
-        assert_eq!(steps(&attempt(1), &attempt(2)), [Step::Pause(AttemptId(2)), Step::UpdateLanes]);
-        assert_eq!(steps(&attempt(1), &steady), [Step::UpdateLanes]);
+        assert_eq!(steps(&steady, &attempt(1)), [RoleStep::Pause(AttemptId(1)), RoleStep::UpdateLanes]);
+        assert_eq!(steps(&attempt(1), &attempt(1)), [RoleStep::UpdateLanes]);
+        assert_eq!(steps(&attempt(1), &attempt(2)), [RoleStep::Pause(AttemptId(2)), RoleStep::UpdateLanes]);
+        assert_eq!(steps(&attempt(1), &steady), [RoleStep::UpdateLanes]);
     }
 
     #[test]
@@ -456,11 +459,11 @@ mod tests {
         let (without, with) = (primary(3, LogWanted::No), primary(3, LogWanted::Yes));
         assert_eq!(
             steps(&without, &with),
-            [Step::SetRecordingInBackground(LogWanted::Yes), Step::UpdateLanes]
+            [RoleStep::SetRecordingInBackground(LogWanted::Yes), RoleStep::UpdateLanes]
         );
         assert_eq!(
             steps(&with, &without),
-            [Step::SetRecordingInBackground(LogWanted::No), Step::UpdateLanes]
+            [RoleStep::SetRecordingInBackground(LogWanted::No), RoleStep::UpdateLanes]
         );
     }
 }

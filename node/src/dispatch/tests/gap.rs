@@ -18,7 +18,7 @@ fn a_command_waits_through_a_gap_and_runs_when_the_lease_returns() {
     let mut bench = in_gap();
     bench.arrive(b"PING\nINCR a\nPING\n");
     let (replies, step, ran) = bench.run();
-    assert!(replies == "+PONG\r\n" && matches!(step, Step::Paused) && !ran.under_lease, "{replies}");
+    assert!(replies == "+PONG\r\n" && matches!(step, NextStep::Paused) && !ran.under_lease, "{replies}");
     bench.core.engine.serving.set_lease(ShardEpoch(1), BootInstant(2000), BootInstant(1000));
     assert_eq!(bench.run().0, ":1\r\n+PONG\r\n");
 }
@@ -27,7 +27,7 @@ fn a_command_waits_through_a_gap_and_runs_when_the_lease_returns() {
 fn a_command_fails_when_the_gap_has_lasted_too_long() {
     let mut bench = in_gap();
     bench.arrive(b"INCR a\n");
-    assert!(matches!(bench.run().1, Step::Paused));
+    assert!(matches!(bench.run().1, NextStep::Paused));
     bench.clock.0.store(1500, Ordering::Relaxed);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
 }

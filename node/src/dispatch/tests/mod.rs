@@ -66,7 +66,7 @@ impl Bench {
         }
     }
 
-    fn run(&mut self) -> (String, Step, RunSummary) {
+    fn run(&mut self) -> (String, NextStep, RunSummary) {
         let mut out = Reply::over(Vec::new(), self.session.resp);
         let mut ran = RunSummary::default();
         let step = Scratch::with(|scratch| {
@@ -78,7 +78,7 @@ impl Bench {
     fn say(&mut self, lines: &str) -> String {
         self.arrive(lines.as_bytes());
         let (replies, step, _) = self.run();
-        assert!(matches!(step, Step::Drained | Step::Close), "{step:?}");
+        assert!(matches!(step, NextStep::Drained | NextStep::Close), "{step:?}");
         replies
     }
 }
@@ -109,8 +109,8 @@ fn long_pipeline_yields_every_millisecond_and_resumes() {
         let took = Duration::from_nanos(bench.clock.0.load(Ordering::Relaxed) - began);
         assert!(took < 2 * TIME_SLICE, "{took:?} at a stretch");
         match step {
-            Step::Yield => stretches += 1,
-            step => break assert!(matches!(step, Step::Drained), "{step:?}"),
+            NextStep::Yield => stretches += 1,
+            step => break assert!(matches!(step, NextStep::Drained), "{step:?}"),
         }
     }
     assert!(stretches > 5, "{stretches}");
@@ -130,7 +130,7 @@ fn only_commands_before_a_protocol_error_are_executed() {
     bench.arrive(b"SET a 1\n*x\r\nSET a 2\n");
     let (replies, step, _) = bench.run();
     assert_eq!(replies, "+OK\r\n-ERR Protocol error: invalid multibulk length\r\n");
-    assert!(matches!(step, Step::Close));
+    assert!(matches!(step, NextStep::Close));
     assert_eq!(bench.say("GET a\n"), "$1\r\n1\r\n");
 }
 
@@ -171,7 +171,7 @@ fn busy_lane_blocks_the_connection_but_not_its_worker_thread() {
     bench.arrive(b"PING\nSET foo 1\nPING\n");
     let (replies, step, _) = bench.run();
     assert_eq!(replies, "+PONG\r\n");
-    assert!(matches!(step, Step::Busy(busy) if busy.lane == lane));
+    assert!(matches!(step, NextStep::Busy(busy) if busy.lane == lane));
     drop(held);
     assert_eq!(bench.run().0, "+OK\r\n+PONG\r\n", "what was not executed is executed, once");
 }
@@ -183,8 +183,8 @@ fn a_pipeline_over_all_lanes_with_a_large_reply_stops_to_flush() {
     assert_eq!(bench.run().0, "+OK\r\n");
     bench.arrive(b"GET a\nGET a\nGET a\n");
     let (first, step, _) = bench.run();
-    assert!(matches!(step, Step::Flush) && first.len() < 2 * FLUSH_BYTES, "{}", first.len());
-    assert!(matches!(bench.run().1, Step::Drained));
+    assert!(matches!(step, NextStep::Flush) && first.len() < 2 * FLUSH_BYTES, "{}", first.len());
+    assert!(matches!(bench.run().1, NextStep::Drained));
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn paused_slot_blocks_the_connection_until_the_pause_ends() {
     bench.core.lanes().set_access(|_| Access::Paused);
     bench.arrive(b"EXEC\nFLUSHALL\nPING\n");
     let (replies, step, _) = bench.run();
-    assert!(matches!(step, Step::Paused) && replies.is_empty(), "{step:?} {replies}");
+    assert!(matches!(step, NextStep::Paused) && replies.is_empty(), "{step:?} {replies}");
     assert!(bench.session.multi.is_some(), "the transaction waits as a whole");
     bench.core.engine.pauses.end(PauseUntil::HandedOver(AttemptId(1)));
     bench.core.lanes().set_access(|_| Access::Mine);
@@ -292,7 +292,7 @@ fn command_paused_past_the_limit_gets_tryagain_and_has_no_effect() {
         PauseUntil::HandedOver(AttemptId(1)),
     );
     bench.arrive(b"GET foo\n");
-    assert!(matches!(bench.run().1, Step::Paused));
+    assert!(matches!(bench.run().1, NextStep::Paused));
     // The first lease of a new epoch never arrives.
     bench.core.engine.pauses.begin(BootInstant(1000), std::time::Duration::ZERO, PauseUntil::FirstLease);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
@@ -368,7 +368,7 @@ fn long_command_checks_the_lease_after_it_gets_its_lane() {
     bench.core.engine.serving.set_until(BootInstant(1000));
     bench.say("RPUSH list a\n");
     bench.arrive(b"SORT list STORE list2\n");
-    let Step::Long(call) = bench.run().1 else { panic!("SORT is long") };
+    let NextStep::Long(call) = bench.run().1 else { panic!("SORT is long") };
     let held = bench.core.lanes().lock_all();
     let asked = bench.clock.1.load(Ordering::SeqCst);
     let (core, mut session) = (bench.core.clone(), std::mem::take(&mut bench.session));
@@ -390,7 +390,7 @@ fn long_command_checks_the_lease_after_it_gets_its_lane() {
 fn emptied(bench: &mut Bench, command: &str) -> String {
     bench.arrive(format!("{command}\n").as_bytes());
     match bench.run() {
-        (_, Step::Long(call), _) => {
+        (_, NextStep::Long(call), _) => {
             let mut out = Reply::over(Vec::new(), bench.session.resp);
             call.run(&bench.core, &mut bench.session, &mut out).expect("no slot is held");
             String::from_utf8_lossy(out.bytes()).into_owned()

@@ -21,7 +21,7 @@ fn partial_command_behind_a_waiting_one_is_parsed_when_complete() {
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
     bench.arrive(b"*3\r\n$3\r\nSET\r\n$3\r\nfoo\r\n$1\r\n1\r\n*2\r\n$3\r\nGET\r\n$3\r\nfo");
-    assert!(matches!(bench.run().1, Step::Busy(_)));
+    assert!(matches!(bench.run().1, NextStep::Busy(_)));
     drop(held);
     assert_eq!(bench.run().0, "+OK\r\n");
     assert_eq!(bench.say("o\r\n"), "$1\r\n1\r\n");
@@ -33,7 +33,7 @@ fn reply_skip_applies_to_a_command_that_had_to_wait() {
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
     bench.arrive(b"CLIENT REPLY SKIP\nSET foo 1\nGET foo\n");
-    assert!(matches!(bench.run().1, Step::Busy(_)));
+    assert!(matches!(bench.run().1, NextStep::Busy(_)));
     drop(held);
     assert_eq!(bench.run().0, "$1\r\n1\r\n");
 }
@@ -44,7 +44,7 @@ fn asking_applies_to_a_command_that_had_to_wait() {
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
     bench.arrive(b"ASKING\nGET foo\n");
-    assert!(matches!(bench.run().1, Step::Busy(_)) && bench.session.asking);
+    assert!(matches!(bench.run().1, NextStep::Busy(_)) && bench.session.asking);
     drop(held);
     assert_eq!(bench.run().0, "$-1\r\n");
     assert!(!bench.session.asking);
@@ -112,7 +112,7 @@ fn paused_clients_resume_when_the_slot_returns() {
     );
     bench.core.lanes().set_access(|_| Access::Replica);
     bench.arrive(b"SET foo 1\n");
-    assert!(matches!(bench.run().1, Step::Paused), "where it went is not ready for clients yet");
+    assert!(matches!(bench.run().1, NextStep::Paused), "where it went is not ready for clients yet");
     bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "+OK\r\n");
 }

@@ -11,11 +11,11 @@ fn collection_scan_is_long_only_for_a_large_collection() {
     bench.say(&fill(9000));
     bench.arrive(b"SMEMBERS set\nSCARD set\n");
     let (replies, step, _) = bench.run();
-    assert!(replies.is_empty() && matches!(step, Step::Long(_)), "{replies} {step:?}");
+    assert!(replies.is_empty() && matches!(step, NextStep::Long(_)), "{replies} {step:?}");
     assert_eq!(bench.say(""), ":9000\r\n", "what costs the same for any size is not");
     assert_eq!(bench.say("MULTI\nSMEMBERS set\n"), "+OK\r\n+QUEUED\r\n");
     bench.arrive(b"EXEC\n");
-    assert!(matches!(bench.run().1, Step::Long(_)), "and EXEC is as its queue");
+    assert!(matches!(bench.run().1, NextStep::Long(_)), "and EXEC is as its queue");
 }
 
 #[test]
@@ -76,15 +76,23 @@ fn work_estimate_depends_on_arguments_and_stored_data() {
     ] {
         bench.arrive(format!("{command}\n").as_bytes());
         let (_, step, _) = bench.run();
-        assert_eq!(matches!(step, Step::Long(_)), long, "{}: {step:?}", &command[..command.len().min(50)]);
+        assert_eq!(
+            matches!(step, NextStep::Long(_)),
+            long,
+            "{}: {step:?}",
+            &command[..command.len().min(50)]
+        );
     }
     let key = crate::key::Key { bytes: b"large", slot, hash: bench.core.lanes().hash(b"large") };
     let unsent_reply =
         bench.core.lanes().lock(bench.core.lanes().of(slot)).find(0, key).unwrap().share_text();
     bench.arrive(b"SETBIT large 1 1\n");
-    assert!(unsent_reply.is_some() && matches!(bench.run().1, Step::Long(_)), "a shared string is copied");
+    assert!(
+        unsent_reply.is_some() && matches!(bench.run().1, NextStep::Long(_)),
+        "a shared string is copied"
+    );
     bench.say("MULTI\n");
     (0..9000).for_each(|_| drop(bench.say("INCR short\n")));
     bench.arrive(b"EXEC\n");
-    assert!(matches!(bench.run().1, Step::Long(_)), "much little work is much");
+    assert!(matches!(bench.run().1, NextStep::Long(_)), "much little work is much");
 }

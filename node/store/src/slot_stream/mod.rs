@@ -79,7 +79,7 @@ pub struct StreamCursor {
     /// The table's `moves` and `renames` counters when the copy of this slot last started or restarted.
     moves: u32,
     renames: u32,
-    stage: Stage,
+    stage: CopyStage,
     /// The next bucket to visit in the `Survey` or `Walk` stage.
     bucket: usize,
     /// The large values that remain to be copied.
@@ -89,7 +89,7 @@ pub struct StreamCursor {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Stage {
+enum CopyStage {
     /// Looks for long strings before the copy of the slot starts. The receiver can then reserve their
     /// capacity first, and need not grow a string when the log brings a write at a high offset.
     #[default]
@@ -163,9 +163,9 @@ impl<'a> Visit<'a> {
     fn resume(&mut self, place: &mut StreamCursor) -> Option<()> {
         self.step()?;
         let is_valid = match place.stage {
-            Stage::Survey => self.survey(place).map(|()| false)?,
-            Stage::Walk => (place.moves, place.renames) == (self.table.moves, self.table.renames),
-            Stage::Large => place.renames == self.table.renames,
+            CopyStage::Survey => self.survey(place).map(|()| false)?,
+            CopyStage::Walk => (place.moves, place.renames) == (self.table.moves, self.table.renames),
+            CopyStage::Large => place.renames == self.table.renames,
         };
         if !is_valid && place.attempts >= ATTEMPTS_MAX {
             return self.all_at_once();
@@ -173,9 +173,9 @@ impl<'a> Visit<'a> {
         if !is_valid {
             self.begin(place);
         }
-        if place.stage == Stage::Walk {
+        if place.stage == CopyStage::Walk {
             self.walk(place)?;
-            place.stage = Stage::Large;
+            place.stage = CopyStage::Large;
         }
         self.copy_large_values(place)
     }
@@ -223,7 +223,7 @@ impl<'a> Visit<'a> {
             attempts: beginnings,
             moves: *moves,
             renames: *renames,
-            stage: Stage::Walk,
+            stage: CopyStage::Walk,
             ..StreamCursor::default()
         };
         for name in std::mem::replace(place, fresh).large.iter().take(SURVEYED_MAX) {

@@ -7,7 +7,7 @@
 //! the backlog has no effect.
 
 use super::Log;
-use crate::config::{Limit, Verdict};
+use crate::config::{Limit, LimitVerdict};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::NodeId;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ struct Reader {
     needs: u64,
     limit: Limit,
     /// The result of the last review against `limit`.
-    verdict: Verdict,
+    verdict: LimitVerdict,
     /// For a replica whose link has ended: until when it may return.
     expires: Option<BootInstant>,
 }
@@ -40,7 +40,7 @@ impl Readers {
     pub(super) fn keep(&self, first: u64, bytes: usize) -> bool {
         self.all.iter().any(|reader| {
             let is_below_hard_limit = reader.limit.hard == 0 || (bytes as u64) < reader.limit.hard;
-            reader.needs == first && is_below_hard_limit && reader.verdict != Verdict::Disconnect
+            reader.needs == first && is_below_hard_limit && reader.verdict != LimitVerdict::Disconnect
         })
     }
 
@@ -94,7 +94,14 @@ impl Log {
         readers.last_id += 1;
         readers.all.retain(|reader| replica.is_none() || reader.replica != replica);
         let id = readers.last_id;
-        readers.all.push(Reader { id, replica, needs, limit, verdict: Verdict::WithinLimits, expires: None });
+        readers.all.push(Reader {
+            id,
+            replica,
+            needs,
+            limit,
+            verdict: LimitVerdict::WithinLimits,
+            expires: None,
+        });
         Hold { log: Arc::clone(self), id }
     }
 
@@ -111,13 +118,13 @@ impl Log {
         readers.retain(|reader| reader.expires.is_none_or(|expires| now < expires));
         for reader in &mut readers {
             let since = match reader.verdict {
-                Verdict::AboveSoftLimit(since) => Some(since),
-                Verdict::WithinLimits | Verdict::Disconnect => None,
+                LimitVerdict::AboveSoftLimit(since) => Some(since),
+                LimitVerdict::WithinLimits | LimitVerdict::Disconnect => None,
             };
             reader.limit = limit;
             reader.verdict = match limit.check(ring.bytes_from(reader.needs), since.map(&discount), now) {
-                Verdict::AboveSoftLimit(_) => Verdict::AboveSoftLimit(since.unwrap_or(now)),
-                verdict @ (Verdict::WithinLimits | Verdict::Disconnect) => verdict,
+                LimitVerdict::AboveSoftLimit(_) => LimitVerdict::AboveSoftLimit(since.unwrap_or(now)),
+                verdict @ (LimitVerdict::WithinLimits | LimitVerdict::Disconnect) => verdict,
             };
         }
         ring.readers.all = readers;

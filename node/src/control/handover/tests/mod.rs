@@ -11,7 +11,7 @@ use crate::control::client::MetaGroup;
 use crate::control::install;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{self, RunSummary, Scratch, Step};
+use crate::dispatch::{self, NextStep, RunSummary, Scratch};
 use crate::log::{Follower, FollowerOut};
 use crate::persistence::identity::DataDir;
 use crate::resp::Reply;
@@ -122,7 +122,7 @@ impl Fixture {
 }
 
 /// Runs a client command. Returns its reply, or the step at which it has to wait.
-fn run_command(core: &NodeCore, line: &str) -> Result<String, Step> {
+fn run_command(core: &NodeCore, line: &str) -> Result<String, NextStep> {
     let mut session = Session { authenticated: true, ..Session::default() };
     let mut input = Input::default();
     input.free_space()[..line.len()].copy_from_slice(line.as_bytes());
@@ -134,11 +134,13 @@ fn run_command(core: &NodeCore, line: &str) -> Result<String, Step> {
             dispatch::run(core, &mut session, &mut input, &mut out, scratch, &mut ran)
         });
         match step {
-            Step::Drained => return Ok(String::from_utf8_lossy(out.bytes()).into_owned()),
+            NextStep::Drained => return Ok(String::from_utf8_lossy(out.bytes()).into_owned()),
             // The lane's access has just changed, or the lane is locked. Retry, as a connection would.
-            Step::Busy(_) => std::thread::yield_now(),
+            NextStep::Busy(_) => std::thread::yield_now(),
             // After several retries, a connection waits for the lane on a blocking thread.
-            Step::Long(call) => _ = call.run(core, &mut session, &mut out).map_err(|_| Step::Paused)?,
+            NextStep::Long(call) => {
+                _ = call.run(core, &mut session, &mut out).map_err(|_| NextStep::Paused)?
+            }
             step => return Err(step),
         }
     }
@@ -163,7 +165,7 @@ async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
     let (follower, log) = (scene.follow(), core.engine.log.clone());
     assert_eq!(run_command(&core, &format!("SET {KEY} 1\n")).expect("served"), "+OK\r\n");
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    assert!(matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(Step::Paused)));
+    assert!(matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(NextStep::Paused)));
     until("what was executed is sealed", || log.is_sent(2)).await;
     let last = log.last();
     follower.acked(last.batch.0 - 1, 0);
@@ -199,7 +201,8 @@ async fn handover_waits_for_the_candidate_and_redirects_paused_clients() {
     scene.install().await;
     // The new primary may not know of its promotion yet, and would redirect clients back.
     assert!(
-        !waiting.is_finished() && matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(Step::Paused))
+        !waiting.is_finished()
+            && matches!(run_command(&core, &format!("SET {KEY} 2\n")), Err(NextStep::Paused))
     );
     until("released once the new primary has answered", || {
         core.replication.with_link(|link| link.up = true);
@@ -225,7 +228,7 @@ async fn aborted_attempt_resumes_clients_once_the_lease_is_back() {
     until("handed over", || core.engine.report.snapshot().handed_over.is_some()).await;
     scene.set_phase(ShardPhase::Steady).await;
     assert!(
-        matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)),
+        matches!(run_command(&core, &format!("GET {KEY}\n")), Err(NextStep::Paused)),
         "no lease yet, and no error for it"
     );
     scene.grant();
@@ -240,7 +243,7 @@ async fn attempt_that_ends_before_its_handover_starts_resumes_clients() {
     let mut scene = Fixture::before_hand_overs().await;
     let core = scene.core.clone();
     scene.set_phase(ShardPhase::Planned { attempt: ATTEMPT, candidate: node(4) }).await;
-    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
+    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(NextStep::Paused)));
     scene.set_phase(ShardPhase::Steady).await;
     scene.tasks.spawn(run(scene.incarnation.clone()));
     until("released", || core.engine.pauses.action(core.engine.now()) == PauseAction::NotPaused).await;
@@ -266,7 +269,7 @@ async fn new_attempt_before_the_lease_is_back_keeps_clients_paused() {
     })
     .await;
     assert_eq!(core.engine.pauses.action(core.engine.now()), PauseAction::Wait);
-    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
+    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(NextStep::Paused)));
     scene.tasks.shutdown().await;
 }
 
@@ -278,12 +281,12 @@ async fn clients_of_a_new_primary_wait_for_its_first_lease() {
     let again = ShardRow { epoch: ShardEpoch(2), ..scene.shard() };
     scene.topology.set(Row::Shard(again));
     scene.install().await;
-    assert!(!scene.serves() && matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
+    assert!(!scene.serves() && matches!(run_command(&core, &format!("GET {KEY}\n")), Err(NextStep::Paused)));
     scene.grant();
     assert_eq!(run_command(&core, &format!("GET {KEY}\n")).expect("served"), "$1\r\n1\r\n");
     // Clients also wait through a later gap, but not once the lease can no longer return.
     scene.incarnation.with_lease(|lease, _| lease.give_up());
-    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(Step::Paused)));
+    assert!(matches!(run_command(&core, &format!("GET {KEY}\n")), Err(NextStep::Paused)));
     scene.incarnation.stop();
     let down = run_command(&core, &format!("GET {KEY}\n")).expect("an answer");
     assert_eq!(down, "-CLUSTERDOWN The cluster is down\r\n");

@@ -57,7 +57,7 @@ impl StrictParams {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Stage {
+enum ReplicaStage {
     /// The primary has just started to wait for the replica. Replies that are already being sent may not have
     /// waited for it.
     Noticed,
@@ -71,7 +71,7 @@ enum Stage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Awaited {
     member: Member,
-    stage: Stage,
+    stage: ReplicaStage,
     /// The newest batch that the replica has acknowledged in this epoch; 0 before its first acknowledgement.
     acked: u64,
     /// A batch that the replica has not acknowledged, and since when it has been outstanding.
@@ -80,7 +80,7 @@ struct Awaited {
 }
 
 impl Awaited {
-    const fn new(member: Member, stage: Stage, acked: u64) -> Self {
+    const fn new(member: Member, stage: ReplicaStage, acked: u64) -> Self {
         Self { member, stage, acked, outstanding: None, is_stalled: false }
     }
 }
@@ -128,13 +128,13 @@ impl Tracker {
             // were in the set or proposed have been waited for all along, so they may be proposed again
             // without catching up.
             self.proposal = None;
-            let unbound = self.awaited.iter_mut().filter(|it| it.stage == Stage::Bound);
-            unbound.for_each(|it| it.stage = Stage::Joining(0));
+            let unbound = self.awaited.iter_mut().filter(|it| it.stage == ReplicaStage::Bound);
+            unbound.for_each(|it| it.stage = ReplicaStage::Joining(0));
         }
         for member in &params.set.members {
             match self.awaited.iter_mut().find(|it| it.member == *member) {
-                Some(known) => known.stage = Stage::Bound,
-                None => self.awaited.push(Awaited::new(*member, Stage::Bound, 0)),
+                Some(known) => known.stage = ReplicaStage::Bound,
+                None => self.awaited.push(Awaited::new(*member, ReplicaStage::Bound, 0)),
             }
         }
         self.params = Some(params);
@@ -168,11 +168,11 @@ impl Tracker {
                 // The replica must reach this batch before it can rejoin.
                 self.near = self.near.max(batch);
             }
-            if it.stage == Stage::Noticed {
-                it.stage = Stage::Joining(newest);
+            if it.stage == ReplicaStage::Noticed {
+                it.stage = ReplicaStage::Joining(newest);
             }
         }
-        self.awaited.retain(|it| it.stage == Stage::Bound || !it.is_stalled);
+        self.awaited.retain(|it| it.stage == ReplicaStage::Bound || !it.is_stalled);
         let near = self.near(newest, now, (params.stall_limit / 4).min(CATCH_UP_PERIOD_MAX));
         for follower in followers {
             let member = Member { node: follower.node, incarnation: follower.incarnation };
@@ -182,7 +182,7 @@ impl Tracker {
                 // the replica was added to `awaited`.
                 Some(known) => known.acked = known.acked.max(follower.acked),
                 None if is_near && params.is_running(member) => {
-                    self.awaited.push(Awaited::new(member, Stage::Noticed, follower.acked));
+                    self.awaited.push(Awaited::new(member, ReplicaStage::Noticed, follower.acked));
                 }
                 None => {}
             }
@@ -209,13 +209,13 @@ impl Tracker {
 
     fn propose(&mut self, params: &StrictParams) {
         for it in &mut self.awaited {
-            if matches!(it.stage, Stage::Joining(batch) if it.acked >= batch)
+            if matches!(it.stage, ReplicaStage::Joining(batch) if it.acked >= batch)
                 && params.replicas.contains(&(it.member, true))
             {
-                it.stage = Stage::Bound;
+                it.stage = ReplicaStage::Bound;
             }
         }
-        let bound = || self.awaited.iter().filter(|it| it.stage == Stage::Bound);
+        let bound = || self.awaited.iter().filter(|it| it.stage == ReplicaStage::Bound);
         let mut members: Vec<Member> = bound().filter(|it| !it.is_stalled).map(|it| it.member).collect();
         members.sort_unstable();
         // If a proposed replica has stalled, its proposal could still be committed until the revision

@@ -5,7 +5,7 @@ use crate::commands::framework::session::Session;
 use crate::commands::test_harness::TestNode;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
-use crate::dispatch::{RunSummary, Scratch, Step, run};
+use crate::dispatch::{NextStep, RunSummary, Scratch, run};
 use crate::resp::{Reply, Resp};
 use crate::store::{Change, Effect};
 use capstan_proto::slot::Slot;
@@ -105,7 +105,7 @@ async fn answer(node: &mut TestNode, line: &str) -> String {
 }
 
 /// Runs a command as another client. Returns its reply, or the step at which it has to wait.
-fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
+fn attempt(core: &NodeCore, line: &str) -> Result<String, NextStep> {
     let mut session = Session { authenticated: true, ..Session::default() };
     let (mut input, mut out) = (Input::default(), Reply::over(Vec::new(), Resp::Two));
     input.free_space()[..line.len()].copy_from_slice(line.as_bytes());
@@ -114,7 +114,7 @@ fn attempt(core: &NodeCore, line: &str) -> Result<String, Step> {
         run(core, &mut session, &mut input, &mut out, scratch, &mut RunSummary::default())
     });
     match step {
-        Step::Drained => Ok(String::from_utf8_lossy(out.bytes()).trim_end().to_owned()),
+        NextStep::Drained => Ok(String::from_utf8_lossy(out.bytes()).trim_end().to_owned()),
         step => Err(step),
     }
 }
@@ -197,7 +197,7 @@ async fn write_waits_for_a_migrating_key_and_read_does_not() {
     let core = node.core.clone();
     assert_eq!(attempt(&core, "GET a\n").ok().as_deref(), Some("$1\r\n1"));
     assert_eq!(attempt(&core, "SET c 4\n").ok().as_deref(), Some("+OK"));
-    let Err(Step::Moving(transfer)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
+    let Err(NextStep::Moving(transfer)) = attempt(&core, "SET a 2\n") else { panic!("it waits") };
     let later = node.session.later.take().expect("under way");
     let clock = core.engine.env.clock.clone();
     let waiting = tokio::spawn(async move { transfer.wait(&*clock).await });
@@ -206,7 +206,7 @@ async fn write_waits_for_a_migrating_key_and_read_does_not() {
     assert_eq!(attempt(&core, "SET a 2 XX\n").ok().as_deref(), Some("$-1"), "it is gone, and nobody waits");
     // A write waits at most for the command's timeout. After that the key stays, whatever the target does.
     assert_eq!(node.run_line(&format!("MIGRATE 127.0.0.1 {} b 0 1", peer.port)), "");
-    if let Err(Step::Moving(transfer)) = attempt(&core, "SET b 3\n") {
+    if let Err(NextStep::Moving(transfer)) = attempt(&core, "SET b 3\n") {
         transfer.wait(&*core.engine.env.clock).await;
         while attempt(&core, "SET b 3\n").is_err() {
             tokio::task::yield_now().await;
