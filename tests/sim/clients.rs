@@ -181,7 +181,8 @@ impl Local<'_> {
             true => (executed_ms + (chance >> 40) % LATE_MAX_MS, u64::MAX),
             false => (executed_ms, give_up_ms),
         };
-        self.waiting.push((Waiting { slot, key, about, executed_ms, due, give_up_ms }, ran.stamp()));
+        self.waiting
+            .push((Waiting { slot, key, about, executed_ms, due, give_up_ms }, ran.reply_conditions()));
         true
     }
 

@@ -150,5 +150,5 @@ fn say(core: &NodeCore, command: &str) -> (ReplyConditions, String) {
     let mut session = Session { authenticated: true, readonly: true, ..Session::default() };
     let words: Vec<String> = command.split(' ').map(str::to_owned).collect();
     let (ran, reply) = execute(core, &mut session, &bytes(&words));
-    (ran.stamp(), String::from_utf8_lossy(&reply).into_owned())
+    (ran.reply_conditions(), String::from_utf8_lossy(&reply).into_owned())
 }

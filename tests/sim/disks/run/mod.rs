@@ -337,7 +337,7 @@ impl Run {
         if deleted.is_some_and(|old| send(&["DEL".to_owned(), key(old)]).1 != b":1\r\n") {
             return Err(format!("missing: the primary does not have key {deleted:?}"));
         }
-        self.nodes[node].waiting.push((serial, ran.stamp()));
+        self.nodes[node].waiting.push((serial, ran.reply_conditions()));
         self.nodes[node].seen = None;
         let judge = &mut self.world.shared.lock().judge;
         judge.history.push(ran.tenure.epoch, deleted);
