@@ -13,7 +13,7 @@ use super::backoffs::Situation;
 use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
 use crate::lease::LeaseHolder;
 use crate::planner::{self, Decision, PositionQuery, Promotion};
-use crate::state::{Body, Command, Done, Fence, MigrationOutcome, Outcome, Promote};
+use crate::state::{Body, Command, Done, Fence, MigrationOutcome, Outcome, Promote, WitnessChange};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
@@ -179,11 +179,7 @@ impl Controller {
                 due.proposals.push(Proposal { about: ProposalSubject::Migration(id), body });
             }
             Decision::FenceStep { primary, change } => {
-                let about = ProposalSubject::Fence { shard: change.shard, primary };
-                let body = Body::Witnesses(change);
-                if !is_handled(leader, primary, &body) {
-                    due.proposals.push(Proposal { about, body });
-                }
+                due.proposals.extend(fence_step(leader, primary, change))
             }
             Decision::UpdateNode { node, body } if is_handled(leader, node, &body) => {}
             Decision::UpdateNode { node, body } => {
@@ -342,6 +338,13 @@ fn stop_granting(
         }
         Fence::LeaseOver => leader.table.stop(old, snapshot.ttl_max, snapshot.now).is_ok(),
     }
+}
+
+/// Returns the proposal for a step of a fence, unless that step was already rejected.
+fn fence_step(leader: &LeaderState, primary: NodeId, change: WitnessChange) -> Option<Proposal> {
+    let about = ProposalSubject::Fence { shard: change.shard, primary };
+    let body = Body::Witnesses(change);
+    (!is_handled(leader, primary, &body)).then_some(Proposal { about, body })
 }
 
 /// Returns whether `body` was passed to [`LeaderState::mark_handled`] for `node`.

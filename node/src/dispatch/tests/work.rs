@@ -2,6 +2,12 @@
 
 use super::*;
 
+/// Dispatches `command`, and returns whether it was left to a blocking thread.
+fn is_long(bench: &mut Bench, command: &str) -> bool {
+    bench.arrive(format!("{command}\n").as_bytes());
+    matches!(bench.run().1, NextStep::Long(_))
+}
+
 #[test]
 fn collection_scan_is_long_only_for_a_large_collection() {
     let mut bench = Bench::new();
@@ -74,25 +80,14 @@ fn work_estimate_depends_on_arguments_and_stored_data() {
         (&format!("HMGET table{}", fields(400)), false),
         ("SWAPDB 0 1", true),
     ] {
-        bench.arrive(format!("{command}\n").as_bytes());
-        let (_, step, _) = bench.run();
-        assert_eq!(
-            matches!(step, NextStep::Long(_)),
-            long,
-            "{}: {step:?}",
-            &command[..command.len().min(50)]
-        );
+        assert_eq!(is_long(&mut bench, command), long, "{}", &command[..command.len().min(50)]);
     }
     let key = crate::key::Key { bytes: b"large", slot, hash: bench.core.lanes().hash(b"large") };
     let unsent_reply =
         bench.core.lanes().lock(bench.core.lanes().of(slot)).find(0, key).unwrap().share_text();
-    bench.arrive(b"SETBIT large 1 1\n");
-    assert!(
-        unsent_reply.is_some() && matches!(bench.run().1, NextStep::Long(_)),
-        "a shared string is copied"
-    );
+    assert!(unsent_reply.is_some() && is_long(&mut bench, "SETBIT large 1 1"), "a shared string is copied");
     bench.say("MULTI\n");
     (0..9000).for_each(|_| drop(bench.say("INCR short\n")));
     bench.arrive(b"EXEC\n");
-    assert!(matches!(bench.run().1, NextStep::Long(_)), "much little work is much");
+    assert!(matches!(bench.run().1, NextStep::Long(_)), "many short commands add up to a long one");
 }
