@@ -20,7 +20,7 @@ use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
 use crate::view::local_view::{LocalView, ViewChange};
-use crate::view::role::{self, DataOnLeave, ShardRole, Step};
+use crate::view::role::{self, DataOnLeave, RoleStep, ShardRole};
 use crate::view::slot_pause::PauseUntil;
 use crate::view::{View, ViewSource};
 use capstan_proto::ids::{Position, Version};
@@ -61,7 +61,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         // from a state that does not list this incarnation yet, because it may be older than the data.
         let own = topology.nodes.get(&incarnation.node).filter(|row| row.incarnation == incarnation.id);
         if own.is_some_and(|row| loaded_of.take().is_some_and(|shard| row.shard != Some(shard))) {
-            installer.run_step(&topology, Step::Leave(DataOnLeave::Dropped)).await;
+            installer.run_step(&topology, RoleStep::Leave(DataOnLeave::Dropped)).await;
         }
         let version = topology.version;
         // Update the function libraries before a heartbeat reports this version, because FUNCTION LOAD
@@ -69,22 +69,22 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.core.engine.libraries.follow(&topology, incarnation.node);
         let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
         let before = *incarnation.duty.borrow();
-        let lead = duty.lead();
-        let is_new_lead = incarnation.with_lease(|lease, _| {
-            let before = lease.lead();
+        let primary_role = duty.primary_role();
+        let is_new_role = incarnation.with_lease(|lease, _| {
+            let before = lease.primary_role();
             lease.set_attempt(duty.attempt().map(|attempt| attempt.id));
-            lease.reach(version, lead);
-            before != lead
+            lease.reach(version, primary_role);
+            before != primary_role
         });
         log_role(&topology, &before, &duty);
-        if is_new_lead {
-            lead.iter().for_each(|lead| {
-                incarnation.report.epoch_begins(lead.epoch);
-                incarnation.core.engine.set_log_shard(lead.shard);
+        if is_new_role {
+            primary_role.iter().for_each(|primary_role| {
+                incarnation.report.epoch_begins(primary_role.epoch);
+                incarnation.core.engine.set_log_shard(primary_role.shard);
             });
         }
         slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
-        incarnation.core.promoting.store(is_new_lead && lead.is_some(), SeqCst);
+        incarnation.core.promoting.store(is_new_role && primary_role.is_some(), SeqCst);
         let is_installed = installer.run_steps(&topology, &role::steps(&before, &duty)).await;
         incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
@@ -109,7 +109,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
         }
         incarnation.in_force.send_replace(version);
-        if is_new_lead {
+        if is_new_role {
             incarnation.heartbeat_now.notify_one();
         }
     }
@@ -117,11 +117,12 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
 
 /// Logs a change of role, or of the primary that a replica follows.
 fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
-    let is_same = before.lead() == duty.lead() && (duty.lead().is_some() || before == duty);
+    let is_same =
+        before.primary_role() == duty.primary_role() && (duty.primary_role().is_some() || before == duty);
     match duty {
         _ if is_same => {}
-        ShardRole::Primary { lead, .. } => {
-            tracing::info!(epoch = %lead.epoch, "this node is now the primary of shard {}", topology.shard_name(lead.shard));
+        ShardRole::Primary { primary_role, .. } => {
+            tracing::info!(epoch = %primary_role.epoch, "this node is now the primary of shard {}", topology.shard_name(primary_role.shard));
         }
         ShardRole::Replica(source) => {
             let (shard, primary) = (topology.shard_name(source.shard), topology.node_name(source.primary));
@@ -131,9 +132,9 @@ fn log_role(topology: &Topology, before: &ShardRole, duty: &ShardRole) {
     }
 }
 
-/// Lets heartbeats confirm each version of the cluster state once all commands admitted under earlier
-/// versions have finished (rule `check-under-lane-lock`). Clients blocked on keys in slots that have moved
-/// away are unblocked only then, when no further client can block on those slots.
+/// Waits for the commands that were admitted under an older cluster state, and then lets heartbeats report
+/// the new version (rule `check-under-lane-lock`). Only then does it unblock the clients that wait for keys
+/// in slots that have moved away, because no further client can block on those slots.
 pub(crate) async fn settle(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
     let mut taken = Version::default();
@@ -184,7 +185,7 @@ struct Installer {
 
 impl Installer {
     /// Runs `steps` in order. Stops and returns `false` if one fails.
-    async fn run_steps(&mut self, topology: &Arc<Topology>, steps: &[Step]) -> bool {
+    async fn run_steps(&mut self, topology: &Arc<Topology>, steps: &[RoleStep]) -> bool {
         for step in steps {
             if !self.run_step(topology, *step).await {
                 return false;
@@ -194,23 +195,23 @@ impl Installer {
     }
 
     /// Runs one step of a role change. Returns `false` if it fails.
-    async fn run_step(&mut self, topology: &Arc<Topology>, step: Step) -> bool {
+    async fn run_step(&mut self, topology: &Arc<Topology>, step: RoleStep) -> bool {
         let incarnation = Arc::clone(&self.incarnation);
         let core = Arc::clone(&incarnation.core);
         let done = match step {
-            Step::StopReceiver => {
+            RoleStep::StopReceiver => {
                 if let Some(receiver) = self.receiver.take() {
                     receiver.stop_and_join().await;
                 }
                 Some(())
             }
-            Step::Receive(source) => {
+            RoleStep::Receive(source) => {
                 let started =
                     Receiver::start(&core.services.replication, source.shard, source.primary, source.epoch);
                 self.receiver = Some(started);
                 Some(())
             }
-            Step::OpenEpoch(epoch) => {
+            RoleStep::OpenEpoch(epoch) => {
                 self.wait_for_log_change().await;
                 if let Some(shard) = topology.led_by(incarnation.node) {
                     core.engine.log.wal().set_shard(shard.id);
@@ -218,26 +219,26 @@ impl Installer {
                 }
                 incarnation.offload.run(move || core.engine.log.open_epoch(epoch)).await
             }
-            Step::SetRecording(wanted) => {
+            RoleStep::SetRecording(wanted) => {
                 self.wait_for_log_change().await;
                 incarnation.offload.run(move || core.engine.log.begin(wanted)).await
             }
-            Step::SetRecordingInBackground(wanted) => {
+            RoleStep::SetRecordingInBackground(wanted) => {
                 let before = self.log.take();
                 self.log = incarnation.offload.start(before, move || core.engine.log.set_wanted(wanted));
                 Some(())
             }
-            Step::Pause(attempt) => {
+            RoleStep::Pause(attempt) => {
                 let limit = Duration::from_millis(topology.setting_number(HOLD_LIMIT));
                 core.engine.pauses.begin(core.engine.now(), limit, PauseUntil::HandedOver(attempt));
                 Some(())
             }
-            Step::AwaitLease => {
+            RoleStep::AwaitLease => {
                 core.engine.pauses.begin(core.engine.now(), FIRST_LEASE_LIMIT, PauseUntil::FirstLease);
                 Some(())
             }
-            Step::UpdateLanes => self.publish(topology).await,
-            Step::StepDown => {
+            RoleStep::UpdateLanes => self.publish(topology).await,
+            RoleStep::StepDown => {
                 self.wait_for_log_change().await;
                 let closed = incarnation.offload.run(move || {
                     // Wait for running commands, so that the log contains everything that was executed.
@@ -247,7 +248,7 @@ impl Installer {
                 });
                 closed.await
             }
-            Step::Leave(data) => {
+            RoleStep::Leave(data) => {
                 replaced::before_leaving(&core.services.replication, topology, data).await;
                 incarnation.offload.run(move || leave(&core, data)).await
             }
@@ -304,7 +305,7 @@ pub(crate) async fn import_slots(incarnation: Arc<IncarnationContext>) {
     let mut in_force = incarnation.in_force.subscribe();
     let mut imports = Imports::default();
     loop {
-        imports.follow(&incarnation.core.services.migrations, incarnation.duty.borrow().lead());
+        imports.follow(&incarnation.core.services.migrations, incarnation.duty.borrow().primary_role());
         if in_force.changed().await.is_err() {
             return;
         }
