@@ -21,7 +21,7 @@ fn partial_command_behind_a_waiting_one_is_parsed_when_complete() {
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
     bench.arrive(b"*3\r\n$3\r\nSET\r\n$3\r\nfoo\r\n$1\r\n1\r\n*2\r\n$3\r\nGET\r\n$3\r\nfo");
-    assert!(matches!(bench.run().1, Step::Busy(_)));
+    assert!(matches!(bench.run().1, NextStep::Busy(_)));
     drop(held);
     assert_eq!(bench.run().0, "+OK\r\n");
     assert_eq!(bench.say("o\r\n"), "$1\r\n1\r\n");
@@ -33,7 +33,7 @@ fn reply_skip_applies_to_a_command_that_had_to_wait() {
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
     bench.arrive(b"CLIENT REPLY SKIP\nSET foo 1\nGET foo\n");
-    assert!(matches!(bench.run().1, Step::Busy(_)));
+    assert!(matches!(bench.run().1, NextStep::Busy(_)));
     drop(held);
     assert_eq!(bench.run().0, "$1\r\n1\r\n");
 }
@@ -44,14 +44,14 @@ fn asking_applies_to_a_command_that_had_to_wait() {
     let core = bench.core.clone();
     let held = occupy(&core, "foo");
     bench.arrive(b"ASKING\nGET foo\n");
-    assert!(matches!(bench.run().1, Step::Busy(_)) && bench.session.asking);
+    assert!(matches!(bench.run().1, NextStep::Busy(_)) && bench.session.asking);
     drop(held);
     assert_eq!(bench.run().0, "$-1\r\n");
     assert!(!bench.session.asking);
 }
 
 #[test]
-fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
+fn lane_locked_under_an_older_cluster_state_is_locked_again() {
     // The lease may already reflect the newer state, so it must never be checked together with the lane's old
     // state (rule `check-under-lane-lock`).
     let bench = Bench::new();
@@ -71,7 +71,7 @@ fn a_lane_that_was_taken_before_the_newest_state_came_is_taken_again() {
 }
 
 #[test]
-fn a_transaction_longer_than_a_request_may_be_is_refused() {
+fn transaction_above_the_request_limit_is_refused() {
     let mut bench = Bench::new();
     let changes = bench.core.config().plan(&[(b"client-query-buffer-limit", b"1mb")]).expect("allowed");
     bench.core.config().apply(changes);
@@ -112,7 +112,7 @@ fn paused_clients_resume_when_the_slot_returns() {
     );
     bench.core.lanes().set_access(|_| Access::Replica);
     bench.arrive(b"SET foo 1\n");
-    assert!(matches!(bench.run().1, Step::Paused), "where it went is not ready for clients yet");
+    assert!(matches!(bench.run().1, NextStep::Paused), "where it went is not ready for clients yet");
     bench.core.lanes().set_access(|_| Access::Mine);
     assert_eq!(bench.run().0, "+OK\r\n");
 }
