@@ -7,15 +7,14 @@
 use super::Controller;
 use super::heartbeat::announcement_reports;
 use super::leader_state::LeaderState;
-use crate::planner::Decision;
 use crate::planner::migrations::announcements::{AnnouncementReport, completion, to_announce, withdrawal};
 use crate::state::{AnnouncementEnd, Body, ClusterRequest};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId};
-use capstan_proto::migration::Migration;
+use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a request waits for the source's report before it takes two commits instead.
@@ -96,15 +95,16 @@ impl Controller {
 impl LeaderState {
     /// Returns a withdrawal for each announcement that still pauses clients, and that no request to this
     /// leader is about to end.
-    pub(super) fn withdrawals(&mut self, topology: &Topology, now: BootInstant) -> Vec<Decision> {
+    pub(super) fn withdrawals(
+        &mut self,
+        topology: &Topology,
+        now: BootInstant,
+    ) -> BTreeMap<MigrationId, Body> {
         self.announced.retain(|id, until| now < *until && topology.is_next_attempt(*id));
-        let reports = self
-            .reports
-            .iter()
-            .flat_map(|(node, report)| announcement_reports(&report.last).map(move |report| (*node, report)));
-        let abandoned = reports.filter(|(_, report)| !self.announced.contains_key(&report.migration.id));
-        let withdrawals = abandoned.filter_map(|(node, report)| {
-            Some(Decision::Record { node, body: Body::EndAnnouncement(withdrawal(topology, &report)?) })
+        let reports = self.reports.values().flat_map(|report| announcement_reports(&report.last));
+        let abandoned = reports.filter(|report| !self.announced.contains_key(&report.migration.id));
+        let withdrawals = abandoned.filter_map(|report| {
+            Some((report.migration.id, Body::EndAnnouncement(withdrawal(topology, &report)?)))
         });
         withdrawals.collect()
     }

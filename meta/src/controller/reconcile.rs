@@ -115,7 +115,6 @@ impl Controller {
         decisions.extend(fences.plan(&view));
         let deadline = planner::next_deadline(&view);
         (leader.detector, leader.fences) = (detector, fences);
-        decisions.extend(leader.withdrawals(state.topology(), now));
         leader.keep_needed_fences(&state, &mut decisions, now);
         let mut due = PassActions {
             next: [moment.next, deadline].into_iter().flatten().min(),
@@ -123,6 +122,9 @@ impl Controller {
         };
         for decision in decisions {
             self.handle_decision(leader_id, leader, &moment, decision, &mut due);
+        }
+        for (id, body) in leader.withdrawals(state.topology(), now) {
+            due.proposals.push(Proposal { about: ProposalSubject::Migration(id), body });
         }
         due.promotions = leader.pending.iter().map(|(shard, p)| (*shard, p.command.clone())).collect();
         due

@@ -3,7 +3,7 @@
 
 use super::incarnation::IncarnationContext;
 use crate::engine::announcements;
-use crate::view::lease::{Lead, LeaseSource};
+use crate::view::lease::{LeaseSource, PrimaryRole};
 use capstan_proto::ids::{ShardId, Version};
 use capstan_proto::migration::Migration;
 use capstan_proto::rpc::v1;
@@ -58,7 +58,10 @@ pub(super) async fn run(incarnation: Arc<IncarnationContext>) {
 }
 
 /// Returns the reports for a heartbeat that claims `claim`.
-pub(super) fn reports(incarnation: &IncarnationContext, claim: Option<Lead>) -> Vec<v1::AnnouncedMigration> {
+pub(super) fn reports(
+    incarnation: &IncarnationContext,
+    claim: Option<PrimaryRole>,
+) -> Vec<v1::AnnouncedMigration> {
     let reports = incarnation.core.engine.announcements.reports(claim).into_iter();
     reports
         .map(|(migration, keys)| v1::AnnouncedMigration { migration: Some((&migration).into()), keys })

@@ -11,7 +11,7 @@
 
 use crate::engine::{Engine, slot_handoff};
 use crate::view::View;
-use crate::view::lease::Lead;
+use crate::view::lease::PrimaryRole;
 use crate::view::slot_pause::PauseUntil;
 use capstan_proto::migration::{Migration, MigrationId};
 use capstan_proto::slot::SlotRange;
@@ -28,23 +28,25 @@ pub struct Announcements(Mutex<BTreeMap<MigrationId, Accepted>>);
 struct Accepted {
     migration: Migration,
     /// The shard that this node led when it accepted the announcement, and its epoch.
-    lead: Lead,
+    primary_role: PrimaryRole,
     /// The number of keys in the slot, once this node has stopped serving it as the source.
     keys: Option<u64>,
 }
 
 impl Accepted {
     fn is_pending(&self, view: &View) -> bool {
-        lead_of(view) == Some(self.lead) && view.topology().is_next_attempt(self.migration.id)
+        primary_role_of(view) == Some(self.primary_role) && view.topology().is_next_attempt(self.migration.id)
     }
 
     fn is_source(&self) -> bool {
-        self.lead.shard == self.migration.id.source
+        self.primary_role.shard == self.migration.id.source
     }
 }
 
-fn lead_of(view: &View) -> Option<Lead> {
-    view.shard().filter(|shard| view.leads(shard)).map(|shard| Lead { shard: shard.id, epoch: shard.epoch })
+fn primary_role_of(view: &View) -> Option<PrimaryRole> {
+    view.shard()
+        .filter(|shard| view.leads(shard))
+        .map(|shard| PrimaryRole { shard: shard.id, epoch: shard.epoch })
 }
 
 impl Announcements {
@@ -58,9 +60,9 @@ impl Announcements {
     /// Returns the migrations for a heartbeat that claims `claim`. Each has the number of keys in its slot,
     /// if this node is the source and has stopped serving it.
     #[must_use]
-    pub fn reports(&self, claim: Option<Lead>) -> Vec<(Migration, Option<u64>)> {
+    pub fn reports(&self, claim: Option<PrimaryRole>) -> Vec<(Migration, Option<u64>)> {
         let all = self.0.lock();
-        let current = all.values().filter(|accepted| Some(accepted.lead) == claim);
+        let current = all.values().filter(|accepted| Some(accepted.primary_role) == claim);
         current.map(|accepted| (accepted.migration.clone(), accepted.keys)).collect()
     }
 }
@@ -72,10 +74,10 @@ pub fn accept(core: &Engine, migration: &Migration) -> bool {
     // Read the view under the lock that `end` also takes, so that `end` cannot miss this announcement.
     let mut all = core.announcements.0.lock();
     let view = core.view_snapshot();
-    let Some(lead) = lead_of(&view) else { return false };
-    let accepted = Accepted { migration: migration.clone(), lead, keys: None };
+    let Some(primary_role) = primary_role_of(&view) else { return false };
+    let accepted = Accepted { migration: migration.clone(), primary_role, keys: None };
     let is_source = accepted.is_source();
-    let takes_part = is_source || migration.target == Some(lead.shard);
+    let takes_part = is_source || migration.target == Some(primary_role.shard);
     if !takes_part || !accepted.is_pending(&view) || all.contains_key(&migration.id) {
         return false;
     }

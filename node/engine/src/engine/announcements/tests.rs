@@ -46,7 +46,7 @@ fn slot_state(core: &Engine, number: u16) -> (Access, bool) {
 }
 
 fn reports(core: &Engine, number: u8) -> Vec<(Migration, Option<u64>)> {
-    core.announcements.reports(Some(Lead { shard: shard(number), epoch: ShardEpoch(1) }))
+    core.announcements.reports(Some(PrimaryRole { shard: shard(number), epoch: ShardEpoch(1) }))
 }
 
 #[test]
