@@ -232,15 +232,13 @@ impl Model for Announced {
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
         let state = self.committed.state(world.state);
+        let may_request = state.topology().shards[&SHARDS[0]].last_attempt.0 < self.bounds.attempts;
         // What a replica knows does not matter before its promotion. The target takes no steps of its own.
         let primaries = (0..2).filter(|process| state.topology().led_by(NODES[*process]).is_some());
         for process in primaries {
             steps.push(Step::Learn { process });
-            steps.extend([
-                Step::ToggleKey { process },
-                Step::Propose { process },
-                Step::Withdraw { process },
-            ]);
+            steps.extend([Step::ToggleKey { process }, Step::Withdraw { process }]);
+            steps.extend(may_request.then_some(Step::Propose { process }));
             steps.extend(
                 (0..world.announced.len()).map(|announcement| Step::Deliver { process, announcement }),
             );
@@ -248,7 +246,7 @@ impl Model for Announced {
                 steps.push(Step::Resume { process });
             }
         }
-        if state.topology().shards[&SHARDS[0]].last_attempt.0 < self.bounds.attempts {
+        if may_request {
             steps.extend(slots().map(Step::Begin));
             if world.announced.len() < self.bounds.announcements {
                 steps.extend(slots().map(Step::Announce));
