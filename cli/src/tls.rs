@@ -106,29 +106,34 @@ impl TlsArgs {
 /// Returns the `Env` for an admin subcommand. Without TLS flags or `--secret-file`, it uses the certificates
 /// of the dev cluster in the current directory, if there are any. TLS is then optional, because that cluster
 /// may have been restarted without `--tls`.
-pub(crate) fn for_admin(ask: &crate::args::options::AdminOptions) -> Result<Env, Ended> {
+pub(crate) fn for_admin(options: &crate::args::options::AdminOptions) -> Result<Env, Ended> {
     let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY);
-    if ask.secret_file.is_none() && ask.tls.flags().is_empty() && dev.join(certs::SERVER_KEY).exists() {
+    if options.secret_file.is_none() && options.tls.flags().is_empty() && dev.join(certs::SERVER_KEY).exists()
+    {
         return with_flags(Env::real(), &TlsArgs::in_directory(&dev, "optional"));
     }
-    with_flags(Env::real(), &ask.tls)
+    with_flags(Env::real(), &options.tls)
 }
 
 /// Returns the `Env` for a subcommand that logs in with an admin token, and the transports over which the
 /// token may be sent. No client certificate is needed.
 ///
 /// Unlike between servers, the server's name is always verified, because an impostor would receive the token.
-pub(crate) fn for_token(ask: &crate::args::options::AdminOptions) -> Result<(Env, TokenTransport), Ended> {
+pub(crate) fn for_token(
+    options: &crate::args::options::AdminOptions,
+) -> Result<(Env, TokenTransport), Ended> {
     let given = |path: &Option<std::path::PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
-    let has_certificate = given(&ask.tls.tls_cert_file).is_some();
-    let env = if has_certificate { with_flags(Env::real(), &ask.tls)? } else { Env::real() };
+    let has_certificate = given(&options.tls.tls_cert_file).is_some();
+    let env = if has_certificate { with_flags(Env::real(), &options.tls)? } else { Env::real() };
     let connector = |ca| {
-        let server_name = ask.tls.tls_peer_name.clone().filter(|name| !name.is_empty());
+        let server_name = options.tls.tls_peer_name.clone().filter(|name| !name.is_empty());
         Connector::new(&ClientOptions { ca, server_name, ..ClientOptions::default() }).map_err(Ended::usage)
     };
     let dev = Path::new("./capstan-dev").join(DEV_DIRECTORY).join(certs::CA_CERT);
-    let way = match (ask.tls.tls_cluster.as_deref().map(ClusterMode::named), given(&ask.tls.tls_ca_cert_file))
-    {
+    let way = match (
+        options.tls.tls_cluster.as_deref().map(ClusterMode::named),
+        given(&options.tls.tls_ca_cert_file),
+    ) {
         (None, None) if dev.exists() => TokenTransport::TlsOrLoopback(connector(Some(dev))?),
         (None, None) | (Some(ClusterMode::No), _) => TokenTransport::Loopback,
         (Some(ClusterMode::Optional), ca) => TokenTransport::TlsOrLoopback(connector(ca)?),

@@ -62,7 +62,7 @@ pub(super) async fn wait_for_key_counts(
     client: &mut Client,
     mut view: View,
     nodes: &[NodeId],
-    ask: &AdminOptions,
+    options: &AdminOptions,
 ) -> Result<View, Ended> {
     let began = RealClock.boot();
     loop {
@@ -76,7 +76,7 @@ pub(super) async fn wait_for_key_counts(
         let awaits_level =
             || view.topology.level < Level::SIXTH && nodes.iter().any(|node| own_keys(&view, *node) != Ok(0));
         match nodes.iter().find_map(|node| Some((node, own_keys(&view, *node).err()?))) {
-            Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(ask.timeout) => {
+            Some((node, why)) if has_ended(node) || waited >= Duration::from_secs(options.timeout) => {
                 return Err(Ended::refused(format!(
                     "nothing was done: {why}, so it may hold keys. Try again when it is up, or raise --timeout"
                 )));
@@ -184,9 +184,9 @@ pub(super) async fn admit(
     view: View,
     (node, role): (NodeId, Role),
     flag: WithKeys,
-    ask: &AdminOptions,
+    options: &AdminOptions,
 ) -> Result<(View, Option<String>), Ended> {
-    let view = wait_for_key_counts(client, view, &[node], ask).await?;
+    let view = wait_for_key_counts(client, view, &[node], options).await?;
     let flag = WithKeys { with_keys: flag.with_keys || view.topology.shards.is_empty() };
     let note = check_join(&view, node, role, flag).map_err(Ended::refused)?;
     Ok((view, note))

@@ -46,13 +46,13 @@ impl Interceptor for Bearer {
 
 impl Login {
     /// Returns the `Env` with its TLS credentials, and the login selected by flags and environment variables.
-    pub(super) fn of(ask: &AdminOptions) -> Result<(Env, Self), Ended> {
-        if let Some(token) = token(ask)? {
-            let (env, way) = tls::for_token(ask)?;
+    pub(super) fn of(options: &AdminOptions) -> Result<(Env, Self), Ended> {
+        if let Some(token) = token(options)? {
+            let (env, way) = tls::for_token(options)?;
             return Ok((env, Self::Token(token, way)));
         }
-        let (secret, env) = (secret::read_or_dev(ask.secret_file.as_deref())?, tls::for_admin(ask)?);
-        let is_wanted = !secret.is_set() && ask.tls.tls_cluster.as_deref() != Some("no");
+        let (secret, env) = (secret::read_or_dev(options.secret_file.as_deref())?, tls::for_admin(options)?);
+        let is_wanted = !secret.is_set() && options.tls.tls_cluster.as_deref() != Some("no");
         let certificate = env.net.tls().filter(|_| is_wanted).map(|tls| tls.connector());
         Ok((env, certificate.map_or(Self::Secret(secret), Self::Certificate)))
     }
@@ -60,12 +60,12 @@ impl Login {
     /// Returns the login for a subcommand that uses peer ports, which accept only the cluster secret. The
     /// secret is then used for the meta group too, even if an admin token is given: the token's role might
     /// not allow reading the ACL users, and a backup would lack them.
-    pub(super) fn for_peer_ports(ask: &AdminOptions) -> Result<(Env, Self), Ended> {
-        let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
-        if !secret.is_set() && token(ask)?.is_some() {
+    pub(super) fn for_peer_ports(options: &AdminOptions) -> Result<(Env, Self), Ended> {
+        let secret = secret::read_or_dev(options.secret_file.as_deref())?;
+        if !secret.is_set() && token(options)?.is_some() {
             return Err(needs_secret());
         }
-        Ok((tls::for_admin(ask)?, Self::Secret(secret)))
+        Ok((tls::for_admin(options)?, Self::Secret(secret)))
     }
 
     pub(super) fn channel(&self, env: &Env, address: &str) -> Result<Channel, BadAddress> {
@@ -105,8 +105,8 @@ pub(super) fn needs_secret() -> Ended {
 
 /// Reads the admin token from `--token-file` or the environment. Errors do not include the text that was
 /// read, because it may be some other secret.
-fn token(ask: &AdminOptions) -> Result<Option<Token>, Ended> {
-    let (text, source) = match ask.token_file.as_deref().filter(|path| !path.as_os_str().is_empty()) {
+fn token(options: &AdminOptions) -> Result<Option<Token>, Ended> {
+    let (text, source) = match options.token_file.as_deref().filter(|path| !path.as_os_str().is_empty()) {
         Some(path) if path.to_str().and_then(Token::from_text).is_some() => {
             return Err(Ended::usage("--token-file takes the name of a file, not the token"));
         }

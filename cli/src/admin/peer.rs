@@ -41,11 +41,11 @@ fn failed(name: &str) -> impl Fn(io::Error) -> Ended {
 
 impl Peer {
     /// Connects to the peer port in `addresses`, without checking which node listens there.
-    pub(super) async fn at(ask: &AdminOptions, addresses: &Addresses) -> Result<Self, Ended> {
-        let secret = secret::read_or_dev(ask.secret_file.as_deref())?;
+    pub(super) async fn at(options: &AdminOptions, addresses: &Addresses) -> Result<Self, Ended> {
+        let secret = secret::read_or_dev(options.secret_file.as_deref())?;
         let (name, port) = (address(addresses), addresses.peer_port);
         let opened = Link::open(
-            &crate::tls::for_admin(ask)?,
+            &crate::tls::for_admin(options)?,
             &secret,
             &address(&Addresses { port, ..addresses.clone() }),
         )
@@ -55,9 +55,9 @@ impl Peer {
     }
 
     /// Connects to `node`, and fails if a different node or a node of another meta group answers.
-    pub(super) async fn of(ask: &AdminOptions, view: &View, node: NodeId) -> Result<Self, Ended> {
+    pub(super) async fn of(options: &AdminOptions, view: &View, node: NodeId) -> Result<Self, Ended> {
         let gone = || Ended::refused(format!("{} is now a different node", view.address(node)));
-        let peer = Self::at(ask, &view.topology.nodes.get(&node).ok_or_else(gone)?.addresses).await?;
+        let peer = Self::at(options, &view.topology.nodes.get(&node).ok_or_else(gone)?.addresses).await?;
         let Greeting { node: there, group, .. } = peer.greeting;
         ((there, group) == (node, view.topology.group)).then_some(peer).ok_or_else(gone)
     }
@@ -94,10 +94,10 @@ pub(super) fn owners(view: &View) -> Vec<&ShardRow> {
 }
 
 /// Connects to the primary of every shard that owns slots, in the order of `owners`.
-pub(super) async fn primaries(ask: &AdminOptions, view: &View) -> Result<Vec<Peer>, Ended> {
+pub(super) async fn primaries(options: &AdminOptions, view: &View) -> Result<Vec<Peer>, Ended> {
     let mut all = Vec::new();
     for shard in owners(view) {
-        all.push(Peer::of(ask, view, shard.primary).await?);
+        all.push(Peer::of(options, view, shard.primary).await?);
     }
     Ok(all)
 }
@@ -105,8 +105,8 @@ pub(super) async fn primaries(ask: &AdminOptions, view: &View) -> Result<Vec<Pee
 /// Waits until no slot is migrating or open, and every shard with slots is served by a primary that has the
 /// current cluster state. Returns that state. After the timeout, it accepts primaries with an older state,
 /// and fails if another condition is not met.
-pub(super) async fn wait_until_stable(client: &mut Client, ask: &AdminOptions) -> Result<View, Ended> {
-    let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
+pub(super) async fn wait_until_stable(client: &mut Client, options: &AdminOptions) -> Result<View, Ended> {
+    let until = RealClock.boot().after(Duration::from_secs(options.timeout));
     loop {
         let view = View::fetch(client).await?;
         let is_late = RealClock.boot() >= until;

@@ -23,7 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Fails if `node` answers on its peer port or its client port, or if a server at its address cannot be told
 /// apart from it.
 pub(super) async fn require_silence(
-    ask: &AdminOptions,
+    options: &AdminOptions,
     credentials: &NodeCredentials,
     view: &View,
     node: NodeId,
@@ -31,7 +31,7 @@ pub(super) async fn require_silence(
     let Some(row) = view.topology.nodes.get(&node) else { return Ok(()) };
     let (port, myid): (_, [&[u8]; 2]) = (ClientPort::of(view, node), [b"CLUSTER", b"MYID"]);
     let (on_peer_port, client) =
-        tokio::join!(node_at(ask, &row.addresses), credentials.ask(&port, &myid, ANSWER_TIMEOUT));
+        tokio::join!(node_at(options, &row.addresses), credentials.ask(&port, &myid, ANSWER_TIMEOUT));
     let objection = objection(node, on_peer_port, &client);
     objection.map_or(Ok(()), |why| Err(Ended::refused(format!("refused: {} {why}", port.name))))
 }
@@ -39,7 +39,7 @@ pub(super) async fn require_silence(
 /// Fails if one of the processes that `shard` lists still answers. A process that has taken over the address,
 /// and is registered or waits to register, is not the listed one.
 pub(super) async fn require_listed_silence(
-    ask: &AdminOptions,
+    options: &AdminOptions,
     credentials: &NodeCredentials,
     view: &View,
     shard: &ShardRow,
@@ -48,7 +48,7 @@ pub(super) async fn require_listed_silence(
         let row = view.topology.nodes.get(&process.node).filter(|row| row.incarnation == process.incarnation);
         let successor = view.waiting.get(&process.node).map(|successor| address(&successor.addresses));
         if row.is_some_and(|row| successor != Some(address(&row.addresses))) {
-            require_silence(ask, credentials, view, process.node).await?;
+            require_silence(options, credentials, view, process.node).await?;
         }
     }
     Ok(())
@@ -57,11 +57,15 @@ pub(super) async fn require_listed_silence(
 /// Fails if `capstan lost --powered-off` would give up the disk of `node` where `capstan confirm-stopped` is
 /// needed: the node is a primary that is back, or a witness whose listed process the statement does not
 /// cover.
-pub(super) async fn refuse_needless_loss(ask: &AdminOptions, view: &View, node: NodeId) -> Result<(), Ended> {
+pub(super) async fn refuse_needless_loss(
+    options: &AdminOptions,
+    view: &View,
+    node: NodeId,
+) -> Result<(), Ended> {
     let (topology, name) = (&view.topology, view.address(node));
     let Some(row) = topology.nodes.get(&node) else { return Ok(()) };
     let (shard, why) = match (served_by(topology, row), view.waiting.get(&node)) {
-        (Some(shard), Some(process)) if node_at(ask, &process.addresses).await == Some(node) => {
+        (Some(shard), Some(process)) if node_at(options, &process.addresses).await == Some(node) => {
             (shard, format!("is not powered off: it has restarted at {}", address(&process.addresses)))
         }
         (Some(_), _) => return Ok(()),
@@ -88,8 +92,8 @@ pub(super) async fn refuse_needless_loss(ask: &AdminOptions, view: &View, node: 
 }
 
 /// Returns the node that answers on the peer port in `addresses`, if any.
-async fn node_at(ask: &AdminOptions, addresses: &Addresses) -> Option<NodeId> {
-    Some(tokio::time::timeout(ANSWER_TIMEOUT, Peer::at(ask, addresses)).await.ok()?.ok()?.greeting.node)
+async fn node_at(options: &AdminOptions, addresses: &Addresses) -> Option<NodeId> {
+    Some(tokio::time::timeout(ANSWER_TIMEOUT, Peer::at(options, addresses)).await.ok()?.ok()?.greeting.node)
 }
 
 /// Returns why the statement is not accepted, given the node that has answered on the peer port, if any, and

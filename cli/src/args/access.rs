@@ -17,7 +17,7 @@ pub(crate) struct AccessArgs {
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Subcommand)]

@@ -84,7 +84,7 @@ pub(crate) struct RestartArgs {
     #[command(flatten)]
     pub(crate) steps: ConfirmOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -94,7 +94,7 @@ pub(crate) struct SettingsArgs {
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -156,7 +156,7 @@ pub(crate) struct OutcomeArgs {
     /// Request id, from the error message
     pub(crate) request_id: RequestId,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -176,7 +176,7 @@ pub(crate) struct MembersArgs {
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -221,7 +221,7 @@ pub(crate) struct TransferArgs {
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -235,5 +235,5 @@ pub(crate) struct MoveArgs {
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }

@@ -31,7 +31,7 @@ pub(crate) enum MonitoringCommand {
 #[derive(Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
     /// Exit with 1 unless the state is ok
     #[arg(long)]
     pub(crate) check: bool,
@@ -64,7 +64,7 @@ pub(crate) struct CheckArgs {
     #[command(flatten)]
     pub(crate) data_nodes: DataNodeOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -76,7 +76,7 @@ pub(crate) struct SlotsArgs {
     #[arg(long)]
     pub(crate) key: Option<String>,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -100,7 +100,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long, short)]
     pub(crate) follow: bool,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -119,7 +119,7 @@ pub(crate) struct WhyArgs {
     #[arg(long, short = 'v', visible_alias = "verbose")]
     pub(crate) evidence: bool,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -128,7 +128,7 @@ pub(crate) struct TopologyArgs {
     #[arg(long, value_name = "VERSION|TIME", value_parser = version_or_time)]
     pub(crate) at: Option<At>,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -140,7 +140,7 @@ pub(crate) struct DiffArgs {
     #[arg(value_parser = version_or_time)]
     pub(crate) to: Option<At>,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 fn version_or_time(text: &str) -> Result<At, String> {

@@ -32,7 +32,7 @@ pub(crate) struct AdminOptions {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Request {
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
     /// Retry the request with this id; it is applied at most once
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<RequestId>,

@@ -26,7 +26,7 @@ pub(crate) struct BackupArgs {
     #[command(subcommand)]
     pub(crate) command: BackupCommand,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Subcommand)]
@@ -104,7 +104,7 @@ pub(crate) struct AdoptArgs {
     #[command(flatten)]
     pub(crate) steps: ConfirmOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]

@@ -51,7 +51,7 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]
@@ -154,7 +154,7 @@ pub(crate) struct MigrationsArgs {
     #[command(flatten)]
     pub(crate) step: DryRunOptions,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 /// Options of `rebalance`, `remove-node`, `repair` and `apply`.
@@ -166,7 +166,7 @@ pub(crate) struct ReshapeOptions {
     #[arg(long, value_name = "SECONDS", default_value = "10m", value_parser = duration(Unit::Seconds, 1..=86_400))]
     pub(crate) wait: u64,
     #[command(flatten)]
-    pub(crate) ask: AdminOptions,
+    pub(crate) options: AdminOptions,
 }
 
 #[derive(Args)]

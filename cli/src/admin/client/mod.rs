@@ -378,14 +378,14 @@ fn classify_status<T>(status: &Status) -> CallResult<T> {
 
 /// Creates a client for the meta servers given by the flags or the environment, or else for those of the dev
 /// cluster.
-pub(super) fn connect(ask: &AdminOptions) -> Result<Client, Ended> {
-    connect_as(ask, Login::of(ask)?)
+pub(super) fn connect(options: &AdminOptions) -> Result<Client, Ended> {
+    connect_as(options, Login::of(options)?)
 }
 
 /// Like [`connect`], for a subcommand that also calls the peer ports of data nodes and therefore needs the
 /// cluster secret.
-pub(super) async fn connect_with_secret(ask: &AdminOptions) -> Result<Client, Ended> {
-    let mut client = connect_as(ask, Login::for_peer_ports(ask)?)?;
+pub(super) async fn connect_with_secret(options: &AdminOptions) -> Result<Client, Ended> {
+    let mut client = connect_as(options, Login::for_peer_ports(options)?)?;
     // Without a secret, send a probe: only the servers know whether they require one. Any other error is left
     // to the subcommand's own first request.
     if !client.login.has_secret() {
@@ -401,11 +401,11 @@ pub(super) async fn connect_with_secret(ask: &AdminOptions) -> Result<Client, En
     Ok(client)
 }
 
-fn connect_as(ask: &AdminOptions, login: (Env, Login)) -> Result<Client, Ended> {
-    let given = Vec::from_iter(ask.meta.iter().filter(|address| !address.is_empty()).cloned());
+fn connect_as(options: &AdminOptions, login: (Env, Login)) -> Result<Client, Ended> {
+    let given = Vec::from_iter(options.meta.iter().filter(|address| !address.is_empty()).cloned());
     let addresses = if given.is_empty() { dev_addresses() } else { given };
     addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
-    let client = Client::with_login(login, addresses, Duration::from_secs(ask.timeout));
+    let client = Client::with_login(login, addresses, Duration::from_secs(options.timeout));
     Ok(Client { warns: true, ..client })
 }
 

@@ -17,17 +17,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-pub(super) async fn run(AccessArgs { command, step, ask }: AccessArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&ask)?;
+pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Result<Ended, Ended> {
+    let mut client = connect(&options)?;
     let (change, summary) = match command {
-        AccessCommand::List => return list(&mut client, ask.json).await,
-        AccessCommand::Whoami => return whoami(&mut client, ask.json).await,
+        AccessCommand::List => return list(&mut client, options.json).await,
+        AccessCommand::Whoami => return whoami(&mut client, options.json).await,
         AccessCommand::CreateToken { name, role, .. } if step.dry_run => {
             client.credentials().await?;
-            return Ok(change::print_dry_run(&format!("{name} has the role {role}"), ask.json));
+            return Ok(change::print_dry_run(&format!("{name} has the role {role}"), options.json));
         }
         AccessCommand::CreateToken { name, role, output } => {
-            return create(&mut client, (name, role), output.as_deref(), ask.json).await;
+            return create(&mut client, (name, role), output.as_deref(), options.json).await;
         }
         AccessCommand::GrantCert { name, role } => {
             let said = format!("{name} has the role {role}");
@@ -40,12 +40,12 @@ pub(super) async fn run(AccessArgs { command, step, ask }: AccessArgs) -> Result
     };
     if step.dry_run {
         client.credentials().await?;
-        return Ok(change::print_dry_run(&summary, ask.json));
+        return Ok(change::print_dry_run(&summary, options.json));
     }
     let verb = Verb::Access((&change).into());
     change::propose(
         &mut client,
-        change::Change { verb, request_id: None, description: summary, json: ask.json },
+        change::Change { verb, request_id: None, description: summary, json: options.json },
     )
     .await
 }

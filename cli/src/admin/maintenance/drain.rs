@@ -31,8 +31,8 @@ struct DrainReport {
 }
 
 pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
-    let json = args.request.ask.json;
-    let mut client = connect(&args.request.ask)?;
+    let json = args.request.options.json;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let nodes = names::nodes(&view, &args.node).map_err(Ended::refused)?;
     if args.step.dry_run {
@@ -58,7 +58,7 @@ pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
 async fn wait_until_drained(client: &mut Client, nodes: &[NodeId], args: &DrainArgs) -> Result<(), Ended> {
     let clock = Env::real().clock;
     let until = clock.boot().after(Duration::from_secs(args.wait));
-    let mut progress = StatusLines::new(args.request.ask.json);
+    let mut progress = StatusLines::new(args.request.options.json);
     loop {
         let view = View::fetch(client).await?;
         let Some((node, left)) = primaries(&view, nodes).next() else { return Ok(()) };

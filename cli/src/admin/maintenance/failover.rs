@@ -63,7 +63,7 @@ enum AttemptState {
 }
 
 pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.request.ask)?;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let id = names::shard(&view, &args.shard).map_err(Ended::refused)?;
     let to = args.to.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::refused)?;
@@ -75,7 +75,7 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     }
     if args.step.dry_run {
         let said = preview(&view, &before, to, &args).map_err(Ended::refused)?;
-        return Ok(print_dry_run(&said, args.request.ask.json));
+        return Ok(print_dry_run(&said, args.request.options.json));
     }
     let verb = Verb::Failover(v1::FailoverVerb {
         shard: id.0.to_vec().into(),
@@ -94,7 +94,7 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
     let reply = with_readable_names(&mut client, reply).await;
     if !reply.done || reply.repeated {
         let said = format!("shard {} fails over", args.shard);
-        return print_reply(request, &reply, &said, args.request.ask.json);
+        return print_reply(request, &reply, &said, args.request.options.json);
     }
     let attempt = AttemptId(reply.attempt);
     let wanted = AwaitedAttempt { shard: id, epoch: before.epoch, attempt, old: before.primary };
@@ -112,7 +112,7 @@ pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
         hold_us,
         took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     };
-    if args.request.ask.json {
+    if args.request.options.json {
         output::json(&done);
     } else {
         let paused = output::paused(hold_us);
@@ -158,11 +158,11 @@ async fn cancel(
     let verb = Verb::EndAttempt(v1::EndAttemptVerb { shard: shard.id.0.to_vec().into(), attempt: attempt.0 });
     let said = format!("failover {attempt} of shard {} is cancelled", shard.number);
     if step.dry_run {
-        return Ok(print_dry_run(&said, request.ask.json));
+        return Ok(print_dry_run(&said, request.options.json));
     }
     propose(
         client,
-        Change { verb, request_id: request.request_id, description: said, json: request.ask.json },
+        Change { verb, request_id: request.request_id, description: said, json: request.options.json },
     )
     .await
 }

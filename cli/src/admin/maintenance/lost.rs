@@ -32,15 +32,15 @@ const fn wait_at_most(failure_timeout_ms: u64) -> Duration {
 }
 
 pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
-    let json = args.request.ask.json;
-    let mut client = connect(&args.request.ask)?;
+    let json = args.request.options.json;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let node = names::unreachable_node(&view, &args.node).map_err(Ended::refused)?;
     let said = format!("{} is declared lost", view.address(node));
     if args.powered_off {
         let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
-        powered_off::refuse_needless_loss(&args.request.ask, &view, node).await?;
-        powered_off::require_silence(&args.request.ask, &credentials, &view, node).await?;
+        powered_off::refuse_needless_loss(&args.request.options, &view, node).await?;
+        powered_off::require_silence(&args.request.options, &credentials, &view, node).await?;
     }
     if args.step.dry_run {
         let is_dead = view.topology.nodes.get(&node).is_some_and(|row| row.dead);
@@ -57,14 +57,15 @@ pub(super) async fn run(args: LostArgs) -> Result<Ended, Ended> {
 }
 
 pub(super) async fn confirm_stopped(args: ConfirmStoppedArgs) -> Result<Ended, Ended> {
-    let json = args.request.ask.json;
-    let mut client = connect(&args.request.ask)?;
+    let json = args.request.options.json;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let shard = &view.topology.shards[&names::shard(&view, &args.shard).map_err(Ended::refused)?];
     let nodes = Vec::from_iter(listed(shard).map(|process| view.address(process.node))).join(", ");
     let said = format!("the old processes of shard {} ({nodes}) count as stopped", shard.number);
     let credentials = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
-    let silence = powered_off::require_listed_silence(&args.request.ask, &credentials, &view, shard).await;
+    let silence =
+        powered_off::require_listed_silence(&args.request.options, &credentials, &view, shard).await;
     if silence.is_err() && view.holds_lease(shard.primary) {
         let why = "its primary holds a lease, and it still answers";
         return Err(Ended::refused(format!("refused: shard {} needs no statement: {why}", shard.number)));

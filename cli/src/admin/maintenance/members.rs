@@ -44,12 +44,12 @@ struct Members {
 }
 
 pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let mut reply = match args.change {
         None => client.members().await?,
         Some(change) if args.step.dry_run => {
             let said = preview(&change, &client.members().await?.members).map_err(Ended::refused)?;
-            return to_wire(change).map(|_| print_dry_run(&said, args.ask.json));
+            return to_wire(change).map(|_| print_dry_run(&said, args.options.json));
         }
         Some(change) => {
             let (change, given) = to_wire(change)?;
@@ -57,13 +57,13 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
         }
     };
     client.confirm_lag(&mut reply).await;
-    print(reply, args.ask.json);
+    print(reply, args.options.json);
     Ok(Ended::Success)
 }
 
 /// Transfers leadership to another meta server, then prints the members.
 pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let v1::MembersReply { leader: before, members, .. } = client.members().await?;
     if args.step.dry_run {
         let able =
@@ -76,7 +76,7 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
             )),
             false => Ok(print_dry_run(
                 &format!("meta server {} becomes the leader", candidates.join(" or ")),
-                args.ask.json,
+                args.options.json,
             )),
         };
     }
@@ -90,14 +90,14 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
         reply = client.members().await?;
     }
     client.confirm_lag(&mut reply).await;
-    print(reply, args.ask.json);
+    print(reply, args.options.json);
     Ok(Ended::Success)
 }
 
 /// Records a meta server's new address in the group.
 pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     host_and_port(&args.address).map_err(Ended::usage)?;
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let members = client.members().await?.members;
     let meant = |member: &&v1::Member| member.address == args.server || member.id.to_string() == args.server;
     let Some(member) = members.iter().find(meant) else {
@@ -107,12 +107,12 @@ pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     if args.step.dry_run {
         let said =
             format!("meta server {} is reached at {} instead of {}", member.id, args.address, member.address);
-        return Ok(print_dry_run(&said, args.ask.json));
+        return Ok(print_dry_run(&said, args.options.json));
     }
     let change = Change::Moved(v1::MovedMember { id: member.id, address: args.address });
     let mut reply = client.change_members(request_id(None), &author(), change).await?;
     client.confirm_lag(&mut reply).await;
-    print(reply, args.ask.json);
+    print(reply, args.options.json);
     Ok(Ended::Success)
 }
 

@@ -11,7 +11,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::finished_request::Outcome;
 
 pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     // Exit code 1 would mean that the request was refused, but a failed lookup leaves its outcome unknown.
     let lookup_failed = |error: AskError| Ended::Failure {
         code: Code::Unknown,
@@ -25,7 +25,7 @@ pub(super) async fn run(args: OutcomeArgs) -> Result<Ended, Ended> {
             if let Ok(view) = View::fetch(&mut client).await {
                 said = names::replace_ids(&view, &said);
             }
-            print_reply(args.request_id, &outcome, &said, args.ask.json)
+            print_reply(args.request_id, &outcome, &said, args.options.json)
         }
         None => Err(Ended::Failure {
             code: Code::Unknown,

@@ -27,11 +27,11 @@ struct SettingEntry {
 }
 
 pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     match args.command {
         None => {
             let rows = rows(&View::fetch(&mut client).await?);
-            if args.ask.json {
+            if args.options.json {
                 output::json(&rows);
             } else {
                 output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows.into_iter().map(cells));
@@ -41,7 +41,7 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
         Some(SettingsCommand::Get { name, shard }) => {
             let row =
                 row(&View::fetch(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
-            if args.ask.json {
+            if args.options.json {
                 output::json(&row);
             } else if output::on_a_terminal() {
                 output::line(with_unit(&row.name, &row.value));
@@ -55,19 +55,25 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             let (setting, said) = shard_setting(&View::fetch(&mut client).await?, &shard, (&name, value))
                 .map_err(Ended::refused)?;
             if args.step.dry_run {
-                return Ok(change::print_dry_run(&said, args.ask.json));
+                return Ok(change::print_dry_run(&said, args.options.json));
             }
             let verb = v1::verb::Verb::SetSetting(setting);
-            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json })
-                .await
+            change::propose(
+                &mut client,
+                Change { verb, request_id, description: said, json: args.options.json },
+            )
+            .await
         }
         Some(SettingsCommand::Set { name, value, .. }) if args.step.dry_run || is_mark(&name) => {
             let level = level_for(&mut client, &name).await?;
             let (name, value, note) = validate(&name, &value, level).map_err(Ended::refused)?;
             let note = note.map(|note| format!("; {note}")).unwrap_or_default();
             Ok(change::print_dry_run(
-                &format!("{name} = {}{note}", if args.ask.json { value } else { with_unit(name, &value) }),
-                args.ask.json,
+                &format!(
+                    "{name} = {}{note}",
+                    if args.options.json { value } else { with_unit(name, &value) }
+                ),
+                args.options.json,
             ))
         }
         Some(SettingsCommand::Set { name, value, request_id, shard: None }) => {
@@ -76,12 +82,15 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             let level = level_for(&mut client, &name).await?;
             let stored =
                 validate(&name, &value, level).map_or_else(|_| plain.clone(), |(_, stored, _)| stored);
-            let value = if args.ask.json { plain.clone() } else { with_unit(&name, &stored) };
+            let value = if args.options.json { plain.clone() } else { with_unit(&name, &stored) };
             let verb = v1::verb::Verb::SetSetting(v1::Setting { name: name.clone(), value: plain });
             let note = no_effect(&name).map(|note| format!("; {note}")).unwrap_or_default();
             let said = format!("{name} = {value}{note}");
-            change::propose(&mut client, Change { verb, request_id, description: said, json: args.ask.json })
-                .await
+            change::propose(
+                &mut client,
+                Change { verb, request_id, description: said, json: args.options.json },
+            )
+            .await
         }
     }
 }

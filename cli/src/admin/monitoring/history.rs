@@ -42,7 +42,7 @@ struct EventEntry {
 }
 
 pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     // A server that has just restarted may be behind, so read linearizably if there is a quorum.
     let linearizable = client.members().await?.quorum;
     if !linearizable {
@@ -65,7 +65,7 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
     if args.follow {
         return follow(&mut client, &args, request, events).await;
     }
-    if args.ask.json {
+    if args.options.json {
         output::json(&events.into_iter().map(row).collect::<Vec<_>>());
         return Ok(Ended::Success);
     }
@@ -90,7 +90,7 @@ async fn follow(
             request.after_index = last;
             view = View::fetch_or_stale(client, false).await.unwrap_or(view);
         }
-        if args.ask.json {
+        if args.options.json {
             events.drain(..).map(row).try_for_each(|row| output::json_line(&row))?;
         } else if first || !events.is_empty() {
             let rows = events.drain(..).map(|event| cells(&view, &event, args.evidence));

@@ -44,10 +44,10 @@ struct NodeEntry {
     software: String,
 }
 
-pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
-    let mut client = connect(&ask)?;
+pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
+    let mut client = connect(&options)?;
     let rows = rows(&View::fetch(&mut client).await?);
-    if ask.json {
+    if options.json {
         output::json(&rows);
         return Ok(Ended::Success);
     }

@@ -36,11 +36,11 @@ struct ShardEntry {
     shown_slots: String,
 }
 
-pub(super) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
-    let mut client = connect(&ask)?;
+pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
+    let mut client = connect(&options)?;
     let view = View::fetch(&mut client).await?;
     let rows: Vec<ShardEntry> = view.shards().into_iter().map(|shard| row(&view, shard)).collect();
-    if ask.json {
+    if options.json {
         output::json(&rows);
         return Ok(Ended::Success);
     }

@@ -19,7 +19,7 @@ struct SlotsEntry {
 }
 
 pub(super) async fn run(args: SlotsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let view = View::fetch(&mut client).await?;
     let one = args.key.as_deref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
     let runs = match one {
@@ -27,7 +27,7 @@ pub(super) async fn run(args: SlotsArgs) -> Result<Ended, Ended> {
         None => view.topology.runs(),
     };
     let rows: Vec<SlotsEntry> = runs.iter().map(|run| row(&view, run)).collect();
-    if args.ask.json {
+    if args.options.json {
         output::json(&rows);
         return Ok(Ended::Success);
     }

@@ -111,12 +111,12 @@ fn as_lines<S: Serializer>(problems: &[Finding], serializer: S) -> Result<S::Ok,
 }
 
 pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let report = loop {
         // `--check` gates rolling updates, whose next step may stop a meta server.
         let patience = if args.check { Patience::AwaitWitnesses } else { Patience::None };
         let report =
-            fetch(&mut client, &args.data_nodes, patience).await.map_err(|it| it.print(args.ask.json))?;
+            fetch(&mut client, &args.data_nodes, patience).await.map_err(|it| it.print(args.options.json))?;
         // `--check` needs a definite answer, so poll until the primaries have reported to the new meta
         // leader.
         if report.state != ASKING || !args.check {
@@ -124,7 +124,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    if args.ask.json {
+    if args.options.json {
         output::json(&report);
     } else {
         report.lines().iter().for_each(output::line);

@@ -17,8 +17,8 @@ const CURSOR_HOME: &str = "\x1b[H";
 const ERASE_TO_END_OF_LINE: &str = "\x1b[K";
 const ERASE_BELOW: &str = "\x1b[J";
 
-pub(super) async fn run(StatusArgs { ask, data_nodes, .. }: StatusArgs) -> Result<Ended, Ended> {
-    let (client, json) = (&mut connect(&ask)?, ask.json);
+pub(super) async fn run(StatusArgs { options, data_nodes, .. }: StatusArgs) -> Result<Ended, Ended> {
+    let (client, json) = (&mut connect(&options)?, options.json);
     let mut before = Observation::default();
     loop {
         let fetched = status::fetch(client, &data_nodes, Patience::None).await;

@@ -131,7 +131,7 @@ struct Explanation {
 }
 
 pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let quorum = client.members().await?.quorum;
     let view = View::fetch_or_stale(&mut client, quorum).await?;
     let slot = args.key.as_ref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
@@ -153,7 +153,7 @@ pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
         events = client.history(request).await?.events;
     }
     let answer = explain(&view, now, &decisions, &events);
-    if args.ask.json {
+    if args.options.json {
         output::json(&answer);
     } else {
         print(&view, &answer, &args);

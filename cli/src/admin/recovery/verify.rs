@@ -50,8 +50,8 @@ impl Comparison {
     }
 }
 
-pub(crate) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
-    let view = peer::wait_until_stable(&mut connect_with_secret(&ask).await?, &ask).await?;
+pub(crate) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
+    let view = peer::wait_until_stable(&mut connect_with_secret(&options).await?, &options).await?;
     let mut all = Vec::new();
     for shard in owners(&view) {
         for &node in &shard.replicas {
@@ -62,8 +62,10 @@ pub(crate) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
                 not_compared,
                 ..Comparison::default()
             };
-            one.error =
-                compare(&ask, &view, shard, node, &mut one).await.err().map(|ended| ended.why().to_owned());
+            one.error = compare(&options, &view, shard, node, &mut one)
+                .await
+                .err()
+                .map(|ended| ended.why().to_owned());
             all.push(one);
         }
     }
@@ -71,11 +73,11 @@ pub(crate) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
         let finding = one.finding().unwrap_or_else(|| "identical".to_owned());
         vec![one.shard.to_string(), one.replica.clone(), one.keys.to_string(), finding]
     };
-    match ask.json {
+    match options.json {
         true => output::json(&all),
         false => output::table(&["SHARD", "REPLICA", "KEYS", "RESULT"], all.iter().map(cells)),
     }
-    for shard in owners(&view).iter().filter(|shard| shard.replicas.is_empty() && !ask.json) {
+    for shard in owners(&view).iter().filter(|shard| shard.replicas.is_empty() && !options.json) {
         output::line(format!("shard {} has no replica: there is nothing to compare", shard.number));
     }
     let is_well = all.iter().all(|one| one.finding().is_none());
@@ -83,16 +85,16 @@ pub(crate) async fn run(ask: AdminOptions) -> Result<Ended, Ended> {
 }
 
 async fn compare(
-    ask: &AdminOptions,
+    options: &AdminOptions,
     view: &View,
     shard: &ShardRow,
     node: NodeId,
     found: &mut Comparison,
 ) -> Result<(), Ended> {
-    let mut replica = Peer::of(ask, view, node).await?;
-    let mut meter = Meter::new("of a replica compared", replica.greeting.keys, ask.json);
+    let mut replica = Peer::of(options, view, node).await?;
+    let mut meter = Meter::new("of a replica compared", replica.greeting.keys, options.json);
     for _ in 0..PASSES_MAX {
-        let (mut primary, mut done) = (Peer::of(ask, view, shard.primary).await?, false);
+        let (mut primary, mut done) = (Peer::of(options, view, shard.primary).await?, false);
         while !done {
             replica.call(&Request::Pause).await?;
             let ours = primary.call(&Request::Sum).await?;

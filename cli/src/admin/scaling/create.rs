@@ -48,11 +48,11 @@ struct Created {
 }
 
 pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
-    let json = args.ask.json;
-    let mut client = connect(&args.ask)?;
+    let json = args.options.json;
+    let mut client = connect(&args.options)?;
     let (view, nodes) = registered(&mut client, &args).await?;
     let free = admission::unassigned(&view, nodes.iter().copied());
-    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.ask).await?;
+    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.options).await?;
     let rows: Vec<&NodeRow> = nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
     let plan =
         Formation::of(&view, &rows, usize::from(args.replicas), args.keys).map_err(|why| match why {
@@ -78,7 +78,7 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
 /// Sends the missing requests and waits until the cluster is formed. Returns the number of requests sent.
 async fn form(client: &mut Client, plan: &Formation, args: &CreateArgs) -> Result<usize, Ended> {
     let clock = Env::real().clock;
-    let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), StatusLines::new(args.ask.json));
+    let (mut sent, mut sent_at, mut progress) = (0, clock.boot(), StatusLines::new(args.options.json));
     let (mut begun, mut retries): (Option<(Verb, MigrationId, u64)>, u64) = (None, 0);
     loop {
         let view = View::fetch(client).await?;
@@ -140,7 +140,7 @@ async fn back_off_after_rollback(
 /// Resolves the nodes named in `args`, waiting for them to register because they may have only just started.
 async fn registered(client: &mut Client, args: &CreateArgs) -> Result<(View, Vec<NodeId>), Ended> {
     let clock = Env::real().clock;
-    let until = clock.boot().after(Duration::from_secs(args.ask.timeout));
+    let until = clock.boot().after(Duration::from_secs(args.options.timeout));
     loop {
         let view = View::fetch(client).await?;
         let found: Result<Vec<NodeId>, String> =

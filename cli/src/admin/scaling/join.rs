@@ -12,13 +12,13 @@ use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::slot::SlotRange;
 
 pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.request.ask)?;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let node = names::free_node(&view, &args.node).map_err(Ended::refused)?;
     let role = if args.shard.is_some() { Role::Replica } else { Role::Primary };
     let (view, note) = match admission::unassigned(&view, [node]).is_empty() {
         true => (view, None),
-        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.ask).await?,
+        false => admission::admit(&mut client, view, (node, role), args.keys, &args.request.options).await?,
     };
 
     let (shard, said) = match &args.shard {
@@ -34,19 +34,20 @@ pub(super) async fn join(args: JoinArgs) -> Result<Ended, Ended> {
             Some(number) => {
                 Err(Ended::refused(format!("{} is in shard {number} already", view.address(node))))
             }
-            None => Ok(print_dry_run(&said, args.request.ask.json)),
+            None => Ok(print_dry_run(&said, args.request.options.json)),
         };
     }
     let new_shard = if shard.is_some() { Vec::new() } else { new_shard_id().0.to_vec() };
     let verb = Verb::Join(v1::JoinVerb { node: node.0.to_vec().into(), shard, new_shard: new_shard.into() });
     let request_id = args.request.request_id;
-    propose(&mut client, Change { verb, request_id, description: said, json: args.request.ask.json }).await
+    propose(&mut client, Change { verb, request_id, description: said, json: args.request.options.json })
+        .await
 }
 
 pub(super) async fn add_slots(args: AddSlotsArgs) -> Result<Ended, Ended> {
     let runs: Result<Vec<_>, _> = args.slots.iter().map(|text| names::slots(text)).collect();
     let runs = runs.map_err(Ended::usage)?;
-    let mut client = connect(&args.request.ask)?;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let shard = names::shard(&view, &args.shard).map_err(Ended::refused)?;
     let said = format!("shard {} has {}", args.shard, view::runs(&runs));
@@ -56,11 +57,12 @@ pub(super) async fn add_slots(args: AddSlotsArgs) -> Result<Ended, Ended> {
             Some(slot) => {
                 Err(Ended::refused(format!("slot {slot} has an owner already: see `capstan slots`")))
             }
-            None => Ok(print_dry_run(&said, args.request.ask.json)),
+            None => Ok(print_dry_run(&said, args.request.options.json)),
         };
     }
     let runs = runs.iter().map(Into::into).collect();
     let verb = Verb::AddSlots(v1::AddSlotsVerb { shard: shard.0.to_vec().into(), runs });
     let request_id = args.request.request_id;
-    propose(&mut client, Change { verb, request_id, description: said, json: args.request.ask.json }).await
+    propose(&mut client, Change { verb, request_id, description: said, json: args.request.options.json })
+        .await
 }

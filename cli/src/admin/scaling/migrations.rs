@@ -15,25 +15,25 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let mut view = View::fetch(&mut client).await?;
     if let Some(text) = &args.cancel {
         let id = named(&view, text).map_err(Ended::refused)?;
         let said = format!("migration {text} is cancelled: its slots stay on the source");
         if args.step.dry_run {
-            return Ok(print_dry_run(&said, args.ask.json));
+            return Ok(print_dry_run(&said, args.options.json));
         }
         let verb = Verb::CancelMigration((&id).into());
         return propose(
             &mut client,
-            Change { verb, request_id: None, description: said, json: args.ask.json },
+            Change { verb, request_id: None, description: said, json: args.options.json },
         )
         .await;
     }
     loop {
         let seen: Vec<MigrationProgress> =
             view.topology.migrations.values().map(|it| MigrationProgress::of(&view, it)).collect();
-        show(&seen, args.ask.json);
+        show(&seen, args.options.json);
         if !args.watch || seen.is_empty() {
             return Ok(Ended::Success);
         }

@@ -53,7 +53,7 @@ struct MoveReport {
 }
 
 pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.request.ask)?;
+    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     // Wait for fresh counts of unexplained keys: `repair` may have just moved those keys to their owner.
     let has_keys = Unexplained::all(&view).next().is_some();
@@ -61,7 +61,7 @@ pub(super) async fn run(args: MoveSlotsArgs) -> Result<Ended, Ended> {
     let plan = plan(&view, &args)?;
     let count = output::counted(plan.slots.iter().map(SlotRange::count).sum::<u32>().into(), "slot");
     let said = format!("{count} from shard {} to shard {}: {}", args.from, args.to, list(&plan.slots));
-    let json = args.request.ask.json;
+    let json = args.request.options.json;
     let slots: Vec<_> = plan.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
     if args.step.dry_run {
         if plan.from == plan.to {

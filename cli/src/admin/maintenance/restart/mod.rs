@@ -59,7 +59,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     let (begun, wall) = (env.clock.boot(), env.clock.wall());
     let since = args.since.unwrap_or(wall);
     let before = Duration::from_millis(wall.0.saturating_sub(since.0));
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let (view, members) = poll_cluster(&mut client, &*env.clock).await?;
     let elapsed = env.clock.boot().since(begun) + before;
     order::next(&view, &members, elapsed).map_err(Ended::refused)?;
@@ -68,11 +68,11 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         if let Some(why) = in_sync::refusal_without_one(&view, shard) {
             let note =
                 format!("shard {} refuses writes while one of its nodes restarts: {why}", shard.number);
-            StatusLines::new(args.ask.json).print(&note);
+            StatusLines::new(args.options.json).print(&note);
         }
     }
     if args.steps.dry_run {
-        match args.ask.json {
+        match args.options.json {
             true => output::json(&planned),
             false => {
                 show(planned);
@@ -82,7 +82,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         return Ok(Ended::Success);
     }
     let count = planned.len();
-    if !args.steps.yes && !args.ask.json {
+    if !args.steps.yes && !args.options.json {
         show(planned);
     }
     prompt::confirm(args.steps, &format!("Restart {count} processes, one after the other?")).await?;
@@ -93,13 +93,13 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
         begun,
         prior_elapsed: before,
         wait: Duration::from_secs(args.wait),
-        progress: StatusLines::new(args.ask.json),
+        progress: StatusLines::new(args.options.json),
         current: None,
         done: Vec::new(),
     };
     let resume_hint = format!("resume with `capstan rolling-restart --since {}`", output::time(since.0));
     let done = restart.finish().await.map_err(|why| Ended::refused(format!("{why}; {resume_hint}")))?;
-    match args.ask.json {
+    match args.options.json {
         true => output::json(&done),
         false => output::line(format!("{} processes were restarted", done.len())),
     }

@@ -35,10 +35,12 @@ struct CheckReport {
 }
 
 pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let (view, members) = match status::observe(&mut client, Patience::AwaitWitnesses).await {
         Ok(observed) => observed,
-        Err(error) => return Err(NoReport::of(error, &client, &args.data_nodes).await.print(args.ask.json)),
+        Err(error) => {
+            return Err(NoReport::of(error, &client, &args.data_nodes).await.print(args.options.json));
+        }
     };
     let view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let key_findings =
@@ -51,7 +53,7 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     let (expired, expiring) = certificates::findings(&view, &members, Env::real().clock.wall());
     report.wrong.extend(expired);
     report.soon.extend(expiring);
-    if args.ask.json {
+    if args.options.json {
         output::json(&report);
     } else {
         print(&report);

@@ -42,9 +42,9 @@ struct TopologyReport {
 }
 
 pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
-    let (moment, view) = fetch_state(&mut connect(&args.ask)?, args.at).await?;
+    let (moment, view) = fetch_state(&mut connect(&args.options)?, args.at).await?;
     let snapshot = Snapshot::of(&view);
-    if args.ask.json {
+    if args.options.json {
         output::json(&TopologyReport { moment, snapshot });
         return Ok(Ended::Success);
     }
@@ -60,7 +60,7 @@ pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
 }
 
 pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.ask)?;
+    let mut client = connect(&args.options)?;
     let (to, new) = fetch_state(&mut client, args.to).await?;
     let (from, old) = match (args.from, new.topology.version.generation) {
         // The initial state is empty, so it need not be fetched and is available even if no server retains
@@ -72,7 +72,7 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
         (at, _) => fetch_state(&mut client, Some(at)).await?,
     };
     let changes = changes::between(&old, &new);
-    if args.ask.json {
+    if args.options.json {
         output::json(&json!({ "from": from, "to": to, "changes": changes }));
         return Ok(Ended::Success);
     }

@@ -34,8 +34,9 @@ use survey::Survey;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
-    let (ask, mut client) = (&args.ask, connect_with_secret(&args.ask).await?);
-    let present = poll_until(&mut client, ask, |view| view.topology.level >= Level::FIFTH).await?.topology;
+    let (options, mut client) = (&args.options, connect_with_secret(&args.options).await?);
+    let present =
+        poll_until(&mut client, options, |view| view.topology.level >= Level::FIFTH).await?.topology;
     let group = present.group.filter(|_| present.level >= Level::FIFTH).ok_or_else(|| {
         Ended::refused("some servers of this meta group are unreachable, or run an earlier release: see `capstan status`")
     })?;
@@ -47,7 +48,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     require_powered_off(&client, &args, &survey).await?;
     let unbound = survey.unbound_nodes();
     let names = Vec::from_iter(unbound.iter().map(|node| survey.newest.address(*node)));
-    if !ask.json {
+    if !options.json {
         recovered.notes.iter().for_each(output::line);
         names.iter().for_each(|name| output::line(format!("{name} will join meta group {group}")));
     }
@@ -60,7 +61,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
                 RecoveredState::of(&survey).map_err(Ended::refused)?;
                 require_powered_off(&client, &args, &survey).await?;
             }
-            bind(&mut client, ask, &survey).await?;
+            bind(&mut client, options, &survey).await?;
         }
         if !is_restored {
             survey = Survey::take(&args, group, survey.newest.topology).await?;
@@ -75,11 +76,11 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
                 // keep the keys.
                 recovered.last.slot_versions = Default::default();
             }
-            restore(&mut client, ask, &survey, &recovered).await?;
+            restore(&mut client, options, &survey, &recovered).await?;
         }
-        wait_for_nodes(&mut client, ask, &survey, group).await?;
+        wait_for_nodes(&mut client, options, &survey, group).await?;
     }
-    if ask.json {
+    if options.json {
         let (done, group) = (!args.steps.dry_run, group.to_string());
         output::json(&json!({ "done": done, "group": group, "adopted": names, "notes": recovered.notes }));
     }
@@ -103,7 +104,7 @@ async fn require_powered_off(client: &Client, args: &AdoptArgs, survey: &Survey)
     let credentials =
         NodeCredentials { password: args.password.requirepass.clone(), tls: client.connector() };
     for node in left_out {
-        powered_off::require_silence(&args.ask, &credentials, view, node).await?;
+        powered_off::require_silence(&args.options, &credentials, view, node).await?;
     }
     Ok(())
 }
@@ -111,10 +112,10 @@ async fn require_powered_off(client: &Client, args: &AdoptArgs, survey: &Survey)
 /// Polls until `is_ready` holds or the timeout expires, and returns the last view in either case.
 async fn poll_until(
     client: &mut Client,
-    ask: &AdminOptions,
+    options: &AdminOptions,
     is_ready: impl Fn(&View) -> bool,
 ) -> Result<View, Ended> {
-    let until = RealClock.boot().after(Duration::from_secs(ask.timeout));
+    let until = RealClock.boot().after(Duration::from_secs(options.timeout));
     loop {
         let view = View::fetch(client).await?;
         if is_ready(&view) || RealClock.boot() >= until {
@@ -142,23 +143,23 @@ fn initial_state(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended
     }
 }
 
-async fn bind(client: &mut Client, ask: &AdminOptions, survey: &Survey) -> Result<(), Ended> {
+async fn bind(client: &mut Client, options: &AdminOptions, survey: &Survey) -> Result<(), Ended> {
     let servers = Vec::from_iter(client.members().await?.members.into_iter().map(|member| member.address));
-    survey.bind(ask, &servers.join(",")).await.map_err(|ended| {
+    survey.bind(options, &servers.join(",")).await.map_err(|ended| {
         Ended::refused(format!("{}. Other nodes may be adopted already: run the same command again, or exclude it with --without", ended.why()))
     })
 }
 
 async fn restore(
     client: &mut Client,
-    ask: &AdminOptions,
+    options: &AdminOptions,
     survey: &Survey,
     recovered: &RecoveredState,
 ) -> Result<(), Ended> {
     let restore = Restore { last: recovered.last.clone(), evidence: recovered.notes.join("; ") };
     let leases_ms = survey.reports.values().map(|account| account.leases_ms).max().unwrap_or_default();
     let verb = v1::verb::Verb::Restore(v1::Restoration { leases_ms, ..(&restore).into() });
-    let (request, mut progress) = (request_id(None), StatusLines::new(ask.json));
+    let (request, mut progress) = (request_id(None), StatusLines::new(options.json));
     loop {
         let reply = client.propose(request, &author(), verb.clone()).await?;
         if reply.rejected_code != "MUSTWAIT" {
@@ -174,7 +175,7 @@ async fn restore(
 /// Waits until every surveyed node follows the new group.
 async fn wait_for_nodes(
     client: &mut Client,
-    ask: &AdminOptions,
+    options: &AdminOptions,
     survey: &Survey,
     group: GroupId,
 ) -> Result<(), Ended> {
@@ -182,13 +183,13 @@ async fn wait_for_nodes(
         let generation = |node: &NodeId| view.reports.get(node).map(|report| report.version.generation);
         survey.reports.keys().find(|node| generation(node) != Some(view.topology.version.generation))
     };
-    let view = poll_until(client, ask, |view| missed(view).is_none()).await?;
+    let view = poll_until(client, options, |view| missed(view).is_none()).await?;
     if let Some(name) = missed(&view).map(|node| view.address(*node)) {
         let message =
             format!("the cluster is restored, but {name} has not reached its new group yet: see its log");
         return Err(Ended::Failure { code: Code::Unknown, message });
     }
-    if !ask.json {
+    if !options.json {
         let nodes = output::counted(survey.reports.len() as u64, "data node");
         output::line(format!("meta group {group} manages {nodes}: `capstan check` shows what is left to do"));
     }

@@ -37,7 +37,7 @@ impl Survey {
         for name in args.nodes.iter().filter(|name| !args.without.contains(name)) {
             let at =
                 addresses(name).ok_or_else(|| Ended::usage(format!("'{name}' is not a node's HOST:PORT")))?;
-            named.push((name, survey.query(&args.ask, &at, None).await?));
+            named.push((name, survey.query(&args.options, &at, None).await?));
         }
         // Key failures by id and address, so that a node is tried again if a newer state has another address
         // for it.
@@ -47,7 +47,7 @@ impl Survey {
         loop {
             let next = survey.absent().filter(is_wanted).find(|row| !failed.contains_key(&key(row))).cloned();
             let Some(row) = next else { break };
-            if let Err(ended) = survey.query(&args.ask, &row.addresses, Some(row.id)).await {
+            if let Err(ended) = survey.query(&args.options, &row.addresses, Some(row.id)).await {
                 failed.insert(key(&row), ended);
             }
         }
@@ -74,11 +74,11 @@ impl Survey {
 
     async fn query(
         &mut self,
-        ask: &AdminOptions,
+        options: &AdminOptions,
         at: &Addresses,
         expected: Option<NodeId>,
     ) -> Result<NodeId, Ended> {
-        let (mut peer, newest) = (reach(ask, at, expected).await?, &self.newest.topology);
+        let (mut peer, newest) = (reach(options, at, expected).await?, &self.newest.topology);
         let reply = peer.call(&Request::Account(newest.version)).await?;
         let refused = |why| Ended::refused(format!("{} {why}", peer.name));
         let (account, news) = AdoptionReport::read(&reply).ok_or_else(|| refused("runs another release"))?;
@@ -141,17 +141,17 @@ impl Survey {
 
     /// Switches each node that has responded to the adopting meta group, unless it has switched already.
     /// `servers` has the addresses of that group's servers, separated by commas.
-    pub(super) async fn bind(&self, ask: &AdminOptions, servers: &str) -> Result<(), Ended> {
+    pub(super) async fn bind(&self, options: &AdminOptions, servers: &str) -> Result<(), Ended> {
         let obey = Request::Obey(self.group, servers.to_owned());
         for (node, at) in self.unbound_nodes().iter().filter_map(|node| self.reached_at.get_key_value(node)) {
-            reach(ask, at, Some(*node)).await?.call(&obey).await?;
+            reach(options, at, Some(*node)).await?.call(&obey).await?;
         }
         Ok(())
     }
 }
 
-async fn reach(ask: &AdminOptions, at: &Addresses, expected: Option<NodeId>) -> Result<Peer, Ended> {
-    let peer = Peer::at(ask, at).await?;
+async fn reach(options: &AdminOptions, at: &Addresses, expected: Option<NodeId>) -> Result<Peer, Ended> {
+    let peer = Peer::at(options, at).await?;
     match expected.is_none_or(|node| node == peer.greeting.node) {
         true => Ok(peer),
         false => Err(Ended::refused(format!("{} is now a different node", peer.name))),

@@ -28,9 +28,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// limit is exceeded, the backup tries again with the next one.
 const PAUSE_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
 
-pub(super) async fn run(args: &BackupCreateArgs, ask: &AdminOptions) -> Result<(), Ended> {
+pub(super) async fn run(args: &BackupCreateArgs, options: &AdminOptions) -> Result<(), Ended> {
     let mut draft = Draft::begin(&args.dir)?;
-    let taken = take(args, ask, &mut draft).await;
+    let taken = take(args, options, &mut draft).await;
     let (manifest, held) =
         taken.map_err(|ended| Ended::refused(format!("no backup was made: {}", ended.why())))?;
     draft.finish(&manifest).await?;
@@ -41,7 +41,7 @@ pub(super) async fn run(args: &BackupCreateArgs, ask: &AdminOptions) -> Result<(
         &manifest,
         &format!("is in {}{waited}", args.dir.display()),
         json!({ "held_ms": held_ms }),
-        ask.json,
+        options.json,
     );
     Ok(())
 }
@@ -49,43 +49,43 @@ pub(super) async fn run(args: &BackupCreateArgs, ask: &AdminOptions) -> Result<(
 /// A backup's manifest and the longest client pause, which is `None` for a topology-only backup.
 type Taken = (Manifest, Option<Duration>);
 
-async fn take(args: &BackupCreateArgs, ask: &AdminOptions, draft: &mut Draft) -> Result<Taken, Ended> {
-    let (mut client, mut tries) = (connect_with_secret(ask).await?, 1);
+async fn take(args: &BackupCreateArgs, options: &AdminOptions, draft: &mut Draft) -> Result<Taken, Ended> {
+    let (mut client, mut tries) = (connect_with_secret(options).await?, 1);
     if args.topology_only {
         return Ok((Manifest::of(&View::fetch(&mut client).await?, RealClock.wall()), None));
     }
     loop {
-        let view = peer::wait_until_stable(&mut client, ask).await?;
+        let view = peer::wait_until_stable(&mut client, options).await?;
         if let Some(found) = unfinished_restore(&view).filter(|_| tries == 1) {
-            StatusLines::new(ask.json)
+            StatusLines::new(options.json)
                 .print(&format!("warning: this backup will hold a mixture, as {}", found.what));
         }
         for keys in Unexplained::all(&view).filter(|_| tries == 1) {
-            StatusLines::new(ask.json).print(&format!(
+            StatusLines::new(options.json).print(&format!(
                 "warning: {}, and this backup will lack them. Run `capstan repair`, and take another one",
                 keys.finding().what
             ));
         }
-        let ended = match copy(ask, &view, draft).await {
+        let ended = match copy(options, &view, draft).await {
             Err(ended) if tries < TRIES_MAX => ended,
             taken => return taken,
         };
         tokio::time::sleep(RETRY_DELAY).await;
-        StatusLines::new(ask.json).print(&format!("{}; retrying", ended.why()));
+        StatusLines::new(options.json).print(&format!("{}; retrying", ended.why()));
         tries += 1;
     }
 }
 
 /// Makes one attempt at a backup, from the primary of each shard that has slots.
-async fn copy(ask: &AdminOptions, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
-    let mut peers = peer::primaries(ask, view).await?;
+async fn copy(options: &AdminOptions, view: &View, draft: &mut Draft) -> Result<Taken, Ended> {
+    let mut peers = peer::primaries(options, view).await?;
     let mut manifest = Manifest::of(view, RealClock.wall());
     let shards: Vec<_> = manifest.shards.iter_mut().filter(|shard| !shard.slots.is_empty()).collect();
     draft.open(shards.iter().map(|shard| shard.number))?;
     for (peer, shard) in peers.iter_mut().zip(&shards) {
         peer.call(&Request::Copy(shard.slots.clone())).await?;
     }
-    let mut meter = Meter::new("copied", peers.iter().map(|peer| peer.greeting.keys).sum(), ask.json);
+    let mut meter = Meter::new("copied", peers.iter().map(|peer| peer.greeting.keys).sum(), options.json);
     copy_until_caught_up(&mut peers, draft, &mut meter).await?;
     let (cut, longest) = cut(&mut peers).await?;
     manifest.taken = output::time(RealClock.wall().0);

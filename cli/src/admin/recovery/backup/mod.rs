@@ -23,13 +23,13 @@ use serde_json::json;
 use std::path::Path;
 use summary::{check, print_summary};
 
-pub(super) async fn run(BackupArgs { command, ask }: BackupArgs) -> Result<Ended, Ended> {
+pub(super) async fn run(BackupArgs { command, options }: BackupArgs) -> Result<Ended, Ended> {
     match command {
-        BackupCommand::Create(args) => create::run(&args, &ask).await?,
-        BackupCommand::List { dir } => list(&dir, ask.json)?,
-        BackupCommand::Verify { dir } => verify(&dir, ask.json).await?,
-        BackupCommand::Restore(args) => restore::run(&args, &ask).await?,
-        BackupCommand::AcceptPartial(steps) => unfinished::accept(steps, &ask).await?,
+        BackupCommand::Create(args) => create::run(&args, &options).await?,
+        BackupCommand::List { dir } => list(&dir, options.json)?,
+        BackupCommand::Verify { dir } => verify(&dir, options.json).await?,
+        BackupCommand::Restore(args) => restore::run(&args, &options).await?,
+        BackupCommand::AcceptPartial(steps) => unfinished::accept(steps, &options).await?,
     }
     Ok(Ended::Success)
 }

@@ -18,13 +18,13 @@ fn running_replicas(view: &View, shard: ShardId) -> impl Iterator<Item = &NodeRo
 
 /// Fails if a replica that could be promoted is unreachable, because each step of a restore waits for those
 /// replicas (rule `target-has-all-data`).
-pub(super) async fn check_reachable(ask: &AdminOptions, view: &View) -> Result<(), Ended> {
+pub(super) async fn check_reachable(options: &AdminOptions, view: &View) -> Result<(), Ended> {
     for row in owners(view).iter().flat_map(|shard| running_replicas(view, shard.id)).filter(|row| row.whole)
     {
         let absent = |ended: Ended| {
             Ended::refused(format!("{}. Start that replica, or run `capstan lost`", ended.why()))
         };
-        Peer::of(ask, view, row.id).await.map_err(absent)?;
+        Peer::of(options, view, row.id).await.map_err(absent)?;
     }
     Ok(())
 }
@@ -33,13 +33,13 @@ pub(super) async fn check_reachable(ask: &AdminOptions, view: &View) -> Result<(
 /// given there, fsynced if they keep a WAL. Fails at the deadline `until`.
 pub(super) async fn wait_until_caught_up(
     client: &mut Client,
-    ask: &AdminOptions,
+    options: &AdminOptions,
     ends: &[(ShardId, Position)],
     until: BootInstant,
 ) -> Result<(), Ended> {
-    let mut progress = StatusLines::new(ask.json);
+    let mut progress = StatusLines::new(options.json);
     for &(shard, end) in ends {
-        while let Err(ended) = check_caught_up(client, ask, shard, end).await {
+        while let Err(ended) = check_caught_up(client, options, shard, end).await {
             if RealClock.boot() >= until {
                 let message = format!(
                     "the backup is restored on the primaries, but not yet on every replica (`capstan check`): {}",
@@ -56,7 +56,7 @@ pub(super) async fn wait_until_caught_up(
 
 async fn check_caught_up(
     client: &mut Client,
-    ask: &AdminOptions,
+    options: &AdminOptions,
     shard: ShardId,
     end: Position,
 ) -> Result<(), Ended> {
@@ -65,7 +65,7 @@ async fn check_caught_up(
     let primary = view.topology.shards.get(&shard).map(|shard| shard.primary);
     for row in running_replicas(&view, shard).chain(primary.and_then(|node| view.topology.nodes.get(&node))) {
         let is_in_sync = row.whole || Some(row.id) == primary;
-        let has = is_in_sync && Peer::of(ask, &view, row.id).await?.call(&Request::Sync(end)).await?.done;
+        let has = is_in_sync && Peer::of(options, &view, row.id).await?.call(&Request::Sync(end)).await?.done;
         let what = if is_in_sync { "has not caught up yet" } else { "is syncing" };
         has.then_some(()).ok_or_else(|| Ended::refused(format!("{} {what}", view.address(row.id))))?;
     }

@@ -31,22 +31,23 @@ use std::time::Duration;
 /// The number of bytes of effects to read before sending them to the primaries.
 const ROUND_BYTES: u64 = 16 << 20;
 
-pub(super) async fn run(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
-    let Some(time) = args.until else { return restore(args, ask).await };
+pub(super) async fn run(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
+    let Some(time) = args.until else { return restore(args, options).await };
     let dir =
-        until::backup(args, time, &View::fetch(&mut connect_with_secret(ask).await?).await?, ask).await?;
-    restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, ask).await
+        until::backup(args, time, &View::fetch(&mut connect_with_secret(options).await?).await?, options)
+            .await?;
+    restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, options).await
 }
 
-async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
-    let (manifest, mut client) = (directory::manifest(&args.dir)?, connect_with_secret(ask).await?);
+async fn restore(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
+    let (manifest, mut client) = (directory::manifest(&args.dir)?, connect_with_secret(options).await?);
     let view = View::fetch(&mut client).await?;
     let joining = shape::joining(&manifest, &view);
-    let view = admission::wait_for_key_counts(&mut client, view, &joining, ask).await?;
+    let view = admission::wait_for_key_counts(&mut client, view, &joining, options).await?;
     let (requests, mut descriptions) = plan(&manifest, &view, args)?;
     let keys = manifest.keys().filter(|_| !args.topology_only);
     if let Some(keys) = keys {
-        let existing = check_replace_allowed(&peer::primaries(ask, &view).await?, args)?;
+        let existing = check_replace_allowed(&peer::primaries(options, &view).await?, args)?;
         check_no_unexplained_keys(&mut client, &view).await?;
         descriptions.extend(
             args.replace
@@ -64,16 +65,16 @@ async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
                 .map(|it| format!("including every write acknowledged before {}", it.complete)),
         );
     }
-    descriptions.iter().for_each(|line| StatusLines::new(ask.json).print(line));
+    descriptions.iter().for_each(|line| StatusLines::new(options.json).print(line));
     if args.steps.dry_run {
         if keys.is_some() {
-            check(&args.dir, &manifest, ask.json).await?;
+            check(&args.dir, &manifest, options.json).await?;
         }
         print_summary(
             &manifest,
             "would be restored; nothing was done",
             json!({ "done": false, "steps": descriptions }),
-            ask.json,
+            options.json,
         );
         return Ok(());
     }
@@ -84,13 +85,13 @@ async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
         "settings and layout were applied, but no key was changed"
     };
     if keys.is_some() && !requests.is_empty() {
-        check(&args.dir, &manifest, ask.json).await?;
+        check(&args.dir, &manifest, options.json).await?;
     }
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
     }
     let warnings = match keys {
-        Some(keys) => restore_keys(&mut client, (&manifest, keys), args, ask, changed).await?,
+        Some(keys) => restore_keys(&mut client, (&manifest, keys), args, options, changed).await?,
         None => Vec::new(),
     };
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
@@ -98,7 +99,7 @@ async fn restore(args: &RestoreArgs, ask: &AdminOptions) -> Result<(), Ended> {
         &manifest,
         what,
         json!({ "done": true, "steps": descriptions, "warnings": warnings }),
-        ask.json,
+        options.json,
     );
     Ok(())
 }
@@ -109,15 +110,15 @@ async fn restore_keys(
     client: &mut Client,
     (manifest, keys): (&Manifest, u64),
     args: &RestoreArgs,
-    ask: &AdminOptions,
+    options: &AdminOptions,
     changed: &str,
 ) -> Result<Vec<String>, Ended> {
     let began = RealClock.boot();
-    let sent = send(client, manifest, args, ask).await;
+    let sent = send(client, manifest, args, options).await;
     let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
     let mut peers = sent.map_err(unchanged)?;
     unfinished::begin(client, manifest).await.map_err(unchanged)?;
-    let (ends, warnings) = put(&mut peers, args, Meter::new("in place", keys, ask.json)).await.map_err(
+    let (ends, warnings) = put(&mut peers, args, Meter::new("in place", keys, options.json)).await.map_err(
         |ended| Ended::Failure {
             code: Code::Unknown,
             message: format!(
@@ -126,7 +127,7 @@ async fn restore_keys(
             ),
         },
     )?;
-    warnings.iter().for_each(|warning| StatusLines::new(ask.json).print(&format!("warning: {warning}")));
+    warnings.iter().for_each(|warning| StatusLines::new(options.json).print(&format!("warning: {warning}")));
     // Clear the `unfinished-restore` marker before closing the connections to the primaries. While they are
     // open no other restore can start, so this cannot clear another restore's marker.
     unfinished::end(client).await.map_err(|ended| Ended::Failure {
@@ -139,8 +140,8 @@ async fn restore_keys(
         })?;
     drop(peers);
     // Allow twice the time spent so far: a replica's full sync is less work than the restore was.
-    let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(ask.timeout);
-    replicas::wait_until_caught_up(client, ask, &ends, RealClock.boot().after(limit)).await?;
+    let limit = 2 * RealClock.boot().since(began) + Duration::from_secs(options.timeout);
+    replicas::wait_until_caught_up(client, options, &ends, RealClock.boot().after(limit)).await?;
     Ok(warnings)
 }
 
@@ -213,13 +214,13 @@ async fn send(
     client: &mut Client,
     manifest: &Manifest,
     args: &RestoreArgs,
-    ask: &AdminOptions,
+    options: &AdminOptions,
 ) -> Result<Vec<Peer>, Ended> {
-    let view = peer::wait_until_stable(client, ask).await?;
-    let mut peers = peer::primaries(ask, &view).await?;
+    let view = peer::wait_until_stable(client, options).await?;
+    let mut peers = peer::primaries(options, &view).await?;
     check_replace_allowed(&peers, args)?;
     check_no_unexplained_keys(client, &view).await?;
-    replicas::check_reachable(ask, &view).await?;
+    replicas::check_reachable(options, &view).await?;
     // Maps each slot to an index into `peers`. A slot that has just lost its owner goes to the first primary,
     // which rejects it.
     let mut peer_of_slot = vec![0; usize::from(SLOTS)];
@@ -229,7 +230,7 @@ async fn send(
         peer.call(&Request::Restore(slots)).await?;
     }
     let mut readers = std::collections::VecDeque::from(Reader::all(&args.dir, manifest).await?);
-    let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), ask.json), 0, 0);
+    let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), options.json), 0, 0);
     while !readers.is_empty() {
         let (mut loads, enough) = (vec![Vec::new(); peers.len()], read + ROUND_BYTES);
         // Read the files round-robin, so that several nodes have work.

@@ -43,12 +43,12 @@ pub(super) async fn end(client: &mut Client) -> Result<(), Ended> {
 }
 
 /// Runs `capstan backup accept-partial`.
-pub(super) async fn accept(steps: ConfirmOptions, ask: &AdminOptions) -> Result<(), Ended> {
-    let mut client = connect(ask)?;
+pub(super) async fn accept(steps: ConfirmOptions, options: &AdminOptions) -> Result<(), Ended> {
+    let mut client = connect(options)?;
     let view = View::fetch(&mut client).await?;
     let Some(found) = unfinished_restore(&view) else {
         let said = "nothing to do: no restore is unfinished";
-        match ask.json {
+        match options.json {
             true => output::json(&serde_json::json!({ "done": !steps.dry_run, "said": said })),
             false => output::line(said),
         }
@@ -56,11 +56,11 @@ pub(super) async fn accept(steps: ConfirmOptions, ask: &AdminOptions) -> Result<
     };
     let said = "the partly restored data is accepted as it is".to_owned();
     if steps.dry_run {
-        change::print_dry_run(&said, ask.json);
+        change::print_dry_run(&said, options.json);
         return Ok(());
     }
     prompt::confirm_on(&mut client, &view, steps, &format!("{}. Keep the data as it is?", found.what))
         .await?;
-    let change = Change { verb: request(0), request_id: None, description: said, json: ask.json };
+    let change = Change { verb: request(0), request_id: None, description: said, json: options.json };
     change::propose(&mut client, change).await.map(drop)
 }

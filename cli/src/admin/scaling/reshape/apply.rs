@@ -23,7 +23,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.ask)?;
+    let mut client = connect(&args.reshape.options)?;
     let view = View::fetch(&mut client).await?;
     let Some(file) = args.file else {
         output::verbatim(match args.format.unwrap_or(Format::Toml) {
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
     let free =
         admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
-    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.ask).await?;
+    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.options).await?;
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let mut plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
     plan.rechecks = recheck::settings(&plan, &declared);

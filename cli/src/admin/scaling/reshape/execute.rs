@@ -62,7 +62,7 @@ pub(super) async fn run(
 ) -> Result<Ended, Ended> {
     let (mut shown, clock) = (PlanReport::of(plan), Env::real().clock);
     let all = counted(plan.steps.len() as u64, "step");
-    if !args.ask.json {
+    if !args.options.json {
         shown.print();
     }
     let end = if plan.steps.is_empty() {
@@ -87,7 +87,7 @@ pub(super) async fn run(
         change::ask(client, None, verb.clone()).await?;
     }
     shown.done = !args.steps.dry_run;
-    match args.ask.json {
+    match args.options.json {
         true => output::json(&shown),
         false => output::line(end),
     }
@@ -107,7 +107,7 @@ async fn run_concurrently(
     mut pending: Vec<Pending<'_>>,
     args: &ReshapeOptions,
 ) -> Result<(), Ended> {
-    let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.ask.json));
+    let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.options.json));
     let (mut last, mut changed, mut last_printed) = (Vec::new(), clock.boot(), clock.boot());
     'looks: while !pending.is_empty() {
         let (view, mut awaited) = (View::fetch(client).await?, Vec::new());

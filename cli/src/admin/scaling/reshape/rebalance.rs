@@ -13,7 +13,7 @@ use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
 pub(crate) async fn run(args: RebalanceArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.ask)?;
+    let mut client = connect(&args.reshape.options)?;
     let view = View::fetch(&mut client).await?;
     let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;

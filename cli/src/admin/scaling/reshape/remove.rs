@@ -19,7 +19,7 @@ use capstan_proto::topology::ShardRow;
 use std::collections::BTreeSet;
 
 pub(crate) async fn run(args: RemoveNodeArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.ask)?;
+    let mut client = connect(&args.reshape.options)?;
     let view = View::fetch(&mut client).await?;
     let mut nodes = BTreeSet::new();
     for name in &args.nodes {

@@ -34,7 +34,7 @@ const HANDLED_KINDS: [&str; 2] = ["ownerless-slots", "replicas-lost"];
 const START_NODE_ADVICE: &str = "start another node, and run `capstan repair` again";
 
 pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.ask)?;
+    let mut client = connect(&args.reshape.options)?;
     let mut servers = client.members().await?;
     client.confirm_lag(&mut servers).await;
     let view = admission::with_spares(&mut client).await?;

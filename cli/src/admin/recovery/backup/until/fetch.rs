@@ -32,7 +32,7 @@ impl Lineage {
 }
 
 pub(super) struct Fetch<'a> {
-    ask: &'a AdminOptions,
+    options: &'a AdminOptions,
     view: &'a View,
     shard: ShardId,
     lineage: &'a Lineage,
@@ -44,11 +44,16 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'a> Fetch<'a> {
-    pub(super) fn new(ask: &'a AdminOptions, view: &'a View, shard: &ShardRow, lineage: &'a Lineage) -> Self {
+    pub(super) fn new(
+        options: &'a AdminOptions,
+        view: &'a View,
+        shard: &ShardRow,
+        lineage: &'a Lineage,
+    ) -> Self {
         let mut nodes =
             Vec::from_iter(view.topology.nodes.values().filter(|row| !row.dead).map(|row| row.id));
         nodes.sort_by_key(|node| (*node != shard.primary, !shard.replicas.contains(node)));
-        Self { ask, view, shard: shard.id, lineage, nodes, failures: Vec::new() }
+        Self { options, view, shard: shard.id, lineage, nodes, failures: Vec::new() }
     }
 
     /// Returns some frames that directly follow `batch`. If no node has them, the error holds the next batch
@@ -77,7 +82,7 @@ impl<'a> Fetch<'a> {
     }
 
     async fn request_log(&self, node: NodeId, next: Position) -> Result<Reply, Ended> {
-        Peer::of(self.ask, self.view, node).await?.call(&Request::Log(self.shard, next)).await
+        Peer::of(self.options, self.view, node).await?.call(&Request::Log(self.shard, next)).await
     }
 }
 

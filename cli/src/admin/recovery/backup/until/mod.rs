@@ -39,23 +39,23 @@ pub(super) async fn backup(
     args: &RestoreArgs,
     until: UnixMs,
     view: &View,
-    ask: &AdminOptions,
+    options: &AdminOptions,
 ) -> Result<PathBuf, Ended> {
     let (base, time) = (directory::manifest(&args.dir)?, output::time(until.0));
     let into = args.into.clone().unwrap_or_else(|| args.dir.join(format!("until-{}", time.replace(':', ""))));
     if !directory::manifest(&into).is_ok_and(|made| made.taken == time && made.group == base.group) {
-        let builder = BackupBuilder { ask, view, dir: &args.dir, base: &base, until };
+        let builder = BackupBuilder { options, view, dir: &args.dir, base: &base, until };
         builder
             .make(&into)
             .await
             .map_err(|ended| Ended::refused(format!("nothing was changed: {}", ended.why())))?;
     }
-    StatusLines::new(ask.json).print(&format!("the backup of {time} is in {}", into.display()));
+    StatusLines::new(options.json).print(&format!("the backup of {time} is in {}", into.display()));
     Ok(into)
 }
 
 struct BackupBuilder<'a> {
-    ask: &'a AdminOptions,
+    options: &'a AdminOptions,
     view: &'a View,
     dir: &'a Path,
     base: &'a Manifest,
@@ -154,9 +154,9 @@ impl<'a> BackupBuilder<'a> {
                 cut.filter(|cut| cut.to_string() == *position).ok_or_else(|| Ended::refused(other))?.batch.0;
             log.timeline = Timeline::new(self.until, log.from, BTreeSet::new());
         }
-        let (mut fetch, mut batch) = (Fetch::new(self.ask, self.view, log.shard, &log.lineage), log.from);
+        let (mut fetch, mut batch) = (Fetch::new(self.options, self.view, log.shard, &log.lineage), log.from);
         let taken = self.taken().0;
-        let mut meter = Meter::new("of a WAL read", self.until.0.saturating_sub(taken), self.ask.json);
+        let mut meter = Meter::new("of a WAL read", self.until.0.saturating_sub(taken), self.options.json);
         while !log.timeline.is_finished {
             match fetch.frames_after(batch).await {
                 Ok(frames) => {
@@ -185,7 +185,7 @@ impl<'a> BackupBuilder<'a> {
     }
 
     async fn lineage(&self, shard: &ShardRow) -> Result<Lineage, Ended> {
-        let mut primary = Peer::of(self.ask, self.view, shard.primary).await?;
+        let mut primary = Peer::of(self.options, self.view, shard.primary).await?;
         let asked = RealClock.wall().0;
         let reply = primary.call(&Request::Epochs(shard.id)).await?;
         let (ahead, behind) =
@@ -254,8 +254,8 @@ impl<'a> BackupBuilder<'a> {
             }
         }
         let (mut batch, last) = (log.from, log.timeline.stamp.position.batch.0);
-        let mut fetch = Fetch::new(self.ask, self.view, log.shard, &log.lineage);
-        let mut meter = Meter::new("of a WAL copied", last.saturating_sub(batch), self.ask.json);
+        let mut fetch = Fetch::new(self.options, self.view, log.shard, &log.lineage);
+        let mut meter = Meter::new("of a WAL copied", last.saturating_sub(batch), self.options.json);
         while batch < last {
             let frames = fetch.frames_after(batch).await.map_err(|_| missing(&fetch, batch))?;
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
