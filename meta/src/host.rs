@@ -184,7 +184,8 @@ impl Host {
             calling_nodes: self.callers.count(),
             ..v1::ServerStatus::default()
         };
-        if let Some(GroupMember { raft, .. }) = self.member.get() {
+        if let Some(GroupMember { raft, controller }) = self.member.get() {
+            status.leader_lost_ms = crate::maintenance::outages::leader_lost_ms(raft, controller);
             let metrics = raft.metrics();
             let leader = raft.leader_now().0;
             status.group = raft.state().group().map(|group| group.0.to_vec().into()).unwrap_or_default();

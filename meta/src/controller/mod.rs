@@ -77,6 +77,8 @@ pub struct Controller {
     /// Wakes the reconcile loop when a heartbeat brings news for the planner.
     planner_wakeup: Notify,
     lowered: Mutex<Lowered>,
+    /// When this server has known a leader. It is kept on followers too.
+    pub(crate) leader_contact: Mutex<crate::maintenance::outages::LeaderContact>,
     me: Weak<Controller>,
 }
 
@@ -99,6 +101,7 @@ impl Controller {
             heartbeat_arrived: Notify::new(),
             planner_wakeup: Notify::new(),
             lowered: Mutex::default(),
+            leader_contact: Mutex::default(),
         })
     }
 

@@ -344,6 +344,9 @@ fn with_statistics(leader: &LeaderState, id: MigrationId, end: MigrationOutcome)
 /// If `body` is the history note that a new primary has served its first command, replaces its evidence with
 /// the timeline of the failover as this leader saw it.
 fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
+    if crate::maintenance::outages::is_late_note(&body) {
+        return body;
+    }
     let Body::Note { shard, node, what, evidence } = body else { return body };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
         (Some(course), crate::state::NodeEvent::FirstServed { epoch }, Some(heartbeat))

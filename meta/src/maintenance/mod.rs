@@ -16,6 +16,7 @@
 //! When the node table is nearly full, nodes without a shard are evicted if they have exited or have been
 //! unreachable for [`ABANDONED_AFTER`].
 
+pub mod outages;
 mod settings;
 
 pub(crate) use settings::{await_level, await_level_of};
@@ -178,6 +179,10 @@ impl ListeningTimer {
 /// Runs the maintenance loop for as long as the server runs. It proposes nothing unless the server is the
 /// leader.
 pub(crate) async fn run(raft: MetaRaft, leases: Arc<Controller>) {
+    tokio::join!(outages::run(&raft, &leases), run_passes(raft.clone(), Arc::clone(&leases)));
+}
+
+async fn run_passes(raft: MetaRaft, leases: Arc<Controller>) {
     let mut last_logged = Vec::new();
     let clock = raft.env().clock.clone();
     let mut timer = ListeningTimer { leader: None, since: clock.boot(), last_pass: clock.boot() };

@@ -411,5 +411,6 @@ pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
         commit: metrics.last_applied.map_or(0, |applied| applied.index),
         members: answers.into_iter().map(member).collect(),
         quorum,
+        state_age_ms: None,
     }
 }

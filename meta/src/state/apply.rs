@@ -151,12 +151,12 @@ impl State {
             Body::Libraries(change) => libraries::judge(self, change),
             Body::Users(change) => users::judge(self, change),
             Body::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
+            Body::Outage(outage) => Ok(outage.record(self)),
             Body::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
             Body::Lost { node, incarnation, powered_off } => {
                 members::lost(self, (*node, *incarnation), *powered_off, command.leader, rules)
             }
-            // `body` is a command inside a `Body::Batch` or a decoded `Body::Message`, and neither may be
-            // nested further.
+            // A batch or a message may not be nested in another.
             Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
         }
     }

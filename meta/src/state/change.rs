@@ -39,7 +39,7 @@ pub(super) struct Change {
 }
 
 /// The command-specific part of a history event. It is meant for people and two releases may word it
-/// differently, so validation never reads it, except in `notes.rs`.
+/// differently, so validation never reads it, except in `notes.rs` and `outage.rs`.
 #[derive(Debug)]
 pub(super) struct EventText {
     pub(super) what: String,

@@ -239,6 +239,9 @@ pub enum Body {
         /// Whether the operator also states that the node's host is powered off.
         powered_off: bool,
     },
+    /// Records in the history that the meta group had no leader. Changes no rows.
+    #[serde(skip)]
+    Outage(super::Outage),
 }
 
 /// Whether a drain begins or ends.

@@ -138,7 +138,7 @@ pub(super) fn missed_writes(
     let what = match missed_writes {
         true => format!("node {node} is disconnected from the primary of shard {number}, and misses writes"),
         false => {
-            format!("node {node} is no longer reported as disconnected by the primary of shard {number}")
+            format!("node {node} has reconnected to the primary of shard {number}")
         }
     };
     let fresh = NodeRow { holding: Holding { missed_writes, ..row.holding }, ..row.clone() };

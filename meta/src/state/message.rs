@@ -101,6 +101,7 @@ impl Message {
             Deed::Libraries(change) => Body::Libraries(change.try_into()?),
             Deed::Users(change) => Body::Users(change.try_into()?),
             Deed::Witnesses(change) => Body::Witnesses(change.try_into()?),
+            Deed::Outage(outage) => Body::Outage(outage.into()),
             Deed::PoweredOff(statement) => powered_off(statement)?,
             Deed::Lost(declaration) => lost(declaration)?,
             Deed::Asked(asked) => {
@@ -188,6 +189,7 @@ fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
         Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
         Body::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Body::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
+        Body::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
         Body::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))

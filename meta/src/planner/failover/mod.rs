@@ -256,7 +256,7 @@ fn evidence(
             format!("the registration of its incarnation {}", row.incarnation.counter)
         }
         (Fence::ProvenDead, Some(_) | None) => "its recorded exit".to_owned(),
-        (Fence::LeaseOver, _) => "this leader's lease table".to_owned(),
+        (Fence::LeaseOver, _) => "this leader, which saw its grant expire".to_owned(),
         (Fence::HandedOver, _) => "the primary itself".to_owned(),
     };
     let one = |row: &&NodeRow| match answers.iter().find(|answer| answer.node == row.id) {

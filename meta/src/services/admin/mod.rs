@@ -376,7 +376,10 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::MembersRequest>,
     ) -> Result<Response<v1::MembersReply>, Status> {
         Caller::of(&request)?;
-        Ok(Response::new(members::show(&self.host.in_group()?.raft).await))
+        let GroupMember { raft, controller } = self.host.in_group()?;
+        let shown = members::show(raft).await;
+        let state_age_ms = crate::maintenance::outages::state_age_ms(raft, controller);
+        Ok(Response::new(v1::MembersReply { state_age_ms, ..shown }))
     }
 
     async fn change_members(
@@ -413,7 +416,9 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::CredentialsRequest>,
     ) -> Result<Response<v1::CredentialsReply>, Status> {
         let raft = &self.host.in_group()?.raft;
-        raft.read_index().await.map_err(read_status)?;
+        if !request.get_ref().allow_stale {
+            raft.read_index().await.map_err(read_status)?;
+        }
         Caller::of(&request)?;
         let credentials = raft.state().credentials().iter().map(|it| it.shown()).collect();
         Ok(Response::new(v1::CredentialsReply { credentials }))

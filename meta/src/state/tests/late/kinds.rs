@@ -2,7 +2,7 @@
 
 use crate::state::Body;
 
-pub(super) const KINDS: [&str; 30] = [
+pub(super) const KINDS: [&str; 31] = [
     "Found",
     "Register",
     "Dead",
@@ -33,6 +33,7 @@ pub(super) const KINDS: [&str; 30] = [
     "Witnesses",
     "PoweredOff",
     "Lost",
+    "Outage",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -68,6 +69,7 @@ pub(super) fn kind(body: &Body) -> &'static str {
         Body::Witnesses(_) => "Witnesses",
         Body::PoweredOff { .. } => "PoweredOff",
         Body::Lost { .. } => "Lost",
+        Body::Outage(_) => "Outage",
         // Another encoding of one of the other kinds.
         Body::Message(_) => "Message",
     }

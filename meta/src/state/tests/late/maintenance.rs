@@ -58,6 +58,7 @@ pub(super) fn cases() -> Vec<Case> {
             Expected::Refused("STALEINCARNATION"),
         ),
         loss(),
+        outage(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -129,5 +130,21 @@ fn loss() -> Case {
         command: |bench| Body::Lost { node: node(2), incarnation: bench.incarnation(2), powered_off: true },
         moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::Refused("STALEINCARNATION"),
+    }
+}
+
+fn outage() -> Case {
+    Case {
+        what: "the record of an outage, after more changes",
+        command: |bench| {
+            bench.done(Body::Raise { level: Level::EIGHTH, evidence: String::new() });
+            Body::Outage(crate::state::Outage {
+                from: Default::default(),
+                until: Default::default(),
+                is_start_known: true,
+            })
+        },
+        moves_on: |bench| next_incarnation(bench, 2),
+        then: Expected::NoChange(Done::Noted),
     }
 }
