@@ -101,6 +101,14 @@ impl Outages {
             "" => "no heartbeat was answered in time".to_owned(),
             why => why.to_owned(),
         };
+        let witnesses = view.shard().map(|shard| shard.witness_set.listed()).unwrap_or_default();
+        let names = Vec::from_iter(witnesses.iter().map(|witness| view.topology().node_name(witness.node)));
+        let why = match cause {
+            Some(Cause::NoLease) if !is_stalled && !names.is_empty() => {
+                format!("{why}, and not every witness promises ({})", names.join(", "))
+            }
+            Some(_) | None => why,
+        };
         events.into_iter().flatten().for_each(|event| log(event, &shard, &why));
     }
 }

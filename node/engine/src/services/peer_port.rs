@@ -37,7 +37,10 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The peer port could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("peer port {address}: {error}. Peers use the client port + {PEER_PORT_OFFSET}: choose a client port below {} whose peer port is free", u16::MAX - PEER_PORT_OFFSET + 1)]
+#[error(
+    "peer port {address}: {error}. Peers use the client port + {PEER_PORT_OFFSET}: choose a client port whose peer port is free, at most {}, and outside the range of outgoing connections (net.ipv4.ip_local_port_range)",
+    u16::MAX
+)]
 pub struct BindError {
     address: String,
     error: io::Error,
