@@ -40,10 +40,19 @@ pub(super) struct Change {
 
 /// Proposes a change and prints the result.
 pub(super) async fn propose(client: &mut Client, change: Change) -> Result<Ended, Ended> {
-    let request = request_id(change.request_id);
+    let request = begin_request(client, change.request_id).await?;
     let reply = client.propose(request, &author(), change.verb).await?;
     let reply = with_readable_names(client, reply).await;
     print_reply(request, &reply, &change.description, change.json)
+}
+
+/// Returns the id of a request that is about to be sent. A new request is refused if the meta group has no
+/// quorum. One with a `given` id is not, because an earlier try may have been applied.
+pub(super) async fn begin_request(client: &mut Client, given: Option<RequestId>) -> Result<RequestId, Ended> {
+    if given.is_none() {
+        client.require_quorum().await?;
+    }
+    Ok(request_id(given))
 }
 
 /// Prints the result of a dry run.
@@ -62,7 +71,8 @@ pub(crate) async fn ask(
     given: Option<RequestId>,
     verb: Verb,
 ) -> Result<v1::ProposeReply, Ended> {
-    let reply = client.propose(request_id(given), &author(), verb).await?;
+    let request = begin_request(client, given).await?;
+    let reply = client.propose(request, &author(), verb).await?;
     let reply = with_readable_names(client, reply).await;
     if reply.done { Ok(reply) } else { Err(refused(&reply)) }
 }

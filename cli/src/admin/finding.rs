@@ -33,6 +33,14 @@ impl Finding {
         (self.kind, &self.about)
     }
 
+    /// Formats the description, and the advice on a line of its own.
+    pub(super) fn lines(&self) -> String {
+        match self.advice.is_empty() {
+            true => self.what.clone(),
+            false => format!("{}\n-> {}", self.what, self.advice),
+        }
+    }
+
     /// Formats the description and the advice as one line.
     pub(super) fn line(&self) -> String {
         match self.advice.is_empty() {

@@ -1,5 +1,6 @@
 //! Finds a cluster's problems, and the advice for each, for both `status` and `check`. It does no I/O.
 
+use super::client::QUORUM_REMEDY;
 use super::finding::Finding;
 use super::view::{self, DISK_STALL_MS, View};
 use super::{in_sync, witnesses};
@@ -20,6 +21,8 @@ pub(super) struct ServedSlots {
     pub(super) unconfirmed: usize,
     /// Slots whose primary has no grant, but may be serving on promises.
     pub(super) on_promises: usize,
+    /// Slots whose primary has no grant, but has itself said that it serves.
+    pub(super) attested: usize,
 }
 
 /// Returns the number of served slots and the cluster's current problems.
@@ -116,7 +119,7 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
     if view.may_be_serving(shard) {
         let reconnect =
             "restore the primary's link to the meta group; a replica takes over only if it keeps up";
-        return Some(if is_heard {
+        return Some(if is_heard || view.says_it_serves(shard) {
             reconnect.to_owned()
         } else {
             witnesses::explanation(view, shard).advice
@@ -147,16 +150,14 @@ fn waiting_advice(view: &View, shard: &ShardRow) -> Option<String> {
 fn meta_findings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !members.quorum {
-        let what = match view.topology.shards.values().any(|shard| shard.witness_set.may_serve()) {
-            true => format!(
-                "the meta group has no quorum: shards with witnesses may be serving on promises; {}",
-                witnesses::MEANWHILE
-            ),
-            false => "the meta group has no quorum: the cluster state cannot change, and primaries stop serving when their leases expire".to_owned(),
+        let effect = match view.topology.shards.values().any(|shard| shard.witness_set.may_serve()) {
+            true => {
+                "there is no failover or other change, and a shard stops if one of its nodes or witnesses restarts"
+            }
+            false => "nothing can change, and primaries stop serving when their leases expire",
         };
-        findings.push(Finding::new("no-quorum", "", what).advise(
-            "start a majority of the meta servers; if their data is lost, see `capstan adopt --help`",
-        ));
+        let what = format!("the meta group has no quorum: {effect}");
+        findings.push(Finding::new("no-quorum", "", what).advise(QUORUM_REMEDY));
     }
     for v1::Member { id, address, reachable, disk_hangs_ms, lag, .. } in &members.members {
         if !reachable {
@@ -189,13 +190,17 @@ fn assess_shard(
         served.confirmed += slots;
     } else if view.leader_is_new && !view.reports.contains_key(&shard.primary) {
         served.unconfirmed += slots;
-    } else if view.may_be_serving(shard) {
+    } else if view.says_it_serves(shard) || view.may_be_serving(shard) {
         served.on_promises += slots;
-        if slots > 0 && quorum {
+        served.attested += if view.says_it_serves(shard) { slots } else { 0 };
+        // A new meta leader is about to grant a lease to a primary that serves.
+        if slots > 0 && quorum && !(view.leader_is_new && view.says_it_serves(shard)) {
             let found = witnesses::may_be_serving(view, shard, &why_no_lease(view, shard));
             findings.push(found.advise(waiting_advice(view, shard).unwrap_or_default()));
         }
-    } else if slots > 0 && quorum {
+    } else if slots > 0 && !quorum {
+        findings.push(witnesses::not_served_in_outage(view, shard));
+    } else if slots > 0 {
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
         findings.push(
@@ -222,9 +227,11 @@ fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Findi
     let found = |kind, what| Some(Finding::new(kind, &replica, what));
     match view.unreachable_for(row.id) {
         _ if view.unreadable(row.id).is_some() => None,
-        _ if row.dead => found("dead", format!("node {replica} is dead")).map(|found| found.advise(lost)),
+        _ if row.dead => found("dead", format!("node {replica} is not running"))
+            .map(|found| found.advise(format!("start it again; {lost}"))),
         Some(silent) => found("silent", format!("replica {replica} has been unreachable {silent}"))
             .map(|found| found.advise(lost)),
+        None if view.is_silent_and_behind(row) => found("silent", format!("replica {replica} is unreachable")),
         None if !row.whole && has_shard_wal(view, row) => found(
             "no-copy",
             format!(

@@ -6,13 +6,23 @@
 use super::names;
 use super::view::View;
 use crate::{output, time};
+use capstan_meta::maintenance::outages::first_command_delay_ms;
 use capstan_meta::planner::loss::Loss;
+use capstan_meta::state::Outage;
 use capstan_node::config::units;
 use capstan_proto::rpc::v1;
 
 /// Returns what happened and why, as one sentence.
 pub(crate) fn event(view: &View, event: &v1::HistoryEvent) -> String {
     let (what, why) = (readable(view, &event.what), readable(view, &event.why));
+    if let Some(Outage { from, until, is_start_known }) = Outage::from_event(&event.what, &event.evidence) {
+        let range = time::between(from.0, until.0);
+        return if is_start_known {
+            format!("{what}, {range}")
+        } else {
+            format!("{what} at some time {range}")
+        };
+    }
     let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| why.starts_with(prefix));
     let joint = if why.is_empty() {
         ""
@@ -30,11 +40,49 @@ pub(crate) fn event(view: &View, event: &v1::HistoryEvent) -> String {
     format!("{what}{joint}{why}")
 }
 
+/// Returns the Unix time at which the event happened. A first command that was served during an outage of
+/// the meta group is recorded only afterwards.
+pub(super) fn time_ms(event: &v1::HistoryEvent) -> u64 {
+    event.time_ms.saturating_sub(recording_delay_ms(event).unwrap_or(0))
+}
+
+fn recording_delay_ms(event: &v1::HistoryEvent) -> Option<u64> {
+    first_command_delay_ms(&event.evidence).filter(|_| event.what.contains(" served its first command "))
+}
+
 /// Returns the evidence of an event, one fact per item. The range of writes at risk is left to [`loss`].
 pub(super) fn evidence(view: &View, event: &v1::HistoryEvent) -> Vec<String> {
+    if Outage::from_event(&event.what, &event.evidence).is_some() {
+        return Vec::new();
+    }
+    if let Some(ms) = recording_delay_ms(event) {
+        return vec![format!("recorded {} later", output::duration(ms))];
+    }
     let facts =
         event.evidence.split("; ").filter(|fact| !fact.is_empty() && !fact.starts_with("writes at risk: "));
-    facts.map(|fact| readable(view, fact)).collect()
+    let named = |fact: &str| match fact.starts_with("old primary ") {
+        true => readable(view, &fact.replacen(" (", " (incarnation ", 1)),
+        false => readable(view, fact),
+    };
+    facts.map(named).collect()
+}
+
+/// Returns the statement of the witness that confirmed the fence for `promotion`, from the `events` before it.
+pub(super) fn confirming_witness(
+    view: &View,
+    promotion: &v1::HistoryEvent,
+    events: &[v1::HistoryEvent],
+) -> Option<String> {
+    if !promotion.evidence.contains("its lease had expired") {
+        return None;
+    }
+    let shard = promotion.subject.split(" node ").next()?;
+    let earlier = events.iter().rev().skip_while(|event| *event != promotion).skip(1);
+    let confirmation = earlier
+        .filter(|event| event.subject.starts_with(shard))
+        .take_while(|event| !event.what.starts_with("promoted "))
+        .find(|event| event.why.ends_with("its last promise has expired"))?;
+    Some(readable(view, &confirmation.why))
 }
 
 /// Returns what a promotion means for acknowledged writes, or `None` for any other event.
@@ -56,6 +104,9 @@ pub(crate) fn loss(event: &v1::HistoryEvent) -> Option<String> {
 
 /// Rewrites a stored text with names for ids, units for numbers, and log positions in words.
 pub(super) fn readable(view: &View, stored: &str) -> String {
+    if stored == "every process reads it" {
+        return "all servers support it".to_owned();
+    }
     let text = output::printable(&names::replace_ids(view, stored));
     if let Some(sentence) = changed_setting(&text) {
         return sentence;
@@ -130,12 +181,58 @@ mod tests {
     fn numbers_get_units_and_addresses_and_slots_stay() {
         for (stored, text) in [
             ("set hold-limit to 4000 (it was 1500)", "set hold-limit to 4s (it was 1500ms)"),
+            ("every process reads it", "all servers support it"),
             ("set min-in-sync to 2 (it was 1)", "set min-in-sync to 2 (it was 1)"),
             ("for 22797 us, 80 us or 7000 ms; 2048 bytes", "for 23 ms, 80 us or 7.0 s; 2 KiB"),
             ("10.0.0.1:7000 at 1:33, shard 1: 0-5", "10.0.0.1:7000 at batch 33 of epoch 1, shard 1: 0-5"),
         ] {
             assert_eq!(readable(&well(), stored), text);
         }
+    }
+
+    #[test]
+    fn outage_is_shown_with_its_start_and_end() {
+        let outage = v1::HistoryEvent {
+            what: "the meta group had no leader for 25000 ms".into(),
+            evidence: "from 1000 until 26000 (Unix ms)".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            event(&well(), &outage),
+            "the meta group had no leader for 25.0 s, between 00:00:01.000 and 00:00:26.000 UTC"
+        );
+    }
+
+    #[test]
+    fn first_command_is_dated_to_when_it_was_served() {
+        let served = |evidence: &str| v1::HistoryEvent {
+            time_ms: 90_000,
+            what: format!("node {PRIMARY} served its first command of shard 1 in epoch 1"),
+            evidence: evidence.into(),
+            ..Default::default()
+        };
+        assert_eq!([time_ms(&served("60000 ms before")), time_ms(&served("3 ms before"))], [30_000, 90_000]);
+    }
+
+    #[test]
+    fn promotion_cites_only_the_witness_of_its_own_fence() {
+        let stored = |time_ms, what: &str, evidence: &str| v1::HistoryEvent {
+            time_ms,
+            what: what.into(),
+            evidence: evidence.into(),
+            subject: "shard a node b".into(),
+            ..Default::default()
+        };
+        let statement = "witness c has seen the fence, and its last promise has expired";
+        let promotion =
+            |time_ms| stored(time_ms, "promoted node b", "old primary d (1): its lease had expired");
+        let events = [
+            v1::HistoryEvent { why: statement.into(), ..stored(1, "confirmed", "") },
+            promotion(2),
+            promotion(3),
+        ];
+        assert_eq!(confirming_witness(&well(), &events[1], &events).as_deref(), Some(statement));
+        assert_eq!(confirming_witness(&well(), &events[2], &events), None);
     }
 
     #[test]

@@ -29,6 +29,7 @@ mod prompt;
 mod recovery;
 mod resolve;
 mod scaling;
+mod stale;
 mod unexplained;
 pub(crate) mod view;
 mod witnesses;

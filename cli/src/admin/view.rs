@@ -2,7 +2,7 @@
 //! to the meta leader.
 
 use super::client::{AskError, Client};
-
+use super::stale::Stale;
 use crate::output;
 use capstan_meta::monitor::promises;
 use capstan_meta::planner::witnesses::WaitingProcess;
@@ -57,6 +57,10 @@ pub(crate) struct View {
     pub(crate) leader_is_new: bool,
     /// The feature levels that the nodes support.
     pub(crate) levels: Levels,
+    /// Set if the meta group has no quorum. There are no reports then.
+    pub(crate) stale: Option<Stale>,
+    /// Whether each primary without a grant says that it serves. Only `status` and `check` ask.
+    pub(crate) says_serving: BTreeMap<NodeId, bool>,
 }
 
 /// A meta leader counts as new for this long. Healthy nodes find it within this time.
@@ -97,6 +101,11 @@ impl View {
             Err(_) if quorum => Ok(Self::read(client.state(false).await?)?),
             reply => Ok(Self::read(reply?)?),
         }
+    }
+
+    /// Marks the view as `stale`, if that is set, and drops the heartbeats that a former leader still has.
+    pub(crate) fn marked(self, stale: Option<Stale>) -> Self {
+        if stale.is_none() { self } else { Self { topology: self.topology, stale, ..Self::default() } }
     }
 
     /// Converts a reply to a view. Rows known only to a later release are skipped.
@@ -170,7 +179,13 @@ impl View {
     /// Returns whether the shard's primary has no grant, but may be serving on the promises of its witnesses.
     pub(crate) fn may_be_serving(&self, shard: &ShardRow) -> bool {
         !self.holds_lease(shard.primary)
+            && self.says_serving.get(&shard.primary) != Some(&false)
             && promises::may_serve(&self.topology, shard, |witness| self.witness_report(shard, witness))
+    }
+
+    /// Returns whether the shard's primary has itself said that it serves.
+    pub(crate) fn says_it_serves(&self, shard: &ShardRow) -> bool {
+        self.says_serving.get(&shard.primary) == Some(&true)
     }
 
     /// Returns what `witness` has recently reported about the shard's primary.
@@ -201,6 +216,13 @@ impl View {
             None if self.leader_is_new => None,
             None => Some("since this meta leader was elected".to_owned()),
         }
+    }
+
+    /// Returns whether the node is a replica that has not caught up and has been silent for a whole lease,
+    /// like a primary that has just been replaced for its silence.
+    pub(crate) fn is_silent_and_behind(&self, node: &NodeRow) -> bool {
+        let silent_ms = self.reports.get(&node.id).map_or(0, |report| report.heartbeat_age_ms);
+        self.role(node) == Role::Replica && !self.is_synced(node) && silent_ms >= self.topology.lease_ttl_ms()
     }
 
     /// Returns whether an operator has declared the node lost.

@@ -42,16 +42,36 @@ pub(super) fn may_be_serving(view: &View, shard: &ShardRow, why: &str) -> Findin
     let hearing = addresses(view, listed.iter().filter(|it| view.witness_report(shard, it).is_some()));
     let evidence = match on_promises_ms(view, shard) {
         Some(ms) => format!("it reports that it has done so for {}", output::duration(ms)),
+        None if view.says_it_serves(shard) => "it says so itself".to_owned(),
         None if listed.is_empty() => "it needs no witness".to_owned(),
-        None if hearing.is_empty() => format!("no witness reports ({})", addresses(view, listed)),
+        None if hearing.is_empty() && listed.len() == 1 => {
+            format!("its witness {} is unreachable too", addresses(view, listed))
+        }
+        None if hearing.is_empty() => {
+            format!("its witnesses {} are unreachable too", addresses(view, listed))
+        }
         None => format!("it is still heard by {hearing}"),
     };
+    let serves = if view.says_it_serves(shard) { "is serving" } else { "may be serving" };
     let what = format!(
-        "shard {number}: its primary {primary} has no grant ({why}), but may be serving on promises: {evidence}. \
+        "shard {number}: its primary {primary} has no grant ({why}), but {serves} on promises: {evidence}. \
          Until it has a grant, its slots cannot move, it may have old users and settings, and it stops if it or \
          a witness restarts"
     );
     Finding::new("may-be-serving", number, what)
+}
+
+/// Returns the finding for a shard that is not served while the meta group has no quorum.
+pub(super) fn not_served_in_outage(view: &View, shard: &ShardRow) -> Finding {
+    let (number, primary) = (shard.number, view.address(shard.primary));
+    let why = match shard.witness_set.listed() {
+        [] => "it has no witnesses".to_owned(),
+        listed => {
+            format!("it has restarted, or lacks the promise of a witness ({})", addresses(view, listed))
+        }
+    };
+    Finding::new("not-served", number, format!("shard {number}: its primary {primary} is not serving: {why}"))
+        .advise("the shard cannot recover until the meta group has a quorum")
 }
 
 /// Returns a finding if the shard's primary has no grant, and its fence waits for a witness.
@@ -201,7 +221,7 @@ mod tests {
         let what = |view: &View| may_be_serving(view, &view.topology.shards[&SHARD], "").what;
         let mut view = cut_off();
         view.reports.entry(PRIMARY).or_default().health.on_promises_ms = 7000;
-        assert!(what(&view).contains("no witness reports (127.0.0.1:7002)"), "{}", what(&view));
+        assert!(what(&view).contains("witness 127.0.0.1:7002 is unreachable too"), "{}", what(&view));
         report(&mut view, 1, false);
         assert!(what(&view).contains("still heard by 127.0.0.1:7002"), "{}", what(&view));
         view.reports.entry(PRIMARY).or_default().heartbeat_age_ms = 0;

@@ -6,6 +6,9 @@ use capstan_proto::ids::RequestId;
 use clap::Args;
 use std::path::PathBuf;
 
+/// The default of `--timeout`.
+pub(crate) const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
+
 /// Options of every subcommand that contacts the meta group.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AdminOptions {
@@ -21,7 +24,7 @@ pub(crate) struct AdminOptions {
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for the meta group or a node to answer
+    /// How long to wait for the meta group or a node to answer; above the default, also wait out an outage
     #[arg(long, alias = "patience", global = true, value_name = "SECONDS", default_value = "10s", value_parser = duration(Unit::Seconds, 1..=3600))]
     pub(crate) timeout: u64,
     #[command(flatten)]

@@ -9,6 +9,7 @@ mod failovers;
 mod form;
 mod layout;
 mod metrics;
+mod outages;
 
 use crate::admin::client::Client;
 use crate::admin::names;
@@ -29,6 +30,8 @@ use std::time::Duration;
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The timeout for one request to the meta group.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a reachable majority of the meta servers may take to elect a leader before an outage is reported.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If the cluster has not formed after this long, the reason for the wait is printed once.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
@@ -40,10 +43,17 @@ const REFUSALS_MAX: u32 = 20;
 pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
-        let client = cluster.client()?;
+        let (client, watcher) = (cluster.client(REQUEST_TIMEOUT)?, cluster.client(ELECTION_TIMEOUT)?);
         // This future is first polled once the cluster is ready, and reads the clock only then. The
         // promotions during startup are earlier, and so are not reported.
-        let report = async { failovers::report(client, cluster.keeper.env.clock.wall().0).await };
+        let report = async {
+            let clock = &*cluster.keeper.env.clock;
+            tokio::select! {
+                biased;
+                never = failovers::report(client, clock.wall().0) => never,
+                never = outages::report(watcher, clock) => never,
+            }
+        };
         Ok(cluster.keeper.run(HOST, cluster.servers(), cluster.form(), report))
     };
     start().unwrap_or_else(|ended: Ended| ended)
@@ -120,15 +130,15 @@ impl Cluster {
         metas.chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
 
-    fn client(&self) -> Result<Client, Ended> {
+    fn client(&self, timeout: Duration) -> Result<Client, Ended> {
         let secret = secret::read(Some(&self.keeper.dir.join("secret")))?;
-        Ok(Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), REQUEST_TIMEOUT))
+        Ok(Client::new(self.keeper.env.clone(), secret, self.layout.meta_addresses(), timeout))
     }
 
     /// Forms the cluster according to its layout, and reports when it is ready.
     async fn form(&self) -> Result<(), String> {
         let begin = self.keeper.env.clock.boot();
-        let mut client = self.client().map_err(|ended| ended.why().to_owned())?;
+        let mut client = self.client(REQUEST_TIMEOUT).map_err(|ended| ended.why().to_owned())?;
         output::line(format!(
             "{} with {} each on ports {}, {} on {}, directory {}",
             output::counted(self.layout.shards.len() as u64, "shard"),

@@ -1,5 +1,7 @@
 //! Tests of what the subcommands show and allow while primaries have no grant.
 
+mod reads;
+
 use crate::past::formed;
 use crate::servers::Servers;
 use crate::{addresses, list, text};

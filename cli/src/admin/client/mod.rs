@@ -2,22 +2,28 @@
 //! timeout.
 //!
 //! A request for a change keeps its id across all attempts, so it is applied at most once. Errors distinguish
-//! three cases: the request was not sent, it was refused, or its outcome is unknown.
+//! three cases: the request was not sent, it was refused, or its outcome is unknown. [`quorum`] ends the
+//! wait early if the group is not merely electing a leader.
 
+mod from_options;
 mod lag;
+mod quorum;
+mod server;
 
-use super::login::{self, Bearer, Login};
-use crate::args::options::{AdminOptions, host_and_port};
-use crate::keeper::META_OFFSET;
-use crate::logging;
+pub(super) use from_options::{connect, connect_with_secret};
+pub(crate) use quorum::{NoQuorum, Patience, QUORUM_REMEDY};
+
+use super::login::{Bearer, Login};
 use crate::output::{Code, Ended};
-use capstan_proto::auth::{AuthError, Secret};
+use capstan_proto::auth::Secret;
 use capstan_proto::env::{BoxFuture, Env};
 use capstan_proto::ids::RequestId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::transport::{BadAddress, DIAL_LIMIT, MESSAGE_MAX};
+use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
-use capstan_proto::rpc::{redirect, v1};
+use quorum::Survey;
+use server::{CallResult, Server, TOO_SLOW};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::service::interceptor::InterceptedService;
@@ -30,10 +36,8 @@ const REDIRECTS_MAX: usize = 4;
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(2500);
 /// The delay before the whole list of servers is tried again.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// The time without a connection after which the user is warned.
-const WARN_AFTER: Duration = Duration::from_secs(1);
-const NEEDS_LOGIN: &str =
-    "the server requires the cluster secret: pass --secret-file, or an admin token with --token-file";
+/// How long a read may take before the servers are asked whether they have a quorum.
+const SURVEY_DELAY: Duration = Duration::from_millis(300);
 
 /// The reason that a request to the meta group failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +48,15 @@ pub(crate) enum AskError {
         /// The last error from each server, by address.
         tried: BTreeMap<String, String>,
     },
+    /// Some server has answered, but none could serve the request. The request was read-only.
+    #[error("the meta group cannot serve the request now: {}", by_reason(tried))]
+    Unavailable {
+        /// The last error from each server, by address.
+        tried: BTreeMap<String, String>,
+    },
+    /// The group has had no leader for longer than an election takes. The request was read-only.
+    #[error("{0}")]
+    NoQuorum(Box<NoQuorum>),
     /// A change was sent, but it is unknown whether it was applied.
     #[error(
         "request {request} was sent, but no reply came ({why}); it may still be applied. Check with: capstan outcome {request}"
@@ -64,24 +77,15 @@ pub(crate) enum AskError {
 impl From<AskError> for Ended {
     fn from(error: AskError) -> Self {
         let code = match &error {
-            AskError::Unreachable { .. } | AskError::Refused(_) | AskError::Undecodable(_) => Code::Refused,
+            AskError::Unreachable { .. }
+            | AskError::Unavailable { .. }
+            | AskError::NoQuorum(_)
+            | AskError::Refused(_)
+            | AskError::Undecodable(_) => Code::Refused,
             AskError::Unknown { .. } => Code::Unknown,
         };
         Self::Failure { code, message: error.to_string() }
     }
-}
-
-/// The result of one call to one server.
-enum CallResult<T> {
-    Reply(T),
-    /// The server is not the leader, and redirects to this address.
-    Redirect(String),
-    /// The server gave no usable reply. `sent` is `true` if the request may have arrived.
-    NoReply {
-        why: String,
-        sent: bool,
-    },
-    Refused(String),
 }
 
 /// A client of one meta group. It is cheap to create, and connects on first use.
@@ -92,6 +96,9 @@ pub(crate) struct Client {
     channels: BTreeMap<String, Channel>,
     leader: Option<String>,
     timeout: Duration,
+    patience: Patience,
+    /// Whether a leader has answered a linearizable read. From then on the client waits until the timeout.
+    has_met_leader: bool,
     /// Whether to warn the user, once, that no server can be reached yet.
     warns: bool,
 }
@@ -114,7 +121,46 @@ impl Client {
     }
 
     fn with_login((env, login): (Env, Login), addresses: Vec<String>, timeout: Duration) -> Self {
-        Self { env, login, addresses, channels: BTreeMap::new(), leader: None, timeout, warns: false }
+        Self {
+            env,
+            login,
+            addresses,
+            channels: BTreeMap::new(),
+            leader: None,
+            timeout,
+            patience: Patience::Election,
+            has_met_leader: false,
+            warns: false,
+        }
+    }
+
+    /// Sets how long to wait for a group without a leader, unless the user has asked for a long timeout.
+    pub(super) fn with_patience(self, patience: Patience) -> Self {
+        if self.patience == Patience::Timeout { self } else { Self { patience, ..self } }
+    }
+
+    /// Fetches the list of meta servers, after waiting through an election. The group may have no quorum.
+    pub(crate) async fn group(&mut self) -> Result<v1::MembersReply, AskError> {
+        let (address, group) = match Survey::start(self, Duration::ZERO).next_quorum().await {
+            Ok(found) => found,
+            Err(AskError::NoQuorum(outage)) => (outage.address, outage.members),
+            Err(error) => return Err(error),
+        };
+        self.leader = Some(address);
+        Ok(group)
+    }
+
+    /// Fails unless the group has a leader, or elects one. A change that is refused here was certainly not
+    /// applied, whereas one that was sent to a group without a quorum has an unknown outcome.
+    pub(crate) async fn require_quorum(&mut self) -> Result<(), AskError> {
+        if self.has_met_leader {
+            return Ok(());
+        }
+        match self.history(v1::HistoryRequest { limit: 1, linearizable: true, ..Default::default() }).await {
+            // The change itself gets the more telling refusal.
+            Ok(_) | Err(AskError::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Fetches the cluster state. With `linearizable` it is at least as new as the request; otherwise it is
@@ -124,7 +170,7 @@ impl Client {
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.state(request).await })
         };
-        self.read(&call).await
+        if linearizable { self.read_at_leader(&call).await } else { self.read(&call).await }
     }
 
     /// Fetches the history of decisions.
@@ -132,11 +178,12 @@ impl Client {
         &mut self,
         request: v1::HistoryRequest,
     ) -> Result<v1::HistoryReply, AskError> {
+        let linearizable = request.linearizable;
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             let request = request.clone();
             Box::pin(async move { admin.history(request).await })
         };
-        self.read(&call).await
+        if linearizable { self.read_at_leader(&call).await } else { self.read(&call).await }
     }
 
     /// Fetches a past version of the cluster state.
@@ -144,7 +191,7 @@ impl Client {
         let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
             Box::pin(async move { admin.past(request).await })
         };
-        self.read(&call).await
+        if request.linearizable { self.read_at_leader(&call).await } else { self.read(&call).await }
     }
 
     /// Fetches the list of meta servers.
@@ -164,11 +211,12 @@ impl Client {
     }
 
     /// Fetches the admin tokens and certificate names.
-    pub(super) async fn credentials(&mut self) -> Result<v1::CredentialsReply, AskError> {
-        let call = |mut admin: Admin| -> BoxFuture<'static, _> {
-            Box::pin(async move { admin.credentials(v1::CredentialsRequest {}).await })
+    pub(super) async fn credentials(&mut self, linearizable: bool) -> Result<v1::CredentialsReply, AskError> {
+        let request = v1::CredentialsRequest { allow_stale: !linearizable };
+        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
+            Box::pin(async move { admin.credentials(request).await })
         };
-        self.read(&call).await
+        if linearizable { self.read_at_leader(&call).await } else { self.read(&call).await }
     }
 
     /// Fetches the outcome of an earlier request.
@@ -177,7 +225,7 @@ impl Client {
             let request = v1::OutcomeRequest { request_id: request.0.to_vec().into() };
             Box::pin(async move { admin.outcome(request).await })
         };
-        self.read(&call).await
+        self.read_at_leader(&call).await
     }
 
     /// Proposes a change to the cluster state. A rejection is returned as a reply, not as an error.
@@ -207,8 +255,12 @@ impl Client {
         match self.change(request, &call).await {
             Err(AskError::Unknown { request, why }) if !needs_reply => {
                 // The leader may have failed after it committed the request, so look up the outcome.
-                let found = self.outcome(request).await.ok().filter(|reply| reply.found);
-                found.and_then(|reply| reply.outcome).ok_or(AskError::Unknown { request, why })
+                let why = match self.outcome(request).await {
+                    Ok(v1::OutcomeReply { found: true, outcome: Some(outcome) }) => return Ok(outcome),
+                    Err(AskError::NoQuorum(_)) => format!("{why}; the meta group has no quorum"),
+                    Ok(_) | Err(_) => why,
+                };
+                Err(AskError::Unknown { request, why })
             }
             other => other,
         }
@@ -243,20 +295,56 @@ impl Client {
         self.read(&call).await
     }
 
+    /// Makes a read that any server can answer.
     async fn read<T>(&mut self, call: &Call<T>) -> Result<T, AskError> {
-        match self.until_answered(call).await {
-            Ok(answer) => Ok(answer),
-            Err(Exhausted::Refused(why)) => Err(AskError::Refused(why)),
-            Err(Exhausted::Unreachable { tried, .. }) => Err(AskError::Unreachable { tried }),
+        self.until_answered(call).await.map_err(|exhausted| match exhausted {
+            Exhausted::Refused(why) => AskError::Refused(why),
+            Exhausted::Unreachable { tried, answered: true, .. } => AskError::Unavailable { tried },
+            Exhausted::Unreachable { tried, answered: false, .. } => AskError::Unreachable { tried },
+        })
+    }
+
+    /// Makes a read that needs a leader. If that takes long, all servers are asked why. After
+    /// [`AskError::NoQuorum`], the next request goes to the server with the newest state.
+    async fn read_at_leader<T>(&mut self, call: &Call<T>) -> Result<T, AskError> {
+        let mut survey = Survey::start(self, SURVEY_DELAY);
+        let first_try = tokio::select! {
+            biased;
+            result = self.read(call) => Ok(result),
+            found = survey.next_quorum() => Err(found),
+        };
+        let mut result = match first_try {
+            Ok(result) => result,
+            Err(Err(error)) => Err(error),
+            // The read may be stuck at a frozen server, so start again at one that knows the leader.
+            Err(Ok((address, _))) => {
+                self.leader = Some(address);
+                tokio::select! {
+                    biased;
+                    result = self.read(call) => result,
+                    error = survey.failure() => Err(error),
+                }
+            }
+        };
+        if matches!(result, Err(AskError::Unavailable { .. } | AskError::Unreachable { .. }))
+            && let Ok(Err(outage @ AskError::NoQuorum(_))) =
+                tokio::time::timeout(CALL_TIMEOUT_MIN, survey.next_quorum()).await
+        {
+            result = Err(outage);
         }
+        if let Err(AskError::NoQuorum(outage)) = &result {
+            self.leader = Some(outage.address.clone());
+        }
+        self.has_met_leader |= result.is_ok();
+        result
     }
 
     async fn change<T>(&mut self, request: RequestId, call: &Call<T>) -> Result<T, AskError> {
         match self.until_answered(call).await {
             Ok(answer) => Ok(answer),
             Err(Exhausted::Refused(why)) => Err(AskError::Refused(why)),
-            Err(Exhausted::Unreachable { tried, sent: false }) => Err(AskError::Unreachable { tried }),
-            Err(Exhausted::Unreachable { tried, sent: true }) => {
+            Err(Exhausted::Unreachable { tried, sent: false, .. }) => Err(AskError::Unreachable { tried }),
+            Err(Exhausted::Unreachable { tried, sent: true, .. }) => {
                 let why = tried.into_values().next_back().unwrap_or_default();
                 Err(AskError::Unknown { request, why })
             }
@@ -267,36 +355,37 @@ impl Client {
     async fn until_answered<T>(&mut self, call: &Call<T>) -> Result<T, Exhausted> {
         let deadline = self.env.clock.boot().after(self.timeout);
         let mut tried = BTreeMap::new();
-        let mut any_sent = false;
+        let (mut any_sent, mut answered) = (false, false);
         loop {
             for mut address in self.in_order() {
                 for _ in 0..REDIRECTS_MAX {
                     let left = deadline.since(self.env.clock.boot());
-                    match self.try_one(&address, call, left).await {
+                    let why = match self.server(&address).call(call, left).await {
                         CallResult::Reply(answer) => {
                             self.leader = Some(address);
                             return Ok(answer);
                         }
-                        CallResult::Redirect(leader) => address = leader,
+                        CallResult::Refused(why) => return Err(Exhausted::Refused(why)),
+                        CallResult::Redirect(leader) => {
+                            (address, answered) = (leader, true);
+                            continue;
+                        }
+                        CallResult::Unavailable(why) => {
+                            (any_sent, answered) = (true, true);
+                            why
+                        }
                         CallResult::NoReply { why, sent } => {
                             any_sent |= sent;
-                            tried.insert(address, why);
-                            self.leader = None;
-                            break;
+                            why
                         }
-                        CallResult::Refused(why) => return Err(Exhausted::Refused(why)),
-                    }
+                    };
+                    tried.insert(address, why);
+                    self.leader = None;
+                    break;
                 }
             }
             if self.env.clock.boot() >= deadline {
-                return Err(Exhausted::Unreachable { tried, sent: any_sent });
-            }
-            let left = deadline.since(self.env.clock.boot());
-            if !any_sent && left + WARN_AFTER <= self.timeout && std::mem::take(&mut self.warns) {
-                logging::error(&format!(
-                    "cannot reach a meta server yet; trying for {} s (--timeout)",
-                    self.timeout.as_secs()
-                ));
+                return Err(Exhausted::Unreachable { tried, sent: any_sent, answered });
             }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -308,41 +397,18 @@ impl Client {
         self.leader.iter().chain(others).cloned().collect()
     }
 
-    async fn try_one<T>(&mut self, address: &str, call: &Call<T>, left: Duration) -> CallResult<T> {
-        let channel = match self.channel(address) {
-            Ok(channel) => channel,
-            Err(bad) => return CallResult::Refused(bad.to_string()),
-        };
-        let admin = AdminClient::with_interceptor(channel, self.login.bearer())
-            .max_decoding_message_size(MESSAGE_MAX)
-            .max_encoding_message_size(MESSAGE_MAX);
-        // Wait long enough for the connection attempt to fail by itself: only then is it certain that nothing
-        // was sent.
-        match tokio::time::timeout(left.max(CALL_TIMEOUT_MIN), call(admin)).await {
-            Ok(Ok(response)) => CallResult::Reply(response.into_inner()),
-            Ok(Err(status)) => match classify_status(&status) {
-                CallResult::NoReply { why, sent: false } => {
-                    CallResult::NoReply { why: self.with_advice(why), sent: false }
-                }
-                answer => answer,
-            },
-            Err(_) => CallResult::NoReply { why: "no answer in time".into(), sent: true },
-        }
+    fn server(&mut self, address: &str) -> Server {
+        let admin = self.channel(address).map_err(|bad| bad.to_string()).map(|channel| {
+            AdminClient::with_interceptor(channel, self.login.bearer())
+                .max_decoding_message_size(MESSAGE_MAX)
+                .max_encoding_message_size(MESSAGE_MAX)
+        });
+        Server { admin, has_secret: self.login.has_secret() }
     }
 
     /// Returns the client's TLS credentials, for the client ports of data nodes.
     pub(crate) fn connector(&self) -> Option<capstan_io::tls::Connector> {
         self.env.net.tls().map(|tls| tls.connector()).or_else(|| self.login.connector())
-    }
-
-    /// Returns the connection error `why`, with advice on what to do about it.
-    fn with_advice(&self, why: String) -> String {
-        match (why.contains(&AuthError::OneSided.to_string()), self.login.has_secret()) {
-            (true, false) => NEEDS_LOGIN.to_owned(),
-            (true, true) => "the server runs without a cluster secret, but this command has read one (see --secret-file in --help)".to_owned(),
-            (false, _) if why.contains(&AuthError::Mismatch.to_string()) || why.contains("TLS") => why,
-            (false, _) => format!("{why}. Check that --meta names running meta servers (default port 7050), not data nodes"),
-        }
     }
 
     fn channel(&mut self, address: &str) -> Result<Channel, BadAddress> {
@@ -357,67 +423,7 @@ impl Client {
 
 enum Exhausted {
     Refused(String),
-    Unreachable { tried: BTreeMap<String, String>, sent: bool },
-}
-
-/// Classifies an error status as a redirect, a retryable failure or a refusal.
-fn classify_status<T>(status: &Status) -> CallResult<T> {
-    if let Some(leader) = redirect::leader(status) {
-        return CallResult::Redirect(leader.to_owned());
-    }
-    if redirect::try_the_next(status) {
-        return CallResult::NoReply { why: redirect::reason(status), sent: !redirect::never_sent(status) };
-    }
-    if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
-        return CallResult::Refused(
-            "the meta server runs an earlier release that does not support this request: upgrade it".into(),
-        );
-    }
-    CallResult::Refused(status.message().to_owned())
-}
-
-/// Creates a client for the meta servers given by the flags or the environment, or else for those of the dev
-/// cluster.
-pub(super) fn connect(options: &AdminOptions) -> Result<Client, Ended> {
-    connect_as(options, Login::of(options)?)
-}
-
-/// Like [`connect`], for a subcommand that also calls the peer ports of data nodes and therefore needs the
-/// cluster secret.
-pub(super) async fn connect_with_secret(options: &AdminOptions) -> Result<Client, Ended> {
-    let mut client = connect_as(options, Login::for_peer_ports(options)?)?;
-    // Without a secret, send a probe: only the servers know whether they require one. Any other error is left
-    // to the subcommand's own first request.
-    if !client.login.has_secret() {
-        let call = |mut admin: Admin| -> BoxFuture<'static, _> {
-            Box::pin(async move { admin.members(v1::MembersRequest {}).await })
-        };
-        let first = client.addresses.first().cloned().unwrap_or_default();
-        if matches!(client.try_one(&first, &call, Duration::ZERO).await, CallResult::NoReply { why, .. } if why == NEEDS_LOGIN)
-        {
-            return Err(login::needs_secret());
-        }
-    }
-    Ok(client)
-}
-
-fn connect_as(options: &AdminOptions, login: (Env, Login)) -> Result<Client, Ended> {
-    let given = Vec::from_iter(options.meta.iter().filter(|address| !address.is_empty()).cloned());
-    let addresses = if given.is_empty() { dev_addresses() } else { given };
-    addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
-    let client = Client::with_login(login, addresses, Duration::from_secs(options.timeout));
-    Ok(Client { warns: true, ..client })
-}
-
-/// Returns the addresses of the meta servers of `capstan dev` in the current directory, or its default
-/// addresses.
-fn dev_addresses() -> Vec<String> {
-    let layout = std::fs::read("./capstan-dev/dev.json").unwrap_or_default();
-    let layout: serde_json::Value = serde_json::from_slice(&layout).unwrap_or_default();
-    let number =
-        |name: &str, default| layout[name].as_u64().and_then(|it| it.try_into().ok()).unwrap_or(default);
-    let first: u16 = number("port", 7000u16).saturating_add(META_OFFSET);
-    (first..first.saturating_add(number("meta", 3))).map(|port| format!("127.0.0.1:{port}")).collect()
+    Unreachable { tried: BTreeMap<String, String>, sent: bool, answered: bool },
 }
 
 /// Formats the errors in `tried`: each distinct reason once, after the servers that it applies to.
@@ -454,18 +460,5 @@ mod tests {
         let address = silent.local_addr().expect("bound").to_string();
         let error = client(&[&address]).members().await.expect_err("silent");
         assert!(matches!(error, AskError::Unreachable { .. }), "{error}");
-    }
-
-    #[test]
-    fn redirect_is_followed_and_a_refusal_is_final() {
-        let status = redirect::not_leader(Some("127.0.0.1:7051"));
-        assert!(matches!(classify_status::<()>(&status), CallResult::Redirect(to) if to == "127.0.0.1:7051"));
-        assert!(
-            matches!(classify_status::<()>(&Status::invalid_argument("no")), CallResult::Refused(why) if why == "no")
-        );
-        assert!(matches!(
-            classify_status::<()>(&Status::unavailable("x")),
-            CallResult::NoReply { sent: true, .. }
-        ));
     }
 }

@@ -4,8 +4,8 @@
 //! Tokens are generated here and only their hash is sent, so a request can be retried and no server ever has
 //! to return a secret.
 
-use crate::admin::change;
 use crate::admin::client::{Client, connect};
+use crate::admin::{change, stale};
 use crate::args::access::{AccessArgs, AccessCommand};
 use crate::logging;
 use crate::output::{self, Code, Ended};
@@ -20,10 +20,10 @@ use std::path::Path;
 pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Result<Ended, Ended> {
     let mut client = connect(&options)?;
     let (change, summary) = match command {
-        AccessCommand::List => return list(&mut client, options.json).await,
-        AccessCommand::Whoami => return whoami(&mut client, options.json).await,
+        AccessCommand::List => return list(&mut stale::connect(&options)?, options.json).await,
+        AccessCommand::Whoami => return whoami(&mut stale::connect(&options)?, options.json).await,
         AccessCommand::CreateToken { name, role, .. } if step.dry_run => {
-            client.credentials().await?;
+            client.credentials(true).await?;
             return Ok(change::print_dry_run(&format!("{name} has the role {role}"), options.json));
         }
         AccessCommand::CreateToken { name, role, output } => {
@@ -39,7 +39,7 @@ pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Re
         }
     };
     if step.dry_run {
-        client.credentials().await?;
+        client.credentials(true).await?;
         return Ok(change::print_dry_run(&summary, options.json));
     }
     let verb = Verb::Access((&change).into());
@@ -103,14 +103,17 @@ fn write_new(path: &Path, token: &Token) -> io::Result<()> {
 }
 
 async fn list(client: &mut Client, json: bool) -> Result<Ended, Ended> {
-    let all = client.credentials().await?.credentials.into_iter();
+    let (reply, stale) =
+        stale::read(client, async |client, linearizable| client.credentials(linearizable).await).await?;
+    let all = reply.credentials.into_iter();
     if json {
-        output::json(&Vec::from_iter(all.map(|it| {
+        let rows = all.map(|it| {
             json!({
                 "kind": it.kind, "name": it.name, "role": it.role,
                 "granted": output::time(it.granted_ms), "granted_ms": it.granted_ms, "granted_by": it.granted_by,
             })
-        })));
+        });
+        stale::json_rows(rows, stale);
     } else {
         let cells =
             |it: v1::Credential| [it.kind, it.name, it.role, output::time(it.granted_ms), it.granted_by];
@@ -121,9 +124,11 @@ async fn list(client: &mut Client, json: bool) -> Result<Ended, Ended> {
 }
 
 async fn whoami(client: &mut Client, json: bool) -> Result<Ended, Ended> {
+    let stale = stale::Stale::of(&client.group().await?);
+    stale.into_iter().for_each(stale::Stale::warn);
     let v1::Credential { kind, name, role, .. } = client.who_am_i().await?;
     match json {
-        true => output::json(&json!({ "kind": kind, "name": name, "role": role })),
+        true => stale::json(json!({ "kind": kind, "name": name, "role": role }), stale),
         false if name.is_empty() && !client.has_secret() => {
             output::line(format!("{role}, as is everybody: the cluster has no secret"));
         }

@@ -1,7 +1,8 @@
 //! `capstan meta ...`: lists, adds, removes, replaces and moves meta servers, and transfers leadership.
 
-use crate::admin::change::{author, print_dry_run, request_id};
-use crate::admin::client::connect;
+use crate::admin::change::{author, begin_request, print_dry_run, request_id};
+use crate::admin::client::{QUORUM_REMEDY, connect};
+use crate::admin::stale::{self, Stale};
 use crate::admin::view::DISK_STALL_MS;
 use crate::args::maintenance::{MembersArgs, MembersChange, MoveArgs, TransferArgs};
 use crate::args::options::host_and_port;
@@ -44,16 +45,20 @@ struct Members {
 }
 
 pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
+    let mut client =
+        if args.change.is_some() { connect(&args.options)? } else { stale::connect(&args.options)? };
     let mut reply = match args.change {
-        None => client.members().await?,
+        None => client.group().await?,
         Some(change) if args.step.dry_run => {
-            let said = preview(&change, &client.members().await?.members).map_err(Ended::refused)?;
+            let said = preview(&change, &client.group().await?.members).map_err(Ended::refused)?;
             return to_wire(change).map(|_| print_dry_run(&said, args.options.json));
         }
         Some(change) => {
             let (change, given) = to_wire(change)?;
-            client.change_members(request_id(given), &author(), change).await?
+            let request = begin_request(&mut client, given).await?;
+            let reply = client.change_members(request, &author(), change).await?;
+            // A leader that has removed itself answers before the next one is elected.
+            if reply.quorum { reply } else { client.group().await.unwrap_or(reply) }
         }
     };
     client.confirm_lag(&mut reply).await;
@@ -64,7 +69,8 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
 /// Transfers leadership to another meta server, then prints the members.
 pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     let mut client = connect(&args.options)?;
-    let v1::MembersReply { leader: before, members, .. } = client.members().await?;
+    client.require_quorum().await?;
+    let v1::MembersReply { leader: before, members, .. } = client.group().await?;
     if args.step.dry_run {
         let able =
             |it: &&v1::Member| it.voter && it.reachable && args.to.map_or(it.id != before, |to| it.id == to);
@@ -83,21 +89,36 @@ pub(super) async fn transfer(args: TransferArgs) -> Result<Ended, Ended> {
     let change = Change::Lead(args.to.unwrap_or_default());
     let mut reply = client.change_members(request_id(None), &author(), change).await?;
     for _ in 0..POLLS_MAX {
-        if reply.quorum && (reply.leader != before || args.to == Some(before)) {
+        if check_transfer(&reply, before, args.to).is_ok() {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         reply = client.members().await?;
     }
+    check_transfer(&reply, before, args.to).map_err(Ended::refused)?;
     client.confirm_lag(&mut reply).await;
     print(reply, args.options.json);
     Ok(Ended::Success)
+}
+
+/// Checks that server `to` leads `group`, or for `None` any server other than `before`.
+fn check_transfer(group: &v1::MembersReply, before: u64, to: Option<u64>) -> Result<(), String> {
+    let leader = group.leader;
+    match to {
+        _ if !group.quorum => {
+            Err("no leader has emerged from the transfer yet: see `capstan meta members`".to_owned())
+        }
+        Some(to) if to != leader => Err(format!("meta server {leader} leads instead of {to}: try again")),
+        None if leader == before => Err(format!("meta server {leader} still leads: try again")),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Records a meta server's new address in the group.
 pub(super) async fn relocate(args: MoveArgs) -> Result<Ended, Ended> {
     host_and_port(&args.address).map_err(Ended::usage)?;
     let mut client = connect(&args.options)?;
+    client.require_quorum().await?;
     let members = client.members().await?.members;
     let meant = |member: &&v1::Member| member.address == args.server || member.id.to_string() == args.server;
     let Some(member) = members.iter().find(meant) else {
@@ -162,6 +183,7 @@ fn print(reply: v1::MembersReply, json: bool) {
         disk_hangs_ms: member.disk_hangs_ms,
         software: member.software,
     };
+    let stale = Stale::of(&reply);
     let members = Members {
         group: reply.group.iter().map(|b| format!("{b:02x}")).collect(),
         leader: reply.leader,
@@ -172,7 +194,7 @@ fn print(reply: v1::MembersReply, json: bool) {
         members: reply.members.into_iter().map(row).collect(),
     };
     if json {
-        output::json(&members);
+        stale::json(&members, stale);
         return;
     }
     let cells = |row: MemberEntry| {
@@ -188,7 +210,21 @@ fn print(reply: v1::MembersReply, json: bool) {
     };
     let header = ["ID", "ADDRESS", "ROLE", "REACHABLE", "APPLIED", "LAG", "SOFTWARE"];
     output::table(&header, members.members.into_iter().map(cells));
-    if !members.quorum {
-        output::line("no quorum: nothing can change until a majority of the meta servers is back");
+    if let Some(stale) = stale {
+        output::line(format!("no quorum: this is {}. To go on, {QUORUM_REMEDY}", stale.describe()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_succeeds_only_if_the_named_server_leads() {
+        let succeeds = |leader, quorum, to| {
+            check_transfer(&v1::MembersReply { leader, quorum, ..Default::default() }, 1, to).is_ok()
+        };
+        assert!(succeeds(2, true, Some(2)) && succeeds(3, true, None) && succeeds(1, true, Some(1)));
+        assert!(!succeeds(3, true, Some(2)) && !succeeds(1, true, None) && !succeeds(2, false, Some(2)));
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::admin::change::{self, Change};
 use crate::admin::client::{Client, connect};
-use crate::admin::names;
 use crate::admin::view::View;
+use crate::admin::{names, stale};
 use crate::args::maintenance::{SettingsArgs, SettingsCommand};
 use crate::output::{self, Ended};
 use capstan_node::config::units::with_unit;
@@ -27,22 +27,19 @@ struct SettingEntry {
 }
 
 pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
+    let is_change = matches!(args.command, Some(SettingsCommand::Set { .. }));
+    let mut client = if is_change { connect(&args.options)? } else { stale::connect(&args.options)? };
     match args.command {
         None => {
-            let rows = rows(&View::fetch(&mut client).await?);
-            if args.options.json {
-                output::json(&rows);
-            } else {
-                output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows.into_iter().map(cells));
-            }
+            let view = stale::view(&mut client).await?;
+            print_all(&view, args.options.json);
             Ok(Ended::Success)
         }
         Some(SettingsCommand::Get { name, shard }) => {
-            let row =
-                row(&View::fetch(&mut client).await?, &name, shard.as_deref()).map_err(Ended::refused)?;
+            let view = stale::view(&mut client).await?;
+            let row = row(&view, &name, shard.as_deref()).map_err(Ended::refused)?;
             if args.options.json {
-                output::json(&row);
+                stale::json(&row, view.stale);
             } else if output::on_a_terminal() {
                 output::line(with_unit(&row.name, &row.value));
             } else {
@@ -92,6 +89,14 @@ pub(super) async fn run(args: SettingsArgs) -> Result<Ended, Ended> {
             )
             .await
         }
+    }
+}
+
+fn print_all(view: &View, json: bool) {
+    if json {
+        stale::json_rows(rows(view), view.stale);
+    } else {
+        output::table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], rows(view).into_iter().map(cells));
     }
 }
 

@@ -4,7 +4,8 @@
 //! Text output replaces ids with readable names. JSON has the events as they are stored.
 
 use super::loss::LossEntry;
-use crate::admin::client::{AskError, Client, connect};
+use crate::admin::client::{AskError, Client};
+use crate::admin::stale;
 use crate::admin::view::View;
 use crate::admin::{history_text, names};
 use crate::args::monitoring::HistoryArgs;
@@ -42,15 +43,10 @@ struct EventEntry {
 }
 
 pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
+    let mut client = stale::connect(&args.options)?;
+    let view = stale::view(&mut client).await?;
     // A server that has just restarted may be behind, so read linearizably if there is a quorum.
-    let linearizable = client.members().await?.quorum;
-    if !linearizable {
-        crate::logging::error(
-            "the meta group has no quorum: showing the state of one server, which may be stale",
-        );
-    }
-    let view = View::fetch_or_stale(&mut client, linearizable).await?;
+    let linearizable = view.stale.is_none();
     let shard =
         args.shard.as_ref().map(|text| names::shard(&view, text)).transpose().map_err(Ended::usage)?;
     let node = args.node.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::usage)?;
@@ -66,7 +62,7 @@ pub(super) async fn run(args: HistoryArgs) -> Result<Ended, Ended> {
         return follow(&mut client, &args, request, events).await;
     }
     if args.options.json {
-        output::json(&events.into_iter().map(row).collect::<Vec<_>>());
+        stale::json_rows(events.into_iter().map(row), view.stale);
         return Ok(Ended::Success);
     }
     output::table(&HEADER, events.iter().map(|event| cells(&view, event, args.evidence)));
@@ -118,14 +114,15 @@ async fn follow(
 fn row(event: v1::HistoryEvent) -> EventEntry {
     let version = event.version.unwrap_or_default();
     let (author_kind, author) = author(&event.who);
+    let time_ms = history_text::time_ms(&event);
     EventEntry {
         loss: LossEntry::of(&event),
         author_kind,
         author: author.to_owned(),
         index: version.index,
         version: format!("{}.{}", version.generation, version.index),
-        time: output::time(event.time_ms),
-        time_ms: event.time_ms,
+        time: output::time(time_ms),
+        time_ms,
         who: event.who,
         what: event.what,
         subject: event.subject,
@@ -154,7 +151,7 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
         }
     }
     let index = event.version.unwrap_or_default().index.to_string();
-    vec![index, output::time(event.time_ms), who_in_text(view, event), what]
+    vec![index, output::time(history_text::time_ms(event)), who_in_text(view, event), what]
 }
 
 /// Formats an event's author. A caller with the cluster secret may claim any name. If that name imitates a

@@ -1,7 +1,7 @@
 //! `capstan nodes`: lists every data node with its role and its latest report to the meta leader.
 
-use crate::admin::client::connect;
 use crate::admin::names;
+use crate::admin::stale;
 use crate::admin::view::{self, DISK_STALL_MS, UNREACHABLE_AFTER_MS, View};
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
@@ -42,13 +42,19 @@ struct NodeEntry {
     /// How long its disk has been stalled.
     disk_hangs_ms: u64,
     software: String,
+    /// Whether the meta group has no quorum, so that no heartbeats are known.
+    #[serde(skip)]
+    is_stale: bool,
+    #[serde(skip)]
+    is_silent_and_behind: bool,
 }
 
 pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
-    let mut client = connect(&options)?;
-    let rows = rows(&View::fetch(&mut client).await?);
+    let mut client = stale::connect(&options)?;
+    let view = stale::view(&mut client).await?;
+    let rows = rows(&view);
     if options.json {
-        output::json(&rows);
+        stale::json_rows(rows, view.stale);
         return Ok(Ended::Success);
     }
     let header = ["ADDRESS", "ID", "ROLE", "SHARD", "HEARTBEAT", "KEYS", "MEMORY", "CLIENTS", "STATE"];
@@ -85,6 +91,8 @@ fn rows(view: &View) -> Vec<NodeEntry> {
             busy_ms: report.health.busy_ms,
             disk_hangs_ms: report.health.disk_ms,
             software: node.software.clone(),
+            is_stale: view.stale.is_some(),
+            is_silent_and_behind: view.is_silent_and_behind(node),
         }
     };
     nodes.into_iter().map(row).collect()
@@ -96,10 +104,12 @@ fn state(row: &NodeEntry) -> String {
         NodeEntry { lost: true, .. } => "lost".to_owned(),
         NodeEntry { dead: true, drained: true, .. } => "dead, drained".to_owned(),
         NodeEntry { dead: true, .. } => "dead".to_owned(),
+        NodeEntry { is_stale: true, may_be_serving: false, .. } => "unknown".to_owned(),
         NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), may_be_serving: true, .. } => {
             "unreachable, may be serving".to_owned()
         }
         NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), .. } => "unreachable".to_owned(),
+        NodeEntry { is_silent_and_behind: true, .. } => "unreachable".to_owned(),
         NodeEntry { disk_hangs_ms: DISK_STALL_MS.., .. } => {
             format!("disk stalled for {}", output::duration(row.disk_hangs_ms))
         }
@@ -127,15 +137,16 @@ fn memory(bytes: u64) -> String {
 
 fn cells(row: NodeEntry) -> Vec<String> {
     let state = state(&row);
+    let reported = |text: String| if row.heartbeat_age_ms.is_some() { text } else { "-".to_owned() };
     vec![
         row.address,
         names::short(&row.id),
         row.role.to_owned(),
         row.shard.map_or_else(|| "-".to_owned(), |number| number.to_string()),
-        row.heartbeat_age_ms.map_or_else(|| "never".to_owned(), output::duration),
-        row.keys.to_string(),
-        memory(row.memory_bytes),
-        row.clients.to_string(),
+        reported(output::duration(row.heartbeat_age_ms.unwrap_or_default())),
+        reported(row.keys.to_string()),
+        reported(memory(row.memory_bytes)),
+        reported(row.clients.to_string()),
         state,
     ]
 }
@@ -143,6 +154,18 @@ fn cells(row: NodeEntry) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::fixtures::{REPLICA, witnessed};
+
+    #[test]
+    fn replaced_primary_that_is_still_silent_is_not_shown_as_syncing() {
+        let state_after = |silent_ms| {
+            let mut view = witnessed();
+            let report = view.reports.entry(REPLICA).or_default();
+            (report.synced_with, report.heartbeat_age_ms) = (None, silent_ms);
+            state(&rows(&view)[1])
+        };
+        assert_eq!([state_after(100), state_after(1200)], ["syncing", "unreachable"]);
+    }
 
     #[test]
     fn node_stopped_for_maintenance_is_not_shown_as_lost() {

@@ -1,14 +1,17 @@
 //! Asks primaries directly whether they serve, for `status` and `check`. The meta group cannot know that
 //! about a primary that has no grant.
 
-use crate::admin::client::{AskError, Client};
+use crate::admin::client::{AskError, Client, Patience};
 use crate::admin::client_port::{ClientPort, NodeCredentials, NodeError};
+use crate::admin::stale;
 use crate::admin::view::View;
 use crate::admin::witnesses::MEANWHILE;
 use crate::args::monitoring::DataNodeOptions;
+use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_proto::topology::ShardRow;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a node may take to accept a connection and answer.
@@ -56,6 +59,15 @@ impl PrimaryLease {
         Self { address, shard, lease_source, on_promises_ms, error }
     }
 
+    /// Returns whether the primary serves, or `None` if it has not said.
+    const fn is_serving(&self) -> Option<bool> {
+        match self.lease_source {
+            LeaseSource::Grant | LeaseSource::Promises => Some(true),
+            LeaseSource::None => Some(false),
+            LeaseSource::Unknown => None,
+        }
+    }
+
     /// Returns the name and the text of this primary's row in the text output.
     pub(super) fn row(&self) -> (&'static str, String) {
         let Self { address, error, .. } = self;
@@ -68,25 +80,39 @@ impl PrimaryLease {
                 )
             }
             LeaseSource::None => format!("{address} is not serving"),
-            LeaseSource::Unknown => format!("may be serving; {error}"),
+            LeaseSource::Unknown => format!("unknown; {error}"),
         };
         ("primary", self.shard.map(|number| format!("shard {number}: ")).unwrap_or_default() + &text)
     }
+}
+
+/// Creates the client of `status` or `check`. With `--node`, it does not wait for silent meta servers.
+pub(super) fn connect(options: &AdminOptions, data_nodes: &DataNodeOptions) -> Result<Client, Ended> {
+    let client = stale::connect(options)?;
+    Ok(if data_nodes.nodes.is_empty() { client } else { client.with_patience(Patience::OnlyIfAnswered) })
 }
 
 fn credentials(client: &Client, options: &DataNodeOptions) -> NodeCredentials {
     NodeCredentials { password: options.password.requirepass.clone(), tls: client.connector() }
 }
 
-/// Asks the primaries that may be serving on promises according to `view`.
-pub(super) async fn ask(client: &Client, options: &DataNodeOptions, view: &View) -> Vec<PrimaryLease> {
-    // A new meta leader will soon know more.
+/// Asks the primaries of which the meta group cannot tell whether they serve, and records their answers in
+/// `view`.
+pub(super) async fn ask(client: &Client, options: &DataNodeOptions, view: &mut View) -> Vec<PrimaryLease> {
     let is_in_doubt = |shard: &&ShardRow| {
-        view.may_be_serving(shard) && !view.leader_is_new && !view.topology.runs_of(shard.id).is_empty()
+        // A new meta leader will soon know more.
+        let is_awaited = view.leader_is_new && !view.reports.contains_key(&shard.primary);
+        view.stale.is_some()
+            || view.may_be_serving(shard) && !is_awaited && !view.topology.runs_of(shard.id).is_empty()
     };
-    let shards = view.shards().into_iter().filter(is_in_doubt);
-    let ports = shards.map(|shard| (ClientPort::of(view, shard.primary), Some(shard.number)));
-    ask_all(&credentials(client, options), &Vec::from_iter(ports)).await
+    let shards = Vec::from_iter(view.shards().into_iter().filter(is_in_doubt));
+    let ports = shards.iter().map(|shard| (ClientPort::of(view, shard.primary), Some(shard.number)));
+    let ports = Vec::from_iter(ports);
+    let primaries = BTreeMap::from_iter(shards.iter().map(|shard| (shard.number, shard.primary)));
+    let leases = ask_all(&credentials(client, options), &ports).await;
+    let answer = |lease: &PrimaryLease| Some((*primaries.get(&lease.shard?)?, lease.is_serving()?));
+    view.says_serving = leases.iter().filter_map(answer).collect();
+    leases
 }
 
 async fn ask_all(credentials: &NodeCredentials, ports: &[(ClientPort, Option<u32>)]) -> Vec<PrimaryLease> {
@@ -204,7 +230,7 @@ mod tests {
         assert_eq!(text(info("promises")), "shard 2: a:1 has been serving on promises for 7.0 s");
         assert_eq!(text(info("grant")), "shard 2: a:1 is serving under a grant");
         assert_eq!(text(info("none")), "shard 2: a:1 is not serving");
-        assert_eq!(text(Ok(String::new())), "shard 2: may be serving; node a:1 does not report its lease");
+        assert_eq!(text(Ok(String::new())), "shard 2: unknown; node a:1 does not report its lease");
         assert!(text(Err(NodeError::Password { at: "a:1".to_owned() })).contains("CAPSTAN_REQUIREPASS"));
     }
 }

@@ -1,6 +1,6 @@
 //! `capstan shards`: lists every shard with its primary, replicas, epochs and slots.
 
-use crate::admin::client::connect;
+use crate::admin::stale;
 use crate::admin::view::{self, View};
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
@@ -37,15 +37,15 @@ struct ShardEntry {
 }
 
 pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
-    let mut client = connect(&options)?;
-    let view = View::fetch(&mut client).await?;
+    let mut client = stale::connect(&options)?;
+    let view = stale::view(&mut client).await?;
     let rows: Vec<ShardEntry> = view.shards().into_iter().map(|shard| row(&view, shard)).collect();
     if options.json {
-        output::json(&rows);
+        stale::json_rows(rows, view.stale);
         return Ok(Ended::Success);
     }
     let header = ["SHARD", "PRIMARY", "SERVING", "REPLICAS", "EPOCH", "CONFIG-EPOCH", "SLOT-COUNT", "SLOTS"];
-    output::table(&header, rows.into_iter().map(cells));
+    output::table(&header, rows.into_iter().map(|row| cells(&view, row)));
     output::legend(
         "EPOCH rises with each failover of the shard.\n\
          CONFIG-EPOCH is the number that Redis' tools show; it also rises when the shard gains slots.",
@@ -85,13 +85,14 @@ fn row(view: &View, shard: &ShardRow) -> ShardEntry {
     }
 }
 
-fn cells(row: ShardEntry) -> Vec<String> {
+fn cells(view: &View, row: ShardEntry) -> Vec<String> {
     vec![
         row.number.to_string(),
         row.primary_address,
         match row.serving {
             true => "yes",
             false if row.may_be_serving => "maybe",
+            false if view.stale.is_some() => "unknown",
             false => "no",
         }
         .to_owned(),

@@ -1,6 +1,6 @@
 //! `capstan slots`: shows the owners of all slots, of one slot, or of a key's slot.
 
-use crate::admin::client::connect;
+use crate::admin::stale;
 use crate::admin::view::View;
 use crate::args::monitoring::SlotsArgs;
 use crate::output::{self, Ended};
@@ -19,8 +19,8 @@ struct SlotsEntry {
 }
 
 pub(super) async fn run(args: SlotsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
-    let view = View::fetch(&mut client).await?;
+    let mut client = stale::connect(&args.options)?;
+    let view = stale::view(&mut client).await?;
     let one = args.key.as_deref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
     let runs = match one {
         Some(slot) => vec![SlotRun { first: slot, last: slot, owner: view.topology.owner(slot) }],
@@ -28,7 +28,7 @@ pub(super) async fn run(args: SlotsArgs) -> Result<Ended, Ended> {
     };
     let rows: Vec<SlotsEntry> = runs.iter().map(|run| row(&view, run)).collect();
     if args.options.json {
-        output::json(&rows);
+        stale::json_rows(rows, view.stale);
         return Ok(Ended::Success);
     }
     output::table(&["SLOTS", "COUNT", "SHARD", "PRIMARY"], rows.into_iter().map(cells));

@@ -3,17 +3,19 @@
 //! [`health`] finds the problems. This module adds the counts and formats the report.
 
 use super::primaries::{self, NoReport, PrimaryLease};
-use crate::admin::client::{AskError, Client, connect};
+use crate::admin::client::{AskError, Client};
 use crate::admin::finding::Finding;
 use crate::admin::health;
 use crate::admin::migration::MigrationProgress;
+use crate::admin::stale::Stale;
 use crate::admin::view::{Role, View};
 use crate::admin::{in_sync, levels, names, witnesses};
 use crate::args::monitoring::{DataNodeOptions, StatusArgs};
 use crate::output::{self, Ended};
+use capstan_meta::maintenance::outages::ELECTION_TIME_MAX;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
-use capstan_proto::topology::{NodeRow, ShardRow};
+use capstan_proto::topology::ShardRow;
 use serde::{Serialize, Serializer};
 use std::time::Duration;
 
@@ -35,10 +37,13 @@ pub(super) struct Meta {
 struct Nodes {
     total: usize,
     primaries: usize,
-    /// Primaries that hold a grant.
+    /// Primaries that hold a grant, or say that they serve.
     serving: usize,
     /// Primaries that have no grant, but may be serving on promises.
     may_be_serving: usize,
+    /// Those of `may_be_serving` that have not said whether they serve.
+    #[serde(skip)]
+    in_doubt: usize,
     replicas: usize,
     unassigned: usize,
 }
@@ -47,12 +52,13 @@ impl Nodes {
     fn of(view: &View) -> Self {
         let nodes = || view.topology.nodes.values();
         let count = |role| nodes().filter(|node| view.role(node) == role).count();
-        let serves = |node: &&NodeRow| view.role(node) == Role::Primary && view.holds_lease(node.id);
+        let shards = || view.topology.shards.values();
         Self {
             total: nodes().count(),
             primaries: count(Role::Primary),
-            serving: nodes().filter(serves).count(),
-            may_be_serving: view.topology.shards.values().filter(|it| view.may_be_serving(it)).count(),
+            serving: shards().filter(|it| view.holds_lease(it.primary) || view.says_it_serves(it)).count(),
+            may_be_serving: shards().filter(|it| view.may_be_serving(it)).count(),
+            in_doubt: shards().filter(|it| view.may_be_serving(it) && !view.says_it_serves(it)).count(),
             replicas: count(Role::Replica),
             unassigned: count(Role::Unassigned),
         }
@@ -61,9 +67,8 @@ impl Nodes {
     /// Formats the node counts as one line. Serving nodes are shown as a fraction of the primaries, not of
     /// all nodes, so that replicas do not look like failures.
     fn line(&self) -> String {
-        let Self { total, primaries, serving, may_be_serving, replicas, unassigned } = self;
-        let more =
-            if *may_be_serving > 0 { format!(", {may_be_serving} may be serving") } else { String::new() };
+        let Self { total, primaries, serving, in_doubt, replicas, unassigned, .. } = self;
+        let more = if *in_doubt > 0 { format!(", {in_doubt} may be serving") } else { String::new() };
         format!(
             "{total}: {serving} of {primaries} primaries serving{more}, {replicas} replicas, {unassigned} unassigned"
         )
@@ -73,17 +78,21 @@ impl Nodes {
 #[derive(Serialize)]
 struct Slots {
     owned: usize,
+    /// Slots whose primary holds a grant, or says that it serves.
     served: usize,
     /// Slots whose primary has no grant, but may be serving on promises.
     may_be_served: usize,
+    /// Those of `may_be_served` whose primary has not said whether it serves.
+    #[serde(skip)]
+    in_doubt: usize,
     unassigned: usize,
 }
 
 /// The status of the cluster. `--json` prints this struct.
 #[derive(Serialize)]
 pub(super) struct StatusReport {
-    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not served
-    /// under a grant), or `asking`: the meta leader is new, and not all primaries have reported to it yet.
+    /// `ok`, `degraded` (all slots are served, something else is wrong), `down` (some slot is not known
+    /// to be served), or `asking`: the meta leader is new, and not all primaries have reported to it yet.
     pub(super) state: &'static str,
     group: Option<String>,
     /// The meta server that was asked.
@@ -104,6 +113,8 @@ pub(super) struct StatusReport {
     primaries: Vec<PrimaryLease>,
     #[serde(serialize_with = "as_lines")]
     pub(super) problems: Vec<Finding>,
+    #[serde(flatten)]
+    stale: Option<Stale>,
 }
 
 fn as_lines<S: Serializer>(problems: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
@@ -111,7 +122,7 @@ fn as_lines<S: Serializer>(problems: &[Finding], serializer: S) -> Result<S::Ok,
 }
 
 pub(super) async fn run(args: StatusArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
+    let mut client = primaries::connect(&args.options, &args.data_nodes)?;
     let report = loop {
         // `--check` gates rolling updates, whose next step may stop a meta server.
         let patience = if args.check { Patience::AwaitWitnesses } else { Patience::None };
@@ -147,11 +158,20 @@ pub(super) async fn observe(
     client: &mut Client,
     patience: Patience,
 ) -> Result<(View, v1::MembersReply), AskError> {
-    let mut members = client.members().await?;
+    let mut members = client.group().await?;
     client.confirm_lag(&mut members).await;
-    let mut view = View::fetch_or_stale(client, members.quorum).await?;
-    // A server without a quorum may still name a leader, but that leader will collect no heartbeats.
-    view.leader_is_new &= members.quorum;
+    let mut reply = client.state(members.quorum).await;
+    // A leader does not notice at once that it has lost its quorum.
+    if let Err(AskError::NoQuorum(outage)) = reply {
+        members = outage.members;
+        reply = client.state(false).await;
+    }
+    let mut view = View::read(reply?)?.marked(Stale::of(&members));
+    if view.leader_is_new {
+        // A leader that has regained its quorum still has the heartbeats from before the outage.
+        let listening = view.levels.listening + ELECTION_TIME_MAX;
+        view.reports.retain(|_, report| Duration::from_millis(report.heartbeat_age_ms) <= listening);
+    }
     let polls = if members.quorum && patience == Patience::AwaitWitnesses { WITNESS_POLLS_MAX } else { 0 };
     for _ in 0..polls {
         let is_choosing =
@@ -171,11 +191,11 @@ pub(super) async fn fetch(
     data_nodes: &DataNodeOptions,
     patience: Patience,
 ) -> Result<StatusReport, NoReport> {
-    let (view, members) = match observe(client, patience).await {
+    let (mut view, members) = match observe(client, patience).await {
         Ok(observed) => observed,
         Err(error) => return Err(NoReport::of(error, client, data_nodes).await),
     };
-    let primaries = primaries::ask(client, data_nodes, &view).await;
+    let primaries = primaries::ask(client, data_nodes, &mut view).await;
     Ok(StatusReport { primaries, ..build_report(&view, &members) })
 }
 
@@ -185,13 +205,9 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
     let (served, problems) = health::assess(view, members);
     let unassigned_slots = view.unassigned_slots();
     let all = usize::from(SLOTS);
+    let known = served.confirmed + served.attested;
     StatusReport {
-        state: match (
-            served.confirmed == all,
-            served.confirmed + served.unconfirmed == all,
-            problems.is_empty(),
-        ) {
-            _ if !members.quorum => "down",
+        state: match (known == all, known + served.unconfirmed == all, problems.is_empty()) {
             (true, _, true) => "ok",
             (true, _, false) => "degraded",
             (false, true, _) => ASKING,
@@ -211,7 +227,8 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         shards: view.topology.shards.len(),
         slots: Slots {
             owned: all - unassigned_slots,
-            served: served.confirmed,
+            served: known,
+            in_doubt: served.on_promises - served.attested,
             may_be_served: served.on_promises,
             unassigned: unassigned_slots,
         },
@@ -221,6 +238,7 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         shards_without_witnesses: witnesses::shards_without(view),
         primaries: Vec::new(),
         problems,
+        stale: view.stale,
     }
 }
 
@@ -234,18 +252,15 @@ impl StatusReport {
         let Self { meta, nodes, slots, .. } = self;
         let leader = if meta.quorum { format!("leader {}", meta.leader) } else { "no quorum".to_owned() };
         let group = self.group.as_ref().map_or_else(|| "not founded yet".to_owned(), names::short);
-        let why = match self.state {
-            ASKING => ": the meta leader is new, and not all nodes have found it yet",
-            _ if slots.may_be_served > 0 => ": some slots have no grant, but may be served on promises",
-            _ => "",
-        };
-        let more = match slots.may_be_served {
+        let why = self.reason();
+        let age = self.stale.map(|stale| format!(" ({})", stale.describe())).unwrap_or_default();
+        let more = match slots.in_doubt {
             0 => String::new(),
             count => format!(", {count} may be served"),
         };
         let (answer, members, term) = (meta.reachable, meta.members, meta.term);
         let mut rows = vec![
-            ("cluster", format!("{group} via {}, cluster state {}", self.via, self.version)),
+            ("cluster", format!("{group} via {}, cluster state {}{age}", self.via, self.version)),
             ("state", format!("{}{why}", self.state)),
             ("meta", format!("{answer} of {members} servers reachable, {leader}, term {term}")),
             ("nodes", nodes.line()),
@@ -257,8 +272,24 @@ impl StatusReport {
         rows.extend(self.witnesses_line().map(|line| ("witnesses", line)));
         rows.extend(self.primaries.iter().map(PrimaryLease::row));
         rows.extend(self.migrations.iter().map(|migration| ("moving", migration.sentence())));
-        rows.extend(self.problems.iter().map(|problem| ("problem", problem.line())));
+        rows.extend(self.problems.iter().map(|problem| ("problem", problem.lines())));
         output::lay_out_pairs(rows)
+    }
+
+    /// Returns the clause that follows the state in the text output, or an empty string.
+    fn reason(&self) -> &'static str {
+        let Slots { served, may_be_served, in_doubt, .. } = self.slots;
+        let all = usize::from(SLOTS);
+        match self.state {
+            ASKING => ": the meta leader is new, and not all nodes have found it yet",
+            _ if served == all && !self.meta.quorum => ": every slot is served, but no failover is possible",
+            "degraded" if may_be_served > 0 => ": every slot is served, but some without a grant",
+            _ if served + in_doubt == all && in_doubt > 0 => {
+                ": some primaries have no grant and do not say whether they serve on promises"
+            }
+            _ if served + in_doubt < all && !self.meta.quorum => ": some slots are not served",
+            _ => "",
+        }
     }
 
     /// Names the shards without witnesses. Returns `None` if there are none.
@@ -370,6 +401,47 @@ mod tests {
         let report = without_quorum(&view);
         assert_eq!(report.slots.may_be_served, 0);
         assert!(report.lines().iter().any(|line| line.contains("none for shard 1")), "{:?}", report.lines());
+    }
+
+    #[test]
+    fn state_without_a_quorum_follows_the_answers_of_the_primaries() {
+        let text = |answer: Option<bool>| {
+            let members = v1::MembersReply { state_age_ms: Some(42_000), ..v1::MembersReply::default() };
+            let mut view = witnessed().marked(Stale::of(&members));
+            view.says_serving.extend(answer.map(|serves| (PRIMARY, serves)));
+            build_report(&view, &members).lines().join("\n")
+        };
+        for (answer, parts) in [
+            (
+                Some(true),
+                [
+                    "degraded: every slot is served",
+                    "1 of 1 primaries serving, 1 r",
+                    "16384 of 16384 served, 16384 o",
+                ],
+            ),
+            (
+                Some(false),
+                [
+                    "down: some slots are not served",
+                    "witness (127.0.0.1:7002)",
+                    " 0 of 16384 served, 16384 o",
+                ],
+            ),
+            (None, ["down: some primaries have no grant", "1 may be serving", "16384 may be served"]),
+        ] {
+            let text = text(answer);
+            assert!(parts.iter().all(|part| text.contains(part)) && text.contains("42.0 s old"), "{text}");
+        }
+    }
+
+    #[test]
+    fn cut_off_primary_that_says_it_serves_is_not_down() {
+        let mut view = witnessed();
+        view.reports.entry(PRIMARY).or_default().lease_left_ms = 0;
+        view.says_serving.insert(PRIMARY, true);
+        let (state, problems) = state_and_problems(&view);
+        assert!(state == "degraded" && problems.contains("but is serving on promises"), "{problems}");
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! A change is a new state, a new meta leader, or a problem that appears or disappears. A problem whose text
 //! changes, such as a growing duration, is not a change.
 
+use super::primaries;
 use super::status::{self, Patience, StatusReport};
-use crate::admin::client::connect;
 use crate::admin::finding::Finding;
 use crate::args::monitoring::StatusArgs;
 use crate::output::{self, Ended};
@@ -18,7 +18,7 @@ const ERASE_TO_END_OF_LINE: &str = "\x1b[K";
 const ERASE_BELOW: &str = "\x1b[J";
 
 pub(super) async fn run(StatusArgs { options, data_nodes, .. }: StatusArgs) -> Result<Ended, Ended> {
-    let (client, json) = (&mut connect(&options)?, options.json);
+    let (client, json) = (&mut primaries::connect(&options, &data_nodes)?, options.json);
     let mut before = Observation::default();
     loop {
         let fetched = status::fetch(client, &data_nodes, Patience::None).await;

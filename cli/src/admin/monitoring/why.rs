@@ -6,7 +6,7 @@
 
 use super::history::{short_author, who_in_text};
 use super::loss::LossEntry;
-use crate::admin::client::connect;
+use crate::admin::stale;
 use crate::admin::view::{self, Role, View};
 use crate::admin::{health, history_text, in_sync, names};
 use crate::args::monitoring::WhyArgs;
@@ -115,6 +115,12 @@ struct Cause {
     /// For a promotion, the possible loss of acknowledged writes as separate JSON fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<LossEntry>,
+    /// For a planned or forced failover, who began it and why.
+    #[serde(skip)]
+    origin: Option<String>,
+    /// For a promotion, the statement of the witness that confirmed the fence.
+    #[serde(skip)]
+    witness: Option<String>,
     /// The stored event, from which the text output is made.
     #[serde(skip)]
     event: v1::HistoryEvent,
@@ -131,9 +137,9 @@ struct Explanation {
 }
 
 pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
-    let quorum = client.members().await?.quorum;
-    let view = View::fetch_or_stale(&mut client, quorum).await?;
+    let mut client = stale::connect(&args.options)?;
+    let view = stale::view(&mut client).await?;
+    let quorum = view.stale.is_none();
     let slot = args.key.as_ref().map(|key| Slot::of_key(key.as_bytes())).or(args.slot.and_then(Slot::new));
     let subject = match (slot, &args.name) {
         (Some(slot), _) => Subject::Slot(slot),
@@ -154,7 +160,7 @@ pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
     }
     let answer = explain(&view, now, &decisions, &events);
     if args.options.json {
-        output::json(&answer);
+        stale::json(&answer, view.stale);
     } else {
         print(&view, &answer, &args);
         if let (Subject::Node(_), Some(slot)) = (subject, args.name.as_deref().and_then(slot_number)) {
@@ -247,6 +253,7 @@ fn describe_shard(view: &View, shard: &ShardRow) -> (String, Decision) {
     let serves = match view.holds_lease(shard.primary) {
         true => "",
         false if view.may_be_serving(shard) => ", and has no grant, but may be serving on promises",
+        false if view.stale.is_some() => ", and cannot renew its lease",
         false => ", but is not serving",
     };
     let refuses =
@@ -311,6 +318,8 @@ fn explain(view: &View, now: String, decisions: &[Decision], events: &[v1::Histo
             who: short_author(view, event),
             what: names::replace_ids(view, &event.what),
             why: names::replace_ids(view, &event.why),
+            origin: origin(view, event, events),
+            witness: history_text::confirming_witness(view, event, events),
             evidence: names::replace_ids(view, &event.evidence),
             writes: loss.as_ref().map(|loss| loss.summary.clone()),
             loss,
@@ -320,16 +329,33 @@ fn explain(view: &View, now: String, decisions: &[Decision], events: &[v1::Histo
     Explanation { now, because: because.collect(), forgotten }
 }
 
+/// Describes who began the planned or forced failover that `promotion` completes. Returns `None` for any
+/// other event.
+fn origin(view: &View, promotion: &v1::HistoryEvent, events: &[v1::HistoryEvent]) -> Option<String> {
+    let (kind, _) = promotion.why.split_once(" failover ")?;
+    let (_, shard) = promotion.what.split_once(" to primary of shard ")?;
+    let began = format!("began {} of shard {} ", promotion.why, shard.split(' ').next()?);
+    let start = events.iter().rev().find(|event| event.what.starts_with(&began))?;
+    let why = history_text::readable(view, &start.why);
+    Some(match why.split(' ').nth(1) {
+        Some("by") => format!("a {kind} failover, {why}"),
+        Some(_) | None => {
+            format!("a {kind} failover, begun by {}: {why}", output::printable(&who_in_text(view, start)))
+        }
+    })
+}
+
 fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
     output::line(&answer.now);
-    for Cause { event, .. } in &answer.because {
+    for Cause { event, origin, witness, .. } in &answer.because {
         let age = output::duration(RealClock.wall().0.saturating_sub(event.time_ms));
-        let evidence = if args.evidence { history_text::evidence(view, event) } else { Vec::new() };
+        let facts = history_text::evidence(view, event).into_iter().chain(witness.clone());
+        let evidence = if args.evidence { Vec::from_iter(facts) } else { Vec::new() };
         let rows = [
             ("since", format!("{} ({age} ago)", time::date_and_time(event.time_ms))),
             ("what", history_text::readable(view, &event.what)),
             ("who", output::printable(&who_in_text(view, event))),
-            ("why", history_text::readable(view, &event.why)),
+            ("why", origin.clone().unwrap_or_else(|| history_text::readable(view, &event.why))),
             ("writes", history_text::loss(event).unwrap_or_default()),
             ("evidence", evidence.join("\n")),
         ];
@@ -378,6 +404,17 @@ mod tests {
         let (now, because, forgotten) = explanation(&view, ":7002", &events[..3]);
         assert!(now.contains("replica of shard 1"), "{now}");
         assert_eq!((because, forgotten), (vec![promoted], 1), "another one took over from it");
+    }
+
+    #[test]
+    fn planned_failover_is_explained_by_who_requested_it() {
+        let with_why = |what: &str, why: &str| v1::HistoryEvent { why: why.into(), ..event(1, what.into()) };
+        let began = with_why("began planned failover 15 of shard 1 to node a", "requested by ada");
+        let promotion = with_why("promoted node a to primary of shard 1 in epoch 2", "planned failover 15");
+        assert_eq!(
+            origin(&well(), &promotion, &[began]).as_deref(),
+            Some("a planned failover, requested by ada")
+        );
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use crate::admin::change::{Change, print_dry_run, propose};
 use crate::admin::client::connect;
 use crate::admin::migration::MigrationProgress;
-use crate::admin::names;
 use crate::admin::view::View;
+use crate::admin::{names, stale};
 use crate::args::scaling::MigrationsArgs;
 use crate::output::{self, Ended};
 use capstan_proto::ids::AttemptId;
@@ -15,9 +15,9 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
-    let mut view = View::fetch(&mut client).await?;
     if let Some(text) = &args.cancel {
+        let mut client = connect(&args.options)?;
+        let view = View::fetch(&mut client).await?;
         let id = named(&view, text).map_err(Ended::refused)?;
         let said = format!("migration {text} is cancelled: its slots stay on the source");
         if args.step.dry_run {
@@ -30,15 +30,16 @@ pub(super) async fn run(args: MigrationsArgs) -> Result<Ended, Ended> {
         )
         .await;
     }
+    let mut client = stale::connect(&args.options)?;
     loop {
+        let view = stale::view(&mut client).await?;
         let seen: Vec<MigrationProgress> =
             view.topology.migrations.values().map(|it| MigrationProgress::of(&view, it)).collect();
-        show(&seen, args.options.json);
+        show(&seen, view.stale, args.options.json);
         if !args.watch || seen.is_empty() {
             return Ok(Ended::Success);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        view = View::fetch(&mut client).await?;
     }
 }
 
@@ -54,9 +55,9 @@ fn named(view: &View, text: &str) -> Result<MigrationId, String> {
     }
 }
 
-fn show(seen: &[MigrationProgress], json: bool) {
+fn show(seen: &[MigrationProgress], stale: Option<stale::Stale>, json: bool) {
     if json {
-        output::json(&seen);
+        stale::json_rows(seen, stale);
     } else if seen.is_empty() {
         output::line("no migration is in progress");
     } else {

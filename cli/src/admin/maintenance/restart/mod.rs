@@ -60,6 +60,7 @@ pub(super) async fn run(args: RestartArgs) -> Result<Ended, Ended> {
     let since = args.since.unwrap_or(wall);
     let before = Duration::from_millis(wall.0.saturating_sub(since.0));
     let mut client = connect(&args.options)?;
+    client.require_quorum().await?;
     let (view, members) = poll_cluster(&mut client, &*env.clock).await?;
     let elapsed = env.clock.boot().since(begun) + before;
     order::next(&view, &members, elapsed).map_err(Ended::refused)?;
@@ -155,7 +156,10 @@ impl Restart {
                 }
                 match turn {
                     RestartStep::Done if self.current.is_none() => return Ok(self.done),
-                    RestartStep::Wait(what) => self.progress.print(&what),
+                    RestartStep::Wait(what) => {
+                        let restarting = self.current.as_ref().map(|current| current.name.as_str());
+                        self.progress.print(&as_progress(what, restarting));
+                    }
                     turn => self.request_turn(turn, (&view, &members), now).await?,
                 }
             }
@@ -248,6 +252,17 @@ async fn poll_cluster(client: &mut Client, clock: &dyn Clock) -> Result<(View, v
 async fn hand_over(client: &mut Client, shard: ShardId) -> Result<(), Ended> {
     let verb = v1::FailoverVerb { shard: shard.0.to_vec().into(), candidate: None, kind: 0 };
     change::ask(client, None, Verb::Failover(verb)).await.map(drop)
+}
+
+/// Rewords the reason for a wait if it only says that the `restarting` process is away, as it must be.
+fn as_progress(reason: String, restarting: Option<&str>) -> String {
+    match restarting {
+        Some(name) if reason.strip_prefix(name) == Some(" is unreachable") => format!("{name} is restarting"),
+        Some(name) if name.starts_with("meta server ") && reason.ends_with("has no quorum") => {
+            format!("the meta group is electing a leader while {name} restarts")
+        }
+        Some(_) | None => reason,
+    }
 }
 
 fn name(view: &View, turn: &RestartStep) -> String {

@@ -10,10 +10,10 @@ mod settings;
 
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::status::{self, Patience};
-use crate::admin::client::connect;
 use crate::admin::finding::Finding;
 use crate::admin::health;
 use crate::admin::plan::machine;
+use crate::admin::stale;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::{self, Role, View, address};
 use crate::admin::{admission, levels, witnesses};
@@ -35,18 +35,18 @@ struct CheckReport {
 }
 
 pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
+    let mut client = primaries::connect(&args.options, &args.data_nodes)?;
     let (view, members) = match status::observe(&mut client, Patience::AwaitWitnesses).await {
         Ok(observed) => observed,
         Err(error) => {
             return Err(NoReport::of(error, &client, &args.data_nodes).await.print(args.options.json));
         }
     };
-    let view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
+    let mut view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
+    let primaries = primaries::ask(&client, &args.data_nodes, &mut view).await;
     let key_findings =
         open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
     let wrong = health::assess(&view, &members).1.into_iter().chain(key_findings).collect();
-    let primaries = primaries::ask(&client, &args.data_nodes, &view).await;
     let mut report = CheckReport { wrong, soon: warnings(&view, &members), primaries };
     report.wrong.extend(aside::errors(&view));
     report.soon.extend(aside::warnings(&view));
@@ -54,8 +54,9 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     report.wrong.extend(expired);
     report.soon.extend(expiring);
     if args.options.json {
-        output::json(&report);
+        stale::json(&report, view.stale);
     } else {
+        view.stale.into_iter().for_each(|stale| output::line(format!("checked {}", stale.describe())));
         print(&report);
     }
     let (wrong, soon) = (report.wrong.len(), report.soon.len());
@@ -71,11 +72,7 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
 
 fn print(report: &CheckReport) {
     let rows = |name: &'static str, findings: &[Finding]| -> Vec<(&'static str, String)> {
-        let text = |found: &Finding| match found.advice.is_empty() {
-            true => found.what.clone(),
-            false => format!("{}\n-> {}", found.what, found.advice),
-        };
-        findings.iter().map(|found| (name, text(found))).collect()
+        findings.iter().map(|found| (name, found.lines())).collect()
     };
     let primaries = report.primaries.iter().map(PrimaryLease::row).collect();
     let all = [rows("error", &report.wrong), primaries, rows("warning", &report.soon)].concat();

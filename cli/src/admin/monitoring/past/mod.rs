@@ -7,8 +7,9 @@
 mod changes;
 mod snapshot;
 
-use crate::admin::client::{Client, connect};
+use crate::admin::client::Client;
 use crate::admin::names;
+use crate::admin::stale;
 use crate::admin::view::View;
 use crate::args::monitoring::{DiffArgs, TopologyArgs};
 use crate::output::{self, Ended};
@@ -42,10 +43,10 @@ struct TopologyReport {
 }
 
 pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
-    let (moment, view) = fetch_state(&mut connect(&args.options)?, args.at).await?;
+    let (moment, view) = fetch_state(&mut stale::connect(&args.options)?, args.at).await?;
     let snapshot = Snapshot::of(&view);
     if args.options.json {
-        output::json(&TopologyReport { moment, snapshot });
+        stale::json(TopologyReport { moment, snapshot }, view.stale);
         return Ok(Ended::Success);
     }
     let made = moment.what.iter().map(|what| ("after", what.clone()));
@@ -60,7 +61,7 @@ pub(super) async fn topology(args: TopologyArgs) -> Result<Ended, Ended> {
 }
 
 pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.options)?;
+    let mut client = stale::connect(&args.options)?;
     let (to, new) = fetch_state(&mut client, args.to).await?;
     let (from, old) = match (args.from, new.topology.version.generation) {
         // The initial state is empty, so it need not be fetched and is available even if no server retains
@@ -69,11 +70,14 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
         | (At::Version(v1::Version { generation: 0, index: index @ 0..=1 }), _) => {
             (VersionInfo { version: format!("0.{index}"), time: None, what: None }, View::default())
         }
-        (at, _) => fetch_state(&mut client, Some(at)).await?,
+        (at, _) => {
+            let request = v1::PastRequest { at: Some(at), linearizable: new.stale.is_none() };
+            read_reply(client.past(request).await?)?
+        }
     };
     let changes = changes::between(&old, &new);
     if args.options.json {
-        output::json(&json!({ "from": from, "to": to, "changes": changes }));
+        stale::json(json!({ "from": from, "to": to, "changes": changes }), new.stale);
         return Ok(Ended::Success);
     }
     output::lay_out_pairs([("from", from.text()), ("to", to.text())]).iter().for_each(output::line);
@@ -90,13 +94,13 @@ pub(super) async fn diff(args: DiffArgs) -> Result<Ended, Ended> {
 /// Fetches the cluster state at `at`, or the newest for `None`. This works without a quorum, because a past
 /// version is the same on every server that has reached it.
 async fn fetch_state(client: &mut Client, at: Option<At>) -> Result<(VersionInfo, View), Ended> {
-    let linearizable = client.members().await?.quorum;
-    if !linearizable && matches!(at, None | Some(At::TimeMs(_))) {
-        crate::logging::error(
-            "the meta group has no quorum: showing the state of one server, which may be stale",
-        );
-    }
-    let v1::PastReply { version, rows, made_by } = client.past(v1::PastRequest { at, linearizable }).await?;
+    let read =
+        async |client: &mut Client, linearizable| client.past(v1::PastRequest { at, linearizable }).await;
+    let (reply, stale) = stale::read(client, read).await?;
+    read_reply(reply).map(|(moment, view)| (moment, view.marked(stale)))
+}
+
+fn read_reply(v1::PastReply { version, rows, made_by }: v1::PastReply) -> Result<(VersionInfo, View), Ended> {
     let view =
         View::read(v1::StateReply { version, rows, ..v1::StateReply::default() }).map_err(Ended::refused)?;
     let (time, what) = made_by.map(|event| (output::time(event.time_ms), event.what)).unzip();

@@ -13,7 +13,7 @@ use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::plan::machine;
 use crate::admin::view::View;
-use crate::admin::{admission, change};
+use crate::admin::{admission, change, stale};
 use crate::args::scaling::{ApplyArgs, Format};
 use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -23,15 +23,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.options)?;
-    let view = View::fetch(&mut client).await?;
     let Some(file) = args.file else {
+        let view = stale::view(&mut stale::connect(&args.reshape.options)?).await?;
         output::verbatim(match args.format.unwrap_or(Format::Toml) {
             Format::Toml => declared::write(&view),
             Format::Dragonfly => json::write(&view.topology),
         });
         return Ok(Ended::Success);
     };
+    let mut client = connect(&args.reshape.options)?;
+    let view = View::fetch(&mut client).await?;
     let (file, text) = if file.as_os_str() == "-" {
         let read = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
         ("standard input".to_owned(), read.await.unwrap_or_else(|why| Err(why.into())))
