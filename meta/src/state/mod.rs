@@ -5,15 +5,15 @@
 //! so a rejection changes only the table of finished requests.
 //!
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
-//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`replicas`], [`asked`], [`layout`], [`notes`],
-//! [`settings`], [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`] orders the
-//! steps, and [`invariants`] states what must hold after each command. [`levels`] also defines what two
-//! releases that read the same log must agree on.
+//! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`replicas`], [`cluster_commands`], [`layout`],
+//! [`notes`], [`settings`], [`libraries`], [`users`], [`access`], [`levels`] and [`restore`]. [`apply`]
+//! orders the steps, and [`invariants`] states what must hold after each command. [`levels`] also defines
+//! what two releases that read the same log must agree on.
 
 mod access;
 mod apply;
-mod asked;
 mod change;
+mod cluster_commands;
 mod codes;
 mod command;
 mod failover;
@@ -52,9 +52,9 @@ mod tests;
 
 pub use access::Credentials;
 pub use apply::BATCH_MAX;
-pub(crate) use asked::read as read_asked;
-pub use asked::{ClusterRequest, OpenDirection};
 pub use change::LoweredTtl;
+pub(crate) use cluster_commands::read as read_asked;
+pub use cluster_commands::{ClusterRequest, OpenDirection};
 pub use command::{
     Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Promote, Register,
 };
