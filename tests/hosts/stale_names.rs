@@ -24,7 +24,7 @@ fn start_meta(site: &mut Site, index: usize) {
     site.start(HOSTS[index], "meta", &format!("meta --bind 0.0.0.0 --id {} --peers {peers}", index + 1));
 }
 
-/// Returns the id and the term of the leader, once it has a quorum and reaches all three members by name.
+/// Returns the id and the term of the leader, once it has a quorum and reaches all three members.
 #[track_caller]
 fn leadership_when_all_are_reached() -> (u64, u64) {
     eventually("all meta servers are reached", || {
@@ -88,6 +88,7 @@ fn restart_in_turn(site: &mut Site, stale_for: Duration) {
         start_meta(site, index);
         let learned = format!("is reached at {}:7050", address(AFTER[index]));
         site.await_log(HOSTS[expected.0 as usize - 1], "meta", &learned, 1);
+        assert_eq!(leadership_when_all_are_reached(), expected, "while the name of {host} is stale");
         // The name stays stale for this long, whatever happens.
         wait_until(stale_for, || false);
         site.bed.resolve(host, Some(address(AFTER[index]))).expect("a hosts file");

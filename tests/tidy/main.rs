@@ -175,7 +175,7 @@ fn only_the_env_reads_clocks_and_draws_random_numbers() {
     let breaches = outside.flat_map(|source| {
         let mut hits = lines_with(&source, &reads);
         // openraft's trait method for random numbers is also called `thread_rng`.
-        hits.retain(|hit| !(source.path == "meta/src/raft/types.rs" && hit.ends_with("thread_rng(")));
+        hits.retain(|hit| !(source.path == "meta/src/raft/runtime.rs" && hit.ends_with("thread_rng(")));
         // Only the module that includes the generated code may allow this lint.
         if source.path != "proto/src/rpc/mod.rs" {
             hits.extend(lines_with(&source, &["clippy::disallowed_methods"]));

@@ -1,13 +1,17 @@
-//! Learns a member's new IP address from its own connections, while its name still resolves to the old one.
+//! Learns a member's new IP address, while its name still resolves to the old one.
 //!
 //! A server that hears no leader asks the others for pre-votes, and a leader sends heartbeats, both on
 //! connections that have proved the cluster secret. If the sender does not answer at its recorded address,
 //! but does at that port on the connection's IP address, messages and redirects go there.
 //!
+//! Two servers that have both moved cannot call each other, and a server cannot call itself. So for a member that
+//! does not answer, a server also asks the others which address they have learned.
+//!
 //! The recorded address always wins when the member's directory answers at it, so a copy of the directory
 //! cannot draw messages away from a running original. Nothing is stored, and the membership does not change.
 
-use crate::raft::{Links, MemberRow, MetaRaft};
+use super::status_if_at;
+use crate::raft::{Detours, Links, MemberRow, MetaRaft};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,6 +19,8 @@ use tokio::task::JoinSet;
 
 /// The delay between two passes over the members.
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
+/// The other servers are asked for their learned addresses once in this many passes.
+const PASSES_PER_INQUIRY: u64 = 5;
 
 /// What is known of one member's connections.
 #[derive(Default)]
@@ -25,11 +31,12 @@ struct Trace {
     tried: Option<String>,
 }
 
-/// Keeps the learned addresses up to date. It sends nothing while connections and addresses stay as they are.
+/// Keeps the learned addresses up to date. It sends nothing while all members answer and their connections
+/// stay as they are.
 pub(crate) async fn run(raft: MetaRaft) {
     let links = raft.links();
     let mut traces: BTreeMap<u64, Trace> = BTreeMap::new();
-    loop {
+    for pass in 0u64.. {
         tokio::time::sleep(PASS_INTERVAL).await;
         let origins = links.routes().take_origins();
         let members = raft.members();
@@ -38,23 +45,50 @@ pub(crate) async fn run(raft: MetaRaft) {
         };
         links.routes().learned.retain(|key, _| is_recorded(key));
         traces.retain(|id, _| members.iter().any(|row| row.id.0 == *id));
+        let hints =
+            if pass % PASSES_PER_INQUIRY == 0 { ask_others(&raft, &members).await } else { Detours::new() };
         let mut checks = JoinSet::new();
-        for row in members.into_iter().filter(|row| row.id != raft.me()) {
+        for row in members {
             let origin = origins.get(&row.id.0).filter(|(sender, _)| sender.store == row.node.store);
             let (origin, trace) = (origin.map(|(_, origin)| *origin), traces.remove(&row.id.0));
-            checks.spawn(check(links.clone(), row, origin, trace.unwrap_or_default()));
+            let hint = hints.get(&(row.id.0, row.node.address.clone())).cloned();
+            checks.spawn(check(links.clone(), row, (origin, hint), trace.unwrap_or_default()));
         }
         traces.extend(checks.join_all().await);
     }
 }
 
+/// Returns the addresses that the reachable servers have learned for the members that this server cannot reach.
+async fn ask_others(raft: &MetaRaft, members: &[MemberRow]) -> Detours {
+    let links = raft.links();
+    let routes = members.iter().map(|row| (row.id.0, links.route(row.id.0, &row.node.address)));
+    let (reachable, missing): (Vec<_>, Vec<_>) = routes.partition(|(_, route)| links.is_reachable(route));
+    if missing.is_empty() {
+        return Detours::new();
+    }
+    let mut inquiries = JoinSet::new();
+    for (_, route) in reachable.into_iter().filter(|(id, _)| *id != raft.me().0) {
+        let links = links.clone();
+        inquiries.spawn(async move { links.detours(&route).await.unwrap_or_default() });
+    }
+    let hints = inquiries.join_all().await.into_iter().flatten();
+    hints.filter(|((id, _), _)| missing.iter().any(|(missing, _)| missing == id)).collect()
+}
+
 /// Finds out where one member answers, if it has a learned address or a new connection, or its recorded
-/// address is unreachable. `origin` is the origin of its newest message since the last pass.
-async fn check(links: Links, row: MemberRow, origin: Option<SocketAddr>, mut trace: Trace) -> (u64, Trace) {
+/// address is unreachable. `origin` is the origin of its newest message since the last pass, and `hint` is the
+/// address at which another server reaches it.
+async fn check(
+    links: Links,
+    row: MemberRow,
+    (origin, hint): (Option<SocketAddr>, Option<String>),
+    mut trace: Trace,
+) -> (u64, Trace) {
     let (id, recorded) = (row.id.0, &row.node.address);
     let key = (id, recorded.clone());
     let detour = links.routes().learned.get(&key).cloned();
-    let candidate = origin.and_then(|origin| at_origin(recorded, origin)).filter(|it| it != recorded);
+    let candidate =
+        origin.and_then(|origin| at_origin(recorded, origin)).or(hint).filter(|it| it != recorded);
     let is_in_doubt = candidate.is_some() && (origin != trace.settled || !links.is_reachable(recorded));
     if detour.is_none() && !is_in_doubt {
         return (id, trace);
@@ -83,7 +117,7 @@ async fn check(links: Links, row: MemberRow, origin: Option<SocketAddr>, mut tra
 
 /// Returns whether the server at `address` has the member's data directory.
 async fn answers_at(links: &Links, member: &MemberRow, address: &str) -> bool {
-    links.status(address).await.is_ok_and(|status| status.store[..] == member.node.store.0[..])
+    status_if_at(links, member, address).await.is_some()
 }
 
 /// Returns the address with the IP address of `origin` and the port of `recorded`.

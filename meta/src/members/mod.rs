@@ -4,17 +4,17 @@
 //! Every change is level-triggered: it reads the membership and performs the missing steps, so an interrupted
 //! change is completed by repeating it. A server id is never reused and belongs to one directory, so a server
 //! that has lost its directory rejoins under a new id. A change that would leave the group without a
-//! reachable quorum is rejected.
+//! reachable quorum is rejected. A leader never removes itself: it hands over first, and redirects the request.
 
 pub(crate) mod discovery;
 pub(crate) mod reachability;
 pub(crate) mod relocation;
 
-use crate::raft::{MemberRow, MetaNode, MetaRaft, StoreToken};
+use crate::raft::{HandOverError, Links, MemberRow, MetaNode, MetaRaft, StoreToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::{redirect, v1};
 use openraft::ChangeMembers;
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -90,7 +90,36 @@ async fn set_voters(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status
     if !now.wanted.is_subset(&wanted) {
         check_quorum(raft, &wanted).await?;
     }
+    if !wanted.contains(&raft.me().0) {
+        return Err(leave_change_to_successor(raft, &wanted).await);
+    }
     step(raft, ChangeMembers::ReplaceAllVoters(wanted), false).await
+}
+
+/// Hands over to one of the `wanted` voters, which do not include this server. Returns the redirect to the new
+/// leader, or the error.
+async fn leave_change_to_successor(raft: &MetaRaft, wanted: &BTreeSet<u64>) -> Status {
+    let voters = raft.voters().wanted;
+    // When the only voter is replaced, its successor must become a voter first.
+    if voters.is_disjoint(wanted)
+        && let Err(status) = step(raft, ChangeMembers::AddVoterIds(wanted.clone()), true).await
+    {
+        return status;
+    }
+    match raft.hand_over(|id| wanted.contains(&id)).await {
+        Ok(()) => redirect::not_leader(raft.leader_address().as_deref()),
+        Err(error) => hand_over_status(error),
+    }
+}
+
+fn hand_over_status(error: HandOverError) -> Status {
+    match error {
+        HandOverError::NoSuccessor => refuse(error.to_string()),
+        HandOverError::NotLeader
+        | HandOverError::Behind(_)
+        | HandOverError::NoElection(_)
+        | HandOverError::OtherElected { .. } => Status::unavailable(format!("{error}: try again")),
+    }
 }
 
 /// Completes a change of the voters that was left in Raft's joint configuration, because the leader was lost
@@ -296,15 +325,12 @@ async fn hand_over(raft: &MetaRaft, to: Option<u64>) -> Result<(), Status> {
                 "meta server {to} does not vote yet: wait until it has copied the state"
             )));
         }
-        status_at(raft, &member.node.address).await?;
+        if status_of(raft.links(), &member).await.is_none() {
+            let address = member.node.address;
+            return Err(refuse(format!("meta server {to} does not answer at {address}: start it first")));
+        }
     }
-    if !raft.members().iter().any(|row| row.voter && row.id != raft.me()) {
-        return Err(refuse("no other meta server can become the leader"));
-    }
-    match raft.hand_over_to(to).await {
-        true => Ok(()),
-        false => Err(Status::unavailable("no other meta server took over in time: try again")),
-    }
+    raft.hand_over(|id| to.is_none_or(|to| id == to)).await.map_err(hand_over_status)
 }
 
 /// Rejects a set of voters unless a majority of them is reachable now.
@@ -328,35 +354,50 @@ async fn step(raft: &MetaRaft, change: ChangeMembers<u64, MetaNode>, retain: boo
         |why: &str| Status::unknown(format!("outcome unknown: {why}; run it again to finish the change"));
     match tokio::time::timeout(STEP_TIMEOUT, changing).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-            Err(unknown("this server lost its leadership in the meantime"))
-        }
-        Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(why)))) => Err(match why {
-            ChangeMembershipError::InProgress(_) => {
-                Status::unavailable("another change of the meta servers is not committed yet: try again")
+        Ok(Err(RaftError::APIError(error))) => Err(match error {
+            ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_) => {
+                unknown("this server lost its leadership in the meantime")
             }
-            why @ (ChangeMembershipError::EmptyMembership(_) | ChangeMembershipError::LearnerNotFound(_)) => {
-                refuse(why.to_string())
-            }
+            ClientWriteError::PreconditionFailed(_)
+            | ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+            ) => Status::unavailable("another change of the meta servers is not committed yet: try again"),
+            ClientWriteError::ChangeMembershipError(why) => refuse(why.to_string()),
         }),
         Ok(Err(RaftError::Fatal(_))) => Err(unknown("this meta server stopped")),
         Err(_) => Err(unknown("no quorum confirmed it in time")),
     }
 }
 
-/// Queries the status of each member in `rows`. The status is `None` if the member does not answer, or if the
-/// server at its address has a different data directory.
+/// Queries the status of `member` at `address`. It is `None` if no server answers there, or one with another
+/// data directory.
+async fn status_if_at(links: &Links, member: &MemberRow, address: &str) -> Option<v1::ServerStatus> {
+    links.status(address).await.ok().filter(|status| status.store[..] == member.node.store.0[..])
+}
+
+/// Queries the status of `member` at the address where Raft messages reach it.
+async fn status_of(links: &Links, member: &MemberRow) -> Option<v1::ServerStatus> {
+    status_if_at(links, member, &links.route(member.id.0, &member.node.address)).await
+}
+
+/// Queries the status of each member in `rows`, at the address where Raft messages reach it.
 async fn ask_all(raft: &MetaRaft, rows: Vec<MemberRow>) -> Vec<(MemberRow, Option<v1::ServerStatus>)> {
-    let asked: Vec<_> = rows
-        .into_iter()
-        .map(|row| {
-            let links = raft.links().clone();
-            tokio::spawn(async move {
-                let status = links.status(&row.node.address).await.ok();
-                (row.clone(), status.filter(|status| status.store[..] == row.node.store.0[..]))
-            })
+    ask_all_at(raft, rows, |row| raft.links().route(row.id.0, &row.node.address)).await
+}
+
+async fn ask_all_at(
+    raft: &MetaRaft,
+    rows: Vec<MemberRow>,
+    address_of: impl Fn(&MemberRow) -> String,
+) -> Vec<(MemberRow, Option<v1::ServerStatus>)> {
+    let ask = |row: MemberRow| {
+        let (links, address) = (raft.links().clone(), address_of(&row));
+        tokio::spawn(async move {
+            let status = status_if_at(&links, &row, &address).await;
+            (row, status)
         })
-        .collect();
+    };
+    let asked: Vec<_> = rows.into_iter().map(ask).collect();
     let mut answered = Vec::with_capacity(asked.len());
     for task in asked {
         // Ignoring join errors is safe: a panic in the task would already have aborted the process.

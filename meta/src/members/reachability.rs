@@ -68,7 +68,7 @@ impl Callers {
 /// Decides when the leader hands over. It does no I/O.
 #[derive(Debug, Default)]
 struct Judge {
-    /// The leader id under which the followers have had more nodes than this server, and since when.
+    /// This server's leader id, and since when more data nodes have called its followers than this leader.
     outnumbered: Option<(LeaderId, BootInstant)>,
     /// The time of this server's last hand-over, and how long the next must wait.
     held_off: Option<(BootInstant, Duration)>,
@@ -122,8 +122,8 @@ pub(crate) async fn run(raft: MetaRaft, callers: Arc<Callers>) {
             "only {own} of {nodes} data nodes reach this meta leader, so it hands over to meta server \
              {successor}: check that the nodes can resolve and reach this server's address"
         );
-        if !raft.hand_over_to(Some(successor)).await {
-            tracing::warn!("meta server {successor} did not take over in time");
+        if let Err(error) = raft.hand_over(|id| id == successor).await {
+            tracing::warn!("the hand-over has failed: {error}");
         }
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_stays_unless_the_followers_have_more_nodes() {
+    fn leader_hands_over_only_if_more_nodes_reach_followers() {
         assert_eq!(hand_overs(100, |_| (1, [0, 0, 0])), [], "no node is running");
         assert_eq!(hand_overs(100, |_| (1, [3, 3, 3])), []);
     }

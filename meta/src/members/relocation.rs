@@ -9,7 +9,7 @@
 //! directory would accept it, so the search stops if two servers answer for one directory, and only servers
 //! from the list are asked to record an address.
 
-use super::ask_all;
+use super::ask_all_at;
 use crate::bootstrap::Peer;
 use crate::raft::{MemberRow, MetaRaft};
 use capstan_proto::auth::Secret;
@@ -46,7 +46,7 @@ pub(crate) async fn run(raft: MetaRaft, config: Config) {
     let mut found: BTreeMap<u64, String> = BTreeMap::new();
     let mut last_logged = String::new();
     loop {
-        let answers = ask_all(&raft, raft.members()).await;
+        let answers = ask_all_at(&raft, raft.members(), |row| row.node.address.clone()).await;
         let present: Vec<v1::ServerStatus> =
             answers.iter().filter_map(|(_, status)| status.clone()).collect();
         let missing: Vec<MemberRow> =

@@ -1,22 +1,74 @@
-//! Transfers the leadership to another voter, which starts an election at once and without a pre-vote.
+//! Chooses a successor, and has openraft transfer the leadership to it.
 
-use super::wire::{Addressing, MemberIdentity};
-use super::{MemberRow, MetaNode, MetaRaft};
-use capstan_proto::timing::{ELECTION_MAX_MS, election_window_ms};
-use openraft::RaftMetrics;
+use super::types::Vote;
+use super::{MemberRow, MetaRaft};
+use capstan_proto::ids::{LeaderId, MetaId};
+use capstan_proto::timing::META_FAILOVER_MAX_MS;
 use std::time::Duration;
 
-/// How long a meta leader waits for another server to take over its leadership: twice the longest election
-/// timeout, plus time for the successor to catch up.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(2 * ELECTION_MAX_MS + 1500);
+/// How long the successor may take to catch up. The leader keeps working meanwhile.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the next leader. If the successor fails, an ordinary election follows.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(META_FAILOVER_MAX_MS + 500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Why the chosen successor is not the leader after a hand-over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HandOverError {
+    #[error("this meta server is not the leader")]
+    NotLeader,
+    #[error("no other meta server can become the leader")]
+    NoSuccessor,
+    #[error("meta server {0} has not caught up with the leader's log")]
+    Behind(MetaId),
+    #[error("meta server {0} did not take over in time")]
+    NoElection(MetaId),
+    #[error("meta server {elected} was elected instead of meta server {successor}")]
+    OtherElected { successor: MetaId, elected: MetaId },
+}
 
 impl MetaRaft {
-    /// Transfers leadership to the voter `to`, or to the most advanced voter, and continues as a follower.
-    /// Returns whether another server is now the leader.
-    pub(crate) async fn hand_over_to(&self, to: Option<u64>) -> bool {
-        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, self.hand_over(to)).await;
-        self.shared.raft.runtime_config().heartbeat(true);
-        self.metrics().current_leader.is_some_and(|leader| leader != self.me().0)
+    /// Transfers the leadership to the most advanced voter for which `is_eligible` holds, and continues as a
+    /// follower. Succeeds only if such a voter is now the leader.
+    pub(crate) async fn hand_over(&self, is_eligible: impl Fn(u64) -> bool) -> Result<(), HandOverError> {
+        let mine = self.leads().ok_or(HandOverError::NotLeader)?;
+        let is_successor = |id: MetaId| id != self.me() && is_eligible(id.0);
+        let candidates = self.members().into_iter().filter(|row| row.voter && is_successor(row.id));
+        let successor = candidates.max_by_key(|row| self.rank_as_successor(row));
+        let successor = successor.ok_or(HandOverError::NoSuccessor)?.id;
+
+        // A transfer stops all commits until the next election, so begin it only if it can succeed.
+        let last_index = self.metrics().last_log_index;
+        let has_caught_up = |row: &MemberRow| row.id == successor && row.matched >= last_index;
+        let catching_up = poll(CATCH_UP_TIMEOUT, || self.members().into_iter().find(has_caught_up));
+        catching_up.await.ok_or(HandOverError::Behind(successor))?;
+
+        *self.shared.successor.lock() = Some((Vote::new_committed(mine.term, mine.node.0), successor));
+        self.shared
+            .raft
+            .trigger()
+            .transfer_leader(successor.0)
+            .await
+            .map_err(|_| HandOverError::NotLeader)?;
+        // The next leader may need this server to commit its first entry, and this server may be about to stop.
+        let has_committed = |leader: &LeaderId| {
+            self.metrics().last_applied.is_some_and(|entry| entry.leader_id.term >= leader.term)
+        };
+        let next_leader = || self.shared.lead.now().filter(|leader| *leader != mine).filter(has_committed);
+        let electing = poll(ELECTION_TIMEOUT, next_leader);
+        let elected = electing.await.ok_or(HandOverError::NoElection(successor))?.node;
+        if !is_successor(elected) {
+            return Err(HandOverError::OtherElected { successor, elected });
+        }
+        tracing::info!(successor = %elected, "leadership handed over");
+        Ok(())
+    }
+
+    /// Returns the vote under which this server last handed over, if `candidate` was its successor. A server of
+    /// release 0.3.0 or earlier does not say in its request for a vote that the leader asked for the election.
+    pub(crate) fn handed_over_to(&self, candidate: u64) -> Option<Vote> {
+        let (vote, successor) = (*self.shared.successor.lock())?;
+        (successor.0 == candidate).then_some(vote)
     }
 
     /// Ranks a voter: first by whether it answers, then by its log, and then by whether it answers at its
@@ -25,42 +77,17 @@ impl MetaRaft {
         let route = self.shared.links.route(row.id.0, &row.node.address);
         (self.shared.links.is_reachable(&route), row.matched, route == row.node.address, row.id.0)
     }
+}
 
-    /// Makes the voter `to`, or the most advanced voter, start an election, and waits until another server is
-    /// the leader.
-    async fn hand_over(&self, to: Option<u64>) {
-        let others = || self.members().into_iter().filter(|row| row.voter && row.id != self.me());
-        let count = others().count();
-        let able = others().filter(|row| to.is_none_or(|to| row.id.0 == to));
-        let Some(successor) = able.max_by_key(|row| self.rank_as_successor(row)) else { return };
-        let mut metrics = self.shared.raft.metrics();
-        let level = |metrics: &RaftMetrics<u64, MetaNode>| {
-            let matched =
-                metrics.replication.as_ref().and_then(|all| all.get(&successor.id.0).copied().flatten());
-            metrics.last_log_index.is_none_or(|last| matched.is_some_and(|matched| matched.index >= last))
-        };
-        if metrics.wait_for(level).await.is_err() {
-            return;
+/// Calls `find` until it returns a value, for at most `limit`.
+async fn poll<T>(limit: Duration, find: impl Fn() -> Option<T>) -> Option<T> {
+    let polling = async {
+        loop {
+            if let Some(found) = find() {
+                return found;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // For one election timeout after its own election (openraft's leader lease), a leader refuses to vote
-        // for another server. Wait until that has passed.
-        let (_, lease) = election_window_ms(self.shared.me.id);
-        tokio::time::sleep(Duration::from_millis(lease).saturating_sub(self.shared.lead.age())).await;
-        // With 3 voters, the successor's vote and this server's form a quorum. A larger group needs a third
-        // vote, and followers grant it only once they have had no Raft heartbeat for an election timeout. So
-        // stop the heartbeats and wait that long.
-        if count + 1 > 3 {
-            self.shared.raft.runtime_config().heartbeat(false);
-            tokio::time::sleep(Duration::from_millis(ELECTION_MAX_MS)).await;
-        }
-        let to = MemberIdentity { id: successor.id.0, store: successor.node.store };
-        let ends = Addressing { from: self.shared.me, to };
-        if let Err(status) = self.shared.links.campaign(ends, &successor.node.address).await {
-            tracing::warn!(to = %successor.id, why = status.message(), "the successor did not answer");
-            return;
-        }
-        let me = self.shared.me.id;
-        let _ = metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != me)).await;
-        tracing::info!(successor = %successor.id, "leadership handed over");
-    }
+    };
+    tokio::time::timeout(limit, polling).await.ok()
 }

@@ -108,8 +108,8 @@ impl Journal {
         rx.await.map_err(|_| stopped())?
     }
 
-    /// Starts an atomic write of `ops`, without waiting for the disk. With `durable`, the write is flushed
-    /// and its result is reported there. Without, the next flush covers it and reports its failure.
+    /// Starts an atomic write of `ops`, without waiting for the disk. If `durable` is `Some`, flushes and
+    /// passes it the result. Otherwise the next flush covers the write, and reports its failure.
     pub(super) async fn submit(&self, ops: Vec<Op>, durable: Option<Done>) -> io::Result<()> {
         match self {
             Self::Inline(store, flush_takes) => {

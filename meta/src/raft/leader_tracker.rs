@@ -1,44 +1,40 @@
 //! Tracks the leader of the meta group, as far as this server can know it.
 //!
-//! An openraft leader stays in state `Leader` forever when it is partitioned from its quorum. Here a leader
-//! no longer counts as one when its last quorum acknowledgement is older than the longest election timeout,
-//! because the
-//! others may have elected a new leader by then. Code must use this module, and never act on openraft's
-//! `Leader` state alone.
-//!
-//! Likewise, a follower that cannot win a pre-vote keeps its vote for a lost leader. Here it stops naming a
-//! leader that has been silent for that long.
+//! An openraft leader stays in state `Leader` when it is partitioned from its quorum, and a follower that cannot
+//! win a pre-vote keeps its vote for a lost leader. Here a leader no longer counts as one once it has been out
+//! of contact for [`QUORUM_WINDOW`], because the others may then elect a new one. Code must use this module, and
+//! never act on openraft's state alone.
 
-use super::types::{MetaNode, Raft};
+use super::types::{Metrics, Raft};
 use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::{LeaderId, MetaId};
 use capstan_proto::timing::ELECTION_MAX_MS;
-use openraft::{RaftMetrics, ServerState};
+use openraft::ServerState;
+use openraft::rt::{Instant, WatchReceiver};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A leader no longer counts as one if no quorum has acknowledged it for this long.
+/// A leader no longer counts as one if no quorum has acknowledged it, or a follower has not heard from it, for
+/// this long.
 pub const QUORUM_WINDOW: Duration = Duration::from_millis(ELECTION_MAX_MS);
 /// How often to re-evaluate whether this server still counts as the leader. Polling is needed because
 /// openraft publishes no metrics while nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The leadership information from openraft's latest metrics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+/// The leader that openraft last reported, and the last contact: with a quorum if the leader is this server,
+/// and otherwise with the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Observation {
-    /// The leader that openraft reports, or `None` if it knows of none.
-    leader: Option<LeaderId>,
-    /// When a quorum last acknowledged this server, if it is the leader.
-    acked: Option<BootInstant>,
+    leader: LeaderId,
+    contact: BootInstant,
 }
 
-/// Whether openraft has published new metrics since the previous poll.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MetricsUpdate {
-    Changed,
-    Unchanged,
+impl Observation {
+    fn leader_at(self, now: BootInstant) -> Option<LeaderId> {
+        (now.since(self.contact) <= QUORUM_WINDOW).then_some(self.leader)
+    }
 }
 
 /// A leader, and the instant at which this server learned of it.
@@ -49,42 +45,25 @@ type KnownLeader = Option<(LeaderId, BootInstant)>;
 pub(crate) struct LeaderTracker {
     me: MetaId,
     clock: Arc<dyn Clock>,
-    seen: Arc<Mutex<Observation>>,
-    /// A leader from which this server has not heard within [`QUORUM_WINDOW`].
-    silent: Arc<Mutex<Option<LeaderId>>>,
+    seen: Arc<Mutex<Option<Observation>>>,
     published: watch::Sender<Option<LeaderId>>,
     since: Arc<Mutex<KnownLeader>>,
 }
 
 impl LeaderTracker {
     pub(crate) fn new(me: MetaId, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            me,
-            clock,
-            seen: Arc::default(),
-            silent: Arc::default(),
-            published: watch::channel(None).0,
-            since: Arc::default(),
-        }
+        Self { me, clock, seen: Arc::default(), published: watch::channel(None).0, since: Arc::default() }
     }
 
-    /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server is the
-    /// leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
+    /// Subscribes to the changes of [`LeaderTracker::now`].
     pub(crate) fn watch(&self) -> watch::Receiver<Option<LeaderId>> {
         self.published.subscribe()
     }
 
-    /// Returns the current leader, evaluated at this instant. It is `None` if no leader is known, or if this
-    /// server is the leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
+    /// Returns the current leader, or `None` if no leader has been in contact within [`QUORUM_WINDOW`].
     pub(crate) fn now(&self) -> Option<LeaderId> {
-        let (seen, silent) = (*self.seen.lock(), *self.silent.lock());
-        effective_leader(self.me, seen, self.clock.boot()).filter(|leader| Some(*leader) != silent)
-    }
-
-    /// Records the leader from which this server has not heard within [`QUORUM_WINDOW`], or that there is
-    /// none. That never applies to this server itself, which gets no messages from a leader while it leads.
-    pub(super) fn set_silent(&self, leader: Option<LeaderId>) {
-        *self.silent.lock() = leader.filter(|leader| leader.node != self.me);
+        let seen = *self.seen.lock();
+        seen?.leader_at(self.clock.boot())
     }
 
     /// Returns this server's leader id if it is the leader right now.
@@ -120,14 +99,13 @@ impl LeaderTracker {
     pub(crate) async fn run(self, raft: Raft) {
         let mut metrics = raft.metrics();
         drop(raft);
-        let mut seen = Observation::default();
-        let mut says = MetricsUpdate::Changed;
+        let mut has_changed = true;
         loop {
-            seen = {
-                let word = (says == MetricsUpdate::Changed).then(|| metrics.borrow_and_update());
-                update_observation(self.me, seen, word.as_deref(), self.clock.boot())
-            };
-            *self.seen.lock() = seen;
+            // Old metrics must not be read again. The leader of a group of one would never lose contact, even
+            // while openraft is blocked.
+            if has_changed {
+                *self.seen.lock() = observe(&metrics.borrow_and_update(), self.clock.boot());
+            }
             let now = self.now();
             self.note(now);
             self.published.send_if_modified(|shown| {
@@ -138,96 +116,73 @@ impl LeaderTracker {
             tokio::select! {
                 biased;
                 changed = metrics.changed() => match changed {
-                    Ok(()) => says = MetricsUpdate::Changed,
+                    Ok(()) => has_changed = true,
                     Err(_) => break,
                 },
-                () = tokio::time::sleep(POLL_INTERVAL) => says = MetricsUpdate::Unchanged,
+                () = tokio::time::sleep(POLL_INTERVAL) => has_changed = false,
             }
         }
-        *self.seen.lock() = Observation::default();
+        *self.seen.lock() = None;
         self.published.send_replace(None);
     }
 }
 
-/// Returns the observation from the new metrics `word`, or `seen` unchanged if there are none. Old metrics
-/// must not be read again: they contain the *age* of the last quorum acknowledgement, which would keep
-/// looking recent for as long as openraft is blocked on a stalled disk.
-fn update_observation(
-    me: MetaId,
-    seen: Observation,
-    word: Option<&RaftMetrics<u64, MetaNode>>,
-    now: BootInstant,
-) -> Observation {
-    word.map_or(seen, |word| observe(me, word, now))
-}
-
-fn observe(me: MetaId, metrics: &RaftMetrics<u64, MetaNode>, now: BootInstant) -> Observation {
-    if metrics.running_state.is_err() {
-        return Observation::default();
-    }
-    let leader =
-        metrics.current_leader.map(|node| LeaderId { term: metrics.current_term, node: MetaId(node) });
-    let leads = metrics.state == ServerState::Leader && leader.is_some_and(|leader| leader.node == me);
-    let age = metrics.millis_since_quorum_ack.filter(|_| leads);
-    // Ignore this server as leader unless it is in state `Leader`. The metrics may name it because of an
-    // earlier process, or because of its own unconfirmed vote.
-    let leader = leader.filter(|leader| leads || leader.node != me);
-    Observation {
-        leader,
-        acked: age.map(|age| BootInstant(now.0.saturating_sub(age.saturating_mul(1_000_000)))),
-    }
-}
-
-fn effective_leader(me: MetaId, seen: Observation, now: BootInstant) -> Option<LeaderId> {
-    let leader = seen.leader?;
-    if leader.node != me {
-        return Some(leader);
-    }
-    let acked = seen.acked?;
-    (now.since(acked) <= QUORUM_WINDOW).then_some(leader)
+fn observe(metrics: &Metrics, now: BootInstant) -> Option<Observation> {
+    metrics.running_state.as_ref().ok()?;
+    let node = metrics.current_leader?;
+    let silence = if node != metrics.id {
+        metrics.last_leader_contact?.elapsed()
+    } else if metrics.state != ServerState::Leader {
+        return None;
+    } else if metrics.membership_config.membership().voter_ids().eq([node]) {
+        Duration::ZERO
+    } else {
+        metrics.last_quorum_acked?.elapsed()
+    };
+    let contact = BootInstant(now.0.saturating_sub(u64::try_from(silence.as_nanos()).ok()?));
+    Some(Observation { leader: LeaderId { term: metrics.current_term, node: MetaId(node) }, contact })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use openraft_rt_tokio::TokioInstant;
 
-    const ME: MetaId = MetaId(1);
+    const NOW: BootInstant = BootInstant(60_000_000_000);
 
-    fn at(ms: u64) -> BootInstant {
-        BootInstant(ms * 1_000_000)
+    /// Returns the metrics of server 1 in term 3, without any contact.
+    fn metrics_under(leader: u64, state: ServerState) -> Metrics {
+        Metrics { current_leader: Some(leader), current_term: 3, state, ..Metrics::new_initial(1) }
     }
 
-    #[test]
-    fn a_leader_without_a_quorum_for_an_election_window_is_none() {
-        let mine = LeaderId { term: 3, node: ME };
-        let seen = Observation { leader: Some(mine), acked: Some(at(1000)) };
-        assert_eq!(effective_leader(ME, seen, at(1000 + ELECTION_MAX_MS)), Some(mine));
-        assert_eq!(effective_leader(ME, seen, at(1001 + ELECTION_MAX_MS)), None);
-        assert_eq!(
-            effective_leader(ME, Observation { acked: None, ..seen }, at(1000)),
-            None,
-            "never acknowledged"
-        );
+    fn leader_after(metrics: &Metrics, later: Duration) -> Option<u64> {
+        observe(metrics, NOW)?.leader_at(NOW.after(later)).map(|leader| leader.node.0)
     }
 
-    #[test]
-    fn stale_metrics_do_not_extend_leadership() {
-        let mut word = RaftMetrics::new_initial(ME.0);
-        word.state = ServerState::Leader;
-        (word.current_leader, word.current_term) = (Some(ME.0), 3);
-        word.millis_since_quorum_ack = Some(0);
-        let mut seen = update_observation(ME, Observation::default(), Some(&word), at(1000));
-        assert!(effective_leader(ME, seen, at(1000)).is_some());
-        for ms in (1050..3000).step_by(50) {
-            seen = update_observation(ME, seen, None, at(ms));
-        }
-        assert_eq!(effective_leader(ME, seen, at(1001 + ELECTION_MAX_MS)), None);
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_counts_only_while_a_quorum_acknowledges_it() {
+        let mut metrics = metrics_under(1, ServerState::Leader);
+        assert_eq!(leader_after(&metrics, Duration::ZERO), None, "never acknowledged");
+        metrics.last_quorum_acked = Some(TokioInstant::now().into());
+        assert_eq!(leader_after(&metrics, QUORUM_WINDOW), Some(1));
+        assert_eq!(leader_after(&metrics, QUORUM_WINDOW + POLL_INTERVAL), None);
+        tokio::time::advance(QUORUM_WINDOW + POLL_INTERVAL).await;
+        assert_eq!(leader_after(&metrics, Duration::ZERO), None, "new metrics with an old acknowledgement");
     }
 
-    #[test]
-    fn another_server_that_leads_is_named_as_long_as_its_vote_is_the_newest() {
-        let other = LeaderId { term: 3, node: MetaId(2) };
-        let seen = Observation { leader: Some(other), acked: None };
-        assert_eq!(effective_leader(ME, seen, at(9_999_999)), Some(other));
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_knows_a_leader_only_while_it_hears_from_it() {
+        let mut metrics = metrics_under(2, ServerState::Follower);
+        assert_eq!(leader_after(&metrics, Duration::ZERO), None, "a vote from before a restart");
+        metrics.last_leader_contact = Some(TokioInstant::now().into());
+        assert_eq!(leader_after(&metrics, QUORUM_WINDOW), Some(2));
+        assert_eq!(leader_after(&metrics, QUORUM_WINDOW + POLL_INTERVAL), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_has_stepped_down_is_not_the_leader() {
+        let mut metrics = metrics_under(1, ServerState::Learner);
+        metrics.last_quorum_acked = Some(TokioInstant::now().into());
+        assert_eq!(leader_after(&metrics, Duration::ZERO), None);
     }
 }

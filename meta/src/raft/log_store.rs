@@ -5,18 +5,19 @@
 //! the log short enough for that. Every record has a version byte. An unreadable record or a gap in the log
 //! makes startup fail.
 //!
-//! A leader replicates an entry while it is still flushing it; `unflushed` explains why that is safe.
+//! The journal writes in order, so a power failure loses only the newest writes. A write on which no promise
+//! rests therefore waits for no flush, and does not hold up openraft's heartbeats.
 //!
 //! Keys: `L` + index (big-endian u64) for each entry, and `vote`, `purged`, `committed`, `identity` and
 //! `snapshot`.
 
-use super::journal::{Done, Journal};
-use super::types::{Entry, LogId, StorageError, StoreToken, TypeConfig, Vote};
-use super::unflushed::Unflushed;
-use capstan_proto::codec::{self, CodecError};
+use super::journal::Journal;
+use super::state_machine;
+use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote};
+use capstan_proto::codec;
 use capstan_proto::env::{Op, Store};
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, RaftLogReader};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
@@ -24,7 +25,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The version byte of every record that this file writes.
 const FORMAT: u8 = 1;
@@ -59,13 +59,11 @@ struct Mirror {
     committed: Option<LogId>,
     /// `committed` has changed since the last call of [`LogStore::flush_commit_index`].
     commit_index_changed: bool,
-    /// This server's id, once Raft has started.
-    me: Option<u64>,
 }
 
 impl Mirror {
-    fn is_leader(&self) -> bool {
-        self.vote.is_some_and(|vote| vote.committed && Some(vote.leader_id.node_id) == self.me)
+    fn last_log_id(&self) -> Option<LogId> {
+        self.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(self.purged)
     }
 
     fn insert(&mut self, entry: Entry, bytes: usize) {
@@ -91,7 +89,6 @@ impl Mirror {
 pub struct LogStore {
     journal: Journal,
     mirror: Arc<Mutex<Mirror>>,
-    unflushed: Arc<Unflushed>,
 }
 
 /// The stored records, other than the log and the vote, that `LogStore::open` passes on to its caller.
@@ -100,7 +97,7 @@ pub(crate) struct LoadedRecords {
     pub(crate) snapshot: Option<Vec<u8>>,
 }
 
-fn unreadable(what: &str, why: &dyn std::fmt::Display) -> io::Error {
+pub(super) fn unreadable(what: &str, why: &dyn std::fmt::Display) -> io::Error {
     let text = format!(
         "{what} in the store cannot be read: {why}. Remove this server, rejoin with a new id (an empty --dir, then \
          `capstan meta members replace`)"
@@ -114,8 +111,8 @@ fn read<T: DeserializeOwned>(store: &dyn Store, key: &[u8]) -> io::Result<Option
     bytes.map(|bytes| codec::decode(FORMAT, &bytes).map_err(|why| unreadable(&name, &why))).transpose()
 }
 
-fn put<T: Serialize>(key: &[u8], value: &T) -> Result<Op, CodecError> {
-    Ok(Op::Put(key.to_vec(), codec::encode(FORMAT, value)?))
+fn put<T: Serialize>(key: &[u8], value: &T) -> io::Result<Op> {
+    Ok(Op::Put(key.to_vec(), codec::encode(FORMAT, value).map_err(io::Error::other)?))
 }
 
 fn entry_key(index: u64) -> Vec<u8> {
@@ -144,8 +141,9 @@ impl LogStore {
         }
         check_contiguous(&mirror)?;
         let found = LoadedRecords { identity: read(&*store, IDENTITY)?, snapshot: store.get(SNAPSHOT)? };
+        check_purged_entries(mirror.purged, found.snapshot.as_deref())?;
         let journal = Journal::start(store)?;
-        Ok((Self { journal, mirror: Arc::new(Mutex::new(mirror)), unflushed: Arc::default() }, found))
+        Ok((Self { journal, mirror: Arc::new(Mutex::new(mirror)) }, found))
     }
 
     /// Returns whether the store has no log and no vote, so this server has never taken part in a Raft group.
@@ -165,38 +163,7 @@ impl LogStore {
 
     /// Writes the data directory's identity. It is durable on return.
     pub(crate) async fn save_identity(&self, identity: Identity) -> io::Result<()> {
-        self.save(IDENTITY, &identity).await
-    }
-
-    /// Prevents a server that was the leader when it stopped from resuming under the same leader id.
-    ///
-    /// openraft would start such a server as the leader of its old term. Its lease table would be empty, and
-    /// an uncommitted decision of the previous process could still be at the end of the log, with the same
-    /// leader id under which the server now grants leases. Rule `decision-names-leader` could not distinguish
-    /// the two processes, so a delayed promotion could commit while a new lease is valid (I4). Marking the
-    /// server's own vote as uncommitted forces an election, and so a new leader id. The new id also keeps the
-    /// server from reusing the log ids of entries that it had replicated but not flushed.
-    pub(crate) fn stand_down(&self, me: u64) {
-        let mut mirror = self.mirror.lock();
-        mirror.me = Some(me);
-        if let Some(vote) = &mut mirror.vote
-            && vote.leader_id.node_id == me
-        {
-            vote.committed = false;
-        }
-    }
-
-    /// Returns the commit index that the leader may send to a follower: `committed` if the leader's own log
-    /// is flushed that far within `limit`, and otherwise an earlier one.
-    pub(super) async fn commit_to_announce(
-        &self,
-        committed: Option<LogId>,
-        limit: Duration,
-    ) -> Option<LogId> {
-        match tokio::time::timeout(limit, self.unflushed.flushed_through(committed?.index)).await {
-            Ok(Ok(())) => committed,
-            Ok(Err(_)) | Err(_) => committed.min(self.mirror.lock().committed),
-        }
+        self.journal.write(vec![put(IDENTITY, &identity)?]).await
     }
 
     /// Starts a flush if the commit index has changed since the last call. Otherwise the last commit index of
@@ -206,10 +173,6 @@ impl LogStore {
             // After a failure the next write fails too, which stops the server.
             let _ = self.journal.submit(Vec::new(), Some(Box::new(drop))).await;
         }
-    }
-
-    async fn save<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
-        self.journal.write(vec![put(key, value).map_err(io::Error::other)?]).await
     }
 }
 
@@ -225,15 +188,25 @@ fn check_contiguous(mirror: &Mirror) -> io::Result<()> {
     Ok(())
 }
 
-fn write_failed(error: &(impl std::error::Error + 'static)) -> StorageError {
-    StorageIOError::write_logs(AnyError::new(error)).into()
+/// Checks that the stored snapshot covers all purged entries. It does not if a release before 0.4.0 was killed
+/// while it installed a snapshot, because those purge first.
+fn check_purged_entries(purged: Option<LogId>, snapshot: Option<&[u8]>) -> io::Result<()> {
+    let covered = snapshot.map(state_machine::last_log_id_of).transpose()?.flatten();
+    let Some(purged) = purged.filter(|purged| Some(*purged) > covered) else { return Ok(()) };
+    let text = format!(
+        "the store has neither the Raft log up to entry {} nor a snapshot of it, probably because the server \
+         stopped while it installed a snapshot. The other meta servers have that data. Remove this server, \
+         rejoin with a new id (an empty --dir, then `capstan meta members replace`)",
+        purged.index
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let mirror = self.mirror.lock();
         if is_empty(&range) {
             return Ok(Vec::new());
@@ -241,7 +214,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(mirror.entries.range(range).map(|(_, (entry, _))| entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.mirror.lock().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mirror = self.mirror.lock();
         let mut bytes = 0;
         let within = mirror.entries.range(start..end.max(start)).take_while(|(_, (_, size))| {
@@ -270,95 +247,72 @@ fn is_empty(range: &impl RangeBounds<u64>) -> bool {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let mirror = self.mirror.lock();
-        let last = mirror.entries.last_key_value().map(|(_, (entry, _))| entry.log_id);
-        Ok(LogState { last_purged_log_id: mirror.purged, last_log_id: last.or(mirror.purged) })
+        Ok(LogState { last_purged_log_id: mirror.purged, last_log_id: mirror.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        self.mirror.lock().vote = Some(*vote);
-        let saved = self.save(VOTE, vote).await;
-        saved.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let earlier = self.mirror.lock().vote.replace(*vote);
+        let ops = vec![put(VOTE, vote)?];
+        // That the candidate has won is no new promise. Waiting would add a flush on each server to every
+        // election, while the voters' timers run.
+        match earlier.is_some_and(|earlier| earlier.leader_id == vote.leader_id) {
+            true => self.journal.submit(ops, None).await,
+            false => self.journal.write(ops).await,
+        }
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.mirror.lock().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        // openraft applies the entries as soon as this returns.
-        self.unflushed.flushed_through(committed.index).await.map_err(|error| write_failed(&error))?;
         {
             let mut mirror = self.mirror.lock();
             (mirror.committed, mirror.commit_index_changed) = (Some(committed), true);
         }
         // The stored commit index is only a hint, which lets a restarted server apply the committed entries
-        // without waiting for the leader. Nothing waits for it: if it is lost, the leader sends it again.
-        let op = put(COMMITTED, &committed).map_err(|error| write_failed(&error))?;
-        self.journal.submit(vec![op], None).await.map_err(|error| write_failed(&error))
+        // without waiting for the leader. If it is lost, the leader sends it again.
+        self.journal.submit(vec![put(COMMITTED, &committed)?], None).await
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         // The commit index is stored separately from the log, so it may name entries that were lost in a
         // crash. Cap it at the last entry.
         let mirror = self.mirror.lock();
-        let last = mirror.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(mirror.purged);
-        Ok(mirror.committed.min(last))
+        Ok(mirror.committed.min(mirror.last_log_id()))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        I: IntoIterator<Item = Entry> + Send,
+        I::IntoIter: Send,
     {
-        let (mut ops, mut first) = (Vec::new(), None);
-        let is_leader = {
-            let mut mirror = self.mirror.lock();
-            for entry in entries {
-                let bytes = codec::encode(FORMAT, &entry).map_err(|error| write_failed(&error))?;
-                let (index, size) = (entry.log_id.index, bytes.len());
-                first.get_or_insert(index);
-                ops.push(Op::Put(entry_key(index), bytes));
-                mirror.insert(entry, size);
-            }
-            mirror.is_leader()
-        };
-        let durable: Done = match first.filter(|_| is_leader) {
-            Some(first) => {
-                let durable = self.unflushed.begin(first);
-                callback.log_io_completed(Ok(()));
-                durable
-            }
-            None => Box::new(move |result| callback.log_io_completed(result)),
-        };
-        self.journal.submit(ops, Some(durable)).await.map_err(|error| write_failed(&error))
+        let mut ops = Vec::new();
+        for entry in entries {
+            let bytes = codec::encode(FORMAT, &entry).map_err(io::Error::other)?;
+            let (key, size) = (entry_key(entry.log_id.index), bytes.len());
+            ops.push(Op::Put(key, bytes));
+            self.mirror.lock().insert(entry, size);
+        }
+        self.journal.submit(ops, Some(Box::new(move |result| callback.io_completed(result)))).await
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let gone = self.mirror.lock().keep(..log_id.index);
-        let ops = gone.into_iter().map(|index| Op::Del(entry_key(index))).collect();
-        self.journal.write(ops).await.map_err(|error| write_failed(&error))
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let gone = self.mirror.lock().keep(..last_kept.map_or(0, |last| last.index + 1));
+        self.journal.write(gone.into_iter().map(|index| Op::Del(entry_key(index))).collect()).await
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let mut ops = vec![put(PURGED, &log_id).map_err(|error| write_failed(&error))?];
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        let mut ops = vec![put(PURGED, &log_id)?];
         {
             let mut mirror = self.mirror.lock();
             mirror.purged = Some(log_id);
             let gone = mirror.keep((Bound::Excluded(log_id.index), Bound::Unbounded));
             ops.extend(gone.into_iter().map(|index| Op::Del(entry_key(index))));
         }
-        self.journal.write(ops).await.map_err(|error| write_failed(&error))
+        self.journal.submit(ops, None).await
     }
-}
-
-/// Wraps `error` as a storage error about the snapshot.
-pub(super) fn snapshot_failed(verb: ErrorVerb, error: &(impl std::error::Error + 'static)) -> StorageError {
-    StorageIOError::new(ErrorSubject::Snapshot(None), verb, AnyError::new(error)).into()
 }

@@ -7,25 +7,26 @@
 //! * a leader that has lost contact with its quorum is not treated as the leader;
 //! * every acknowledged entry is on the disks of a quorum.
 //!
-//! `types` configures openraft. `journal` and `log_store` write to disk. `state_machine` and `feed` hold the
-//! applied state and serve its watchers. `wire` and `network` connect to the other servers. `election` and
-//! `hand_over` change the leader, `leader_tracker` tracks it, and `propose` submits commands to the log.
+//! `config`, `types` and `runtime` set openraft up. `journal` and `log_store` write to disk. `state_machine` and
+//! `feed` hold the applied state and serve its watchers. `wire`, `network` and `incoming` connect to the other
+//! servers. `hand_over` changes the leader, `leader_tracker` tracks it, and `propose` submits commands to the
+//! log.
 
-mod election;
+mod config;
 mod feed;
 mod hand_over;
+mod incoming;
 mod journal;
 mod leader_tracker;
 mod log_store;
 mod network;
-mod pre_vote;
 mod propose;
+mod runtime;
 mod stall;
 mod state_machine;
 #[cfg(test)]
 mod store_tests;
 mod types;
-mod unflushed;
 pub(crate) mod wire;
 
 pub use feed::{Change, Follow, Start};
@@ -35,28 +36,32 @@ pub use propose::{PROPOSE_TIMEOUT, ProposeError, Proposed};
 pub use state_machine::{Machine, StateMachine};
 pub use types::{MetaNode, Raft, Reply, StoreToken, TypeConfig};
 
+pub(crate) use hand_over::HandOverError;
 pub(crate) use leader_tracker::LeaderTracker;
 pub(crate) use log_store::{Identity, LoadedRecords};
-pub(crate) use network::{Links, REMOVED};
-pub(crate) use types::LogId;
+pub(crate) use network::{Detours, Links, REMOVED};
+pub(crate) use types::{LogId, Vote};
 
 use crate::state::{Command, Outcome, State};
 use capstan_proto::env::Env;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::transport::is_loopback;
-use capstan_proto::timing::{RAFT_HEARTBEAT_MS, election_window_ms};
-use election::Elections;
+use incoming::IncomingSnapshot;
 use network::Factory;
-use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
-use openraft::{Config, RaftMetrics, SnapshotPolicy};
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::rt::WatchReceiver;
+use openraft::{ConfigError, ReadPolicy};
+use parking_lot::{Mutex, MutexGuard};
 use propose::Proposals;
+use runtime::MetaRuntime;
 use stall::StallDetector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+use types::Metrics;
 use wire::{Addressing, MemberIdentity};
 
 /// The log filter directive that silences openraft, which logs every unreachable peer at every heartbeat.
@@ -65,28 +70,10 @@ pub const LOG_DIRECTIVE: &str = "openraft=off";
 
 /// How long a linearizable read waits for a quorum's confirmation.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The base number of log entries between snapshots. Each server adds a multiple of `SNAPSHOT_STEP` that
-/// depends on its id, because a snapshot keeps the disk busy and must not happen on all servers at once.
-const SNAPSHOT_EVERY: u64 = 1000;
-const SNAPSHOT_STEP: u64 = 130;
-const SNAPSHOT_STEPS: u64 = 5;
-/// A snapshot is also taken when the Raft log exceeds this many bytes.
+/// A snapshot is taken early when the Raft log exceeds this many bytes.
 const LOG_BYTES_MAX: usize = 64 << 20;
-/// The number of log entries kept after a snapshot, for followers that lag slightly.
-const LOG_ENTRIES_KEPT: u64 = 100;
-/// A follower that lags by more entries than this gets a snapshot.
-const LAG_MAX: u64 = 2000;
-const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
-/// openraft's timeout for one snapshot chunk. It is longer than the timeout in `network::transfer`, which
-/// also detects a dead follower.
-const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 60_000;
 /// How often to check the size of the Raft log and whether the disk is stalled.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-const _: () = assert!(
-    LAG_MAX > SNAPSHOT_EVERY + SNAPSHOT_STEPS * SNAPSHOT_STEP,
-    "a snapshot must be able to end a lag"
-);
 
 /// Why a linearizable read was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -139,31 +126,14 @@ struct Shared {
     log: LogStore,
     lead: LeaderTracker,
     links: Links,
-    elections: Elections,
+    /// The vote under which this server last handed over, and its successor.
+    successor: Mutex<Option<(Vote, MetaId)>>,
+    incoming_snapshot: Mutex<IncomingSnapshot>,
     proposals: Proposals,
     /// Serializes raising the feature level with joins; see [`MetaRaft::lock_level`].
     level_lock: tokio::sync::Mutex<()>,
     /// How long the disk has been stalled, in milliseconds.
     stall_ms: AtomicU64,
-}
-
-fn config(me: u64) -> Config {
-    let (election_timeout_min, election_timeout_max) = election_window_ms(me);
-    Config {
-        cluster_name: "capstan".to_owned(),
-        heartbeat_interval: RAFT_HEARTBEAT_MS,
-        election_timeout_min,
-        election_timeout_max,
-        // `election` has its own timer. openraft still refuses votes for `election_timeout_max` after a
-        // message from the leader.
-        enable_elect: false,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY + me % SNAPSHOT_STEPS * SNAPSHOT_STEP),
-        max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
-        replication_lag_threshold: LAG_MAX,
-        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
-        install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
-        ..Config::default()
-    }
 }
 
 impl MetaRaft {
@@ -174,20 +144,14 @@ impl MetaRaft {
         log: LogStore,
         machine: Arc<Machine>,
         links: Links,
-    ) -> Result<Self, Fatal<u64>> {
-        log.stand_down(me.id);
-        let factory = Factory { links: links.clone(), me, log: log.clone() };
+    ) -> Result<Self, RaftError<TypeConfig, ConfigError>> {
         machine.inject_bugs(env.rules);
+        let (config, factory) = (Arc::new(config::for_server(me.id)), Factory::new(links.clone(), me));
         let state_machine = StateMachine::new(Arc::clone(&machine), &log);
-        // openraft picks its random election timeout when `Raft::new` is first polled, on this thread, so
-        // seed its generator now.
-        types::seed_rng(env.random.u64());
-        let raft = Raft::new(me.id, Arc::new(config(me.id)), factory, log.clone(), state_machine).await?;
+        let starting = Raft::new(me.id, config, factory, log.clone(), state_machine);
+        let raft = MetaRuntime::scope(env.random.u64(), starting).await?;
         let lead = LeaderTracker::new(MetaId(me.id), Arc::clone(&env.clock));
         tokio::spawn(lead.clone().run(raft.clone()));
-        let elections =
-            Elections { env: env.clone(), me, raft: raft.clone(), links: links.clone(), lead: lead.clone() };
-        tokio::spawn(elections.clone().run());
         let proposals = Proposals::start(env, raft.clone(), lead.clone());
         let shared = Shared {
             env: env.clone(),
@@ -197,7 +161,8 @@ impl MetaRaft {
             log,
             lead,
             links,
-            elections,
+            successor: Mutex::default(),
+            incoming_snapshot: Mutex::default(),
             proposals,
             level_lock: tokio::sync::Mutex::default(),
             stall_ms: AtomicU64::new(0),
@@ -241,10 +206,12 @@ impl MetaRaft {
     pub async fn read_index(&self) -> Result<Version, ReadError> {
         let not_leader = || ReadError::NotLeader { leader: self.leader_address() };
         self.leads().ok_or_else(not_leader)?;
-        match tokio::time::timeout(READ_TIMEOUT, self.shared.raft.ensure_linearizable()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.shared.raft.ensure_linearizable(ReadPolicy::ReadIndex))
+            .await
+        {
             Ok(Ok(_)) => Ok(self.shared.machine.state().version()),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => Err(not_leader()),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => Err(not_leader()),
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
                 Err(ReadError::NoQuorum)
             }
             Ok(Err(RaftError::Fatal(_))) => Err(ReadError::Stopping),
@@ -313,9 +280,9 @@ impl MetaRaft {
         Some(if is_loopback(&route) && !is_loopback(recorded) { recorded.clone() } else { route })
     }
 
-    /// Returns whether this server grants a pre-vote to a candidate whose log ends at `candidate_log`.
-    pub(crate) async fn grants_pre_vote(&self, candidate_log: Option<LogId>) -> Result<bool, Fatal<u64>> {
-        self.shared.elections.grants(candidate_log).await
+    /// Locks the part of a snapshot that has arrived from the leader.
+    pub(crate) fn incoming_snapshot(&self) -> MutexGuard<'_, IncomingSnapshot> {
+        self.shared.incoming_snapshot.lock()
     }
 
     /// Returns the members, ordered by id.
@@ -353,8 +320,8 @@ impl MetaRaft {
         self.shared.stall_ms.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn metrics(&self) -> RaftMetrics<u64, MetaNode> {
-        self.shared.raft.metrics().borrow().clone()
+    pub(crate) fn metrics(&self) -> Metrics {
+        self.shared.raft.metrics().borrow_watched().clone()
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -395,9 +362,9 @@ impl MetaRaft {
     /// Stops Raft. A leader first tries to transfer its leadership, so that the group is not left without a
     /// leader.
     pub(crate) async fn stop(&self) {
-        let has_successor = self.members().iter().any(|row| row.voter && row.id != self.me());
-        if self.leads().is_some() && has_successor && !self.hand_over_to(None).await {
-            tracing::warn!("no other meta server took over in time");
+        match self.hand_over(|_| true).await {
+            Ok(()) | Err(HandOverError::NotLeader | HandOverError::NoSuccessor) => {}
+            Err(error) => tracing::warn!("this server stops without a successor: {error}"),
         }
         if let Err(error) = self.shared.raft.shutdown().await {
             tracing::warn!(%error, "openraft did not stop cleanly");

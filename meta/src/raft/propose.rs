@@ -1,18 +1,19 @@
 //! Submits commands to the Raft log through a bounded queue. One task writes commands that arrive together as
 //! a single entry.
 //!
-//! openraft 0.9 flushes once per entry, so commands that queue up during a write share the next entry as a
+//! Only a few entries are in flight at once, and the commands that queue up meanwhile share the next entry as a
 //! [`Body::Batch`]. For a command that gets no answer, this module determines whether it was never written or
 //! has an unknown outcome. A command with an unknown outcome may still commit, so its sender retries with the
 //! same request id.
 
 use super::leader_tracker::LeaderTracker;
-use super::types::{MetaNode, Raft, Reply, TypeConfig};
+use super::types::{Raft, Reply, TypeConfig};
 use crate::state::{BATCH_MAX, Body, Command, Done, Outcome};
 use capstan_proto::codec;
 use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::ids::RequestId;
-use openraft::error::ClientWriteError;
+use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -209,13 +210,14 @@ async fn submit(
         let at: UnixMs = env.clock.wall();
         Command { request: RequestId(request), author: "group commit".to_owned(), at, leader: None, body }
     };
-    match raft.client_write_ff(command).await {
+    let (responder, written) = ProgressResponder::complete_only();
+    match raft.client_write_ff(command, Some(responder)).await {
         Err(fatal) => refuse(items, &ProposeError::Unknown(fatal.to_string())),
-        Ok(written) => {
+        Ok(()) => {
             tokio::spawn(async move {
                 let _place = place;
                 let result = match tokio::time::timeout(PROPOSE_TIMEOUT, written).await {
-                    Ok(Ok(result)) => result.map_err(|error| unknown_outcome(&error)),
+                    Ok(Ok(result)) => result.map_err(|error| propose_error(&error)),
                     Ok(Err(_)) => {
                         Err(ProposeError::Unknown("the leader stopped before it was confirmed".to_owned()))
                     }
@@ -231,14 +233,17 @@ async fn submit(
     }
 }
 
-/// Converts an openraft write error to an unknown outcome. openraft returns `ForwardToLeader` both for a
-/// command that it never accepted and for one that another leader's log overwrote here. The latter may still
-/// be in a third server's log and commit from there, so neither case is a definite failure.
-fn unknown_outcome(error: &ClientWriteError<u64, MetaNode>) -> ProposeError {
-    ProposeError::Unknown(match error {
-        ClientWriteError::ForwardToLeader(_) => "this server lost its leadership in the meantime".to_owned(),
-        ClientWriteError::ChangeMembershipError(error) => error.to_string(),
-    })
+fn propose_error(error: &ClientWriteError<TypeConfig>) -> ProposeError {
+    match error {
+        ClientWriteError::ForwardToLeader(_) => ProposeError::NotLeader { leader: None },
+        // Another leader has overwritten the entry here, but it may still commit from a third server's log.
+        ClientWriteError::LogEntryDiscarded(_) => {
+            ProposeError::Unknown("this server lost its leadership in the meantime".to_owned())
+        }
+        ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
+            ProposeError::Unknown(error.to_string())
+        }
+    }
 }
 
 fn refuse(items: Vec<QueuedCommand>, error: &ProposeError) {

@@ -7,21 +7,22 @@
 
 use super::feed::{Change, Feed, Follow};
 use super::journal::Journal;
-use super::log_store::{SNAPSHOT, snapshot_failed};
-use super::types::{Entry, LogId, Reply, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
+use super::log_store::{SNAPSHOT, unreadable};
+use super::types::{Entry, LogId, Reply, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::state::{Body, Command, State, Switches};
 use capstan_proto::codec;
 use capstan_proto::env::Op;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rules::{Break, Rules};
-use openraft::storage::RaftStateMachine;
-use openraft::{EntryPayload, ErrorVerb, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::io::{self, Cursor};
+use std::io;
 use std::sync::Arc;
+use tokio_stream::{Stream, StreamExt};
 
 /// The version byte of an encoded snapshot (`Image`), and of the `Record` that holds it in the store.
 const FORMAT: u8 = 1;
@@ -45,10 +46,13 @@ struct Record {
     image: Vec<u8>,
 }
 
-#[derive(Clone)]
-struct CachedSnapshot {
-    meta: SnapshotMeta,
-    image: Arc<Vec<u8>>,
+fn read_record(bytes: &[u8]) -> io::Result<Record> {
+    codec::decode(FORMAT, bytes).map_err(|why| unreadable("the snapshot", &why))
+}
+
+/// Returns the last log entry that the store's snapshot record covers.
+pub(super) fn last_log_id_of(record: &[u8]) -> io::Result<Option<LogId>> {
+    Ok(read_record(record)?.meta.last_log_id)
 }
 
 struct Inner {
@@ -58,7 +62,7 @@ struct Inner {
     /// The ids of all past and present members. An id is never reused.
     used_ids: BTreeSet<u64>,
     feed: Feed,
-    snapshot: Option<CachedSnapshot>,
+    snapshot: Option<Snapshot>,
     switches: Switches,
 }
 
@@ -82,16 +86,9 @@ impl Machine {
             switches: Switches::default(),
         };
         if let Some(bytes) = record {
-            let bad = |why: &dyn std::fmt::Display| {
-                let text = format!(
-                    "the snapshot in the store cannot be read: {why}. Remove this server, rejoin with a new id (an \
-                     empty --dir, then `capstan meta members replace`)"
-                );
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            };
-            let record: Record = codec::decode(FORMAT, bytes).map_err(|why| bad(&why))?;
-            let (image, state) = read_image(&record.image).map_err(|why| bad(&why))?;
-            inner.restore(image, state, CachedSnapshot { meta: record.meta, image: Arc::new(record.image) });
+            let record = read_record(bytes)?;
+            let (image, state) = read_image(&record.image).map_err(|why| unreadable("the snapshot", &why))?;
+            inner.restore(image, state, Snapshot { meta: record.meta, snapshot: Arc::new(record.image) });
         }
         Ok(Arc::new(Self { inner: Mutex::new(inner), saving: tokio::sync::Mutex::default() }))
     }
@@ -130,7 +127,7 @@ impl Machine {
         self.inner.lock().membership.membership().get_node(&id).is_some()
     }
 
-    fn snapshot_is_older_than(&self, fresh: &CachedSnapshot) -> bool {
+    fn snapshot_is_older_than(&self, fresh: &Snapshot) -> bool {
         let inner = self.inner.lock();
         inner.snapshot.as_ref().is_none_or(|old| old.meta.last_log_id <= fresh.meta.last_log_id)
     }
@@ -142,7 +139,7 @@ impl Machine {
 }
 
 impl Inner {
-    fn restore(&mut self, image: Image, state: State, kept: CachedSnapshot) {
+    fn restore(&mut self, image: Image, state: State, kept: Snapshot) {
         self.feed = Feed::starting_at(state.version());
         self.state = Arc::new(state);
         self.applied = image.applied;
@@ -225,16 +222,17 @@ async fn run_blocking<T: Send + 'static>(
     }
 }
 
-async fn save(journal: &Journal, kept: &CachedSnapshot) -> io::Result<()> {
+async fn save(journal: &Journal, kept: &Snapshot) -> io::Result<()> {
     let kept = kept.clone();
-    let encode = move || codec::encode(FORMAT, &Record { meta: kept.meta, image: kept.image.to_vec() });
+    let encode = move || codec::encode(FORMAT, &Record { meta: kept.meta, image: kept.snapshot.to_vec() });
     let bytes = run_blocking(journal, encode).await?.map_err(io::Error::other)?;
     journal.write(vec![Op::Put(SNAPSHOT.to_vec(), bytes)]).await
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
-        let failed = |error: io::Error| snapshot_failed(ErrorVerb::Write, &error);
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let state = Arc::clone(&self.state);
         let (applied, membership, ever) = (self.applied, self.membership.clone(), self.used_ids.clone());
         let encode = move || {
@@ -242,40 +240,40 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             let checksum = crc32c::crc32c(&state);
             codec::encode(FORMAT, &Image { applied, membership, ever, state, checksum })
         };
-        let image = run_blocking(&self.journal, encode).await.map_err(failed)?;
-        let image = image.map_err(|error| snapshot_failed(ErrorVerb::Write, &error))?;
-        // The id is derived from the log and not from a clock, so that a simulation seed reproduces it.
-        let snapshot_id = self.applied.map_or_else(|| "empty".to_owned(), |at| format!("{at}"));
-        let meta =
-            SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone(), snapshot_id };
-        let kept = CachedSnapshot { meta: meta.clone(), image: Arc::new(image) };
-        let image = kept.image.to_vec();
+        let image = run_blocking(&self.journal, encode).await?.map_err(io::Error::other)?;
+        let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
+        let kept = Snapshot { meta, snapshot: Arc::new(image) };
         let _saving = self.machine.saving.lock().await;
         // A newer snapshot may have been installed meanwhile. This older one must not replace it, because the
         // log entries between the two are gone.
         if self.machine.snapshot_is_older_than(&kept) {
-            save(&self.journal, &kept).await.map_err(failed)?;
-            self.machine.inner.lock().snapshot = Some(kept);
+            save(&self.journal, &kept).await?;
+            self.machine.inner.lock().snapshot = Some(kept.clone());
         }
-        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(image)) })
+        Ok(kept)
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let inner = self.machine.inner.lock();
         Ok((inner.applied, inner.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Reply>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        let mut inner = self.machine.inner.lock();
-        Ok(entries.into_iter().map(|entry| inner.apply(entry)).collect())
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let reply = self.machine.inner.lock().apply(entry);
+            if let Some(responder) = responder {
+                responder.send(reply);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -290,29 +288,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::new(Cursor::new(Vec::new())))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let failed = |error: io::Error| snapshot_failed(ErrorVerb::Write, &error);
-        let image = Arc::new(snapshot.into_inner());
-        let kept = CachedSnapshot { meta: meta.clone(), image: Arc::clone(&image) };
-        let read = run_blocking(&self.journal, move || read_image(&image)).await.map_err(failed)?;
-        let (image, state) = read.map_err(|why| snapshot_failed(ErrorVerb::Read, &io::Error::other(why)))?;
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: SnapshotData) -> io::Result<()> {
+        let kept = Snapshot { meta: meta.clone(), snapshot: Arc::clone(&image) };
+        let (image, state) =
+            run_blocking(&self.journal, move || read_image(&image)).await?.map_err(io::Error::other)?;
         let _saving = self.machine.saving.lock().await;
-        save(&self.journal, &kept).await.map_err(failed)?;
+        save(&self.journal, &kept).await?;
         self.machine.inner.lock().restore(image, state, kept);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
-        let kept = self.machine.inner.lock().snapshot.clone();
-        Ok(kept
-            .map(|kept| Snapshot { meta: kept.meta, snapshot: Box::new(Cursor::new(kept.image.to_vec())) }))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.machine.inner.lock().snapshot.clone())
     }
 }

@@ -1,12 +1,15 @@
 //! Runs openraft's storage test suite on both stores, and tests recovery after a restart.
 
 use super::log_store::{Identity, LogStore};
+use super::runtime::MetaRuntime;
 use super::state_machine::{Machine, StateMachine};
-use super::types::{LogId, StorageError, StoreToken, TypeConfig, Vote};
+use super::types::{LogId, StoreToken, TypeConfig, Vote};
 use capstan_proto::env::{Disk, Fault, FaultyStore, MemStore, Op, RealDisk, Store};
+use openraft::rt::AsyncRuntime;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite, blank_ent};
-use openraft::{RaftLogReader, RaftSnapshotBuilder};
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +20,9 @@ type Made = (Option<tempfile::TempDir>, Arc<dyn Store>);
 impl<F: Fn() -> Made + Send + Sync>
     StoreBuilder<TypeConfig, LogStore, StateMachine, Option<tempfile::TempDir>> for Builder<F>
 {
-    async fn build(&self) -> Result<(Option<tempfile::TempDir>, LogStore, StateMachine), StorageError> {
+    async fn build(
+        &self,
+    ) -> Result<(Option<tempfile::TempDir>, LogStore, StateMachine), StorageError<TypeConfig>> {
         let (guard, store) = (self.0)();
         let (log, found) = LogStore::open(store).expect("a fresh store");
         let machine = Machine::open(found.snapshot.as_deref()).expect("a fresh store");
@@ -34,12 +39,13 @@ fn on_sled() -> Made {
 
 #[test]
 fn openrafts_storage_suite_passes_in_memory() {
-    Suite::test_all(Builder(|| (None, Arc::new(MemStore::new()) as Arc<dyn Store>))).expect("the suite");
+    let in_memory = || (None, Arc::new(MemStore::new()) as Arc<dyn Store>);
+    MetaRuntime::run(Suite::test_all(Builder(in_memory))).expect("the suite");
 }
 
 #[test]
 fn openrafts_storage_suite_passes_on_sled() {
-    Suite::test_all(Builder(on_sled)).expect("the suite");
+    MetaRuntime::run(Suite::test_all(Builder(on_sled))).expect("the suite");
 }
 
 fn open(store: &Arc<dyn Store>) -> (LogStore, StateMachine, Arc<Machine>) {
@@ -59,7 +65,10 @@ async fn a_restart_finds_vote_log_identity_and_snapshot_as_they_were() {
         log.save_vote(&Vote::new_committed(4, 3)).await.expect("memory");
         let entries: Vec<_> = (1..=9).map(|n| blank_ent::<TypeConfig>(4, 3, n)).collect();
         log.blocking_append(entries.clone()).await.expect("memory");
-        machine.apply(entries.into_iter().take(6)).await.expect("memory");
+        machine
+            .apply(tokio_stream::iter(entries.into_iter().take(6).map(|entry| Ok((entry, None)))))
+            .await
+            .expect("memory");
         machine.get_snapshot_builder().await.build_snapshot().await.expect("memory");
         log.purge(entries_id(4)).await.expect("memory");
     }
@@ -77,18 +86,20 @@ fn entries_id(index: u64) -> LogId {
 }
 
 #[tokio::test]
-async fn a_leader_that_restarts_is_only_a_candidate_of_its_term() {
-    let store: Arc<dyn Store> = Arc::new(MemStore::new());
-    let (mut log, ..) = open(&store);
-    log.save_vote(&Vote::new_committed(4, 3)).await.expect("memory");
-    log.stand_down(2);
-    assert_eq!(
-        log.read_vote().await.expect("memory"),
-        Some(Vote::new_committed(4, 3)),
-        "another's vote stays"
-    );
-    log.stand_down(3);
-    assert_eq!(log.read_vote().await.expect("memory"), Some(Vote::new(4, 3)));
+async fn a_store_that_lacks_both_its_log_and_its_snapshot_is_refused_with_the_remedy() {
+    for snapshot_index in [None, Some(3)] {
+        let store: Arc<dyn Store> = Arc::new(MemStore::new());
+        let (mut log, mut machine, _) = open(&store);
+        if let Some(index) = snapshot_index {
+            let entry = blank_ent::<TypeConfig>(4, 3, index);
+            machine.apply(tokio_stream::once(Ok((entry, None)))).await.expect("memory");
+            machine.get_snapshot_builder().await.build_snapshot().await.expect("memory");
+        }
+        log.purge(entries_id(9)).await.expect("memory");
+        let error = LogStore::open(store).err().expect("refused").to_string();
+        assert!(error.contains("neither the Raft log up to entry 9 nor a snapshot"), "{error}");
+        assert!(error.contains("capstan meta members replace"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -131,58 +142,38 @@ async fn after_a_write_that_failed_nothing_more_is_written() {
     }
 }
 
-/// Opens the log of server 3 under this vote, on a disk whose flushes take `flush_takes`.
-async fn open_under(vote: Vote, flush_takes: Duration) -> (LogStore, MemStore) {
-    let store = MemStore::with_flush(flush_takes);
-    let (mut log, ..) = open(&(Arc::new(store.clone()) as Arc<dyn Store>));
-    log.stand_down(3);
-    // The vote is in force at once, so its own flush need not be awaited.
-    let _ = tokio::time::timeout(A_MOMENT, log.save_vote(&vote)).await;
-    (log, store)
-}
-
-const NEVER: Duration = Duration::from_secs(3600);
 const A_MOMENT: Duration = Duration::from_millis(50);
 
-#[tokio::test]
-async fn a_leader_replicates_during_its_flush_but_reveals_no_commit_before_it() {
-    let (mut log, _) = open_under(Vote::new_committed(4, 3), NEVER).await;
-    log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect("memory");
-    let committed = Some(entries_id(1));
-    let applying = tokio::time::timeout(A_MOMENT, log.save_committed(committed)).await;
-    assert!(applying.is_err(), "the entry would be applied before it is on this disk");
-    assert_eq!(log.commit_to_announce(committed, A_MOMENT).await, None);
+/// Opens a log on a disk whose flushes never end.
+fn open_on_hanging_disk() -> LogStore {
+    open(&(Arc::new(MemStore::with_flush(Duration::from_secs(3600))) as Arc<dyn Store>)).0
 }
 
 #[tokio::test]
-async fn an_entry_that_the_leader_has_committed_survives_a_power_loss() {
-    let (mut log, store) = open_under(Vote::new_committed(4, 3), A_MOMENT).await;
-    log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect("memory");
-    let committed = Some(entries_id(1));
-    log.save_committed(committed).await.expect("memory");
-    store.lose_unflushed();
-    assert_eq!(log.commit_to_announce(committed, NEVER).await, committed);
-    let (mut log, _) = LogStore::open(Arc::new(store)).expect("readable");
-    assert_eq!(log.get_log_state().await.expect("memory").last_log_id, committed);
+async fn entries_can_be_read_during_their_flush_but_are_reported_only_after_it() {
+    let mut log = open_on_hanging_disk();
+    let appending = log.blocking_append([blank_ent::<TypeConfig>(4, 2, 1)]);
+    assert!(tokio::time::timeout(A_MOMENT, appending).await.is_err());
+    assert_eq!(log.try_get_log_entries(..).await.expect("memory").len(), 1);
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_lead_acknowledges_entries_only_after_its_flush() {
-    for vote in [Vote::new_committed(4, 2), Vote::new(4, 3)] {
-        let (mut log, _) = open_under(vote, NEVER).await;
-        let appending = log.blocking_append([blank_ent::<TypeConfig>(4, 2, 1)]);
-        assert!(tokio::time::timeout(A_MOMENT, appending).await.is_err(), "{vote}");
+async fn a_vote_waits_for_its_flush_unless_it_only_records_that_the_candidate_has_won() {
+    let mut log = open_on_hanging_disk();
+    for (vote, waits) in [
+        (Vote::new(4, 2), true),
+        (Vote::new_committed(4, 2), false),
+        (Vote::new_committed(4, 3), true),
+        (Vote::new(5, 3), true),
+    ] {
+        assert_eq!(tokio::time::timeout(A_MOMENT, log.save_vote(&vote)).await.is_err(), waits, "{vote}");
     }
 }
 
 #[tokio::test]
-async fn a_leader_whose_flush_fails_commits_nothing() {
-    let store: Arc<dyn Store> = Arc::new(FaultyStore::new(Arc::new(MemStore::new()), Fault::Flush(2)));
+async fn an_append_whose_flush_fails_is_reported_as_failed() {
+    let store: Arc<dyn Store> = Arc::new(FaultyStore::new(Arc::new(MemStore::new()), Fault::Flush(1)));
     let (mut log, ..) = open(&store);
-    log.stand_down(3);
-    log.save_vote(&Vote::new_committed(4, 3)).await.expect("the first flush");
-    log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect("not flushed yet");
-    let error = log.save_committed(Some(entries_id(1))).await.expect_err("the second flush");
+    let error = log.blocking_append([blank_ent::<TypeConfig>(4, 3, 1)]).await.expect_err("the first flush");
     assert!(error.to_string().contains("injected fault"), "{error}");
-    assert_eq!(log.commit_to_announce(Some(entries_id(1)), NEVER).await, None);
 }

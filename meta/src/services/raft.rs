@@ -1,47 +1,54 @@
-//! The Raft service, which receives messages from the other meta servers.
+//! The Raft service, which receives messages from the other meta servers, of this release or an earlier one.
 //!
 //! Every Raft message names the data directory that it is meant for, and a message for another directory is
 //! refused before openraft sees it. A request for a vote or a pre-vote from a removed server is refused with
 //! an error that informs it of its removal.
 
 use crate::host::Host;
-use crate::raft::wire::{self, Addressing, Kind, MemberIdentity};
-use crate::raft::{LogId, MetaRaft, REMOVED, TypeConfig};
+use crate::raft::wire::{self, Addressing, Appended, Candidacy, Kind, MemberIdentity, Reply, SnapshotChunk};
+use crate::raft::{LogId, MetaRaft, REMOVED, TypeConfig, Vote};
 use capstan_proto::rpc::transport::Origin;
 use capstan_proto::rpc::v1;
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use prost::Message;
+use serde::de::DeserializeOwned;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// The maximum size of a snapshot. A cluster state at all its limits is far smaller.
-const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
-
 pub(crate) struct RaftService(pub(crate) Arc<Host>);
+
+/// A message, and the remote address of the connection on which it arrived.
+struct Received {
+    envelope: v1::Envelope,
+    origin: Option<SocketAddr>,
+}
 
 #[tonic::async_trait]
 impl v1::raft_server::Raft for RaftService {
     async fn call(&self, request: Request<v1::Envelope>) -> Result<Response<v1::Envelope>, Status> {
         let origin = request.extensions().get::<Origin>().map(|origin| origin.from);
-        let envelope = request.into_inner();
-        let kind = Kind::of(&envelope)?;
+        let message = Received { envelope: request.into_inner(), origin };
+        let kind = Kind::of(&message.envelope)?;
         let answer = match kind {
             Kind::Status => self.status().await,
-            Kind::Invite => self.invite(&envelope).await?,
-            Kind::Append => self.append(&envelope, origin).await?,
-            Kind::Vote => self.vote(&envelope, origin).await?,
-            Kind::PreVote => self.pre_vote(&envelope, origin).await?,
-            Kind::Snapshot => self.snapshot(&envelope).await?,
-            Kind::Campaign => self.campaign(&envelope).await?,
-            Kind::Renew => self.renew(&envelope).await?,
+            Kind::Invite => self.invite(&message.envelope).await?,
+            Kind::Append => self.append(&message).await?,
+            Kind::Vote | Kind::SuccessorVote => self.vote(kind, &message).await?,
+            Kind::PreVote => self.pre_vote(&message).await?,
+            Kind::Snapshot => self.snapshot(&message).await?,
+            Kind::HandOver => self.hand_over(&message).await?,
+            Kind::Campaign => self.campaign(&message).await?,
+            Kind::Renew => self.renew(&message).await?,
+            Kind::Detours => wire::pack(kind, &self.0.links.routes().learned)?,
         };
         Ok(Response::new(answer))
     }
 }
 
-fn packed<T: serde::Serialize>(kind: Kind, body: &T) -> Result<v1::Envelope, Status> {
-    wire::pack(kind, body).map_err(|why| Status::internal(why.to_string()))
+/// Returns the status for an error with which openraft has stopped.
+fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 /// Refuses a candidate only if it is known to be removed or replaced. A new member may not be known here yet,
@@ -61,93 +68,103 @@ impl RaftService {
 
     async fn invite(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
         let bad = |why: &str| Status::invalid_argument(format!("invitation: {why}"));
-        let seat = v1::Invitation::decode(envelope.body.clone()).map_err(|why| bad(&why.to_string()))?;
-        if seat.id == 0 {
+        let invitation =
+            v1::Invitation::decode(envelope.body.clone()).map_err(|why| bad(&why.to_string()))?;
+        if invitation.id == 0 {
             return Err(bad("meta servers are numbered from 1"));
         }
-        if self.0.identity().await.store.0[..] != seat.store[..] {
+        if self.0.identity().await.store.0[..] != invitation.store[..] {
             return Err(bad("it is for another directory"));
         }
         self.0
-            .accept_member_id(seat.id)
+            .accept_member_id(invitation.id)
             .await
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(self.status().await)
     }
 
-    /// Checks that a message is addressed to this server, and records where it came from.
-    async fn receive(&self, ends: Addressing, origin: Option<SocketAddr>) -> Result<&MetaRaft, Status> {
+    /// Decodes a message, checks that it is addressed to this server, and records where it came from. Returns
+    /// its sender and its body.
+    async fn open<T: DeserializeOwned>(
+        &self,
+        message: &Received,
+    ) -> Result<(&MetaRaft, MemberIdentity, T), Status> {
+        let (ends, body): (Addressing, T) = wire::unpack(&message.envelope)?;
         self.0.is_for_me(ends.to).await?;
-        if let Some(origin) = origin {
+        if let Some(origin) = message.origin {
             self.0.links.routes().note_origin(ends.from, origin);
         }
-        Ok(&self.0.member()?.raft)
+        Ok((&self.0.member()?.raft, ends.from, body))
     }
 
-    async fn append(
-        &self,
-        envelope: &v1::Envelope,
-        origin: Option<SocketAddr>,
-    ) -> Result<v1::Envelope, Status> {
-        let (ends, rpc): (Addressing, AppendEntriesRequest<TypeConfig>) = wire::unpack(envelope)?;
-        let raft = self.receive(ends, origin).await?;
-        packed(Kind::Append, &raft.raft().append_entries(rpc).await)
+    async fn append(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        let (raft, _, request) = self.open::<AppendEntriesRequest<TypeConfig>>(message).await?;
+        let last = request.last_log_id();
+        let result = raft.raft().append_entries(request).await.map_err(stopped)?;
+        wire::pack(Kind::Append, &Reply::Ok(Appended::from_result(result, last)))
     }
 
-    async fn vote(
-        &self,
-        envelope: &v1::Envelope,
-        origin: Option<SocketAddr>,
-    ) -> Result<v1::Envelope, Status> {
-        let (ends, rpc): (Addressing, VoteRequest<u64>) = wire::unpack(envelope)?;
-        let raft = self.receive(ends, origin).await?;
-        check_candidate(raft, ends.from)?;
-        packed(Kind::Vote, &raft.raft().vote(rpc).await)
+    async fn vote(&self, kind: Kind, message: &Received) -> Result<v1::Envelope, Status> {
+        let (raft, candidate, request) = if kind == Kind::SuccessorVote {
+            let (raft, candidate, (candidacy, leader)) = self.open::<(Candidacy, Vote)>(message).await?;
+            (raft, candidate, candidacy.into_request(Some(leader)))
+        } else {
+            let (raft, candidate, candidacy) = self.open::<Candidacy>(message).await?;
+            (raft, candidate, candidacy.into_request(raft.handed_over_to(candidate.id)))
+        };
+        check_candidate(raft, candidate)?;
+        wire::pack(kind, &Reply::Ok(raft.raft().vote(request).await.map_err(stopped)?))
     }
 
-    async fn pre_vote(
-        &self,
-        envelope: &v1::Envelope,
-        origin: Option<SocketAddr>,
-    ) -> Result<v1::Envelope, Status> {
-        let (ends, last_log): (Addressing, Option<LogId>) = wire::unpack(envelope)?;
-        let raft = self.receive(ends, origin).await?;
-        check_candidate(raft, ends.from)?;
-        let granted = raft.grants_pre_vote(last_log).await;
-        packed(Kind::PreVote, &granted.map_err(|error| Status::unavailable(error.to_string()))?)
+    async fn pre_vote(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        let (raft, candidate, last_log_id) = self.open::<Option<LogId>>(message).await?;
+        check_candidate(raft, candidate)?;
+        let response = raft.raft().pre_vote(wire::pre_vote_request(candidate.id, last_log_id)).await;
+        wire::pack(Kind::PreVote, &response.map_err(stopped)?.vote_granted)
     }
 
-    async fn snapshot(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let (ends, rpc): (Addressing, InstallSnapshotRequest<TypeConfig>) = wire::unpack(envelope)?;
-        self.0.is_for_me(ends.to).await?;
-        if rpc.offset.saturating_add(rpc.data.len() as u64) > SNAPSHOT_BYTES_MAX {
-            return Err(Status::invalid_argument("the snapshot is larger than any cluster state can be"));
+    async fn snapshot(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        let (raft, _, chunk) = self.open::<SnapshotChunk>(message).await?;
+        let leader = chunk.vote;
+        let mut vote = raft.raft().with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
+        // A deposed leader must not disturb the transfer of its successor.
+        if leader >= vote {
+            let snapshot = raft.incoming_snapshot().add(chunk);
+            if let Some(snapshot) = snapshot.map_err(|why| Status::failed_precondition(why.to_string()))? {
+                vote = raft.raft().install_full_snapshot(leader, snapshot).await.map_err(stopped)?.vote;
+            }
         }
-        packed(Kind::Snapshot, &self.0.member()?.raft.raft().install_snapshot(rpc).await)
+        wire::pack(Kind::Snapshot, &Reply::Ok(vote))
     }
 
-    /// Checks that the message comes from the leader and is addressed to this server.
-    async fn require_from_leader(&self, envelope: &v1::Envelope) -> Result<&MetaRaft, Status> {
-        let ends: Addressing = wire::unpack(envelope)?;
-        self.0.is_for_me(ends.to).await?;
-        let raft = &self.0.member()?.raft;
+    async fn hand_over(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        let (raft, _, (leader, successor, last_log_id)) = self.open(message).await?;
+        let request = TransferLeaderRequest::new(leader, successor, last_log_id);
+        let accepted = raft.raft().handle_transfer_leader(request).await.map_err(stopped)?;
+        accepted.map_err(|why| Status::failed_precondition(why.to_string()))?;
+        Ok(wire::envelope(Kind::HandOver, bytes::Bytes::new()))
+    }
+
+    /// Checks that a message without a body comes from the leader and is addressed to this server.
+    async fn require_from_leader(&self, message: &Received) -> Result<&MetaRaft, Status> {
+        let (raft, sender, ()) = self.open(message).await?;
         // The leader may count as silent here, because it pauses its heartbeats for a hand-over.
-        match raft.metrics().current_leader == Some(ends.from.id) {
+        match raft.metrics().current_leader == Some(sender.id) {
             true => Ok(raft),
             false => Err(Status::failed_precondition("only the meta leader may send this message")),
         }
     }
 
-    async fn renew(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        self.require_from_leader(envelope).await?;
+    async fn renew(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        self.require_from_leader(message).await?;
         self.0.request_restart();
         Ok(wire::envelope(Kind::Renew, bytes::Bytes::new()))
     }
 
-    async fn campaign(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
-        let raft = self.require_from_leader(envelope).await?;
-        let triggered = raft.raft().trigger().elect().await;
-        triggered.map_err(|error| Status::unavailable(error.to_string()))?;
+    async fn campaign(&self, message: &Received) -> Result<v1::Envelope, Status> {
+        let raft = self.require_from_leader(message).await?;
+        let asks_for_pre_votes = false;
+        raft.raft().trigger().elect(asks_for_pre_votes).await.map_err(stopped)?;
         Ok(wire::envelope(Kind::Campaign, bytes::Bytes::new()))
     }
 }

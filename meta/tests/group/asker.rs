@@ -122,6 +122,14 @@ impl TestClient {
         }
     }
 
+    /// Adds `entries` entries to the Raft log. They are rejected changes, which leave the history short.
+    pub(crate) async fn fill_log(&mut self, entries: usize, within: Duration) {
+        for _ in 0..entries {
+            let answer = self.set(self.fresh_id(), "not a number", within).await;
+            assert!(matches!(answer, Answer::Rejected(_)), "{answer:?}");
+        }
+    }
+
     pub(crate) async fn state(&mut self) -> v1::StateReply {
         let request = v1::StateRequest { linearizable: true };
         let call = |mut admin: AdminClient<Channel>| -> Call<_> {

@@ -1,20 +1,22 @@
 //! The leadership stays with a healthy leader, leaves one that the data nodes cannot reach, and works while a
 //! member's name resolves to an old address.
 
-use crate::asker::{Answer, Consistency, TestClient};
-use crate::servers::{Server, founders, group};
+use crate::asker::TestClient;
+use crate::cut::relay_between;
+use crate::servers::{Server, founders, group, unstarted_group};
+use crate::waits::{commit_on, eventually};
 use capstan_meta::bootstrap::Peer;
 use capstan_proto::env::{BoxFuture, Listener, Net, RealNet, Stream};
 use capstan_proto::rpc::v1::{self, change_members_request::Change, nodes_client::NodesClient};
 use capstan_proto::rpc::{redirect, transport};
 use capstan_proto::timing::META_FAILOVER_MAX_MS;
+use capstan_testkit::proxy::Link;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// Long enough for a server that hears no leader to start several elections, if it could.
 const SEVERAL_ELECTIONS: Duration = Duration::from_millis(3 * META_FAILOVER_MAX_MS);
 
@@ -59,33 +61,10 @@ fn named_group(count: u64) -> (Vec<Server>, Arc<DeadEnds>) {
     (listening.iter().map(start).collect(), net)
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
-}
-
 /// Returns the leader's index in the list of servers, and its term.
 async fn leadership(asker: &mut TestClient) -> (usize, u64) {
     let leader = asker.leader().await;
     (leader as usize - 1, asker.state().await.term)
-}
-
-/// Commits a change, and waits until every one of `servers` has applied it.
-async fn commit_on(asker: &mut TestClient, servers: &[Server]) {
-    let id = asker.fresh_id();
-    assert!(matches!(asker.set(id, "1000", LIMIT).await, Answer::Done { .. }));
-    for server in servers.chunks(1) {
-        let mut alone = TestClient::of(server);
-        eventually("the server has applied the change", async || {
-            let events = alone.try_events_by_author(Consistency::Local, LIMIT).await;
-            events.is_ok_and(|events| events.contains_key(&id.to_string()))
-        })
-        .await;
-    }
 }
 
 /// Waits until a server declines a linearizable read with a redirect to `leader`, or without one.
@@ -100,7 +79,7 @@ async fn await_redirect(asker: &mut TestClient, server: &Server, leader: Option<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_server_that_nobody_reaches_does_not_disturb_the_leader() {
+async fn a_restarted_server_that_is_unreachable_does_not_disturb_the_leader() {
     let (mut servers, net) = named_group(3);
     let mut asker = TestClient::of(&servers);
     commit_on(&mut asker, &servers).await;
@@ -152,6 +131,71 @@ async fn a_member_whose_name_is_stale_is_reached_at_the_address_of_its_connectio
     await_redirect(&mut asker, &servers[2], Some(&address)).await;
     net.set(&[]);
     await_redirect(&mut asker, &servers[2], Some(&name)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_members_whose_names_are_stale_reach_each_other_and_are_shown_as_reachable() {
+    let (mut servers, net) = named_group(3);
+    let mut asker = TestClient::of(&servers);
+    commit_on(&mut asker, &servers).await;
+    net.set(&[&name_of(servers[1].address()), &name_of(servers[2].address())]);
+    for moved in &mut servers[1..] {
+        moved.kill();
+        moved.start();
+    }
+    for server in servers.chunks(1) {
+        let mut alone = TestClient::of(server);
+        eventually("the server shows a quorum and all members as reachable", async || {
+            alone
+                .members()
+                .await
+                .is_ok_and(|it| it.quorum && it.members.iter().all(|member| member.reachable))
+        })
+        .await;
+    }
+    servers.remove(0);
+    commit_on(&mut TestClient::of(&servers), &servers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connected_majority_elects_a_leader_although_one_of_them_still_hears_the_old_one() {
+    let mut servers = unstarted_group(5);
+    let cuts = relay_between(&mut servers);
+    servers.iter_mut().for_each(Server::start);
+    let mut asker = TestClient::of(&servers);
+    commit_on(&mut asker, &servers).await;
+    let leader = leadership(&mut asker).await.0;
+    servers.rotate_left(leader);
+    servers.pop();
+    let old = servers[0].config.id as u16;
+    let both_ways = |to| [Link::OneWay { from: old, to }, Link::OneWay { from: to, to: old }];
+    cuts.cut_only(&Vec::from_iter(servers[2..].iter().flat_map(|it| both_ways(it.config.id as u16))));
+    commit_on(&mut TestClient::of(&servers[1..]), &servers[1..]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_restarts_never_resumes_its_term() {
+    let mut servers = group(1);
+    let mut asker = TestClient::of(&servers);
+    let term = leadership(&mut asker).await.1;
+    servers[0].stop().await.expect("a stop in good order");
+    servers[0].start();
+    assert!(leadership(&mut asker).await.1 > term);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_restarts_does_not_depose_its_successor() {
+    let mut servers = group(3);
+    let mut asker = TestClient::of(&servers);
+    // Within one term, the server with the highest id would win.
+    asker.change(Change::Lead(3)).await.expect("it hands over");
+    commit_on(&mut asker, &servers).await;
+    servers[2].kill();
+    commit_on(&mut asker, &servers[..2]).await;
+    let before = leadership(&mut asker).await;
+    servers[2].start();
+    commit_on(&mut asker, &servers).await;
+    assert_eq!(leadership(&mut asker).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread")]

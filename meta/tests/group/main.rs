@@ -3,12 +3,17 @@
 mod asker;
 mod cut;
 mod faults;
+mod hand_over;
+mod kills;
 mod leadership;
 mod lost_store;
 mod membership;
 mod refusals;
 mod servers;
 mod slow;
+mod stream;
+mod trap;
+mod waits;
 
 use asker::{Answer, TestClient};
 use servers::{Server, founders, group};

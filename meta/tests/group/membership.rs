@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 
-fn newcomer(id: u64) -> Server {
+pub(crate) fn newcomer(id: u64) -> Server {
     let mut server = Server::in_memory(id, &free_address(), &[]);
     server.config.joins = true;
     server
@@ -19,7 +19,7 @@ fn add(id: u64, server: &Server) -> Change {
     Change::Add(Member { id, address: server.address().to_owned(), ..Member::default() })
 }
 
-fn replace(old: u64, id: u64, server: &Server) -> Change {
+pub(crate) fn replace(old: u64, id: u64, server: &Server) -> Change {
     let fresh = Some(Member { id, address: server.address().to_owned(), ..Member::default() });
     Change::Replace(ReplaceMember { old, fresh })
 }
@@ -29,7 +29,7 @@ async fn done(asker: &mut TestClient) {
     assert_eq!(asker.set(id, "1000", SOON).await, Answer::Done { repeated: false });
 }
 
-async fn voters(asker: &mut TestClient) -> Vec<u64> {
+pub(crate) async fn voters(asker: &mut TestClient) -> Vec<u64> {
     let members = asker.members().await.expect("a group");
     members.members.into_iter().filter(|member| member.voter).map(|member| member.id).collect()
 }
@@ -120,7 +120,7 @@ async fn a_server_that_lost_its_dir_rejoins_only_under_a_new_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_that_would_leave_no_quorum_or_name_nobody_are_refused() {
+async fn changes_that_would_leave_no_quorum_or_name_no_member_are_refused() {
     let mut servers = group(3);
     let mut asker = TestClient::of(&servers);
     let leader = asker.leader().await;

@@ -85,15 +85,25 @@ impl Server {
         }
     }
 
+    /// Returns whether the server has been started, and has not ended.
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.is_some() && self.ended.lock().expect("not poisoned").is_none()
+    }
+
     /// Simulates SIGKILL and a power loss. Returns when all of the server's tasks have stopped.
     pub(crate) fn kill(&mut self) {
+        self.kill_without_power_failure();
+        if let Some(disk) = &self.disk {
+            disk.lose_power();
+        }
+    }
+
+    /// Simulates SIGKILL, which keeps the writes that were not flushed.
+    pub(crate) fn kill_without_power_failure(&mut self) {
         let Some((runtime, stop)) = self.running.take() else { return };
         // Leak the sender: the server must not shut down gracefully.
         std::mem::forget(stop);
         shut_down(runtime);
-        if let Some(disk) = &self.disk {
-            disk.lose_power();
-        }
     }
 
     /// Simulates SIGTERM, and returns the server's result once it has exited.

@@ -1,9 +1,11 @@
-//! A server behind a slow link or on a slow disk catches up, and then forms a quorum with the leader.
+//! A server behind a slow link or on a slow disk catches up, and then forms a quorum with the leader. A group
+//! on slow disks elects a leader.
 
 use crate::asker::{Answer, Call, TestClient};
 use crate::servers::{Server, unstarted_group};
 use capstan_proto::env::{BoxFuture, Listener, MemDisk, Net, RealNet, Stream};
 use capstan_proto::rpc::v1::{self, admin_client::AdminClient};
+use capstan_proto::timing::ELECTION_MAX_MS;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,4 +171,17 @@ async fn a_follower_catches_up_although_a_flush_takes_longer_than_a_heartbeat() 
         load_library(&mut asker, 200_000).await;
     }
     replace_follower_by_third(&mut servers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_elects_a_leader_although_two_flushes_take_longer_than_an_election_timeout() {
+    let mut servers = unstarted_group(3);
+    for server in &mut servers {
+        server.env.disk = Arc::new(MemDisk::new(Duration::from_millis(ELECTION_MAX_MS / 2 + 20)));
+        server.start();
+    }
+    let mut asker = TestClient::of(&servers);
+    commit_setting(&mut asker).await;
+    servers.remove(asker.leader().await as usize - 1);
+    commit_setting(&mut asker).await;
 }

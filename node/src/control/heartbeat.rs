@@ -20,7 +20,9 @@ use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::{redirect, v1};
-use capstan_proto::timing::{ELECTION_BASE_MS, LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, heartbeat_every_ms};
+use capstan_proto::timing::{
+    LEASE_TTL_CEILING_MS, LEASE_TTL_FLOOR_MS, RAFT_HEARTBEAT_MS, heartbeat_every_ms,
+};
 use capstan_proto::topology::Topology;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +32,7 @@ use tonic::{Status, Streaming};
 
 /// Once heartbeats have been unanswered for this long, the node looks for a new leader among the other
 /// servers, and keeps its stream meanwhile. No election ends sooner after a leader's loss.
-const SEARCH_AFTER: Duration = Duration::from_millis(ELECTION_BASE_MS);
+const SEARCH_AFTER: Duration = Duration::from_millis(4 * RAFT_HEARTBEAT_MS);
 /// The node closes a stream whose heartbeats have been unanswered for this many intervals. The interval here
 /// is a tenth of the failure timeout, and at most 500 ms.
 const UNANSWERED_MAX: u32 = 3;

@@ -9,29 +9,17 @@ use std::time::Duration;
 
 /// The interval between the Raft leader's heartbeats.
 pub const RAFT_HEARTBEAT_MS: u64 = 100;
-/// The shortest Raft election timeout. Each meta server draws its timeout from a range, its election window,
-/// and the first window starts here.
-pub const ELECTION_BASE_MS: u64 = 400;
-/// The offset between successive election windows, the ranges from which meta servers draw their Raft
-/// election timeouts. It keeps those ranges from overlapping.
-pub const ELECTION_STEP_MS: u64 = 60;
-/// The width of the range from which a meta server draws its Raft election timeout.
-pub const ELECTION_WIDTH_MS: u64 = 50;
-/// The number of disjoint ranges (windows) from which meta servers draw their Raft election timeouts. A
-/// server uses window `id % ELECTION_WINDOWS`. More windows would lengthen the longest meta failover.
-pub const ELECTION_WINDOWS: u64 = 3;
-/// The longest Raft election timeout that any meta server can draw.
-pub const ELECTION_MAX_MS: u64 =
-    ELECTION_BASE_MS + ELECTION_STEP_MS * (ELECTION_WINDOWS - 1) + ELECTION_WIDTH_MS;
-/// How long a follower waits for a silent leader before its election timeout begins.
-pub const LEADER_GRACE_MS: u64 = 400;
-/// The longest meta failover: the grace, an election timeout, and then the pre-vote and the vote. A server of
-/// release 0.2.0 waits for two election timeouts instead.
+/// The shortest Raft election timeout. A meta server draws a new timeout for each election.
+pub const ELECTION_MIN_MS: u64 = 250;
+/// The longest Raft election timeout. It is also the leader's lease in Raft: a follower supports a silent
+/// leader for this long before its election timeout begins, and a leader that no quorum has acknowledged for
+/// this long stops acting as one.
+pub const ELECTION_MAX_MS: u64 = 570;
+/// The longest time from the last heartbeat of a meta leader until every follower has asked for pre-votes.
 pub const META_FAILOVER_MAX_MS: u64 = 2 * ELECTION_MAX_MS;
-const _: () = assert!(LEADER_GRACE_MS + ELECTION_MAX_MS + RAFT_HEARTBEAT_MS <= META_FAILOVER_MAX_MS);
 // When the first follower asks for pre-votes, the others must have given up on the leader, although its last
 // heartbeat may have reached only them.
-const _: () = assert!(LEADER_GRACE_MS + ELECTION_BASE_MS >= ELECTION_MAX_MS + 2 * RAFT_HEARTBEAT_MS);
+const _: () = assert!(ELECTION_MIN_MS >= 2 * RAFT_HEARTBEAT_MS);
 
 /// The shortest lease that an operator can set as `cluster-node-timeout`.
 pub const LEASE_TTL_FLOOR_MS: u64 = 1000;
@@ -88,13 +76,6 @@ pub const GRANT_ROUND_MIN_MS: u64 = 5;
 /// changing a clock's rate by up to 8.3% in either direction, so two hosts can differ by 18.2%.
 pub const CLOCK_RATE_PERCENT: u64 = 20;
 
-/// Returns the range `(min, max)` from which a meta server draws its Raft election timeout.
-#[must_use]
-pub const fn election_window_ms(meta_id: u64) -> (u64, u64) {
-    let min = ELECTION_BASE_MS + ELECTION_STEP_MS * (meta_id % ELECTION_WINDOWS);
-    (min, min + ELECTION_WIDTH_MS)
-}
-
 /// Returns a node's heartbeat interval for a lease of `ttl_ms`.
 #[must_use]
 pub const fn heartbeat_every_ms(ttl_ms: u64) -> u64 {
@@ -142,10 +123,32 @@ const _: () = assert!(
 );
 const _: () =
     assert!(LEASE_TTL_FLOOR_MS <= LEASE_TTL_DEFAULT_MS && LEASE_TTL_DEFAULT_MS <= LEASE_TTL_CEILING_MS);
-// The election timeout must span several Raft heartbeats, or one late heartbeat would cause an election.
-const _: () = assert!(ELECTION_BASE_MS >= 4 * RAFT_HEARTBEAT_MS);
-const _: () = assert!(ELECTION_STEP_MS > ELECTION_WIDTH_MS, "election windows must not touch");
+// The leader's lease must span several Raft heartbeats, or one late heartbeat would cause an election.
+const _: () = assert!(ELECTION_MAX_MS >= 5 * RAFT_HEARTBEAT_MS);
 const _: () = assert!(GRANT_ROUND_MIN_MS < heartbeat_every_ms(LEASE_TTL_FLOOR_MS));
+
+/// The shortest election timeout of release 0.3.0.
+#[deprecated(note = "all meta servers draw from ELECTION_MIN_MS..ELECTION_MAX_MS")]
+pub const ELECTION_BASE_MS: u64 = 400;
+/// The offset between the ranges from which the meta servers of release 0.3.0 draw their election timeouts.
+#[deprecated(note = "all meta servers draw from ELECTION_MIN_MS..ELECTION_MAX_MS")]
+pub const ELECTION_STEP_MS: u64 = 60;
+/// The width of those ranges.
+#[deprecated(note = "all meta servers draw from ELECTION_MIN_MS..ELECTION_MAX_MS")]
+pub const ELECTION_WIDTH_MS: u64 = 50;
+/// The number of those ranges.
+#[deprecated(note = "all meta servers draw from ELECTION_MIN_MS..ELECTION_MAX_MS")]
+pub const ELECTION_WINDOWS: u64 = 3;
+/// How long a follower waits for a silent leader before its election timeout begins.
+#[deprecated(note = "use ELECTION_MAX_MS")]
+pub const LEADER_GRACE_MS: u64 = ELECTION_MAX_MS;
+
+/// Returns the range `(min, max)` from which a meta server draws its Raft election timeout.
+#[deprecated(note = "all meta servers draw from ELECTION_MIN_MS..ELECTION_MAX_MS")]
+#[must_use]
+pub const fn election_window_ms(_meta_id: u64) -> (u64, u64) {
+    (ELECTION_MIN_MS, ELECTION_MAX_MS)
+}
 
 #[cfg(test)]
 mod tests {

@@ -4,28 +4,22 @@
 //! reachable again. openraft's own log line for every failed heartbeat is disabled
 //! ([`super::LOG_DIRECTIVE`]).
 
+mod bulk;
+mod link;
 mod routes;
-mod transfer;
 
-use super::log_store::LogStore;
-use super::pre_vote;
-use super::types::{LogId, MetaNode, TypeConfig};
-use super::wire::{self, Addressing, Kind, MemberIdentity};
+pub(super) use link::Factory;
+pub(crate) use routes::Detours;
+
+use super::wire::{self, Addressing, Kind};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::rpc::redirect;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, channel};
 use capstan_proto::rpc::v1::{self, raft_client::RaftClient};
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use routes::Routes;
-use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,10 +28,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How long openraft waits before it tries an unreachable server again.
-const BACKOFF: Duration = Duration::from_millis(200);
-/// The timeout for requests that are not part of Raft, such as status queries and requests to start an
-/// election.
+/// The timeout for small messages, such as status queries and requests for votes.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The channels to the other servers.
@@ -90,7 +81,7 @@ impl Links {
     }
 
     /// Returns the address for messages to member `id`, whose address in the membership is `recorded`.
-    pub(super) fn route(&self, id: u64, recorded: &str) -> String {
+    pub(crate) fn route(&self, id: u64, recorded: &str) -> String {
         self.routes().address_of(id, recorded)
     }
 
@@ -159,125 +150,19 @@ impl Links {
         read_status(self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
-    /// Asks a voter whether it would vote for this server, whose log ends at `last_log`.
-    pub(super) async fn pre_vote(
-        &self,
-        ends: Addressing,
-        recorded: &str,
-        last_log: Option<LogId>,
-    ) -> Result<bool, Status> {
-        let address = self.route(ends.to.id, recorded);
-        let asked = wire::pack(Kind::PreVote, &(ends, last_log));
-        let asked = asked.map_err(|why| Status::internal(why.to_string()))?;
-        match self.call(&address, asked, REQUEST_TIMEOUT).await {
-            Ok(answer) => wire::unpack(&answer),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(pre_vote::older_server_grants(&self.status(&address).await?, ends))
-            }
-            Err(status) => Err(status),
-        }
-    }
-
-    /// Asks a follower to start an election.
-    pub(crate) async fn campaign(&self, ends: Addressing, address: &str) -> Result<(), Status> {
-        self.send_request(Kind::Campaign, ends, address).await
+    /// Asks the server at `address` which addresses it has learned for other members.
+    pub(crate) async fn detours(&self, address: &str) -> Result<Detours, Status> {
+        let asked = wire::envelope(Kind::Detours, bytes::Bytes::new());
+        wire::unpack(&self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
     /// Asks another server to restart by executing the binary that is now at its path.
-    pub(crate) async fn renew(&self, ends: Addressing, address: &str) -> Result<(), Status> {
-        self.send_request(Kind::Renew, ends, address).await
-    }
-
-    async fn send_request(&self, kind: Kind, ends: Addressing, recorded: &str) -> Result<(), Status> {
-        let asked = wire::pack(kind, &ends).map_err(|why| Status::internal(why.to_string()))?;
+    pub(crate) async fn renew(&self, ends: Addressing, recorded: &str) -> Result<(), Status> {
+        let asked = wire::pack(Kind::Renew, &ends)?;
         self.call(&self.route(ends.to.id, recorded), asked, REQUEST_TIMEOUT).await.map(drop)
     }
 }
 
 fn read_status(envelope: v1::Envelope) -> Result<v1::ServerStatus, Status> {
     v1::ServerStatus::decode(envelope.body).map_err(|why| Status::internal(format!("status: {why}")))
-}
-
-/// Creates a `Link` for each of openraft's peers.
-pub(super) struct Factory {
-    pub(super) links: Links,
-    pub(super) me: MemberIdentity,
-    pub(super) log: LogStore,
-}
-
-/// openraft's connection to one other server.
-pub(super) struct Link {
-    links: Links,
-    ends: Addressing,
-    address: String,
-    log: LogStore,
-    transfers: transfer::Transfers,
-}
-
-impl RaftNetworkFactory<TypeConfig> for Factory {
-    type Network = Link;
-
-    async fn new_client(&mut self, target: u64, node: &MetaNode) -> Link {
-        let to = MemberIdentity { id: target, store: node.store };
-        Link {
-            links: self.links.clone(),
-            ends: Addressing { from: self.me, to },
-            address: node.address.clone(),
-            log: self.log.clone(),
-            transfers: transfer::Transfers::default(),
-        }
-    }
-}
-
-type Failure<E> = RPCError<u64, MetaNode, RaftError<u64, E>>;
-
-impl Link {
-    /// Sends a Raft RPC. Timeouts and refusals are both reported as `Unreachable`, so that openraft backs
-    /// off.
-    async fn call<Q, A, E>(&self, kind: Kind, asked: &Q, limit: Duration) -> Result<A, Failure<E>>
-    where
-        Q: Serialize,
-        A: DeserializeOwned,
-        E: std::error::Error + DeserializeOwned,
-    {
-        let unreachable = |status: Status| RPCError::Unreachable(Unreachable::new(&status));
-        let packed = wire::pack(kind, &(self.ends, asked));
-        let packed = packed.map_err(|why| unreachable(Status::internal(why.to_string())))?;
-        let address = self.links.route(self.ends.to.id, &self.address);
-        let answer = self.links.call(&address, packed, limit).await.map_err(unreachable)?;
-        let answer: Result<A, RaftError<u64, E>> = wire::unpack(&answer).map_err(unreachable)?;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.ends.to.id, error)))
-    }
-}
-
-impl RaftNetwork<TypeConfig> for Link {
-    async fn append_entries(
-        &mut self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failure<openraft::error::Infallible>> {
-        // Wait only briefly for this server's own flush, so that a slow disk does not stop its heartbeats.
-        rpc.leader_commit = self.log.commit_to_announce(rpc.leader_commit, option.hard_ttl() / 4).await;
-        self.append(rpc, option.hard_ttl()).await
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        rpc: InstallSnapshotRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
-        self.send_chunk(rpc).await
-    }
-
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, Failure<openraft::error::Infallible>> {
-        self.call(Kind::Vote, &rpc, option.hard_ttl()).await
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(BACKOFF))
-    }
 }

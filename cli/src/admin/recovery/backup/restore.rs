@@ -2,8 +2,7 @@
 //! yet, and sends each effect to the current primary of its slot.
 //!
 //! No key changes until the whole backup has been read, verified and loaded into a shadow on each primary,
-//! and its
-//! key count matches the manifest.
+//! and its key count matches the manifest.
 
 use super::directory::{self, Reader};
 use super::manifest::Manifest;

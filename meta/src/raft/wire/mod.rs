@@ -3,9 +3,14 @@
 //!
 //! The bodies of Raft messages are a version byte followed by bincode. They name the sender and the receiver
 //! by member id and by the token of the data directory, so an empty server never answers a message meant for
-//! the member whose data
-//! directory was lost. Status and invitation messages are protobuf, because servers of different releases
-//! must understand them before they are in one group.
+//! the member whose data directory was lost. Status and invitation messages are protobuf, because servers of
+//! different releases must understand them before they are in one group.
+
+mod messages;
+
+pub(crate) use messages::{
+    Appended, Candidacy, Reply, SnapshotChunk, SnapshotTransfer, pre_vote_request, pre_vote_response,
+};
 
 use super::types::StoreToken;
 use bytes::Bytes;
@@ -23,13 +28,14 @@ const BODY_VERSION: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Kind {
-    /// openraft's AppendEntries.
+    /// openraft's AppendEntries request. The reply is an [`Appended`].
     Append = 1,
-    /// openraft's RequestVote.
+    /// A [`Candidacy`]. The reply is openraft's response to a vote.
     Vote = 2,
-    /// openraft's InstallSnapshot, one chunk.
+    /// A [`SnapshotChunk`].
     Snapshot = 3,
-    /// Asks the receiver to start an election, because the leader is handing over.
+    /// Asks the receiver to start an election. It stands in for `HandOver` if either end is of release 0.3.0 or
+    /// earlier.
     Campaign = 4,
     /// Requests the receiver's [`v1::ServerStatus`].
     Status = 5,
@@ -40,6 +46,14 @@ pub(crate) enum Kind {
     /// Asks whether the receiver would vote for the sender. The body has the sender's last log id, and the
     /// reply is a `bool`. Release 0.2.0 answers `Unimplemented`.
     PreVote = 8,
+    /// Tells a voter that the leader is handing over. The body has the leader's vote, the id of its successor,
+    /// and its last log id. From release 0.4.0.
+    HandOver = 9,
+    /// Like `Vote`, followed by the vote of the leader that is handing over to the sender. From release 0.4.0.
+    SuccessorVote = 10,
+    /// Requests the addresses at which the receiver reaches members in place of their recorded ones. From
+    /// release 0.4.0.
+    Detours = 11,
 }
 
 impl Kind {
@@ -58,6 +72,9 @@ impl Kind {
             6 => Ok(Self::Invite),
             7 => Ok(Self::Renew),
             8 => Ok(Self::PreVote),
+            9 => Ok(Self::HandOver),
+            10 => Ok(Self::SuccessorVote),
+            11 => Ok(Self::Detours),
             other => Err(Status::unimplemented(format!("unknown message kind {other}"))),
         }
     }
@@ -78,8 +95,9 @@ pub(crate) struct Addressing {
 }
 
 /// Encodes `body` with bincode and wraps it in an envelope.
-pub(crate) fn pack<T: Serialize>(kind: Kind, body: &T) -> Result<v1::Envelope, codec::CodecError> {
-    Ok(envelope(kind, codec::encode(BODY_VERSION, body)?.into()))
+pub(crate) fn pack<T: Serialize>(kind: Kind, body: &T) -> Result<v1::Envelope, Status> {
+    let body = codec::encode(BODY_VERSION, body).map_err(|why| Status::internal(why.to_string()))?;
+    Ok(envelope(kind, body.into()))
 }
 
 /// Wraps an already encoded body in an envelope.
@@ -100,7 +118,13 @@ mod tests {
     #[test]
     fn every_kind_reads_back_and_foreign_versions_and_kinds_are_refused() {
         let old = [Kind::Append, Kind::Vote, Kind::Snapshot, Kind::Campaign, Kind::Status, Kind::Invite];
-        for kind in old.into_iter().chain([Kind::Renew, Kind::PreVote]) {
+        for kind in old.into_iter().chain([
+            Kind::Renew,
+            Kind::PreVote,
+            Kind::HandOver,
+            Kind::SuccessorVote,
+            Kind::Detours,
+        ]) {
             assert_eq!(Kind::of(&envelope(kind, Bytes::new())).expect("known"), kind);
         }
         assert!(Kind::of(&v1::Envelope { version: VERSION + 1, kind: 1, body: Bytes::new() }).is_err());

@@ -1,0 +1,128 @@
+//! A disk that stops its server at a chosen write, so that a test can kill the server at exactly that point.
+
+use crate::servers::Server;
+use capstan_proto::env::{DirLock, Disk, MemDisk, Op, Pace, Pair, Store};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+/// The write at which a [`Trap`] springs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Trigger {
+    /// The first write or flush after this many have succeeded.
+    AfterCalls(u32),
+    /// The first write of a snapshot, after the writes before it have been flushed.
+    Snapshot,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    Armed(Trigger),
+    Sprung,
+}
+
+/// Once it has sprung, every write and flush of its server's store fails.
+#[derive(Debug, Default)]
+pub(crate) struct Trap(Mutex<Stage>);
+
+impl Trap {
+    /// Puts a trap between `server` and its in-memory disk. Call it before the server starts.
+    pub(crate) fn install(server: &mut Server) -> Arc<Self> {
+        let (disk, trap) = (server.memory().expect("a disk in memory"), Arc::new(Self::default()));
+        server.env.disk = Arc::new(TrappedDisk { disk, trap: Arc::clone(&trap) });
+        trap
+    }
+
+    pub(crate) fn arm(&self, trigger: Trigger) {
+        *self.0.lock().expect("not poisoned") = Stage::Armed(trigger);
+    }
+
+    pub(crate) fn reset(&self) {
+        *self.0.lock().expect("not poisoned") = Stage::Idle;
+    }
+
+    pub(crate) fn has_sprung(&self) -> bool {
+        matches!(*self.0.lock().expect("not poisoned"), Stage::Sprung)
+    }
+
+    /// Counts a write of `ops` to `store`, or a flush if there are none.
+    fn pass(&self, store: &dyn Store, ops: &[Op]) -> io::Result<()> {
+        let has_snapshot = ops.iter().any(|op| matches!(op, Op::Put(key, _) if key == b"snapshot"));
+        let mut stage = self.0.lock().expect("not poisoned");
+        match &mut *stage {
+            Stage::Armed(Trigger::AfterCalls(left @ 1..)) => *left -= 1,
+            Stage::Armed(Trigger::Snapshot) if has_snapshot => {
+                store.flush()?;
+                *stage = Stage::Sprung;
+            }
+            Stage::Armed(Trigger::AfterCalls(0)) => *stage = Stage::Sprung,
+            Stage::Idle | Stage::Armed(Trigger::Snapshot) | Stage::Sprung => {}
+        }
+        match *stage {
+            Stage::Sprung => Err(io::Error::other("the trap has sprung")),
+            Stage::Idle | Stage::Armed(_) => Ok(()),
+        }
+    }
+}
+
+struct TrappedDisk {
+    disk: MemDisk,
+    trap: Arc<Trap>,
+}
+
+impl Disk for TrappedDisk {
+    fn inline(&self) -> bool {
+        true
+    }
+
+    fn open_store(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
+        Ok(Arc::new(TrappedStore { store: self.disk.open_store(dir)?, trap: Arc::clone(&self.trap) }))
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        self.disk.read(path)
+    }
+
+    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.disk.replace(path, bytes)
+    }
+
+    fn lock_dir(&self, dir: &Path) -> io::Result<Arc<dyn DirLock>> {
+        self.disk.lock_dir(dir)
+    }
+}
+
+struct TrappedStore {
+    store: Arc<dyn Store>,
+    trap: Arc<Trap>,
+}
+
+impl Store for TrappedStore {
+    fn pace(&self) -> Pace {
+        self.store.pace()
+    }
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.store.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> io::Result<Vec<Pair>> {
+        self.store.scan(from, to, limit)
+    }
+
+    fn last(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Pair>> {
+        self.store.last(from, to)
+    }
+
+    fn write(&self, ops: Vec<Op>) -> io::Result<()> {
+        self.trap.pass(&*self.store, &ops)?;
+        self.store.write(ops)
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.trap.pass(&*self.store, &[])?;
+        self.store.flush()
+    }
+}
