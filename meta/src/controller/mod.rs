@@ -81,6 +81,8 @@ pub struct Controller {
     /// Signalled by each heartbeat that reports a pause for an announced migration.
     announcement_reported: tokio::sync::watch::Sender<()>,
     lowered: Mutex<Lowered>,
+    /// When this server has known a leader. It is kept on followers too.
+    pub(crate) leader_contact: Mutex<crate::maintenance::outages::LeaderContact>,
     me: Weak<Controller>,
 }
 
@@ -104,6 +106,7 @@ impl Controller {
             planner_wakeup: Notify::new(),
             announcement_reported: tokio::sync::watch::Sender::new(()),
             lowered: Mutex::default(),
+            leader_contact: Mutex::default(),
         })
     }
 

@@ -243,6 +243,9 @@ pub enum Body {
     /// Completes or withdraws a migration that the leader has announced to its source and target.
     #[serde(skip)]
     EndAnnouncement(AnnouncementEnd),
+    /// Records in the history that the meta group had no leader. Changes no rows.
+    #[serde(skip)]
+    Outage(super::Outage),
 }
 
 /// Whether a drain begins or ends.

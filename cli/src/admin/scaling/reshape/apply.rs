@@ -13,7 +13,7 @@ use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::plan::machine;
 use crate::admin::view::View;
-use crate::admin::{admission, change};
+use crate::admin::{admission, change, stale};
 use crate::args::scaling::{ApplyArgs, Format};
 use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
@@ -23,15 +23,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.ask)?;
-    let view = View::fetch(&mut client).await?;
     let Some(file) = args.file else {
+        let view = stale::view(&mut stale::connect(&args.reshape.options)?).await?;
         output::verbatim(match args.format.unwrap_or(Format::Toml) {
             Format::Toml => declared::write(&view),
             Format::Dragonfly => json::write(&view.topology),
         });
         return Ok(Ended::Success);
     };
+    let mut client = connect(&args.reshape.options)?;
+    let view = View::fetch(&mut client).await?;
     let (file, text) = if file.as_os_str() == "-" {
         let read = tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()));
         ("standard input".to_owned(), read.await.unwrap_or_else(|why| Err(why.into())))
@@ -45,7 +46,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<Ended, Ended> {
     let declared = declared.map_err(|why| Ended::usage(format!("{file}: {why}")))?;
     let free =
         admission::unassigned(&view, declared.shards.iter().flat_map(|shard| shard.nodes.iter().copied()));
-    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.ask).await?;
+    let view = admission::wait_for_key_counts(&mut client, view, &free, &args.reshape.options).await?;
     admission::must_be_empty(&view, &free).map_err(Ended::refused)?;
     let mut plan = plan(&view, &declared, change::new_shard_id).map_err(Ended::refused)?;
     plan.rechecks = recheck::settings(&plan, &declared);
