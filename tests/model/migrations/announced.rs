@@ -288,7 +288,7 @@ impl Model for Announced {
 }
 
 fn bounds() -> Bounds {
-    Bounds { attempts: 2, announcements: 2, deaths: 1, meta: Rules::ALL, nodes: Rules::ALL }
+    Bounds { attempts: 3, announcements: 2, deaths: 2, meta: Rules::ALL, nodes: Rules::ALL }
 }
 
 #[test]
