@@ -15,7 +15,7 @@ use crate::monitor::Monitor;
 use crate::raft::wire::MemberIdentity;
 use crate::raft::{Links, MetaRaft};
 use crate::services::{AdminService, Gate, HealthService, NodesService, RaftService, WatchService};
-use crate::state::{Body, Command};
+use crate::state::{Command, Operation};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{DirLock, Env, Listener};
 use capstan_proto::ids::{GroupId, RequestId};
@@ -390,7 +390,7 @@ async fn found(raft: &MetaRaft) {
         author: format!("meta {}", raft.me()),
         at: env.clock.wall(),
         leader: None,
-        body: Body::Found { group: GroupId(group) },
+        operation: Operation::Found { group: GroupId(group) },
     };
     match raft.propose(command).await {
         Ok(_) => tracing::info!(

@@ -43,7 +43,8 @@ fn slot_moves_key_by_key_in_three_commits_with_or_without_keys() {
         let before = std::mem::replace(&mut index, newest_index(&cluster));
         commits[usize::from(has_key)].push(index - before);
     }
-    // Take the median, because a source that stalls costs a fourth commit, and other changes may come between.
+    // Take the median, because a source that stalls costs a fourth commit, and other changes may come
+    // between.
     for mut commits in commits {
         commits.sort_unstable();
         assert_eq!(commits[commits.len() / 2], 3, "{commits:?}");

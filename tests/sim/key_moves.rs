@@ -25,7 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const KEY_MOVES: Scenario = Scenario("key_moves::one_seed");
-/// The number of kinds of fault, and the default number of seeds. `CAPSTAN_SIM_KEY_MOVES` overrides the latter.
+/// The number of kinds of fault, and the default number of seeds. `CAPSTAN_SIM_KEY_MOVES` overrides the
+/// latter.
 const FAULTS: u64 = 6;
 /// Maximum message latency.
 const LATENCY_MS: u64 = 12;

@@ -8,7 +8,7 @@ use super::Controller;
 use super::heartbeat::announcement_reports;
 use super::leader_state::LeaderState;
 use crate::planner::migrations::announcements::{AnnouncementReport, completion, to_announce, withdrawal};
-use crate::state::{AnnouncementEnd, Body, ClusterRequest};
+use crate::state::{AnnouncementEnd, ClusterRequest, Operation};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId};
 use capstan_proto::migration::{Migration, MigrationId};
@@ -99,12 +99,12 @@ impl LeaderState {
         &mut self,
         topology: &Topology,
         now: BootInstant,
-    ) -> BTreeMap<MigrationId, Body> {
+    ) -> BTreeMap<MigrationId, Operation> {
         self.announced.retain(|id, until| now < *until && topology.is_next_attempt(*id));
         let reports = self.reports.values().flat_map(|report| announcement_reports(&report.last));
         let abandoned = reports.filter(|report| !self.announced.contains_key(&report.migration.id));
         let withdrawals = abandoned.filter_map(|report| {
-            Some((report.migration.id, Body::EndAnnouncement(withdrawal(topology, &report)?)))
+            Some((report.migration.id, Operation::EndAnnouncement(withdrawal(topology, &report)?)))
         });
         withdrawals.collect()
     }

@@ -14,7 +14,7 @@ use super::leader_state::LeaderState;
 use crate::planner::witnesses::{FenceReason, WaitingProcess, explain};
 use crate::raft::ProposeError;
 use crate::state::witnesses::served_by;
-use crate::state::{Body, Command, Outcome, Promote, WitnessChange, WitnessStep};
+use crate::state::{Command, Operation, Outcome, Promote, WitnessChange, WitnessStep};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId};
 use capstan_proto::in_sync::Member;
@@ -157,9 +157,9 @@ impl Controller {
         })
     }
 
-    /// Logs the committed command `body` if it is a step of a fence.
-    pub(crate) fn log_fence(&self, body: &Body) {
-        let Body::Witnesses(WitnessChange { shard, step, why, .. }) = body else { return };
+    /// Logs the committed command `operation` if it is a step of a fence.
+    pub(crate) fn log_fence(&self, operation: &Operation) {
+        let Operation::Witnesses(WitnessChange { shard, step, why, .. }) = operation else { return };
         let done = match step {
             WitnessStep::Replace(_) => return,
             WitnessStep::Fence => "fenced",
@@ -243,6 +243,6 @@ fn heartbeat_age(
 
 /// Returns whether a promotion of this incarnation is pending.
 fn is_being_promoted(leader: &LeaderState, node: NodeId, wanted: Incarnation) -> bool {
-    let to = |body: &Body| matches!(body, Body::Promote(Promote { candidate, incarnation, .. }) if (*candidate, *incarnation) == (node, wanted));
-    leader.pending.values().any(|pending| to(&pending.command.body))
+    let to = |operation: &Operation| matches!(operation, Operation::Promote(Promote { candidate, incarnation, .. }) if (*candidate, *incarnation) == (node, wanted));
+    leader.pending.values().any(|pending| to(&pending.command.operation))
 }

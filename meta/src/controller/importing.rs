@@ -7,7 +7,7 @@
 
 use super::Controller;
 use super::leader_state::LeaderState;
-use crate::state::{Body, MigrationRequest, Rejection, State};
+use crate::state::{MigrationRequest, Operation, Rejection, State};
 use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
@@ -30,10 +30,10 @@ enum TargetCheck {
 }
 
 impl Controller {
-    /// Rejects `body` if it begins a migration that could overwrite keys which the target already has in
+    /// Rejects `operation` if it begins a migration that could overwrite keys which the target already has in
     /// those slots, and which no migration or open slot accounts for.
-    pub(crate) async fn check_migration_target(&self, body: &Body) -> Result<(), Rejection> {
-        let Body::BeginMigration { request, .. } = body else { return Ok(()) };
+    pub(crate) async fn check_migration_target(&self, operation: &Operation) -> Result<(), Rejection> {
+        let Operation::BeginMigration { request, .. } = operation else { return Ok(()) };
         let until = self.env.clock.boot().after(COUNT_TIMEOUT);
         // A non-leader skips the check, because it cannot propose anyway.
         while let Some(leader_id) = self.raft.leads() {

@@ -8,7 +8,7 @@
 use super::Controller;
 use super::leader_state::LeaderState;
 use crate::planner::layout::{self as planner, LayoutFacts, LayoutStep, NextSteps};
-use crate::state::{Body, LayoutChange, Outcome, Rejection, State, layout};
+use crate::state::{LayoutChange, Operation, Outcome, Rejection, State, layout};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, Version};
 use capstan_proto::layout::{Layout, LayoutPlan, Progress};
@@ -34,8 +34,8 @@ const UNASSIGNED: u32 = 0;
 #[derive(Default)]
 struct Tries {
     plan: u64,
-    /// For each step, identified by its description ([`LayoutStep::what`]), the number of tries and the earliest
-    /// time of the next one.
+    /// For each step, identified by its description ([`LayoutStep::what`]), the number of tries and the
+    /// earliest time of the next one.
     steps: BTreeMap<String, (u32, BootInstant)>,
     /// The steps whose last try was rejected, with the reason.
     refused: BTreeMap<String, String>,
@@ -147,7 +147,7 @@ impl Controller {
         let moment = leader.snapshot(&state, self.ttl_max(&state), now);
         let is_empty = |row: &NodeRow| own_keys(&state, leader, row) == Ok(0);
         let may_try = |step: &LayoutStep| {
-            tries.may_try(step, now) && !leader.must_delay_failover(state.topology(), &step.body, now)
+            tries.may_try(step, now) && !leader.must_delay_failover(state.topology(), &step.operation, now)
         };
         let mut next = planner::next(
             &leader.view(&moment),
@@ -167,18 +167,19 @@ impl Controller {
             if let Progress::Stalled(why) = &progress {
                 tracing::warn!(why, "cluster configuration {} is waiting", plan.number);
             }
-            let report = Body::Layout(LayoutChange::Report { number: plan.number, progress });
+            let report = Operation::Layout(LayoutChange::Report { number: plan.number, progress });
             // If this is not committed, the next pass reports it again.
             let _ = self.raft.propose(self.command(leader_id, report)).await;
         }
-        for LayoutStep { what, body } in next.steps {
-            let judged = self.check_migration_target(&body).await.and_then(|()| self.check_leaving(&body));
+        for LayoutStep { what, operation } in next.steps {
+            let judged =
+                self.check_migration_target(&operation).await.and_then(|()| self.check_leaving(&operation));
             if self.active_plan().is_none_or(|active| active.number != plan.number) {
                 return;
             }
             let refused = match judged {
                 Err(why) => Some(why.to_string()),
-                Ok(()) => match self.raft.propose(self.command(leader_id, body)).await {
+                Ok(()) => match self.raft.propose(self.command(leader_id, operation)).await {
                     Ok(Outcome::Done { .. }) => None,
                     Ok(Outcome::Rejected(why)) => Some(why.to_string()),
                     Err(error) => Some(error.to_string()),

@@ -12,7 +12,7 @@ use crate::lease::{LeaseHolder, LeaseTable};
 use crate::planner::failure_detector::Detector;
 use crate::planner::witnesses::Fences;
 use crate::planner::{LastHeartbeat, PositionQuery, View, migrations};
-use crate::state::{Body, Command, Rejection, State};
+use crate::state::{Command, Operation, Rejection, State};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::migration::MigrationId;
@@ -112,7 +112,7 @@ pub(super) struct LeaderState {
     pub(super) users: super::users::UserLeases,
     /// For each node, the commands derived from its heartbeats that the state machine has rejected or already
     /// applied. They are not proposed again.
-    pub(super) handled: BTreeMap<NodeId, Vec<Body>>,
+    pub(super) handled: BTreeMap<NodeId, Vec<Operation>>,
 }
 
 impl LeaderState {
@@ -222,11 +222,16 @@ impl LeaderState {
         (young.iter().map(|(shard, _)| *shard).collect(), young.iter().map(|(_, until)| *until).min())
     }
 
-    /// Returns whether `body` begins a planned failover that must be delayed, because the candidate lags or
-    /// an attempt has failed recently. A primary that is about to stop gets no second chance, so its handover
-    /// is never delayed.
-    pub(super) fn must_delay_failover(&self, topology: &Topology, body: &Body, now: BootInstant) -> bool {
-        let Body::BeginPlanned { shard, candidate, .. } = body else { return false };
+    /// Returns whether `operation` begins a planned failover that must be delayed, because the candidate lags
+    /// or an attempt has failed recently. A primary that is about to stop gets no second chance, so its
+    /// handover is never delayed.
+    pub(super) fn must_delay_failover(
+        &self,
+        topology: &Topology,
+        operation: &Operation,
+        now: BootInstant,
+    ) -> bool {
+        let Operation::BeginPlanned { shard, candidate, .. } = operation else { return false };
         let Some(shard) = topology.shards.get(shard) else { return false };
         if self.heartbeats.get(&shard.primary).is_some_and(|heartbeat| heartbeat.wants_handover) {
             return false;
@@ -236,14 +241,14 @@ impl LeaderState {
         !self.drains.may_begin(shard, position, now)
     }
 
-    /// Records that `body`, a command derived from the heartbeats of `node`, was rejected or is already
+    /// Records that `operation`, a command derived from the heartbeats of `node`, was rejected or is already
     /// applied, so that it is not proposed again.
-    pub(super) fn mark_handled(&mut self, node: NodeId, body: Body) {
+    pub(super) fn mark_handled(&mut self, node: NodeId, operation: Operation) {
         let handled = self.handled.entry(node).or_default();
         if handled.len() >= HANDLED_MAX {
             handled.remove(0);
         }
-        handled.push(body);
+        handled.push(operation);
     }
 
     /// Brings the leader state in line with the cluster state, and drops obsolete entries so that its size

@@ -6,21 +6,21 @@
 
 use super::Controller;
 use crate::planner::{View, candidates, failover};
-use crate::state::{Body, ClusterRequest, Rejection, holders};
+use crate::state::{ClusterRequest, Operation, Rejection, holders};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rules::Rule;
 
 impl Controller {
-    /// Rejects `body` if it removes a replica whose copy may be needed, from a shard whose primary is down or
-    /// unreachable.
-    pub(crate) fn check_leaving(&self, body: &Body) -> Result<(), Rejection> {
-        if leaver(body).is_none() {
+    /// Rejects `operation` if it removes a replica whose copy may be needed, from a shard whose primary is
+    /// down or unreachable.
+    pub(crate) fn check_leaving(&self, operation: &Operation) -> Result<(), Rejection> {
+        if leaver(operation).is_none() {
             return Ok(());
         }
         let judged = self.raft.leads().and_then(|leader_id| {
             self.with_leader(leader_id, |leader, now| {
                 let state = self.raft.state();
-                judge(&leader.view(&leader.snapshot(&state, self.ttl_max(&state), now)), body)
+                judge(&leader.view(&leader.snapshot(&state, self.ttl_max(&state), now)), operation)
             })
         });
         // A non-leader skips the check, because it cannot propose anyway.
@@ -28,20 +28,20 @@ impl Controller {
     }
 }
 
-/// Returns the node that `body` removes from its shard, and the shard that the node would join instead, if
-/// any.
-fn leaver(body: &Body) -> Option<(&NodeId, Option<ShardId>)> {
-    if let Body::Asked { node, ask: ClusterRequest::Reset }
-    | Body::Asked { ask: ClusterRequest::Forget { node }, .. } = body
+/// Returns the node that `operation` removes from its shard, and the shard that the node would join instead,
+/// if any.
+fn leaver(operation: &Operation) -> Option<(&NodeId, Option<ShardId>)> {
+    if let Operation::Asked { node, ask: ClusterRequest::Reset }
+    | Operation::Asked { ask: ClusterRequest::Forget { node }, .. } = operation
     {
         return Some((node, None));
     }
-    let Body::Replicate { node, shard } = body else { return None };
+    let Operation::Replicate { node, shard } = operation else { return None };
     Some((node, Some(*shard)))
 }
 
-fn judge(view: &View<'_>, body: &Body) -> Result<(), Rejection> {
-    let Some((node, goal)) = leaver(body) else { return Ok(()) };
+fn judge(view: &View<'_>, operation: &Operation) -> Result<(), Rejection> {
+    let Some((node, goal)) = leaver(operation) else { return Ok(()) };
     let row = view.topology.nodes.get(node).filter(|row| row.shard != goal);
     let Some((row, shard)) = row.and_then(|row| Some((row, view.topology.shards.get(&row.shard?)?))) else {
         return Ok(());
@@ -74,15 +74,15 @@ mod tests {
         scene.topology.set(Row::Slots(SlotRun { first: slot, last: slot, owner: Some(SHARD) }));
         (scene.node(REPLICA).incarnation, scene.node(REPLICA).whole) = (nth_incarnation(2), false);
         let ways = [
-            Body::Asked { node: PRIMARY, ask: ClusterRequest::Forget { node: REPLICA } },
-            Body::Asked { node: REPLICA, ask: ClusterRequest::Reset },
-            Body::Replicate { node: REPLICA, shard: ShardId([1; 20]) },
+            Operation::Asked { node: PRIMARY, ask: ClusterRequest::Forget { node: REPLICA } },
+            Operation::Asked { node: REPLICA, ask: ClusterRequest::Reset },
+            Operation::Replicate { node: REPLICA, shard: ShardId([1; 20]) },
         ];
         scene.heartbeat(PRIMARY);
         assert!(ways.iter().all(|way| judge(&scene.view(), way).is_ok()));
         scene.advance(3000);
         assert!(ways.iter().all(|way| judge(&scene.view(), way).is_err_and(|why| why.code() == "COPYLEFT")));
-        assert_eq!(judge(&scene.view(), &Body::Replicate { node: REPLICA, shard: SHARD }), Ok(()));
+        assert_eq!(judge(&scene.view(), &Operation::Replicate { node: REPLICA, shard: SHARD }), Ok(()));
         scene.heartbeat(OTHER);
         assert_eq!(judge(&scene.view(), &ways[0]), Ok(()), "the other replica is there, and takes over");
     }

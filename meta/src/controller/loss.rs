@@ -5,7 +5,7 @@ use super::Controller;
 use super::leader_state::{LeaderState, PlanningSnapshot};
 use crate::planner::LastHeartbeat;
 use crate::planner::loss::{self, TimeMark, Times};
-use crate::state::{Body, State};
+use crate::state::{Operation, State};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{ShardEpoch, ShardId};
 use capstan_proto::rpc::v1;
@@ -65,15 +65,15 @@ fn began(state: &State, shard: ShardId, epoch: ShardEpoch) -> Option<UnixMs> {
 }
 
 impl Controller {
-    /// If `body` is a promotion, prepends an estimate of the lost writes to its evidence.
+    /// If `operation` is a promotion, prepends an estimate of the lost writes to its evidence.
     pub(super) fn with_loss(
         &self,
         leader: &LeaderState,
         moment: &PlanningSnapshot<'_>,
-        mut body: Body,
-    ) -> Body {
+        mut operation: Operation,
+    ) -> Operation {
         let (view, now) = (leader.view(moment), self.env.clock.wall());
-        if let Body::Promote(promote) = &mut body
+        if let Operation::Promote(promote) = &mut operation
             && let Some(shard) = view.topology.shards.get(&promote.shard)
         {
             let beat = leader.reports.get(&promote.candidate).map(|report| &report.last);
@@ -93,7 +93,7 @@ impl Controller {
             );
             promote.evidence = format!("{loss}; {}", promote.evidence);
         }
-        body
+        operation
     }
 }
 

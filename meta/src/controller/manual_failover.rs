@@ -6,7 +6,7 @@
 use super::Controller;
 use super::leader_state::LeaderState;
 use crate::planner::{View, candidates, failover, holder, planned as plans};
-use crate::state::{Body, Consent, Fence, Promote, Rejection};
+use crate::state::{Consent, Fence, Operation, Promote, Rejection};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::topology::ShardRow;
@@ -40,9 +40,9 @@ pub(crate) enum FailoverKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FailoverCommands {
     /// Ends the attempt in progress that this failover replaces, if there is one.
-    pub(crate) first: Option<Body>,
+    pub(crate) first: Option<Operation>,
     /// Begins the failover, or promotes the candidate directly.
-    pub(crate) body: Body,
+    pub(crate) operation: Operation,
 }
 
 impl Controller {
@@ -83,21 +83,21 @@ fn begin(view: &View<'_>, request: &ManualFailover) -> Result<FailoverCommands, 
     let shard = view.topology.shards.get(&request.shard).ok_or(unknown)?;
     match request.kind {
         FailoverKind::Planned => {
-            planned(view, shard, request).map(|body| FailoverCommands { first: None, body })
+            planned(view, shard, request).map(|operation| FailoverCommands { first: None, operation })
         }
         FailoverKind::Forced => {
-            let body = forced(view, shard, request)?;
-            let first = shard.phase.planned().map(|(attempt, _)| Body::EndAttempt {
+            let operation = forced(view, shard, request)?;
+            let first = shard.phase.planned().map(|(attempt, _)| Operation::EndAttempt {
                 shard: shard.id,
                 attempt,
                 why: format!("{} forced another failover", request.who),
             });
-            Ok(FailoverCommands { first, body })
+            Ok(FailoverCommands { first, operation })
         }
     }
 }
 
-fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result<Body, Rejection> {
+fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result<Operation, Rejection> {
     if let Some((attempt, _)) = shard.phase.planned() {
         return Err(Rejection::AttemptUnderWay { shard: shard.id, attempt });
     }
@@ -124,7 +124,7 @@ fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Resul
         let ms = u64::try_from(lasting.as_millis()).unwrap_or(u64::MAX);
         return Err(Rejection::PrimaryBusy { shard: shard.id, primary: shard.primary, ms });
     }
-    Ok(Body::BeginPlanned {
+    Ok(Operation::BeginPlanned {
         shard: shard.id,
         candidate,
         expected_epoch: shard.epoch,
@@ -133,7 +133,7 @@ fn planned(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Resul
     })
 }
 
-fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result<Body, Rejection> {
+fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result<Operation, Rejection> {
     let none =
         || Rejection::NoCandidate { shard: shard.id, why: candidates::describe_ineligible(view, shard) };
     let named = request.candidate.or_else(|| candidates::best_by_force(view, shard)).ok_or_else(none)?;
@@ -143,7 +143,7 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
     }
     let candidate = fit(shard, named, candidates::why_unavailable(view, row))?;
     if candidate != shard.primary {
-        return Ok(Body::BeginForced {
+        return Ok(Operation::BeginForced {
             shard: shard.id,
             candidate,
             expected_epoch: shard.epoch,
@@ -158,7 +158,7 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
     }
     // The candidate is the restarted primary. Its new incarnation proves that the old one has exited, so it
     // can be promoted without waiting for a lease.
-    Ok(Body::Promote(Promote {
+    Ok(Operation::Promote(Promote {
         shard: shard.id,
         candidate,
         incarnation,
@@ -205,7 +205,7 @@ mod tests {
         match begin(&scene_with_heartbeats().view(), &request(None, FailoverKind::Planned)) {
             Ok(FailoverCommands {
                 first: None,
-                body: Body::BeginPlanned { candidate, last_attempt, .. },
+                operation: Operation::BeginPlanned { candidate, last_attempt, .. },
             }) => {
                 assert_eq!((candidate, last_attempt), (OTHER, AttemptId(7)));
             }
@@ -252,7 +252,10 @@ mod tests {
         scene.node(PRIMARY).dead = true;
         scene.node(REPLICA).whole = false;
         match forced(&scene, Some(REPLICA)) {
-            Ok(FailoverCommands { first: None, body: Body::BeginForced { candidate, who, .. } }) => {
+            Ok(FailoverCommands {
+                first: None,
+                operation: Operation::BeginForced { candidate, who, .. },
+            }) => {
                 assert_eq!((candidate, &who[..]), (REPLICA, "ada"))
             }
             other => panic!("{other:?}"),
@@ -264,8 +267,14 @@ mod tests {
         let mut scene = scene_with_heartbeats();
         scene.shard().phase = ShardPhase::Planned { attempt: AttemptId(7), candidate: OTHER };
         let begun = forced(&scene, Some(REPLICA)).expect("begun");
-        assert!(matches!(begun.first, Some(Body::EndAttempt { attempt: AttemptId(7), .. })), "{begun:?}");
-        assert!(matches!(begun.body, Body::BeginForced { last_attempt: AttemptId(7), .. }), "{begun:?}");
+        assert!(
+            matches!(begun.first, Some(Operation::EndAttempt { attempt: AttemptId(7), .. })),
+            "{begun:?}"
+        );
+        assert!(
+            matches!(begun.operation, Operation::BeginForced { last_attempt: AttemptId(7), .. }),
+            "{begun:?}"
+        );
     }
 
     #[test]
@@ -284,7 +293,7 @@ mod tests {
         scene.heartbeat(PRIMARY);
         for to in [None, Some(PRIMARY)] {
             let begun = forced(&scene, to).expect("its machine is there");
-            let Body::Promote(promote) = begun.body else { panic!("{begun:?}") };
+            let Operation::Promote(promote) = begun.operation else { panic!("{begun:?}") };
             assert_eq!((promote.candidate, promote.incarnation), (PRIMARY, nth_incarnation(2)));
             assert_eq!(promote.consent, Consent::Operator { who: "ada".into() });
         }

@@ -6,7 +6,7 @@
 
 use super::Controller;
 use crate::planner::orphans::{Orphans, POLL_INTERVAL, PollInput};
-use crate::state::Body;
+use crate::state::Operation;
 use capstan_proto::ids::LeaderId;
 
 impl Controller {
@@ -28,7 +28,7 @@ impl Controller {
             });
             let Some(what) = due.flatten() else { continue };
             let (node, shard) = (what.node, what.to);
-            let outcome = self.raft.propose(self.command(leader_id, Body::MoveReplica(what))).await;
+            let outcome = self.raft.propose(self.command(leader_id, Operation::MoveReplica(what))).await;
             let why = match outcome {
                 Ok(crate::state::Outcome::Done { .. }) => None,
                 Ok(crate::state::Outcome::Rejected(why)) => Some(self.named(why)),

@@ -7,7 +7,7 @@ use super::Controller;
 use super::leader_state::LeaderState;
 use super::old_config::OldLease;
 use crate::state::witnesses::served_by;
-use crate::state::{Body, Rejection, State, WitnessChange, WitnessStep};
+use crate::state::{Operation, Rejection, State, WitnessChange, WitnessStep};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, ShardId, Version};
 use capstan_proto::timing::counted_by_leader;
@@ -147,12 +147,12 @@ impl Controller {
     }
 
     /// Proposes `fences`, which the planner then confirms. The outcome shows in the cluster state.
-    async fn propose_fences(&self, leader_id: LeaderId, fences: Vec<Body>) {
+    async fn propose_fences(&self, leader_id: LeaderId, fences: Vec<Operation>) {
         if fences.is_empty() {
             return;
         }
-        let commands = fences.into_iter().map(|body| self.command(leader_id, body)).collect();
-        if let Err(error) = self.raft.propose(self.command(leader_id, Body::Batch(commands))).await {
+        let commands = fences.into_iter().map(|operation| self.command(leader_id, operation)).collect();
+        if let Err(error) = self.raft.propose(self.command(leader_id, Operation::Batch(commands))).await {
             tracing::debug!(%error, "cannot fence the silent primaries that lack a change");
         }
     }
@@ -161,12 +161,12 @@ impl Controller {
 /// The result of one look at the nodes' reports.
 enum Poll {
     Over(Result<(), Rejection>),
-    Waiting { awaited: BTreeSet<NodeId>, fences: Vec<Body> },
+    Waiting { awaited: BTreeSet<NodeId>, fences: Vec<Operation> },
 }
 
-fn fence(shard: &ShardRow) -> Body {
+fn fence(shard: &ShardRow) -> Operation {
     let why = "the primary has no lease, and must not serve again without a change of the configuration";
-    Body::Witnesses(WitnessChange::of(shard, WitnessStep::Fence, why.to_owned()))
+    Operation::Witnesses(WitnessChange::of(shard, WitnessStep::Fence, why.to_owned()))
 }
 
 fn verdict(topology: &Topology, old: &[(&ShardRow, OldLease)]) -> Result<(), Rejection> {

@@ -13,7 +13,7 @@ use super::backoffs::Situation;
 use super::leader_state::{LeaderState, Pending, PlanningSnapshot, PromotionTimes};
 use crate::lease::LeaseHolder;
 use crate::planner::{self, Decision, PositionQuery, Promotion};
-use crate::state::{Body, Command, Done, Fence, MigrationOutcome, Outcome, Promote, WitnessChange};
+use crate::state::{Command, Done, Fence, MigrationOutcome, Operation, Outcome, Promote, WitnessChange};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::migration::MigrationId;
@@ -42,7 +42,7 @@ const BATCH_COMMANDS_MAX: usize = 256;
 /// A command that is proposed once. If it fails, the planner decides again.
 struct Proposal {
     about: ProposalSubject,
-    body: Body,
+    operation: Operation,
 }
 
 enum ProposalSubject {
@@ -123,8 +123,8 @@ impl Controller {
         for decision in decisions {
             self.handle_decision(leader_id, leader, &moment, decision, &mut due);
         }
-        for (id, body) in leader.withdrawals(state.topology(), now) {
-            due.proposals.push(Proposal { about: ProposalSubject::Migration(id), body });
+        for (id, operation) in leader.withdrawals(state.topology(), now) {
+            due.proposals.push(Proposal { about: ProposalSubject::Migration(id), operation });
         }
         due.promotions = leader.pending.iter().map(|(shard, p)| (*shard, p.command.clone())).collect();
         due
@@ -171,34 +171,36 @@ impl Controller {
                     leader.proposed.insert(old.shard, now);
                 }
             }
-            Decision::PlannedFailover { body, .. }
-                if leader.must_delay_failover(state.topology(), &body, now) => {}
-            Decision::PlannedFailover { shard, body } => due
-                .proposals
-                .push(Proposal { about: ProposalSubject::PlannedFailover(shard, situation(shard)), body }),
+            Decision::PlannedFailover { operation, .. }
+                if leader.must_delay_failover(state.topology(), &operation, now) => {}
+            Decision::PlannedFailover { shard, operation } => due.proposals.push(Proposal {
+                about: ProposalSubject::PlannedFailover(shard, situation(shard)),
+                operation,
+            }),
             Decision::Migration { id, end, why } => {
                 why.into_iter().for_each(|why| leader.record_undone(id, why));
-                let body = Body::EndMigration { migration: id, end: with_statistics(leader, id, end) };
-                due.proposals.push(Proposal { about: ProposalSubject::Migration(id), body });
+                let operation =
+                    Operation::EndMigration { migration: id, end: with_statistics(leader, id, end) };
+                due.proposals.push(Proposal { about: ProposalSubject::Migration(id), operation });
             }
             Decision::FenceStep { primary, change } => {
                 due.proposals.extend(fence_step(leader, primary, change))
             }
-            Decision::UpdateNode { node, body } if is_handled(leader, node, &body) => {}
-            Decision::UpdateNode { node, body } => {
+            Decision::UpdateNode { node, operation } if is_handled(leader, node, &operation) => {}
+            Decision::UpdateNode { node, operation } => {
                 // The history already has this event, recorded by an earlier leader.
-                if let Body::Note { shard, what, .. } = &body
+                if let Operation::Note { shard, what, .. } = &operation
                     && state.is_noted(*shard, node, *what)
                 {
-                    return leader.mark_handled(node, body);
+                    return leader.mark_handled(node, operation);
                 }
-                let body = with_failover_timeline(leader, body);
-                due.proposals.push(Proposal { about: ProposalSubject::Node(node), body });
+                let operation = with_failover_timeline(leader, operation);
+                due.proposals.push(Proposal { about: ProposalSubject::Node(node), operation });
             }
         }
     }
 
-    pub(super) fn command(&self, leader_id: LeaderId, body: Body) -> Command {
+    pub(super) fn command(&self, leader_id: LeaderId, operation: Operation) -> Command {
         let mut request = [0; 16];
         self.env.random.fill(&mut request);
         let at = self.env.clock.wall();
@@ -207,7 +209,7 @@ impl Controller {
             author: "planner".to_owned(),
             at,
             leader: Some(leader_id),
-            body,
+            operation,
         }
     }
 
@@ -217,12 +219,12 @@ impl Controller {
         let count = commands.len();
         let command = match <[Command; 1]>::try_from(commands) {
             Ok([one]) => one,
-            Err(many) => self.command(leader_id, Body::Batch(many)),
+            Err(many) => self.command(leader_id, Operation::Batch(many)),
         };
         match self.raft.propose(command).await {
             Ok(Outcome::Done { done: Done::Batch(outcomes), .. }) => Some(outcomes),
-            // A single command, or a `Body::Batch` that was rejected as a whole: the outcome applies to every
-            // command.
+            // A single command, or an `Operation::Batch` that was rejected as a whole: the outcome applies to
+            // every command.
             Ok(outcome) => Some(vec![outcome; count]),
             Err(error) => {
                 tracing::warn!(%error, count, "proposed commands are not committed yet: retrying");
@@ -274,11 +276,11 @@ impl Controller {
 
     async fn propose_once(&self, leader_id: LeaderId, proposals: &[Proposal]) {
         let commands =
-            proposals.iter().map(|request| self.command(leader_id, request.body.clone())).collect();
+            proposals.iter().map(|request| self.command(leader_id, request.operation.clone())).collect();
         // If the outcome is unknown, the next pass decides again.
         let Some(outcomes) = self.propose(leader_id, commands).await else { return };
         self.with_leader(leader_id, |leader, now| {
-            for (Proposal { about, body }, outcome) in proposals.iter().zip(outcomes) {
+            for (Proposal { about, operation }, outcome) in proposals.iter().zip(outcomes) {
                 match (about, outcome) {
                     (ProposalSubject::PlannedFailover(shard, _), Outcome::Done { done, .. }) => {
                         let step = if matches!(done, Done::AttemptEnded) { "ended without a promotion" } else { "began" };
@@ -306,18 +308,18 @@ impl Controller {
                             times.not_before = now.after(MIGRATION_BACKOFF);
                         }
                     }
-                    (ProposalSubject::Node(node), Outcome::Done { .. }) if matches!(body, Body::Note { .. }) => {
-                        leader.mark_handled(*node, body.clone());
+                    (ProposalSubject::Node(node), Outcome::Done { .. }) if matches!(operation, Operation::Note { .. }) => {
+                        leader.mark_handled(*node, operation.clone());
                     }
                     (ProposalSubject::Node(_), Outcome::Done { .. }) => {}
                     (ProposalSubject::Node(node), Outcome::Rejected(rejection)) => {
                         tracing::warn!(node = %self.named(node), why = self.named(rejection), "an update of a node was rejected");
-                        leader.mark_handled(*node, body.clone());
+                        leader.mark_handled(*node, operation.clone());
                     }
-                    (ProposalSubject::Fence { .. }, Outcome::Done { .. }) => self.log_fence(body),
+                    (ProposalSubject::Fence { .. }, Outcome::Done { .. }) => self.log_fence(operation),
                     (ProposalSubject::Fence { shard, primary }, Outcome::Rejected(rejection)) => {
                         tracing::warn!(shard = %self.named(shard), why = self.named(rejection), "a step of a fence was rejected");
-                        leader.mark_handled(*primary, body.clone());
+                        leader.mark_handled(*primary, operation.clone());
                     }
                 }
             }
@@ -346,22 +348,22 @@ fn stop_granting(
 /// Returns the proposal for a step of a fence, unless that step was already rejected.
 fn fence_step(leader: &LeaderState, primary: NodeId, change: WitnessChange) -> Option<Proposal> {
     let about = ProposalSubject::Fence { shard: change.shard, primary };
-    let body = Body::Witnesses(change);
-    (!is_handled(leader, primary, &body)).then_some(Proposal { about, body })
+    let operation = Operation::Witnesses(change);
+    (!is_handled(leader, primary, &operation)).then_some(Proposal { about, operation })
 }
 
-/// Returns whether `body` was passed to [`LeaderState::mark_handled`] for `node`.
-fn is_handled(leader: &LeaderState, node: NodeId, body: &Body) -> bool {
-    leader.handled.get(&node).into_iter().flatten().any(|known| is_same_report(known, body))
+/// Returns whether `operation` was passed to [`LeaderState::mark_handled`] for `node`.
+fn is_handled(leader: &LeaderState, node: NodeId, operation: &Operation) -> bool {
+    leader.handled.get(&node).into_iter().flatten().any(|known| is_same_report(known, operation))
 }
 
-/// Returns whether two commands report the same fact. Two `Body::Note`s may differ in their evidence.
-fn is_same_report(known: &Body, body: &Body) -> bool {
-    match (known, body) {
-        (Body::Note { shard, node, what, .. }, Body::Note { shard: s, node: n, what: w, .. }) => {
+/// Returns whether two commands report the same fact. Two `Operation::Note`s may differ in their evidence.
+fn is_same_report(known: &Operation, operation: &Operation) -> bool {
+    match (known, operation) {
+        (Operation::Note { shard, node, what, .. }, Operation::Note { shard: s, node: n, what: w, .. }) => {
             (shard, node, what) == (s, n, w)
         }
-        (known, body) => known == body,
+        (known, operation) => known == operation,
     }
 }
 
@@ -374,13 +376,13 @@ fn with_statistics(leader: &LeaderState, id: MigrationId, end: MigrationOutcome)
     )
 }
 
-/// If `body` is the history note that a new primary has served its first command, replaces its evidence with
-/// the timeline of the failover as this leader saw it.
-fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
-    if crate::maintenance::outages::is_late_note(&body) {
-        return body;
+/// If `operation` is the history note that a new primary has served its first command, replaces its evidence
+/// with the timeline of the failover as this leader saw it.
+fn with_failover_timeline(leader: &LeaderState, operation: Operation) -> Operation {
+    if crate::maintenance::outages::is_late_note(&operation) {
+        return operation;
     }
-    let Body::Note { shard, node, what, evidence } = body else { return body };
+    let Operation::Note { shard, node, what, evidence } = operation else { return operation };
     let evidence = match (leader.promotion_times.get(&shard), what, leader.heartbeats.get(&node)) {
         (Some(times), crate::state::NodeEvent::FirstServed { epoch }, Some(heartbeat))
             if times.epoch == epoch =>
@@ -398,13 +400,13 @@ fn with_failover_timeline(leader: &LeaderState, body: Body) -> Body {
         }
         _ => evidence,
     };
-    Body::Note { shard, node, what, evidence }
+    Operation::Note { shard, node, what, evidence }
 }
 
-fn promote(promotion: Promotion) -> Body {
+fn promote(promotion: Promotion) -> Operation {
     let Promotion { old, candidate, incarnation, position, fence, attempt, consent, why, evidence } =
         promotion;
-    Body::Promote(Promote {
+    Operation::Promote(Promote {
         shard: old.shard,
         candidate,
         incarnation,

@@ -23,7 +23,7 @@ pub(crate) use settings::{await_level, await_level_of};
 use crate::controller::Controller;
 use crate::members;
 use crate::raft::MetaRaft;
-use crate::state::{Body, Command, NODES_MAX, Outcome, witnesses};
+use crate::state::{Command, NODES_MAX, Operation, Outcome, witnesses};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, LeaderId, NodeId, RequestId};
 use capstan_proto::level::Level;
@@ -196,16 +196,16 @@ async fn run_passes(raft: MetaRaft, leases: Arc<Controller>) {
         let state = raft.state();
         let (Some(leader_id), Some(reports), Some(_)) = (leader_id, reports, state.group()) else { continue };
         let census = Census { topology: state.topology(), reports: &reports, listening };
-        let body = match census.topology.level < Level::NEWEST {
+        let operation = match census.topology.level < Level::NEWEST {
             true => raise(&raft, census, &mut last_logged).await,
             false => {
                 batch(&raft, leader_id, [settings::initial(&state, &reports), evictions(census)].concat())
             }
         };
         drop(state);
-        if let Some(body) = body {
+        if let Some(operation) = operation {
             let before = raft.level();
-            propose(&raft, command(&raft, leader_id, body)).await;
+            propose(&raft, command(&raft, leader_id, operation)).await;
             let level = raft.level();
             if level > before {
                 tracing::info!(
@@ -221,7 +221,7 @@ async fn run_passes(raft: MetaRaft, leases: Arc<Controller>) {
 
 /// Returns a command that raises the feature level to the highest one that all processes support, if that is
 /// above the current level.
-async fn raise(raft: &MetaRaft, census: Census<'_>, last_logged: &mut Vec<String>) -> Option<Body> {
+async fn raise(raft: &MetaRaft, census: Census<'_>, last_logged: &mut Vec<String>) -> Option<Operation> {
     let present = census.topology.level;
     // Query the meta servers only when no data node holds the level back.
     let waits = census.nodes_behind(Level(present.0 + 1));
@@ -238,30 +238,31 @@ async fn raise(raft: &MetaRaft, census: Census<'_>, last_logged: &mut Vec<String
     };
     let (nodes, left) = (census.topology.nodes.len(), census.left_behind(level));
     let evidence = format!("{} meta servers, {nodes} data nodes{left}", members.len());
-    Some(Body::Raise { level, evidence })
+    Some(Operation::Raise { level, evidence })
 }
 
-fn evictions(census: Census<'_>) -> Vec<Body> {
+fn evictions(census: Census<'_>) -> Vec<Operation> {
     census
         .evictable()
         .into_iter()
-        .map(|(node, incarnation, why)| Body::Evict { node, incarnation, why })
+        .map(|(node, incarnation, why)| Operation::Evict { node, incarnation, why })
         .collect()
 }
 
-fn batch(raft: &MetaRaft, leader_id: LeaderId, bodies: Vec<Body>) -> Option<Body> {
-    let commands: Vec<Command> = bodies.into_iter().map(|body| command(raft, leader_id, body)).collect();
-    (!commands.is_empty()).then_some(Body::Batch(commands))
+fn batch(raft: &MetaRaft, leader_id: LeaderId, operations: Vec<Operation>) -> Option<Operation> {
+    let commands: Vec<Command> =
+        operations.into_iter().map(|operation| command(raft, leader_id, operation)).collect();
+    (!commands.is_empty()).then_some(Operation::Batch(commands))
 }
 
 /// Builds a maintenance command. It is based on the heartbeats that leader `leader_id` received, so it
 /// carries that id, and is rejected if the leader has changed by now (rule `decision-names-leader`).
-fn command(raft: &MetaRaft, leader_id: LeaderId, body: Body) -> Command {
+fn command(raft: &MetaRaft, leader_id: LeaderId, operation: Operation) -> Command {
     let env = raft.env();
     let mut request = [0; 16];
     env.random.fill(&mut request);
     let author = format!("meta {}", raft.me());
-    Command { request: RequestId(request), author, at: env.clock.wall(), leader: Some(leader_id), body }
+    Command { request: RequestId(request), author, at: env.clock.wall(), leader: Some(leader_id), operation }
 }
 
 async fn propose(raft: &MetaRaft, command: Command) {

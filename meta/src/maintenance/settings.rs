@@ -4,7 +4,7 @@
 //! machine takes the first value and ignores later ones, so nodes that disagree cannot make a setting flap.
 
 use crate::raft::MetaRaft;
-use crate::state::{Body, Rejection, State};
+use crate::state::{Operation, Rejection, State};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -21,7 +21,7 @@ const LEVEL_POLL: Duration = Duration::from_millis(50);
 /// Returns a command for each cluster-wide setting that has no row in the cluster state, and for which a node
 /// reports a non-default value in its own configuration. The command sets that value, or keeps the default if
 /// the history shows that the setting was reset.
-pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
+pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Operation> {
     let topology = state.topology();
     let mut wanted = BTreeMap::new();
     for report in reports {
@@ -45,7 +45,7 @@ pub(super) fn initial(state: &State, reports: &[v1::NodeReport]) -> Vec<Body> {
         // shows that it was ever set.
         let change = format!("set {name} to ");
         let was_reset = state.history().iter().any(|event| event.what.starts_with(&change));
-        Body::InitSetting {
+        Operation::InitSetting {
             node,
             name: name.to_owned(),
             value: if was_reset { String::new() } else { value.clone() },

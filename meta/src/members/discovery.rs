@@ -4,8 +4,8 @@
 //! connections that have proved the cluster secret. If the sender does not answer at its recorded address,
 //! but does at that port on the connection's IP address, messages and redirects go there.
 //!
-//! Two servers that have both moved cannot call each other, and a server cannot call itself. So for a member that
-//! does not answer, a server also asks the others which address they have learned.
+//! Two servers that have both moved cannot call each other, and a server cannot call itself. So for a member
+//! that does not answer, a server also asks the others which address they have learned.
 //!
 //! The recorded address always wins when the member's directory answers at it, so a copy of the directory
 //! cannot draw messages away from a running original. Nothing is stored, and the membership does not change.
@@ -58,7 +58,8 @@ pub(crate) async fn run(raft: MetaRaft) {
     }
 }
 
-/// Returns the addresses that the reachable servers have learned for the members that this server cannot reach.
+/// Returns the addresses that the reachable servers have learned for the members that this server cannot
+/// reach.
 async fn ask_others(raft: &MetaRaft, members: &[MemberRow]) -> Detours {
     let links = raft.links();
     let routes = members.iter().map(|row| (row.id.0, links.route(row.id.0, &row.node.address)));
@@ -76,8 +77,8 @@ async fn ask_others(raft: &MetaRaft, members: &[MemberRow]) -> Detours {
 }
 
 /// Finds out where one member answers, if it has a learned address or a new connection, or its recorded
-/// address is unreachable. `origin` is the origin of its newest message since the last pass, and `hint` is the
-/// address at which another server reaches it.
+/// address is unreachable. `origin` is the origin of its newest message since the last pass, and `hint` is
+/// the address at which another server reaches it.
 async fn check(
     links: Links,
     row: MemberRow,

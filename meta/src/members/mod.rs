@@ -4,7 +4,8 @@
 //! Every change is level-triggered: it reads the membership and performs the missing steps, so an interrupted
 //! change is completed by repeating it. A server id is never reused and belongs to one directory, so a server
 //! that has lost its directory rejoins under a new id. A change that would leave the group without a
-//! reachable quorum is rejected. A leader never removes itself: it hands over first, and redirects the request.
+//! reachable quorum is rejected. A leader never removes itself: it hands over first, and redirects the
+//! request.
 
 pub(crate) mod discovery;
 pub(crate) mod reachability;
@@ -96,8 +97,8 @@ async fn set_voters(raft: &MetaRaft, wanted: BTreeSet<u64>) -> Result<(), Status
     step(raft, ChangeMembers::ReplaceAllVoters(wanted), false).await
 }
 
-/// Hands over to one of the `wanted` voters, which do not include this server. Returns the redirect to the new
-/// leader, or the error.
+/// Hands over to one of the `wanted` voters, which do not include this server. Returns the redirect to the
+/// new leader, or the error.
 async fn leave_change_to_successor(raft: &MetaRaft, wanted: &BTreeSet<u64>) -> Status {
     let voters = raft.voters().wanted;
     // When the only voter is replaced, its successor must become a voter first.
@@ -376,7 +377,7 @@ async fn status_if_at(links: &Links, member: &MemberRow, address: &str) -> Optio
 }
 
 /// Queries the status of `member` at the address where Raft messages reach it.
-async fn status_of(links: &Links, member: &MemberRow) -> Option<v1::ServerStatus> {
+pub(crate) async fn status_of(links: &Links, member: &MemberRow) -> Option<v1::ServerStatus> {
     status_if_at(links, member, &links.route(member.id.0, &member.node.address)).await
 }
 

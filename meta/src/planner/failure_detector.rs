@@ -6,7 +6,7 @@
 
 use super::{Decision, View, witnesses};
 use crate::state::witnesses::served_by;
-use crate::state::{Body, NodeUpdate};
+use crate::state::{NodeUpdate, Operation};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId};
 use capstan_proto::level::Level;
@@ -53,8 +53,8 @@ impl Detector {
                 false => !is_heard && row.shard.is_some() && now.since(listening) >= timeout,
             };
             let what = NodeUpdate::Reachable(is_heard);
-            let body = Body::Update { node: row.id, incarnation: row.incarnation, what };
-            is_due.then_some(Decision::UpdateNode { node: row.id, body })
+            let operation = Operation::Update { node: row.id, incarnation: row.incarnation, what };
+            is_due.then_some(Decision::UpdateNode { node: row.id, operation })
         };
         topology.nodes.values().filter(|row| !row.dead).filter_map(change).collect()
     }
@@ -89,7 +89,7 @@ mod tests {
         let what = NodeUpdate::Reachable(reachable);
         [Decision::UpdateNode {
             node: REPLICA,
-            body: Body::Update { node: REPLICA, incarnation: nth_incarnation(1), what },
+            operation: Operation::Update { node: REPLICA, incarnation: nth_incarnation(1), what },
         }]
     }
 

@@ -44,7 +44,7 @@ mod tests {
     use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
     use super::super::{Decision, witnesses::Fences};
     use super::*;
-    use crate::state::{Body, NodeUpdate};
+    use crate::state::{NodeUpdate, Operation};
     use capstan_proto::holding::{DiskLog, LagCounter};
     use capstan_proto::ids::{NodeId, ShardEpoch};
     use capstan_proto::level::Level;
@@ -172,9 +172,9 @@ mod tests {
             scene.heartbeat(PRIMARY).lag_counter = LagCounter(reported);
             let what =
                 NodeUpdate::ReplicaLag { shard: SHARD, epoch: ShardEpoch(4), counter: LagCounter(reported) };
-            let body = Body::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
+            let operation = Operation::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
             let expected =
-                Vec::from_iter(is_proposed.then_some(Decision::UpdateNode { node: PRIMARY, body }));
+                Vec::from_iter(is_proposed.then_some(Decision::UpdateNode { node: PRIMARY, operation }));
             assert_eq!(scene.plan(), expected, "level {level}: {recorded} to {reported}");
         }
     }

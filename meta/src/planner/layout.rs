@@ -6,7 +6,7 @@
 //! removed only after its slots have moved. A shard takes part in one step at a time.
 
 use super::{View, candidates, failover};
-use crate::state::{Body, ClusterRequest, JoinRole, MigrationRequest, replicas};
+use crate::state::{ClusterRequest, JoinRole, MigrationRequest, Operation, replicas};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{LayoutPlan, LayoutShard, PlannedShard};
 use capstan_proto::migration::MigrationKind;
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 pub(crate) struct LayoutStep {
     /// A description of the step, which is the same for every retry.
     pub(crate) what: String,
-    pub(crate) body: Body,
+    pub(crate) operation: Operation,
 }
 
 /// The current status of a layout plan.
@@ -153,8 +153,8 @@ impl LayoutPass<'_> {
             return self.leave(node);
         }
         self.require_empty(row)?;
-        let body = Body::Join { node, role: JoinRole::Primary { new_shard: shard } };
-        Ok(Some((LayoutStep { what: format!("founding a shard on {node}"), body }, vec![shard])))
+        let operation = Operation::Join { node, role: JoinRole::Primary { new_shard: shard } };
+        Ok(Some((LayoutStep { what: format!("founding a shard on {node}"), operation }, vec![shard])))
     }
 
     fn join(&self, node: NodeId, shard: &ShardRow) -> StepResult {
@@ -167,7 +167,7 @@ impl LayoutPass<'_> {
         self.require_spare(row)?;
         let what = format!("adding {node} to shard {}", shard.number);
         let shards = row.shard.into_iter().chain([shard.id]).collect();
-        Ok(Some((LayoutStep { what, body: Body::Replicate { node, shard: shard.id } }, shards)))
+        Ok(Some((LayoutStep { what, operation: Operation::Replicate { node, shard: shard.id } }, shards)))
     }
 
     /// Plans a failover to the declared primary, unless that node is down or drained, or another failover has
@@ -211,7 +211,7 @@ impl LayoutPass<'_> {
                 )),
             });
         };
-        let body = Body::BeginPlanned {
+        let operation = Operation::BeginPlanned {
             shard: shard.id,
             candidate: successor.id,
             expected_epoch: shard.epoch,
@@ -219,7 +219,7 @@ impl LayoutPass<'_> {
             why: self.why(),
         };
         Ok(Some((
-            LayoutStep { what: format!("the failover of shard {}", shard.number), body },
+            LayoutStep { what: format!("the failover of shard {}", shard.number), operation },
             vec![shard.id],
         )))
     }
@@ -230,7 +230,7 @@ impl LayoutPass<'_> {
         let Some(source) = from.and_then(|id| shards.get(&id)) else {
             let what = format!("giving slots to shard {}", target.number);
             return Ok(Some((
-                LayoutStep { what, body: Body::AddSlots { shard: to, ranges: slots } },
+                LayoutStep { what, operation: Operation::AddSlots { shard: to, ranges: slots } },
                 vec![to],
             )));
         };
@@ -244,7 +244,7 @@ impl LayoutPass<'_> {
         let request =
             MigrationRequest { source: source.id, target: Some(to), slots, way: MigrationKind::Copied };
         Ok(Some((
-            LayoutStep { what, body: Body::BeginMigration { request, why: self.why() } },
+            LayoutStep { what, operation: Operation::BeginMigration { request, why: self.why() } },
             vec![source.id, to],
         )))
     }
@@ -273,7 +273,7 @@ impl LayoutPass<'_> {
         // The removal is proposed as if a client had sent CLUSTER FORGET. Such a request must name the
         // running node that received it, and any one will do.
         let asked = nodes.values().find(|row| !row.dead).ok_or(Wait::Turn)?;
-        let body = Body::Asked { node: asked.id, ask: ClusterRequest::Forget { node } };
-        Ok(Some((LayoutStep { what: format!("removing {node} from its shard"), body }, vec![shard])))
+        let operation = Operation::Asked { node: asked.id, ask: ClusterRequest::Forget { node } };
+        Ok(Some((LayoutStep { what: format!("removing {node} from its shard"), operation }, vec![shard])))
     }
 }

@@ -36,7 +36,7 @@ pub(crate) mod scene;
 pub mod witnesses;
 
 use crate::lease::LeaseHolder;
-use crate::state::{Body, Consent, Fence, MigrationOutcome, Rejection, WitnessChange};
+use crate::state::{Consent, Fence, MigrationOutcome, Operation, Rejection, WitnessChange};
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{AttemptId, Incarnation, NodeId, Position, ShardEpoch, ShardId};
@@ -224,13 +224,13 @@ pub enum Decision {
     PlannedFailover {
         shard: ShardId,
         /// `BeginPlanned` or `EndAttempt`.
-        body: Body,
+        operation: Operation,
     },
     /// Record what the heartbeats of `node` report, or that they have stopped.
     UpdateNode {
         node: NodeId,
         /// `Update`, `Note`, or the in-sync set or the witnesses that the node proposes as a primary.
-        body: Body,
+        operation: Operation,
     },
     /// Fence the shard of `primary`, or confirm or lift its fence.
     FenceStep { primary: NodeId, change: WitnessChange },

@@ -6,7 +6,7 @@
 //! `validate-promotion`).
 
 use super::{Decision, LastHeartbeat, View};
-use crate::state::{Body, NodeEvent, NodeUpdate, replicas};
+use crate::state::{NodeEvent, NodeUpdate, Operation, replicas};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::topology::NodeRow;
@@ -19,7 +19,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
         if row.incarnation != heartbeat.incarnation || row.dead {
             continue;
         }
-        let bodies = [
+        let operations = [
             address_update(row, heartbeat),
             birth_update(view, row, heartbeat),
             wal_update(view, row, heartbeat),
@@ -30,23 +30,23 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
             first_served_note(view, row, heartbeat),
             pause_note(view, *node, heartbeat),
         ];
-        let bodies = bodies.into_iter().flatten().chain(missed_writes(view, row, heartbeat));
-        updates.extend(bodies.map(|body| Decision::UpdateNode { node: *node, body }));
+        let operations = operations.into_iter().flatten().chain(missed_writes(view, row, heartbeat));
+        updates.extend(operations.map(|operation| Decision::UpdateNode { node: *node, operation }));
     }
     updates
 }
 
-fn update(row: &NodeRow, what: NodeUpdate) -> Body {
-    Body::Update { node: row.id, incarnation: row.incarnation, what }
+fn update(row: &NodeRow, what: NodeUpdate) -> Operation {
+    Operation::Update { node: row.id, incarnation: row.incarnation, what }
 }
 
-fn address_update(row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn address_update(row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     (row.addresses != heartbeat.addresses)
         .then(|| update(row, NodeUpdate::Addresses(heartbeat.addresses.clone())))
 }
 
 /// Returns the update that adds the birth time of the data directory to a row that was stored without it.
-fn birth_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn birth_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let is_missing = row.place.birth_ns.is_none() && view.topology.level >= Level::EIGHTH;
     Some(update(row, NodeUpdate::DirBirth { birth_ns: heartbeat.dir_birth_ns.filter(|_| is_missing)? }))
 }
@@ -54,7 +54,7 @@ fn birth_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Op
 /// Returns the update that records whether a member keeps a WAL, if that has changed. It is proposed before
 /// [`sync_update`], so that the cluster state lists a node as a holder before it records the node's copy as
 /// complete (rule `wait-for-holders`).
-fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (shard, kept) =
         (row.shard.filter(|_| view.topology.level >= Level::SIXTH)?, heartbeat.disk.is_some());
     (row.holding.log.after(kept) != row.holding.log).then(|| update(row, NodeUpdate::KeptLog { shard, kept }))
@@ -63,7 +63,7 @@ fn wal_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Opti
 /// Returns the updates that record which in-sync replicas have missed writes, as reported by their primary
 /// `row`. Restarted replicas are skipped: a failover to one of them waits in any case for the old primary to
 /// report what is on its disk.
-fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Vec<Body> {
+fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Vec<Operation> {
     let led = view.topology.led_by(row.id).filter(|shard| heartbeat.claim == Some((shard.id, shard.epoch)));
     let Some(shard) = led.filter(|_| view.topology.level >= Level::SIXTH) else { return Vec::new() };
     let updates = |replica: &NodeRow| {
@@ -77,7 +77,7 @@ fn missed_writes(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> V
 
 /// Returns the update that records whether the replicas of the primary `row` lag (rule `record-lag-first`). A
 /// lag that has both begun and ended since the last record is skipped.
-fn lag_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn lag_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (counter, recorded) = (heartbeat.lag_counter, row.holding.lag_counter);
     let is_news = counter > recorded && (counter.is_lagging() || recorded.is_lagging());
     if !is_news || view.topology.level < Level::EIGHTH {
@@ -88,25 +88,25 @@ fn lag_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Opti
     Some(update(row, NodeUpdate::ReplicaLag { shard: shard.id, epoch: shard.epoch, counter }))
 }
 
-fn sync_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn sync_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (id, epoch) = heartbeat.synced_with?;
     let shard = view.topology.shards.get(&id)?;
     let fits = row.shard == Some(id) && shard.epoch == epoch && shard.primary != row.id && !row.whole;
     fits.then(|| update(row, NodeUpdate::Whole { shard: id, epoch }))
 }
 
-fn first_served_note(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn first_served_note(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (epoch, ago) = heartbeat.first_served?;
     let shard = view.topology.led_by(row.id).filter(|shard| shard.epoch == epoch)?;
     let before = (view.now.since(heartbeat.received) + ago).as_millis();
     let what = NodeEvent::FirstServed { epoch };
-    Some(Body::Note { shard: shard.id, node: row.id, what, evidence: format!("{before} ms before") })
+    Some(Operation::Note { shard: shard.id, node: row.id, what, evidence: format!("{before} ms before") })
 }
 
-fn pause_note(view: &View<'_>, node: NodeId, heartbeat: &LastHeartbeat) -> Option<Body> {
+fn pause_note(view: &View<'_>, node: NodeId, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (shard, attempt, hold_us) = heartbeat.client_pause?;
     view.topology.shards.get(&shard)?;
-    Some(Body::Note { shard, node, what: NodeEvent::Held { attempt, hold_us }, evidence: String::new() })
+    Some(Operation::Note { shard, node, what: NodeEvent::Held { attempt, hold_us }, evidence: String::new() })
 }
 
 #[cfg(test)]
@@ -122,8 +122,8 @@ mod tests {
         let mut scene = Scene::new(&[]);
         scene.heartbeat(PRIMARY).addresses = addresses.clone();
         let what = NodeUpdate::Addresses(addresses);
-        let body = Body::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
-        assert_eq!(scene.plan(), [Decision::UpdateNode { node: PRIMARY, body }]);
+        let operation = Operation::Update { node: PRIMARY, incarnation: nth_incarnation(1), what };
+        assert_eq!(scene.plan(), [Decision::UpdateNode { node: PRIMARY, operation }]);
         scene.heartbeat(PRIMARY).incarnation = nth_incarnation(2);
         assert_eq!(scene.plan(), []);
     }
@@ -132,8 +132,8 @@ mod tests {
     fn birth_time_is_added_to_a_row_once_and_only_from_level_8() {
         let mut scene = Scene::new(&[]);
         scene.heartbeat(PRIMARY).dir_birth_ns = Some(9);
-        let body = update(scene.node(PRIMARY), NodeUpdate::DirBirth { birth_ns: 9 });
-        let proposal = Decision::UpdateNode { node: PRIMARY, body };
+        let operation = update(scene.node(PRIMARY), NodeUpdate::DirBirth { birth_ns: 9 });
+        let proposal = Decision::UpdateNode { node: PRIMARY, operation };
         scene.topology.level = Level::SEVENTH;
         assert!(!scene.plan().contains(&proposal));
         scene.topology.level = Level::EIGHTH;
@@ -163,7 +163,8 @@ mod tests {
         let mut scene = Scene::new(&[]);
         scene.heartbeat(PRIMARY).first_served = Some((ShardEpoch(4), std::time::Duration::from_millis(3)));
         let decisions = scene.plan();
-        let [Decision::UpdateNode { body: Body::Note { what, evidence, .. }, .. }] = &decisions[..] else {
+        let [Decision::UpdateNode { operation: Operation::Note { what, evidence, .. }, .. }] = &decisions[..]
+        else {
             panic!("{decisions:?}")
         };
         assert_eq!(*what, NodeEvent::FirstServed { epoch: ShardEpoch(4) });

@@ -2,7 +2,7 @@
 
 use super::migrations::MigrationTimes;
 use super::{Decision, LastHeartbeat, PositionQuery, Promotion, View, plan};
-use crate::state::Body;
+use crate::state::Operation;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{
     AttemptId, BatchNumber, ConfigEpoch, Incarnation, NodeId, Position, ShardEpoch, ShardId, SpawnToken,
@@ -179,10 +179,10 @@ impl Scene {
     }
 
     /// Asserts that the only decision begins or ends an attempt, and returns its command.
-    pub(crate) fn attempt(&self) -> Body {
+    pub(crate) fn attempt(&self) -> Operation {
         let mut decisions = self.plan();
         match (decisions.pop(), decisions.len()) {
-            (Some(Decision::PlannedFailover { body, .. }), 0) => body,
+            (Some(Decision::PlannedFailover { operation, .. }), 0) => operation,
             (last, _) => panic!("{decisions:?} and {last:?}"),
         }
     }

@@ -19,8 +19,8 @@ pub(super) fn for_server(id: u64) -> Config {
         election_timeout_min: ELECTION_MIN_MS,
         election_timeout_max: ELECTION_MAX_MS,
         enable_pre_vote: Some(true),
-        // A leader without a quorum falls silent for this long at a time. Otherwise a follower that still hears
-        // it would refuse the pre-votes of a majority that does not.
+        // A leader without a quorum falls silent for this long at a time. Otherwise a follower that still
+        // hears it would refuse the pre-votes of a majority that does not.
         quorum_loss_probe_interval: Some(META_FAILOVER_MAX_MS),
         // A restarted leader would otherwise campaign without a pre-vote, and depose its successor. It never
         // resumes its old term, which rule `decision-names-leader` relies on: its lease table is gone.

@@ -50,7 +50,8 @@ impl MetaRaft {
             .transfer_leader(successor.0)
             .await
             .map_err(|_| HandOverError::NotLeader)?;
-        // The next leader may need this server to commit its first entry, and this server may be about to stop.
+        // The next leader may need this server to commit its first entry, and this server may be about to
+        // stop.
         let has_committed = |leader: &LeaderId| {
             self.metrics().last_applied.is_some_and(|entry| entry.leader_id.term >= leader.term)
         };
@@ -64,8 +65,9 @@ impl MetaRaft {
         Ok(())
     }
 
-    /// Returns the vote under which this server last handed over, if `candidate` was its successor. A server of
-    /// release 0.3.0 or earlier does not say in its request for a vote that the leader asked for the election.
+    /// Returns the vote under which this server last handed over, if `candidate` was its successor. A server
+    /// of release 0.3.0 or earlier does not say in its request for a vote that the leader asked for the
+    /// election.
     pub(crate) fn handed_over_to(&self, candidate: u64) -> Option<Vote> {
         let (vote, successor) = (*self.shared.successor.lock())?;
         (successor.0 == candidate).then_some(vote)

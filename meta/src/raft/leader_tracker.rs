@@ -1,9 +1,9 @@
 //! Tracks the leader of the meta group, as far as this server can know it.
 //!
-//! An openraft leader stays in state `Leader` when it is partitioned from its quorum, and a follower that cannot
-//! win a pre-vote keeps its vote for a lost leader. Here a leader no longer counts as one once it has been out
-//! of contact for [`QUORUM_WINDOW`], because the others may then elect a new one. Code must use this module, and
-//! never act on openraft's state alone.
+//! An openraft leader stays in state `Leader` when it is partitioned from its quorum, and a follower that
+//! cannot win a pre-vote keeps its vote for a lost leader. Here a leader no longer counts as one once it has
+//! been out of contact for [`QUORUM_WINDOW`], because the others may then elect a new one. Code must use this
+//! module, and never act on openraft's state alone.
 
 use super::types::{Metrics, Raft};
 use capstan_proto::env::{BootInstant, Clock};
@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A leader no longer counts as one if no quorum has acknowledged it, or a follower has not heard from it, for
-/// this long.
+/// A leader no longer counts as one if no quorum has acknowledged it, or a follower has not heard from it,
+/// for this long.
 pub const QUORUM_WINDOW: Duration = Duration::from_millis(ELECTION_MAX_MS);
 /// How often to re-evaluate whether this server still counts as the leader. Polling is needed because
 /// openraft publishes no metrics while nothing changes.
@@ -146,7 +146,8 @@ fn observe(metrics: &Metrics, now: BootInstant) -> Option<Observation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use openraft_rt_tokio::TokioInstant;
+    use crate::raft::TypeConfig;
+    use openraft::type_config::TypeConfigExt;
 
     const NOW: BootInstant = BootInstant(60_000_000_000);
 
@@ -163,7 +164,7 @@ mod tests {
     async fn a_leader_counts_only_while_a_quorum_acknowledges_it() {
         let mut metrics = metrics_under(1, ServerState::Leader);
         assert_eq!(leader_after(&metrics, Duration::ZERO), None, "never acknowledged");
-        metrics.last_quorum_acked = Some(TokioInstant::now().into());
+        metrics.last_quorum_acked = Some(TypeConfig::now().into());
         assert_eq!(leader_after(&metrics, QUORUM_WINDOW), Some(1));
         assert_eq!(leader_after(&metrics, QUORUM_WINDOW + POLL_INTERVAL), None);
         tokio::time::advance(QUORUM_WINDOW + POLL_INTERVAL).await;
@@ -174,7 +175,7 @@ mod tests {
     async fn a_follower_knows_a_leader_only_while_it_hears_from_it() {
         let mut metrics = metrics_under(2, ServerState::Follower);
         assert_eq!(leader_after(&metrics, Duration::ZERO), None, "a vote from before a restart");
-        metrics.last_leader_contact = Some(TokioInstant::now().into());
+        metrics.last_leader_contact = Some(TypeConfig::now().into());
         assert_eq!(leader_after(&metrics, QUORUM_WINDOW), Some(2));
         assert_eq!(leader_after(&metrics, QUORUM_WINDOW + POLL_INTERVAL), None);
     }
@@ -182,7 +183,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_server_that_has_stepped_down_is_not_the_leader() {
         let mut metrics = metrics_under(1, ServerState::Learner);
-        metrics.last_quorum_acked = Some(TokioInstant::now().into());
+        metrics.last_quorum_acked = Some(TypeConfig::now().into());
         assert_eq!(leader_after(&metrics, Duration::ZERO), None);
     }
 }

@@ -188,8 +188,8 @@ fn check_contiguous(mirror: &Mirror) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the stored snapshot covers all purged entries. It does not if a release before 0.4.0 was killed
-/// while it installed a snapshot, because those purge first.
+/// Checks that the stored snapshot covers all purged entries. It does not if a release before 0.4.0 was
+/// killed while it installed a snapshot, because those purge first.
 fn check_purged_entries(purged: Option<LogId>, snapshot: Option<&[u8]>) -> io::Result<()> {
     let covered = snapshot.map(state_machine::last_log_id_of).transpose()?.flatten();
     let Some(purged) = purged.filter(|purged| Some(*purged) > covered) else { return Ok(()) };

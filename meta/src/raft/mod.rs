@@ -7,10 +7,10 @@
 //! * a leader that has lost contact with its quorum is not treated as the leader;
 //! * every acknowledged entry is on the disks of a quorum.
 //!
-//! `config`, `types` and `runtime` set openraft up. `journal` and `log_store` write to disk. `state_machine` and
-//! `feed` hold the applied state and serve its watchers. `wire`, `network` and `incoming` connect to the other
-//! servers. `hand_over` changes the leader, `leader_tracker` tracks it, and `propose` submits commands to the
-//! log.
+//! `config`, `types` and `runtime` set openraft up. `journal` and `log_store` write to disk. `state_machine`
+//! and `feed` hold the applied state and serve its watchers. `wire`, `network` and `incoming` connect to the
+//! other servers. `hand_over` changes the leader, `leader_tracker` tracks it, and `propose` submits commands
+//! to the log.
 
 mod config;
 mod feed;

@@ -1,14 +1,14 @@
 //! Submits commands to the Raft log through a bounded queue. One task writes commands that arrive together as
 //! a single entry.
 //!
-//! Only a few entries are in flight at once, and the commands that queue up meanwhile share the next entry as a
-//! [`Body::Batch`]. For a command that gets no answer, this module determines whether it was never written or
-//! has an unknown outcome. A command with an unknown outcome may still commit, so its sender retries with the
-//! same request id.
+//! Only a few entries are in flight at once, and the commands that queue up meanwhile share the next entry as
+//! an [`Operation::Batch`]. For a command that gets no answer, this module determines whether it was never
+//! written or has an unknown outcome. A command with an unknown outcome may still commit, so its sender
+//! retries with the same request id.
 
 use super::leader_tracker::LeaderTracker;
 use super::types::{Raft, Reply, TypeConfig};
-use crate::state::{BATCH_MAX, Body, Command, Done, Outcome};
+use crate::state::{BATCH_MAX, Command, Done, Operation, Outcome};
 use capstan_proto::codec;
 use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::ids::RequestId;
@@ -185,7 +185,7 @@ fn size(command: &Command) -> Result<usize, ProposeError> {
 
 /// Returns whether the command may share an entry. `Found` and `Batch` each need an entry of their own.
 fn can_share_entry(item: &QueuedCommand) -> bool {
-    !matches!(item.command.body, Body::Batch(_) | Body::Found { .. })
+    !matches!(item.command.operation, Operation::Batch(_) | Operation::Found { .. })
 }
 
 async fn submit(
@@ -206,9 +206,15 @@ async fn submit(
     } else {
         let mut request = [0; 16];
         env.random.fill(&mut request);
-        let body = Body::Batch(items.iter().map(|item| item.command.clone()).collect());
+        let operation = Operation::Batch(items.iter().map(|item| item.command.clone()).collect());
         let at: UnixMs = env.clock.wall();
-        Command { request: RequestId(request), author: "group commit".to_owned(), at, leader: None, body }
+        Command {
+            request: RequestId(request),
+            author: "group commit".to_owned(),
+            at,
+            leader: None,
+            operation,
+        }
     };
     let (responder, written) = ProgressResponder::complete_only();
     match raft.client_write_ff(command, Some(responder)).await {
@@ -286,7 +292,7 @@ mod tests {
             author: "operator".to_owned(),
             at: UnixMs(0),
             leader: None,
-            body: Body::AddSlots { shard: ShardId([1; 20]), ranges },
+            operation: Operation::AddSlots { shard: ShardId([1; 20]), ranges },
         }
     }
 

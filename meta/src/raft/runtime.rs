@@ -1,8 +1,8 @@
 //! The async runtime that openraft runs on: tokio, without the randomness that a simulation seed cannot
 //! reproduce.
 //!
-//! Election timeouts come from a seed that `Env` supplies. tokio's watch channel wakes its waiters in a random
-//! order, so the one here wakes them in the order in which they began to wait.
+//! Election timeouts come from a seed that `Env` supplies. tokio's watch channel wakes its waiters in a
+//! random order, so the one here wakes them in the order in which they began to wait.
 
 use openraft::rt::deterministic_rng::DeterministicRng;
 use openraft::rt::watch::{RecvError, SendError};

@@ -9,7 +9,7 @@ use super::feed::{Change, Feed, Follow};
 use super::journal::Journal;
 use super::log_store::{SNAPSHOT, unreadable};
 use super::types::{Entry, LogId, Reply, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::state::{Body, Command, State, Switches};
+use crate::state::{Command, Operation, State, Switches};
 use capstan_proto::codec;
 use capstan_proto::env::Op;
 use capstan_proto::ids::{LeaderId, MetaId, Version};
@@ -162,7 +162,7 @@ impl Inner {
                 let leader = LeaderId { term: leader_id.term, node: MetaId(leader_id.node_id) };
                 let before = self.state.version();
                 let members: &[Command] =
-                    if let Body::Batch(members) = &command.body { members } else { &[] };
+                    if let Operation::Batch(members) = &command.operation { members } else { &[] };
                 let known = |member: &Command| self.state.outcome_of(&member.request).is_some();
                 let members_repeated = members.iter().map(known).collect();
                 let applied =

@@ -30,7 +30,8 @@ pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type SnapshotData = Arc<Vec<u8>>;
 pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// Shows only the request id, because openraft puts this into its log, and a command may hold password hashes.
+/// Shows only the request id, because openraft puts this into its log, and a command may hold password
+/// hashes.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "request {}", self.request)
@@ -89,7 +90,7 @@ pub enum Reply {
         outcome: Outcome,
         /// The command had already been applied under the same request id.
         repeated: bool,
-        /// For a `Body::Batch`, whether each of its commands had already been applied.
+        /// For an `Operation::Batch`, whether each of its commands had already been applied.
         members_repeated: Vec<bool>,
     },
 }

@@ -4,7 +4,7 @@
 use super::settled::settled;
 use super::{propose_status, read_status};
 use crate::host::GroupMember;
-use crate::state::{Body, ClusterRequest, Command, Done, Outcome};
+use crate::state::{ClusterRequest, Command, Done, Operation, Outcome};
 use capstan_proto::ids::{NodeId, RequestId};
 use capstan_proto::rpc::redirect;
 use tonic::Status;
@@ -31,9 +31,10 @@ pub(super) async fn shortcut(
         return Ok((is_new() && request.repeats_assignment(&state, node)).then_some(done));
     }
     let Some((leader, end)) = member.controller.announce(node, request).await else { return Ok(None) };
-    let decided = |body| Command { request: fresh_id(), leader: Some(leader), body, ..command.clone() };
+    let decided =
+        |operation| Command { request: fresh_id(), leader: Some(leader), operation, ..command.clone() };
     // If the completion is rejected, the migration that `command` has begun goes on as an ordinary one.
-    let batch = decided(Body::Batch(vec![command.clone(), decided(Body::EndAnnouncement(end))]));
+    let batch = decided(Operation::Batch(vec![command.clone(), decided(Operation::EndAnnouncement(end))]));
     let proposed = raft.submit(batch).await.map_err(|error| propose_status(&error))?;
     let begun = match proposed.outcome {
         Outcome::Done { done: Done::Batch(outcomes), .. } => outcomes.into_iter().next(),

@@ -3,7 +3,7 @@
 
 use crate::controller::ConfigChange;
 use crate::host::GroupMember;
-use crate::state::{Body, ClusterRequest, Done, Outcome, is_applied_by_nodes};
+use crate::state::{ClusterRequest, Done, Operation, Outcome, is_applied_by_nodes};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::topology::{ShardRow, Topology};
@@ -28,24 +28,24 @@ pub(super) enum Awaited {
 }
 
 impl Awaited {
-    /// Returns what the reply to `body` waits for. `before` is the cluster state before the proposal.
-    pub(super) fn of(body: &Body, before: &Topology) -> Self {
-        if let Body::Asked { node, ask: ClusterRequest::Reset }
-        | Body::Asked { ask: ClusterRequest::Forget { node }, .. } = body
+    /// Returns what the reply to `operation` waits for. `before` is the cluster state before the proposal.
+    pub(super) fn of(operation: &Operation, before: &Topology) -> Self {
+        if let Operation::Asked { node, ask: ClusterRequest::Reset }
+        | Operation::Asked { ask: ClusterRequest::Forget { node }, .. } = operation
         {
             return Self::Config(ConfigChange::Shards(shards_left_by(before, *node)));
         }
-        if let Body::SetSetting { name, .. } = body {
+        if let Operation::SetSetting { name, .. } = operation {
             return match WriteSafety::shard_of(name) {
                 Some(shard) => Self::Config(ConfigChange::Shards([shard].into())),
                 None if is_applied_by_nodes(name) => Self::Config(ConfigChange::Setting),
                 None => Self::Nothing,
             };
         }
-        if matches!(body, Body::Libraries(_)) {
+        if matches!(operation, Operation::Libraries(_)) {
             return Self::Config(ConfigChange::Libraries);
         }
-        if matches!(body, Body::Users(_)) { Self::Users } else { Self::Nothing }
+        if matches!(operation, Operation::Users(_)) { Self::Users } else { Self::Nothing }
     }
 
     /// Waits for the nodes, and returns the outcome to reply with: `outcome`, or an error if the change may
@@ -90,7 +90,10 @@ mod tests {
     #[test]
     fn a_setting_waits_for_the_nodes_that_act_on_it() {
         let awaited = |name: &str| {
-            Awaited::of(&Body::SetSetting { name: name.into(), value: String::new() }, &Topology::default())
+            Awaited::of(
+                &Operation::SetSetting { name: name.into(), value: String::new() },
+                &Topology::default(),
+            )
         };
         assert_eq!(awaited("Write-Safety"), Awaited::Config(ConfigChange::Setting));
         let own = Awaited::Config(ConfigChange::Shards([SHARD].into()));
@@ -103,7 +106,7 @@ mod tests {
     #[test]
     fn a_repeated_removal_waits_for_the_shard_that_still_lists_the_node_as_a_witness() {
         let mut scene = Scene::new(&[REPLICA]);
-        let forget = Body::Asked { node: PRIMARY, ask: ClusterRequest::Forget { node: REPLICA } };
+        let forget = Operation::Asked { node: PRIMARY, ask: ClusterRequest::Forget { node: REPLICA } };
         let own = Awaited::Config(ConfigChange::Shards([SHARD].into()));
         assert_eq!(Awaited::of(&forget, &scene.topology), own);
         scene.node(REPLICA).shard = None;

@@ -16,7 +16,7 @@ use crate::controller::FenceResult;
 use crate::host::GroupMember;
 use crate::planner::witnesses::{FenceReason, listed};
 use crate::state::witnesses::served_by;
-use crate::state::{Body, Command, Done, Draining, Outcome, Rejection, WitnessChange, WitnessStep};
+use crate::state::{Command, Done, Draining, Operation, Outcome, Rejection, WitnessChange, WitnessStep};
 use capstan_proto::ids::{LeaderId, NodeId, RequestId, ShardId};
 use capstan_proto::in_sync::Member;
 use capstan_proto::level::Level;
@@ -64,23 +64,23 @@ fn fence(
 
 /// Returns the confirmation of the fence of `shard` on an operator's word, or `None` if no fence waits for
 /// one. Read `shard` before calling [`fence`], so that a newer fence rejects this confirmation.
-fn confirmation(shard: &ShardRow, statement: &str) -> Option<Body> {
+fn confirmation(shard: &ShardRow, statement: &str) -> Option<Operation> {
     let why = format!("no witness has confirmed; an operator stated that {statement}");
     (shard.witness_set.stage == FenceStage::Fenced)
-        .then(|| Body::Witnesses(WitnessChange::of(shard, WitnessStep::Confirm, why)))
+        .then(|| Operation::Witnesses(WitnessChange::of(shard, WitnessStep::Confirm, why)))
 }
 
 /// Returns the commands that declare the node in `row` lost: those that come first, and the one whose outcome
 /// is the reply.
-fn loss(row: &NodeRow, verb: &v1::LostVerb, level: Level) -> (Vec<Body>, Body) {
+fn loss(row: &NodeRow, verb: &v1::LostVerb, level: Level) -> (Vec<Operation>, Operation) {
     let (node, incarnation, powered_off) = (row.id, row.incarnation, verb.powered_off);
     if level >= Level::EIGHTH {
-        return (Vec::new(), Body::Lost { node, incarnation, powered_off });
+        return (Vec::new(), Operation::Lost { node, incarnation, powered_off });
     }
     let statement =
-        (powered_off && level >= Level::SEVENTH).then_some(Body::PoweredOff { node, incarnation });
-    let first = statement.into_iter().chain([Body::Drain { node, what: Draining::Begins }]);
-    (first.collect(), Body::Dead { node, token: incarnation.token })
+        (powered_off && level >= Level::SEVENTH).then_some(Operation::PoweredOff { node, incarnation });
+    let first = statement.into_iter().chain([Operation::Drain { node, what: Draining::Begins }]);
+    (first.collect(), Operation::Dead { node, token: incarnation.token })
 }
 
 /// Declares a node lost, or returns a rejection that explains why that is not possible yet. `fresh` returns
@@ -89,7 +89,7 @@ pub(super) async fn declare(
     member: &GroupMember,
     verb: &v1::LostVerb,
     (request, fresh): (RequestId, impl Fn() -> RequestId),
-    command: impl Fn(RequestId, Option<LeaderId>, Body) -> Command,
+    command: impl Fn(RequestId, Option<LeaderId>, Operation) -> Command,
 ) -> Result<v1::ProposeReply, Status> {
     let node = NodeId::from_slice(&verb.node).map_err(|why| Status::invalid_argument(why.to_string()))?;
     let (raft, controller) = (&member.raft, &member.controller);
@@ -104,9 +104,10 @@ pub(super) async fn declare(
         let served = served_by(state.topology(), row).filter(|_| verb.powered_off);
         let confirm = served.and_then(|shard| confirmation(shard, "the primary is powered off"));
         let (first, last) = loss(row, verb, state.topology().level);
-        let first = confirm.into_iter().chain(first).map(|body| command(fresh(), Some(leader), body));
+        let first =
+            confirm.into_iter().chain(first).map(|operation| command(fresh(), Some(leader), operation));
         let all = first.chain([command(request, Some(leader), last)]).collect();
-        command(fresh(), Some(leader), Body::Batch(all))
+        command(fresh(), Some(leader), Operation::Batch(all))
     };
     let outcome = if row.dead {
         // The node is already recorded as dead, but a promotion may still be waiting for the copy on its
@@ -149,7 +150,7 @@ pub(super) async fn confirm_stopped(
     member: &GroupMember,
     verb: &v1::StoppedVerb,
     request: RequestId,
-    command: impl Fn(RequestId, Option<LeaderId>, Body) -> Command,
+    command: impl Fn(RequestId, Option<LeaderId>, Operation) -> Command,
 ) -> Result<v1::ProposeReply, Status> {
     let (id, stated) = read_statement(verb).map_err(|why| Status::invalid_argument(why.to_string()))?;
     let (raft, controller) = (&member.raft, &member.controller);

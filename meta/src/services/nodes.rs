@@ -13,7 +13,7 @@ use crate::group_fencing;
 use crate::host::{GroupMember, Host};
 use crate::planner::witnesses::{FenceReason, Restart, WaitingProcess};
 use crate::raft::MetaRaft;
-use crate::state::{Body, Command, Done, LeaseOver, Outcome, Register, Rejection};
+use crate::state::{Command, Done, LeaseOver, Operation, Outcome, Register, Rejection};
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -142,7 +142,7 @@ impl NodesService {
             author: format!("node {node}"),
             at: self.0.env.clock.wall(),
             leader: waited_for.map(|(_, leader)| leader),
-            body: Body::Register(register),
+            operation: Operation::Register(register),
         };
         let answer = match waited_for {
             Some((incarnation, leader)) => {
@@ -170,9 +170,9 @@ impl NodesService {
             author: format!("supervisor of node {node}"),
             at: self.0.env.clock.wall(),
             leader: None,
-            body: match exit.filter(|_| member.raft.level() >= Level::SIXTH) {
-                Some(exit) => Body::Exited { node, token, exit },
-                None => Body::Dead { node, token },
+            operation: match exit.filter(|_| member.raft.level() >= Level::SIXTH) {
+                Some(exit) => Operation::Exited { node, token, exit },
+                None => Operation::Dead { node, token },
             },
         };
         let raft = &member.raft;

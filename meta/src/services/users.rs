@@ -5,7 +5,7 @@ use super::admin::PreparedProposal;
 use super::propose_status;
 use crate::controller::FailoverCommands;
 use crate::host::GroupMember;
-use crate::state::{Body, Command, Outcome};
+use crate::state::{Command, Operation, Outcome};
 use capstan_proto::users::{DEFAULT_USER, UserChange};
 use tonic::Status;
 
@@ -15,15 +15,17 @@ use tonic::Status;
 pub(super) async fn prepare(
     member: &GroupMember,
     judged: PreparedProposal,
-    command: impl FnOnce(Body) -> Command,
+    command: impl FnOnce(Operation) -> Command,
 ) -> Result<PreparedProposal, Status> {
-    let Ok((_, FailoverCommands { body: Body::Users(change), .. })) = &judged else { return Ok(judged) };
+    let Ok((_, FailoverCommands { operation: Operation::Users(change), .. })) = &judged else {
+        return Ok(judged);
+    };
     let users = member.raft.state().topology().users.clone();
     let changes_default = change.edits.iter().any(|edit| edit.name == DEFAULT_USER);
     if !changes_default || users.get(DEFAULT_USER).is_some() || users.judge(change, 1).is_err() {
         return Ok(judged);
     }
-    let announced = member.raft.submit(command(Body::Users(UserChange::default()))).await;
+    let announced = member.raft.submit(command(Operation::Users(UserChange::default()))).await;
     match announced.map_err(|error| propose_status(&error))?.outcome {
         Outcome::Done { version, .. } => {
             Ok(member.controller.until_all_know_of_users(version).await?.and(judged))

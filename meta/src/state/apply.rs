@@ -5,7 +5,7 @@
 //! command that is rejected halfway cannot have changed anything.
 
 use super::change::{Change, EventText, check_length};
-use super::command::{Body, Command};
+use super::command::{Command, Operation};
 use super::history::{EVIDENCE_MAX, Event, WHY_MAX, clip};
 use super::injected_bugs::{Bug, Switches};
 use super::outcome::{Applied, Done, Outcome};
@@ -25,7 +25,7 @@ use capstan_proto::topology::Row;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// The maximum number of commands in one `Body::Batch`.
+/// The maximum number of commands in one `Operation::Batch`.
 pub const BATCH_MAX: usize = 1024;
 /// The maximum length of an author's name, in bytes.
 const AUTHOR_MAX: usize = 256;
@@ -48,7 +48,7 @@ impl State {
         command: &Command,
     ) -> Applied {
         let entry = Entry { index, leader, switches };
-        let Body::Batch(members) = &command.body else {
+        let Operation::Batch(members) = &command.operation else {
             return self.apply_one(entry, command);
         };
         if let Err(rejection) = validate_batch(entry, command, members) {
@@ -72,7 +72,7 @@ impl State {
     }
 
     fn apply_one(&mut self, entry: Entry, command: &Command) -> Applied {
-        let digest = digest_of(&command.body);
+        let digest = digest_of(&command.operation);
         if let Some(known) = self.requests.find(&command.request)
             && !entry.switches.planted.has(Bug::RequestForgotten)
         {
@@ -94,69 +94,75 @@ impl State {
     fn judge(&self, entry: Entry, command: &Command) -> Result<Change, Rejection> {
         validate_leader(entry, command)?;
         check_length("author", &command.author, AUTHOR_MAX)?;
-        if self.topology.group.is_none() && !matches!(command.body, Body::Found { .. }) {
+        if self.topology.group.is_none() && !matches!(command.operation, Operation::Found { .. }) {
             return Err(Rejection::NotFounded);
         }
         let read;
-        let body = match &command.body {
-            Body::Message(message) => {
+        let operation = match &command.operation {
+            Operation::Message(message) => {
                 read = message.read().map_err(levels::unreadable)?;
                 &read
             }
-            body => body,
+            operation => operation,
         };
         let (Switches { rules, planted }, now) = (entry.switches, self.latest.max(command.at));
-        match body {
-            Body::Found { group } => members::found(self, *group),
-            Body::Register(register) => members::register(self, register, command.leader, rules),
-            Body::Dead { node, token } => members::dead(self, (*node, *token), None, command.leader, rules),
-            Body::Exited { node, token, exit } => {
+        match operation {
+            Operation::Found { group } => members::found(self, *group),
+            Operation::Register(register) => members::register(self, register, command.leader, rules),
+            Operation::Dead { node, token } => {
+                members::dead(self, (*node, *token), None, command.leader, rules)
+            }
+            Operation::Exited { node, token, exit } => {
                 members::dead(self, (*node, *token), Some(*exit), command.leader, rules)
             }
-            Body::Update { node, incarnation, what } => members::update(self, *node, *incarnation, what),
-            Body::Join { node, role } => members::joining::join(self, *node, *role),
-            Body::AddSlots { shard, ranges } => slots::add_slots(self, *shard, ranges, planted),
-            Body::Replicate { node, shard } => members::joining::replicate(self, *node, *shard),
-            Body::Promote(promote) => failover::promote(self, promote, command.leader, entry.switches),
-            Body::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why } => {
+            Operation::Update { node, incarnation, what } => members::update(self, *node, *incarnation, what),
+            Operation::Join { node, role } => members::joining::join(self, *node, *role),
+            Operation::AddSlots { shard, ranges } => slots::add_slots(self, *shard, ranges, planted),
+            Operation::Replicate { node, shard } => members::joining::replicate(self, *node, *shard),
+            Operation::Promote(promote) => failover::promote(self, promote, command.leader, entry.switches),
+            Operation::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why } => {
                 planned::begin(self, *shard, *candidate, (*expected_epoch, *last_attempt), why)
             }
-            Body::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why } => {
+            Operation::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why } => {
                 check_length("operator", who, AUTHOR_MAX)?;
                 planned::begin_forced(self, *shard, *candidate, (*expected_epoch, *last_attempt), (who, why))
             }
-            Body::EndAttempt { shard, attempt, why } => planned::end(self, *shard, *attempt, why),
-            Body::Drain { node, what } => planned::drain(self, *node, *what),
-            Body::Note { shard, node, what, evidence } => notes::note(self, *shard, *node, *what, evidence),
-            Body::SetSetting { name, value } => settings::set_setting(self, (name, value), now, rules),
-            Body::InitSetting { node, name, value } => {
+            Operation::EndAttempt { shard, attempt, why } => planned::end(self, *shard, *attempt, why),
+            Operation::Drain { node, what } => planned::drain(self, *node, *what),
+            Operation::Note { shard, node, what, evidence } => {
+                notes::note(self, *shard, *node, *what, evidence)
+            }
+            Operation::SetSetting { name, value } => settings::set_setting(self, (name, value), now, rules),
+            Operation::InitSetting { node, name, value } => {
                 settings::init_setting(self, *node, (name, value), now, rules)
             }
-            Body::Raise { level, evidence } => levels::raise(self, *level, evidence, now),
-            Body::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
-            Body::MoveReplica(what) => replicas::judge(self, what, command.leader),
-            Body::Asked { node, ask } => cluster_commands::judge(self, *node, ask, planted)
+            Operation::Raise { level, evidence } => levels::raise(self, *level, evidence, now),
+            Operation::Evict { node, incarnation, why } => members::evict(self, *node, *incarnation, why),
+            Operation::MoveReplica(what) => replicas::judge(self, what, command.leader),
+            Operation::Asked { node, ask } => cluster_commands::judge(self, *node, ask, planted)
                 .map(|change| layout::explained(self, command.leader.is_some(), change)),
-            Body::BeginMigration { request, why } => migrations::begin(self, request, why)
+            Operation::BeginMigration { request, why } => migrations::begin(self, request, why)
                 .map(|change| layout::stopped_by(self, command.leader.is_none(), change)),
-            Body::EndMigration { migration, end } => {
+            Operation::EndMigration { migration, end } => {
                 migrations::end(self, *migration, end, command.leader, rules)
                     .map(|change| layout::stopped_by(self, command.leader.is_none(), change))
             }
-            Body::EndAnnouncement(end) => announcements::judge(self, end, command.leader, rules),
-            Body::Layout(change) => layout::judge(self, change, command.request, rules),
-            Body::Restore(what) => restore::judge(self, what, rules),
-            Body::Access(change) => access::judge(self, change, command),
-            Body::Libraries(change) => libraries::judge(self, change),
-            Body::Users(change) => users::judge(self, change),
-            Body::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
-            Body::Outage(outage) => Ok(outage.record(self)),
-            Body::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
-            Body::Lost { node, incarnation, powered_off } => {
+            Operation::EndAnnouncement(end) => announcements::judge(self, end, command.leader, rules),
+            Operation::Layout(change) => layout::judge(self, change, command.request, rules),
+            Operation::Restore(what) => restore::judge(self, what, rules),
+            Operation::Access(change) => access::judge(self, change, command),
+            Operation::Libraries(change) => libraries::judge(self, change),
+            Operation::Users(change) => users::judge(self, change),
+            Operation::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
+            Operation::Outage(outage) => Ok(outage.record(self)),
+            Operation::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
+            Operation::Lost { node, incarnation, powered_off } => {
                 members::lost(self, (*node, *incarnation), *powered_off, command.leader, rules)
             }
             // A batch or a message may not be nested in another.
-            Body::Batch(_) | Body::Message(_) => Err(Rejection::BadBatch { most: BATCH_MAX as u32 }),
+            Operation::Batch(_) | Operation::Message(_) => {
+                Err(Rejection::BadBatch { most: BATCH_MAX as u32 })
+            }
         }
     }
 
@@ -234,11 +240,11 @@ fn validate_leader(entry: Entry, command: &Command) -> Result<(), Rejection> {
     }
 }
 
-fn digest_of(body: &Body) -> Digest {
-    // Encoding cannot fail, because a body is plain data without maps or floats. If it did fail, different
-    // bodies would get the same digest. A reused request id would then get the earlier reply, and no change
-    // would be applied twice.
-    let bytes = codec::encode(0, body).unwrap_or_default();
+fn digest_of(operation: &Operation) -> Digest {
+    // Encoding cannot fail, because an operation is plain data without maps or floats. If it did fail,
+    // different operations would get the same digest. A reused request id would then get the earlier reply,
+    // and no change would be applied twice.
+    let bytes = codec::encode(0, operation).unwrap_or_default();
     let mut digest = [0; 16];
     digest.copy_from_slice(&Sha256::digest(&bytes)[..16]);
     Digest(digest)

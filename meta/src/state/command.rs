@@ -40,12 +40,12 @@ pub struct Command {
     /// The id of the leader that made the decision, if it was based on leases or heartbeats (rule
     /// `decision-names-leader`).
     pub leader: Option<LeaderId>,
-    pub body: Body,
+    pub operation: Operation,
 }
 
 /// The operation that a command requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Body {
+pub enum Operation {
     /// The first command of a meta group, which gives the group its identity.
     Found {
         /// Generated randomly by the proposer.
@@ -117,8 +117,8 @@ pub enum Body {
     /// Several commands in one Raft log entry. Each is validated separately, under its own request id. A
     /// `Batch` cannot contain another.
     Batch(Vec<Command>),
-    /// Like [`Body::BeginPlanned`], but an operator consents to losing the writes that the candidate lacks.
-    /// The promotion still waits until the primary has stopped serving (I4).
+    /// Like [`Operation::BeginPlanned`], but an operator consents to losing the writes that the candidate
+    /// lacks. The promotion still waits until the primary has stopped serving (I4).
     BeginForced {
         shard: ShardId,
         /// The replica to promote, which need not be in sync.
@@ -164,8 +164,8 @@ pub enum Body {
         /// The evidence, for the history.
         why: String,
     },
-    /// Records that a node's incarnation has exited, like [`Body::Dead`], and adds the exit status that its
-    /// supervisor reported.
+    /// Records that a node's incarnation has exited, like [`Operation::Dead`], and adds the exit status that
+    /// its supervisor reported.
     #[serde(skip)]
     Exited {
         node: NodeId,

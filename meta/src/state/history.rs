@@ -20,7 +20,7 @@ pub(super) const BYTES_MAX: usize = 8 << 20;
 /// An entry of the history: one accepted change of the cluster state, or a run of key-by-key slot moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The generation and log index of the event's command. The commands of a `Body::Batch` share one
+    /// The generation and log index of the event's command. The commands of an `Operation::Batch` share one
     /// version.
     pub version: Version,
     /// The time of the proposal, on the proposer's wall clock.

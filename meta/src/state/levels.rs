@@ -7,7 +7,7 @@
 
 use super::State;
 use super::change::{Change, EventText};
-use super::command::{Body, Command, Consent, Promote};
+use super::command::{Command, Consent, Operation, Promote};
 use super::history::{BYTES_MAX, Subject};
 use super::message::Message;
 use super::outcome::{Done, Outcome};
@@ -72,7 +72,7 @@ pub(super) fn unreadable(bad: BadMessage) -> Rejection {
 impl Command {
     /// Converts the command to its log format at `level`, or rejects it if it has none.
     pub(crate) fn for_log(self, level: Level) -> Result<Self, Rejection> {
-        Ok(Self { body: self.body.for_log(level)?, ..self })
+        Ok(Self { operation: self.operation.for_log(level)?, ..self })
     }
 }
 
@@ -82,7 +82,7 @@ fn needs_strict_mode(name: &str, value: &str) -> bool {
             && value.trim().eq_ignore_ascii_case(WriteSafety::Strict.name())
 }
 
-impl Body {
+impl Operation {
     fn for_log(self, level: Level) -> Result<Self, Rejection> {
         match self {
             Self::Batch(commands) => {
@@ -97,12 +97,12 @@ impl Body {
             }
             // These commands also have an older format, which the first release can read.
             Self::Register(_) | Self::Update { .. } if level < Level::SECOND => Ok(self),
-            body => match Message::of(&body) {
+            operation => match Message::of(&operation) {
                 // The command uses the first release's format.
-                None => Ok(body),
+                None => Ok(operation),
                 // `Raise` is exempt, because it is necessarily written before the level that it raises to is
                 // in force. It is proposed only when every process can read it.
-                Some(message) if message.needs() > level && !matches!(body, Self::Raise { .. }) => {
+                Some(message) if message.needs() > level && !matches!(operation, Self::Raise { .. }) => {
                     Err(Rejection::LevelTooLow { needs: message.needs(), level })
                 }
                 Some(message) => Ok(Self::Message(message)),

@@ -4,7 +4,7 @@
 //! an error when the log is read, whether from a leader or from disk. So a server that is too old stops
 //! applying entries, and never applies a command that it only partly understands (I1).
 
-use super::command::{Body, LeaseOver, NodeUpdate, Register};
+use super::command::{LeaseOver, NodeUpdate, Operation, Register};
 use super::{cluster_commands, migrations};
 use capstan_proto::holding::LagCounter;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
@@ -40,10 +40,10 @@ impl TryFrom<(Level, Vec<u8>)> for Message {
 }
 
 impl Message {
-    /// Encodes `body` as protobuf, or returns `None` if this kind of command is only written in the first
-    /// release's bincode format.
-    pub(super) fn of(body: &Body) -> Option<Self> {
-        let (needs, deed) = to_protobuf(body)?;
+    /// Encodes `operation` as protobuf, or returns `None` if this kind of command is only written in the
+    /// first release's bincode format.
+    pub(super) fn of(operation: &Operation) -> Option<Self> {
+        let (needs, deed) = to_protobuf(operation)?;
         Some(Self { needs, deed: v1::Deed { deed: Some(deed) }.encode_to_vec() })
     }
 
@@ -53,12 +53,12 @@ impl Message {
     }
 
     /// Decodes the command.
-    pub(super) fn read(&self) -> Result<Body, BadMessage> {
+    pub(super) fn read(&self) -> Result<Operation, BadMessage> {
         let garbled = |why: prost::DecodeError| BadMessage::Field { field: "command", why: why.to_string() };
         let deed = v1::Deed::decode(&self.deed[..]).map_err(garbled)?.deed;
         Ok(match deed.ok_or(BadMessage::Missing("a command that this version knows"))? {
-            Deed::Register(register) => Body::Register(register.try_into()?),
-            Deed::Addresses(new) => Body::Update {
+            Deed::Register(register) => Operation::Register(register.try_into()?),
+            Deed::Addresses(new) => Operation::Update {
                 node: NodeId::from_slice(&new.node)?,
                 incarnation: read_incarnation(new.incarnation)?,
                 what: NodeUpdate::Addresses(new.addresses.unwrap_or_default().try_into()?),
@@ -79,71 +79,74 @@ impl Message {
                 read_update(&node, incarnation, NodeUpdate::Reachable(reachable))?
             }
             Deed::Raise(raise) => {
-                Body::Raise { level: Level::announced(raise.level), evidence: raise.evidence }
+                Operation::Raise { level: Level::announced(raise.level), evidence: raise.evidence }
             }
-            Deed::Evict(evict) => Body::Evict {
+            Deed::Evict(evict) => Operation::Evict {
                 node: NodeId::from_slice(&evict.node)?,
                 incarnation: read_incarnation(evict.incarnation)?,
                 why: evict.why,
             },
-            Deed::Exited(v1::DeadRequest { node, token, exit }) => Body::Exited {
+            Deed::Exited(v1::DeadRequest { node, token, exit }) => Operation::Exited {
                 node: NodeId::from_slice(&node)?,
                 token: SpawnToken::from_slice(&token)?,
                 exit: exit.unwrap_or_default(),
             },
             Deed::InitSetting(v1::InitialSetting { node, name, value }) => {
-                Body::InitSetting { node: NodeId::from_slice(&node)?, name, value }
+                Operation::InitSetting { node: NodeId::from_slice(&node)?, name, value }
             }
-            Deed::Layout(change) => Body::Layout(change.try_into()?),
-            Deed::MoveReplica(what) => Body::MoveReplica(what.try_into()?),
-            Deed::Restore(what) => Body::Restore(Box::new(what.try_into()?)),
-            Deed::Access(change) => Body::Access(change.try_into()?),
-            Deed::Libraries(change) => Body::Libraries(change.try_into()?),
-            Deed::Users(change) => Body::Users(change.try_into()?),
-            Deed::Witnesses(change) => Body::Witnesses(change.try_into()?),
-            Deed::Outage(outage) => Body::Outage(outage.into()),
+            Deed::Layout(change) => Operation::Layout(change.try_into()?),
+            Deed::MoveReplica(what) => Operation::MoveReplica(what.try_into()?),
+            Deed::Restore(what) => Operation::Restore(Box::new(what.try_into()?)),
+            Deed::Access(change) => Operation::Access(change.try_into()?),
+            Deed::Libraries(change) => Operation::Libraries(change.try_into()?),
+            Deed::Users(change) => Operation::Users(change.try_into()?),
+            Deed::Witnesses(change) => Operation::Witnesses(change.try_into()?),
+            Deed::Outage(outage) => Operation::Outage(outage.into()),
             Deed::PoweredOff(statement) => powered_off(statement)?,
             Deed::Lost(declaration) => lost(declaration)?,
-            Deed::EndAnnouncement(end) => Body::EndAnnouncement(end.try_into()?),
+            Deed::EndAnnouncement(end) => Operation::EndAnnouncement(end.try_into()?),
             Deed::Asked(asked) => {
                 let (node, ask) = cluster_commands::read(asked)?;
-                Body::Asked { node, ask }
+                Operation::Asked { node, ask }
             }
             Deed::BeginMigration(v1::MigrationBegin { what, why }) => {
                 let request = what.ok_or(BadMessage::Missing("migration"))?.try_into()?;
-                Body::BeginMigration { request, why }
+                Operation::BeginMigration { request, why }
             }
             Deed::EndMigration(end) => {
                 let (migration, end) = migrations::read_end(end)?;
-                Body::EndMigration { migration, end }
+                Operation::EndMigration { migration, end }
             }
         })
     }
 }
 
-fn dir_birth(v1::DirBirth { node, incarnation, birth_ns }: v1::DirBirth) -> Result<Body, BadMessage> {
+fn dir_birth(v1::DirBirth { node, incarnation, birth_ns }: v1::DirBirth) -> Result<Operation, BadMessage> {
     read_update(&node, incarnation, NodeUpdate::DirBirth { birth_ns })
 }
 
-fn powered_off(v1::PoweredOff { node, incarnation }: v1::PoweredOff) -> Result<Body, BadMessage> {
-    Ok(Body::PoweredOff { node: NodeId::from_slice(&node)?, incarnation: read_incarnation(incarnation)? })
+fn powered_off(v1::PoweredOff { node, incarnation }: v1::PoweredOff) -> Result<Operation, BadMessage> {
+    Ok(Operation::PoweredOff {
+        node: NodeId::from_slice(&node)?,
+        incarnation: read_incarnation(incarnation)?,
+    })
 }
 
-fn lost(v1::LostNode { node, incarnation, powered_off }: v1::LostNode) -> Result<Body, BadMessage> {
-    Ok(Body::Lost {
+fn lost(v1::LostNode { node, incarnation, powered_off }: v1::LostNode) -> Result<Operation, BadMessage> {
+    Ok(Operation::Lost {
         node: NodeId::from_slice(&node)?,
         incarnation: read_incarnation(incarnation)?,
         powered_off,
     })
 }
 
-fn in_sync(change: v1::InSyncChange) -> Result<Body, BadMessage> {
+fn in_sync(change: v1::InSyncChange) -> Result<Operation, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&change.shard)?, ShardEpoch(change.epoch));
     let what = NodeUpdate::InSync { shard, epoch, set: change.set.unwrap_or_default().try_into()? };
     read_update(&change.node, change.incarnation, what)
 }
 
-fn replica_lag(report: v1::ReplicaLag) -> Result<Body, BadMessage> {
+fn replica_lag(report: v1::ReplicaLag) -> Result<Operation, BadMessage> {
     let (shard, epoch) = (ShardId::from_slice(&report.shard)?, ShardEpoch(report.epoch));
     let what = NodeUpdate::ReplicaLag { shard, epoch, counter: LagCounter(report.counter) };
     read_update(&report.node, report.incarnation, what)
@@ -153,76 +156,80 @@ fn read_update(
     node: &[u8],
     incarnation: Option<v1::Incarnation>,
     what: NodeUpdate,
-) -> Result<Body, BadMessage> {
-    Ok(Body::Update { node: NodeId::from_slice(node)?, incarnation: read_incarnation(incarnation)?, what })
+) -> Result<Operation, BadMessage> {
+    Ok(Operation::Update {
+        node: NodeId::from_slice(node)?,
+        incarnation: read_incarnation(incarnation)?,
+        what,
+    })
 }
 
 fn read_incarnation(incarnation: Option<v1::Incarnation>) -> Result<Incarnation, BadMessage> {
     incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()
 }
 
-/// Returns the protobuf form of `body` and the feature level needed to read it, or `None` if it has no such
-/// form.
-fn to_protobuf(body: &Body) -> Option<(Level, Deed)> {
+/// Returns the protobuf form of `operation` and the feature level needed to read it, or `None` if it has no
+/// such form.
+fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
     let id = |node: &NodeId| node.0.to_vec().into();
-    Some(match body {
-        Body::Register(register) => (register.level(), Deed::Register(register.into())),
-        Body::Update { node, incarnation, what } => return update(node, incarnation, what),
-        Body::Raise { level, evidence } => {
+    Some(match operation {
+        Operation::Register(register) => (register.level(), Deed::Register(register.into())),
+        Operation::Update { node, incarnation, what } => return update(node, incarnation, what),
+        Operation::Raise { level, evidence } => {
             (*level, Deed::Raise(v1::Raise { level: level.0, evidence: evidence.clone() }))
         }
-        Body::Evict { node, incarnation, why } => {
+        Operation::Evict { node, incarnation, why } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SECOND, Deed::Evict(v1::Eviction { node, incarnation, why: why.clone() }))
         }
-        Body::Exited { node, token, exit } => {
+        Operation::Exited { node, token, exit } => {
             let (node, token) = (id(node), token.0.to_vec().into());
             (Level::SIXTH, Deed::Exited(v1::DeadRequest { node, token, exit: Some(*exit) }))
         }
-        Body::InitSetting { node, name, value } => {
+        Operation::InitSetting { node, name, value } => {
             let setting = v1::InitialSetting { node: id(node), name: name.clone(), value: value.clone() };
             (Level::SIXTH, Deed::InitSetting(setting))
         }
-        Body::Layout(change) => (Level::SIXTH, Deed::Layout(change.into())),
-        Body::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
-        Body::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
-        Body::Access(change) => (Level::SIXTH, Deed::Access(change.into())),
-        Body::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
-        Body::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
-        Body::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
-        Body::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
-        Body::PoweredOff { node, incarnation } => {
+        Operation::Layout(change) => (Level::SIXTH, Deed::Layout(change.into())),
+        Operation::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
+        Operation::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
+        Operation::Access(change) => (Level::SIXTH, Deed::Access(change.into())),
+        Operation::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
+        Operation::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
+        Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
+        Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
+        Operation::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))
         }
-        Body::Lost { node, incarnation, powered_off } => {
+        Operation::Lost { node, incarnation, powered_off } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::EIGHTH, Deed::Lost(v1::LostNode { node, incarnation, powered_off: *powered_off }))
         }
-        Body::EndAnnouncement(end) => (Level::EIGHTH, Deed::EndAnnouncement(end.into())),
-        Body::Asked { node, ask } => (ask.level(), Deed::Asked(cluster_commands::write(*node, ask))),
-        Body::BeginMigration { request, why } => {
+        Operation::EndAnnouncement(end) => (Level::EIGHTH, Deed::EndAnnouncement(end.into())),
+        Operation::Asked { node, ask } => (ask.level(), Deed::Asked(cluster_commands::write(*node, ask))),
+        Operation::BeginMigration { request, why } => {
             let what = Some(request.into());
             (Level::THIRD, Deed::BeginMigration(v1::MigrationBegin { what, why: why.clone() }))
         }
-        Body::EndMigration { migration, end } => {
+        Operation::EndMigration { migration, end } => {
             (Level::THIRD, Deed::EndMigration(migrations::write_end(*migration, end)))
         }
         // These commands use the first release's format.
-        Body::Found { .. }
-        | Body::Dead { .. }
-        | Body::Join { .. }
-        | Body::AddSlots { .. }
-        | Body::Replicate { .. }
-        | Body::Promote(_)
-        | Body::BeginPlanned { .. }
-        | Body::EndAttempt { .. }
-        | Body::SetSetting { .. }
-        | Body::Batch(_)
-        | Body::BeginForced { .. }
-        | Body::Drain { .. }
-        | Body::Note { .. }
-        | Body::Message(_) => return None,
+        Operation::Found { .. }
+        | Operation::Dead { .. }
+        | Operation::Join { .. }
+        | Operation::AddSlots { .. }
+        | Operation::Replicate { .. }
+        | Operation::Promote(_)
+        | Operation::BeginPlanned { .. }
+        | Operation::EndAttempt { .. }
+        | Operation::SetSetting { .. }
+        | Operation::Batch(_)
+        | Operation::BeginForced { .. }
+        | Operation::Drain { .. }
+        | Operation::Note { .. }
+        | Operation::Message(_) => return None,
     })
 }
 

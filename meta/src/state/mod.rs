@@ -58,7 +58,8 @@ pub use change::LoweredTtl;
 pub(crate) use cluster_commands::read as read_asked;
 pub use cluster_commands::{ClusterRequest, OpenDirection};
 pub use command::{
-    Body, Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Promote, Register,
+    Command, Consent, Draining, Fence, JoinRole, LeaseOver, NodeEvent, NodeUpdate, Operation, Promote,
+    Register,
 };
 pub use history::{Event, History, Subject};
 pub use injected_bugs::{Bug, Planted, Switches};
@@ -167,8 +168,8 @@ impl State {
         self.touched.at(shard)
     }
 
-    /// Returns the version of the last change to the configuration of `shard`: the settings that nodes act on,
-    /// the function libraries, its `write-safety` override, or the removal of one of its replicas.
+    /// Returns the version of the last change to the configuration of `shard`: the settings that nodes act
+    /// on, the function libraries, its `write-safety` override, or the removal of one of its replicas.
     #[must_use]
     pub fn config_version(&self, shard: ShardId) -> Version {
         self.touched.config(shard)
@@ -192,8 +193,8 @@ impl State {
         notes::is_noted(self, shard, node, what)
     }
 
-    /// Returns the outcome of a request, if it is still remembered. A `Body::Batch` has no outcome of its
-    /// own, so look up the commands in it.
+    /// Returns the outcome of a request, if it is still remembered. An `Operation::Batch` has no outcome of
+    /// its own, so look up the commands in it.
     #[must_use]
     pub fn outcome_of(&self, request: &RequestId) -> Option<&Outcome> {
         self.requests.find(request).map(|finished| &finished.outcome)

@@ -65,7 +65,7 @@ impl From<Outage> for v1::Outage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{Body, Command, Rejection};
+    use crate::state::{Command, Operation, Rejection};
     use capstan_proto::ids::RequestId;
     use capstan_proto::level::Level;
 
@@ -81,13 +81,19 @@ mod tests {
 
     #[test]
     fn outage_is_not_written_below_level_8() {
-        let body = Body::Outage(Outage { from: UnixMs(1), until: UnixMs(9), is_start_known: true });
-        let command =
-            Command { request: RequestId([1; 16]), author: String::new(), at: UnixMs(9), leader: None, body };
+        let operation = Operation::Outage(Outage { from: UnixMs(1), until: UnixMs(9), is_start_known: true });
+        let command = Command {
+            request: RequestId([1; 16]),
+            author: String::new(),
+            at: UnixMs(9),
+            leader: None,
+            operation,
+        };
         assert!(matches!(command.clone().for_log(Level::SEVENTH), Err(Rejection::LevelTooLow { .. })));
-        let Body::Message(message) = command.clone().for_log(Level::EIGHTH).expect("a format").body else {
+        let Operation::Message(message) = command.clone().for_log(Level::EIGHTH).expect("a format").operation
+        else {
             panic!("not a message")
         };
-        assert_eq!(message.read().ok(), Some(command.body));
+        assert_eq!(message.read().ok(), Some(command.operation));
     }
 }

@@ -75,7 +75,7 @@ pub enum Done {
         /// The requested value, if it was out of bounds and the nearest allowed value was stored instead.
         clamped_from: Option<String>,
     },
-    /// The outcome of each command in a `Body::Batch`, in order.
+    /// The outcome of each command in an `Operation::Batch`, in order.
     Batch(Vec<Outcome>),
     /// The node's drain has begun or ended.
     Drained,

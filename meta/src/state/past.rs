@@ -44,8 +44,8 @@ pub enum NotKept {
 #[derive(Debug, PartialEq, Eq)]
 struct UndoStep {
     from: Version,
-    /// The version before the command. Equal to `from` if an earlier command of the same `Body::Batch` also
-    /// changed rows.
+    /// The version before the command. Equal to `from` if an earlier command of the same `Operation::Batch`
+    /// also changed rows.
     to: Version,
     /// An encoded [`v1::Rows`].
     rows: Bytes,

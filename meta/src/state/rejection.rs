@@ -31,13 +31,13 @@ pub enum Rejection {
     /// The request id was already used for a different command.
     #[error("this request id was used for another command before: use a new id")]
     RequestIdReused,
-    /// A `Body::Batch` is empty, has too many commands, or contains another `Body::Batch`.
+    /// An `Operation::Batch` is empty, has too many commands, or contains another `Operation::Batch`.
     #[error("a batch holds 1 to {most} commands and no other batch: send it in parts")]
     BadBatch {
-        /// The maximum number of commands in a `Body::Batch`.
+        /// The maximum number of commands in an `Operation::Batch`.
         most: u32,
     },
-    /// The meta group has not been founded yet: `Body::Found` must be its first command.
+    /// The meta group has not been founded yet: `Operation::Found` must be its first command.
     #[error("the meta group has no identity yet: wait until its founding is committed, then send it again")]
     NotFounded,
     /// The meta group has already been founded.

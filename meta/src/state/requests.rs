@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 /// The number of finished requests whose outcomes are kept, to answer retries.
 pub const REQUESTS_KEPT: u32 = 10_000;
 
-/// The first half of the SHA-256 of a command's body. Detects a request id that is reused for a different
-/// command.
+/// The first half of the SHA-256 of a command's operation. Detects a request id that is reused for a
+/// different command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Digest(pub(super) [u8; 16]);
 

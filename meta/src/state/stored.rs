@@ -177,7 +177,7 @@ fn done_to_wire(done: &Done) -> Option<Wire> {
         Done::EpochBumped { epoch, higher } => {
             Wire::EpochBumped(v1::BumpedEpoch { epoch: epoch.0, higher: *higher })
         }
-        // Outcomes are stored only for the commands in a `Body::Batch`, not for the batch itself.
+        // Outcomes are stored only for the commands in an `Operation::Batch`, not for the batch itself.
         Done::Batch(_) => return None,
     })
 }

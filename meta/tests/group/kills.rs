@@ -1,6 +1,6 @@
 //! Kills meta servers at random points of snapshots, membership changes and hand-overs, under a stream of
-//! changes. Every server must start again, a connected majority must elect a leader, and no committed change may
-//! be lost.
+//! changes. Every server must start again, a connected majority must elect a leader, and no committed change
+//! may be lost.
 //!
 //! `CAPSTAN_SEED` sets the choices, though not the timing. `CAPSTAN_KILL_ROUNDS` makes a run longer.
 
@@ -69,7 +69,8 @@ impl Run {
         trap.reset();
     }
 
-    /// Requests `change`, kills a minority meanwhile, starts it again, and repeats the request until it succeeds.
+    /// Requests `change`, kills a minority meanwhile, starts it again, and repeats the request until it
+    /// succeeds.
     async fn interrupt(&mut self, change: Change, minority: usize) {
         let mut victims = Vec::new();
         while victims.len() < minority {

@@ -4,7 +4,7 @@
 //! forgotten, so a resent request is checked only against epochs and incarnations, which is the harder case.
 
 use super::world::{A, B, LEADER, SHARD};
-use capstan_meta::state::{Body, Command, JoinRole, NodeUpdate, Outcome, Register, State, Switches};
+use capstan_meta::state::{Command, JoinRole, NodeUpdate, Operation, Outcome, Register, State, Switches};
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, RequestId, ShardEpoch, SpawnToken};
@@ -62,10 +62,16 @@ pub(super) fn registration(node: NodeId, counter: u64, copied: bool) -> Register
     }
 }
 
-fn command(index: u64, leader: LeaderId, body: Body) -> Command {
+fn command(index: u64, leader: LeaderId, operation: Operation) -> Command {
     let mut request = [0; 16];
     request[..8].copy_from_slice(&index.to_le_bytes());
-    Command { request: RequestId(request), author: String::new(), at: UnixMs(0), leader: Some(leader), body }
+    Command {
+        request: RequestId(request),
+        author: String::new(),
+        at: UnixMs(0),
+        leader: Some(leader),
+        operation,
+    }
 }
 
 impl Committed {
@@ -79,19 +85,19 @@ impl Committed {
     }
 
     /// The same, after one more command.
-    pub(super) fn first_and(&self, more: Option<Body>) -> Id {
+    pub(super) fn first_and(&self, more: Option<Operation>) -> Id {
         let mut state = State::remembering(1);
         let whole = NodeUpdate::Whole { shard: SHARD, epoch: ShardEpoch(1) };
-        let bodies = [
-            Body::Found { group: GroupId([1; 16]) },
-            Body::Register(registration(A, 1, false)),
-            Body::Register(registration(B, 1, false)),
-            Body::Join { node: A, role: JoinRole::Primary { new_shard: SHARD } },
-            Body::Join { node: B, role: JoinRole::Replica { shard: SHARD } },
-            Body::Update { node: B, incarnation: nth_incarnation(B, 1), what: whole },
+        let operations = [
+            Operation::Found { group: GroupId([1; 16]) },
+            Operation::Register(registration(A, 1, false)),
+            Operation::Register(registration(B, 1, false)),
+            Operation::Join { node: A, role: JoinRole::Primary { new_shard: SHARD } },
+            Operation::Join { node: B, role: JoinRole::Replica { shard: SHARD } },
+            Operation::Update { node: B, incarnation: nth_incarnation(B, 1), what: whole },
         ];
-        for (index, body) in (1..).zip(bodies.into_iter().chain(more)) {
-            let applied = state.apply(index, LEADER, &command(index, LEADER, body));
+        for (index, operation) in (1..).zip(operations.into_iter().chain(more)) {
+            let applied = state.apply(index, LEADER, &command(index, LEADER, operation));
             assert!(matches!(applied.outcome, Outcome::Done { .. }), "{applied:?}");
         }
         Self::keep(&mut self.table.lock(), state)
@@ -103,15 +109,21 @@ impl Committed {
 
     /// The state after a command that `decided` under its id and that is committed under `leader`; nothing if
     /// it is rejected, or changes no row.
-    pub(super) fn apply(&self, id: Id, (decided, leader): (LeaderId, LeaderId), body: &Body) -> Option<Id> {
-        let key = (id, codec::encode(0, &(decided, leader, body)).expect("plain data"));
+    pub(super) fn apply(
+        &self,
+        id: Id,
+        (decided, leader): (LeaderId, LeaderId),
+        operation: &Operation,
+    ) -> Option<Id> {
+        let key = (id, codec::encode(0, &(decided, leader, operation)).expect("plain data"));
         if let Some(known) = self.table.lock().applied.get(&key) {
             return *known;
         }
         let before = self.state(id);
         let index = before.version().index + 1;
         let mut after = State::clone(&before);
-        let done = after.apply_with(self.switches, index, leader, &command(index, decided, body.clone()));
+        let done =
+            after.apply_with(self.switches, index, leader, &command(index, decided, operation.clone()));
         let mut table = self.table.lock();
         let next = (!done.rows.is_empty()).then(|| Self::keep(&mut table, after));
         table.applied.insert(key, next);

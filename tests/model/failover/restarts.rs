@@ -10,7 +10,7 @@ use super::world::{A, B, LEADER, SHARD};
 use crate::explore;
 use capstan_meta::planner::disks::Disk;
 use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, Promotion, View};
-use capstan_meta::state::{Body, Promote, Switches};
+use capstan_meta::state::{Operation, Promote, Switches};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use capstan_proto::level::Level;
@@ -85,8 +85,8 @@ impl Restarts {
         Self { bounds, committed: Committed::new(Switches::default()) }
     }
 
-    fn tell(&self, world: &mut World, body: &Body) -> Option<()> {
-        world.state = self.committed.apply(world.state, (LEADER, LEADER), body)?;
+    fn tell(&self, world: &mut World, operation: &Operation) -> Option<()> {
+        world.state = self.committed.apply(world.state, (LEADER, LEADER), operation)?;
         Some(())
     }
 
@@ -97,7 +97,7 @@ impl Restarts {
         match member.phase {
             Phase::Down => {
                 (member.incarnation, member.phase) = (member.incarnation + 1, Phase::Loading);
-                self.tell(world, &Body::Register(registration(NODES[at], member.incarnation, false)))?;
+                self.tell(world, &Operation::Register(registration(NODES[at], member.incarnation, false)))?;
             }
             Phase::Loading => member.phase = Phase::Ready,
             Phase::Leads if world.acknowledged < self.bounds.writes && world.kills < self.bounds.kills => {
@@ -156,7 +156,7 @@ impl Restarts {
                 world.asked = Some(PositionQuery { old, at: world.now, after: 0 })
             }
             Decision::Promote(promotion) => self.tell(world, &promote(*promotion)).expect("`apply` agrees"),
-            Decision::UpdateNode { body, .. } => self.tell(world, &body)?,
+            Decision::UpdateNode { operation, .. } => self.tell(world, &operation)?,
             Decision::ResumeGranting(_)
             | Decision::StopGranting(_)
             | Decision::PlannedFailover { .. }
@@ -167,10 +167,10 @@ impl Restarts {
     }
 }
 
-fn promote(promotion: Promotion) -> Body {
+fn promote(promotion: Promotion) -> Operation {
     let Promotion { old, candidate, incarnation, position, fence, attempt, consent, .. } = promotion;
     let (shard, expected_epoch, why, evidence) = (SHARD, old.epoch, String::new(), String::new());
-    Body::Promote(Promote {
+    Operation::Promote(Promote {
         shard,
         candidate,
         incarnation,
@@ -197,7 +197,7 @@ impl Model for Restarts {
 
     fn init_states(&self) -> Vec<World> {
         let state =
-            self.committed.first_and(Some(Body::Raise { level: Level::FIFTH, evidence: String::new() }));
+            self.committed.first_and(Some(Operation::Raise { level: Level::FIFTH, evidence: String::new() }));
         let first = Position { epoch: ShardEpoch(1), batch: BatchNumber(1) };
         let members = [Phase::Leads, Phase::Follows(first.epoch)].map(|phase| Member {
             incarnation: 1,
@@ -246,7 +246,7 @@ impl Model for Restarts {
             Step::RunPlanner => self.look(&mut world)?,
             Step::Dead(at) => {
                 let token = nth_incarnation(NODES[at], world.members[at].incarnation).token;
-                self.tell(&mut world, &Body::Dead { node: NODES[at], token })?;
+                self.tell(&mut world, &Operation::Dead { node: NODES[at], token })?;
             }
             Step::Wipe(at) => (world.members[at].log, world.wiped) = (Default::default(), true),
             Step::Advance(at) => self.go_on(&mut world, at)?,

@@ -5,7 +5,7 @@ use super::step::{Failover, Step};
 use super::world::{B, Hold, Leader, Process, Proposed, SHARD, Scenario, TTL, World};
 use capstan_meta::lease::{Heartbeat, LeaseHolder, NodeStatus, Read, StreamId, Verdict};
 use capstan_meta::planner::{self, Decision, LastHeartbeat, PositionQuery, Promotion, View};
-use capstan_meta::state::{Body, Consent, Fence, LeaseOver, Promote};
+use capstan_meta::state::{Consent, Fence, LeaseOver, Operation, Promote};
 use capstan_node::control::handover::outcome::{self, AttemptOutcome};
 use capstan_node::view::lease::{Grant, PrimaryRole, StreamNumber};
 use capstan_node::view::role::ShardRole;
@@ -153,12 +153,12 @@ impl Failover {
             }
             Step::Dead { process } => {
                 let Process { node, incarnation, .. } = world.processes[process];
-                self.tell(world, &Body::Dead { node, token: incarnation.token })?;
+                self.tell(world, &Operation::Dead { node, token: incarnation.token })?;
             }
             Step::DeadLate { process } => {
                 let Process { node, incarnation, .. } = world.processes[process];
                 let before = nth_incarnation(node, incarnation.counter - 1);
-                self.tell(world, &Body::Dead { node, token: before.token })?;
+                self.tell(world, &Operation::Dead { node, token: before.token })?;
             }
             Step::Restart { process } => self.spawn(world, process, false),
             Step::Copy { process } => self.spawn(world, process, true),
@@ -180,9 +180,9 @@ impl Failover {
     }
 
     /// A command that is committed at once under the newest leader.
-    fn tell(&self, world: &mut World, body: &Body) -> Option<()> {
+    fn tell(&self, world: &mut World, operation: &Operation) -> Option<()> {
         let leader = world.leader().id;
-        world.state = self.committed.apply(world.state, (leader, leader), body)?;
+        world.state = self.committed.apply(world.state, (leader, leader), operation)?;
         Some(())
     }
 
@@ -275,8 +275,8 @@ impl Failover {
                     leader.pending = Some(proposed(leader.id, &promotion));
                 }
             }
-            Decision::PlannedFailover { body, .. } | Decision::UpdateNode { body, .. } => {
-                self.tell(world, &body);
+            Decision::PlannedFailover { operation, .. } | Decision::UpdateNode { operation, .. } => {
+                self.tell(world, &operation);
             }
             // No slot moves here, and the shard has no witnesses.
             Decision::Migration { .. } | Decision::FenceStep { .. } => {}
@@ -287,8 +287,8 @@ impl Failover {
         // A leader id that lost its office stands in the log before the next one's first entry, or nowhere
         // (Raft); a proposal that was forwarded would stand in the next one's (rule `decision-names-leader`).
         let under = world.leader().id;
-        let body = promote(&proposed);
-        let Some(next) = self.committed.apply(world.state, (proposed.by, under), &body) else { return };
+        let operation = promote(&proposed);
+        let Some(next) = self.committed.apply(world.state, (proposed.by, under), &operation) else { return };
         world.state = next;
         world.loss_reported |= proposed.empty;
         world.planned = proposed.attempt.is_some();
@@ -321,7 +321,7 @@ impl Failover {
             }
             register.lease_over = Some(LeaseOver { incarnation: old, evidence: String::new() });
         }
-        self.tell(world, &Body::Register(register))
+        self.tell(world, &Operation::Register(register))
     }
 
     /// The replica takes over what the primary has, as long as that runs.
@@ -336,7 +336,7 @@ impl Failover {
     fn begin(&self, world: &mut World) -> Option<()> {
         let state = self.committed.state(world.state);
         let shard = &state.topology().shards[&SHARD];
-        let body = Body::BeginPlanned {
+        let operation = Operation::BeginPlanned {
             shard: SHARD,
             candidate: if shard.primary == B { return None } else { B },
             expected_epoch: shard.epoch,
@@ -344,7 +344,7 @@ impl Failover {
             why: String::new(),
         };
         world.begun += 1;
-        self.tell(world, &body)
+        self.tell(world, &operation)
     }
 
     /// The primary hands over once the candidate has everything; nothing executes while it holds.
@@ -406,8 +406,8 @@ fn proposed(by: LeaderId, promotion: &Promotion) -> Proposed {
     }
 }
 
-fn promote(proposed: &Proposed) -> Body {
-    Body::Promote(Promote {
+fn promote(proposed: &Proposed) -> Operation {
+    Operation::Promote(Promote {
         shard: SHARD,
         candidate: proposed.candidate,
         incarnation: proposed.incarnation,

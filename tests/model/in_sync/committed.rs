@@ -2,8 +2,8 @@
 //! version count as equal.
 
 use capstan_meta::state::{
-    Body, ClusterRequest, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State,
-    Switches,
+    ClusterRequest, Command, Consent, Fence, JoinRole, NodeUpdate, Operation, Outcome, Promote, Register,
+    State, Switches,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -66,17 +66,18 @@ pub(super) enum Proposal {
 }
 
 impl Proposal {
-    fn body(&self) -> Body {
-        let update = |by: Member, what| Body::Update { node: by.node, incarnation: by.incarnation, what };
+    fn operation(&self) -> Operation {
+        let update =
+            |by: Member, what| Operation::Update { node: by.node, incarnation: by.incarnation, what };
         match self.clone() {
-            Self::Register(incarnation) => Body::Register(registration(incarnation)),
+            Self::Register(incarnation) => Operation::Register(registration(incarnation)),
             Self::Dead(incarnation) => {
-                Body::Dead { node: incarnation.node, token: incarnation.incarnation.token }
+                Operation::Dead { node: incarnation.node, token: incarnation.incarnation.token }
             }
             Self::Whole(by, epoch) => update(by, NodeUpdate::Whole { shard: SHARD, epoch }),
             Self::InSync(by, epoch, set) => update(by, NodeUpdate::InSync { shard: SHARD, epoch, set }),
             Self::Promote(candidate, epoch, position, ground) => promote(candidate, epoch, position, ground),
-            Self::Begin(candidate, expected_epoch, last_attempt) => Body::BeginPlanned {
+            Self::Begin(candidate, expected_epoch, last_attempt) => Operation::BeginPlanned {
                 shard: SHARD,
                 candidate,
                 expected_epoch,
@@ -84,10 +85,10 @@ impl Proposal {
                 why: "asked".into(),
             },
             Self::Switch(to) => {
-                Body::SetSetting { name: WriteSafety::setting_of(SHARD), value: to.name().into() }
+                Operation::SetSetting { name: WriteSafety::setting_of(SHARD), value: to.name().into() }
             }
-            Self::Leave(node) => Body::Asked { node, ask: ClusterRequest::Reset },
-            Self::Join(node) => Body::Join { node, role: JoinRole::Replica { shard: SHARD } },
+            Self::Leave(node) => Operation::Asked { node, ask: ClusterRequest::Reset },
+            Self::Join(node) => Operation::Join { node, role: JoinRole::Replica { shard: SHARD } },
         }
     }
 }
@@ -97,14 +98,14 @@ fn promote(
     expected_epoch: ShardEpoch,
     position: Position,
     ground: PromotionBasis,
-) -> Body {
+) -> Operation {
     let (fence, attempt, consent) = match ground {
         PromotionBasis::Whole => (Fence::LeaseOver, None, Consent::None),
         PromotionBasis::Recovered => (Fence::LeaseOver, None, Consent::Recovered),
         PromotionBasis::NoCopyLeft => (Fence::ProvenDead, None, Consent::NoCopyLeft),
         PromotionBasis::HandedOver(attempt) => (Fence::HandedOver, Some(attempt), Consent::None),
     };
-    Body::Promote(Promote {
+    Operation::Promote(Promote {
         shard: SHARD,
         candidate: candidate.node,
         incarnation: candidate.incarnation,
@@ -139,12 +140,12 @@ fn registration(incarnation: Member) -> Register {
     }
 }
 
-fn command(index: u64, body: Body) -> Command {
+fn command(index: u64, operation: Operation) -> Command {
     let mut request = [0; 16];
     request[..8].copy_from_slice(&index.to_le_bytes());
     // A death under a leader's name would declare the node lost.
-    let leader = (!matches!(body, Body::Dead { .. })).then_some(LEADER);
-    Command { request: RequestId(request), author: String::new(), at: UnixMs(0), leader, body }
+    let leader = (!matches!(operation, Operation::Dead { .. })).then_some(LEADER);
+    Command { request: RequestId(request), author: String::new(), at: UnixMs(0), leader, operation }
 }
 
 #[derive(Default)]
@@ -176,21 +177,23 @@ impl Committed {
 
     /// The first node leads an asynchronous shard, and the others are its replicas.
     pub(super) fn first(&self, nodes: usize, min_in_sync: u8) -> Id {
-        let set = |name: &str, value: u64| Body::SetSetting { name: name.into(), value: value.to_string() };
+        let set =
+            |name: &str, value: u64| Operation::SetSetting { name: name.into(), value: value.to_string() };
         let slot = Slot::of_key(b"key");
-        let mut bodies = vec![
-            Body::Found { group: GroupId([1; 16]) },
-            Body::Raise { level: Level::SIXTH, evidence: String::new() },
+        let mut operations = vec![
+            Operation::Found { group: GroupId([1; 16]) },
+            Operation::Raise { level: Level::SIXTH, evidence: String::new() },
             set(MIN_IN_SYNC, min_in_sync.into()),
             set(STALLED_MEMBER_TIMEOUT, STALL_MS),
         ];
-        bodies.extend((0..nodes).map(|at| Proposal::Register(member(at, 1)).body()));
-        bodies.push(Body::Join { node: node(0), role: JoinRole::Primary { new_shard: SHARD } });
-        bodies.push(Body::AddSlots { shard: SHARD, ranges: vec![SlotRange { first: slot, last: slot }] });
-        bodies.extend((1..nodes).map(|at| Proposal::Join(node(at)).body()));
+        operations.extend((0..nodes).map(|at| Proposal::Register(member(at, 1)).operation()));
+        operations.push(Operation::Join { node: node(0), role: JoinRole::Primary { new_shard: SHARD } });
+        operations
+            .push(Operation::AddSlots { shard: SHARD, ranges: vec![SlotRange { first: slot, last: slot }] });
+        operations.extend((1..nodes).map(|at| Proposal::Join(node(at)).operation()));
         let mut state = State::remembering(1);
-        for (index, body) in (1..).zip(bodies) {
-            let applied = state.apply(index, LEADER, &command(index, body));
+        for (index, operation) in (1..).zip(operations) {
+            let applied = state.apply(index, LEADER, &command(index, operation));
             assert!(matches!(applied.outcome, Outcome::Done { .. }), "{applied:?}");
         }
         self.table.write().keep(state)
@@ -208,7 +211,7 @@ impl Committed {
         }
         let mut after = State::clone(&self.state(id));
         let index = after.version().index + 1;
-        let done = after.apply_with(self.switches, index, LEADER, &command(index, key.1.body()));
+        let done = after.apply_with(self.switches, index, LEADER, &command(index, key.1.operation()));
         let mut table = self.table.write();
         let next = (!done.rows.is_empty()).then(|| table.keep(after));
         table.applied.insert(key, next);

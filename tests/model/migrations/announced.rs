@@ -9,7 +9,9 @@ use crate::explore;
 use capstan_meta::planner::migrations::announcements::{
     AnnouncementReport, completion, to_announce, withdrawal,
 };
-use capstan_meta::state::{AnnouncementEnd, Body, ClusterRequest, MigrationOutcome, OpenDirection, Switches};
+use capstan_meta::state::{
+    AnnouncementEnd, ClusterRequest, MigrationOutcome, OpenDirection, Operation, Switches,
+};
 use capstan_proto::ids::NodeId;
 use capstan_proto::migration::Migration;
 use capstan_proto::rules::{Rule, Rules};
@@ -108,14 +110,14 @@ impl Announced {
         Self { bounds, committed }
     }
 
-    /// Applies `body`, and returns whether it has changed anything.
-    fn commit(&self, world: &mut World, body: Body) -> bool {
-        self.committed.apply(world.state, body).map(|next| world.state = next).is_some()
+    /// Applies `operation`, and returns whether it has changed anything.
+    fn commit(&self, world: &mut World, operation: Operation) -> bool {
+        self.committed.apply(world.state, operation).map(|next| world.state = next).is_some()
     }
 
     fn begin(&self, world: &mut World, slot: Slot) {
         let (node, ask) = request(self.committed.state(world.state).topology(), slot);
-        self.commit(world, Body::Asked { node, ask });
+        self.commit(world, Operation::Asked { node, ask });
     }
 
     fn serves(&self, world: &World, process: usize, slot: Slot) -> bool {
@@ -154,7 +156,7 @@ impl Announced {
         if has_stopped && !(world.has_key && slot == slots()[0]) {
             let (source, target) = (source.epoch, Some(target.epoch));
             let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
-            self.commit(world, Body::EndMigration { migration, end });
+            self.commit(world, Operation::EndMigration { migration, end });
         }
         Some(())
     }
@@ -184,17 +186,20 @@ impl Announced {
                 let end = world.proposed.take()?;
                 let AnnouncementEnd::Complete { migration, .. } = &end else { return None };
                 self.begin(world, migration.slots[0].first);
-                world.has_completed_announcement |= self.commit(world, Body::EndAnnouncement(end));
+                world.has_completed_announcement |= self.commit(world, Operation::EndAnnouncement(end));
             }
             Step::Withdraw { process } => {
                 let end = withdrawal(topology, &self.report(world, process)?)?;
-                self.commit(world, Body::EndAnnouncement(end));
+                self.commit(world, Operation::EndAnnouncement(end));
             }
             Step::Begin(slot) => self.begin(world, slot),
             Step::Complete(slot) => self.complete(world, topology, slot)?,
             Step::Abort(slot) => {
                 let end = MigrationOutcome::Aborted { why: String::new() };
-                self.commit(world, Body::EndMigration { migration: topology.migration_of(slot)?.id, end });
+                self.commit(
+                    world,
+                    Operation::EndMigration { migration: topology.migration_of(slot)?.id, end },
+                );
             }
             Step::Replace { shard } => {
                 world.processes[2 * shard].knows.take()?;
@@ -215,11 +220,12 @@ impl Model for Announced {
     fn init_states(&self) -> Vec<World> {
         let ranges = vec![SlotRange { first: slots()[1], last: slots()[1] }];
         let side = Some(OpenDirection::Migrating { to: node(1, 0) });
-        let opened =
-            slots().map(|slot| Body::Asked { node: node(0, 0), ask: ClusterRequest::Open { slot, side } });
-        let bodies = [Body::AddSlots { shard: SHARDS[0], ranges }].into_iter().chain(opened);
-        let state = bodies
-            .fold(self.committed.first(), |state, body| self.committed.apply(state, body).expect("accepted"));
+        let opened = slots()
+            .map(|slot| Operation::Asked { node: node(0, 0), ask: ClusterRequest::Open { slot, side } });
+        let operations = [Operation::AddSlots { shard: SHARDS[0], ranges }].into_iter().chain(opened);
+        let state = operations.fold(self.committed.first(), |state, operation| {
+            self.committed.apply(state, operation).expect("accepted")
+        });
         vec![World {
             state,
             processes: NODES.map(|_| Process { knows: Some(state), stopped_for: None }),

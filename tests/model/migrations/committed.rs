@@ -1,7 +1,7 @@
 //! Interns the committed states, so that a world stores only a number. Versions and histories are ignored.
 
 use capstan_meta::state::{
-    Body, Command, Consent, Fence, JoinRole, NodeUpdate, Outcome, Promote, Register, State, Switches,
+    Command, Consent, Fence, JoinRole, NodeUpdate, Operation, Outcome, Promote, Register, State, Switches,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -33,8 +33,8 @@ pub(super) fn slot() -> Slot {
 }
 
 /// Returns the command that replaces the primary of `shard` with `candidate`.
-pub(super) fn promotion(shard: &ShardRow, candidate: NodeId) -> Body {
-    Body::Promote(Promote {
+pub(super) fn promotion(shard: &ShardRow, candidate: NodeId) -> Operation {
+    Operation::Promote(Promote {
         shard: shard.id,
         candidate,
         incarnation: incarnation(candidate),
@@ -64,10 +64,16 @@ pub(super) struct Committed {
     table: Mutex<Table>,
 }
 
-fn command(index: u64, body: Body) -> Command {
+fn command(index: u64, operation: Operation) -> Command {
     let mut request = [0; 16];
     request[..8].copy_from_slice(&index.to_le_bytes());
-    Command { request: RequestId(request), author: String::new(), at: UnixMs(0), leader: Some(LEADER), body }
+    Command {
+        request: RequestId(request),
+        author: String::new(),
+        at: UnixMs(0),
+        leader: Some(LEADER),
+        operation,
+    }
 }
 
 impl Committed {
@@ -77,14 +83,14 @@ impl Committed {
 
     /// Two shards with a whole replica each; the first owns the slot.
     pub(super) fn first(&self) -> Id {
-        let mut bodies = vec![
-            Body::Found { group: GroupId([1; 16]) },
-            Body::Raise { level: Level::NEWEST, evidence: String::new() },
+        let mut operations = vec![
+            Operation::Found { group: GroupId([1; 16]) },
+            Operation::Raise { level: Level::NEWEST, evidence: String::new() },
         ];
         for (shard, id) in SHARDS.into_iter().enumerate() {
             let members = [node(shard, 0), node(shard, 1)];
-            bodies.extend(members.map(|node| {
-                Body::Register(Register {
+            operations.extend(members.map(|node| {
+                Operation::Register(Register {
                     node,
                     token: incarnation(node).token,
                     last: None,
@@ -96,16 +102,16 @@ impl Committed {
                 })
             }));
             let [primary, replica] = members;
-            bodies.push(Body::Join { node: primary, role: JoinRole::Primary { new_shard: id } });
-            bodies.push(Body::Join { node: replica, role: JoinRole::Replica { shard: id } });
+            operations.push(Operation::Join { node: primary, role: JoinRole::Primary { new_shard: id } });
+            operations.push(Operation::Join { node: replica, role: JoinRole::Replica { shard: id } });
             let what = NodeUpdate::Whole { shard: id, epoch: ShardEpoch(1) };
-            bodies.push(Body::Update { node: replica, incarnation: incarnation(replica), what });
+            operations.push(Operation::Update { node: replica, incarnation: incarnation(replica), what });
         }
         let ranges = vec![SlotRange { first: slot(), last: slot() }];
-        bodies.push(Body::AddSlots { shard: SHARDS[0], ranges });
+        operations.push(Operation::AddSlots { shard: SHARDS[0], ranges });
         let mut state = State::remembering(1);
-        for (index, body) in (1..).zip(bodies) {
-            let applied = state.apply(index, LEADER, &command(index, body));
+        for (index, operation) in (1..).zip(operations) {
+            let applied = state.apply(index, LEADER, &command(index, operation));
             assert!(matches!(applied.outcome, Outcome::Done { .. }), "{applied:?}");
         }
         self.keep(state)
@@ -116,14 +122,14 @@ impl Committed {
     }
 
     /// The state after a command; nothing if it is refused, or changes no row.
-    pub(super) fn apply(&self, id: Id, body: Body) -> Option<Id> {
-        let key = (id, format!("{body:?}"));
+    pub(super) fn apply(&self, id: Id, operation: Operation) -> Option<Id> {
+        let key = (id, format!("{operation:?}"));
         if let Some(known) = self.table.lock().results.get(&key) {
             return *known;
         }
         let mut state = State::clone(&self.state(id));
         let index = state.version().index + 1;
-        let applied = state.apply_with(self.switches, index, LEADER, &command(index, body));
+        let applied = state.apply_with(self.switches, index, LEADER, &command(index, operation));
         let result = (!applied.rows.is_empty()).then(|| self.keep(state));
         self.table.lock().results.insert(key, result);
         result

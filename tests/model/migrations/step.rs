@@ -4,7 +4,7 @@ use super::committed::{Committed, Id, SHARDS, promotion, slot};
 use super::world::{Bounds, Import, World, led, under_way};
 use capstan_meta::planner::migrations::MigrationTimes;
 use capstan_meta::planner::{self, Decision, View};
-use capstan_meta::state::{Body, MigrationOutcome, MigrationRequest, Switches};
+use capstan_meta::state::{MigrationOutcome, MigrationRequest, Operation, Switches};
 use capstan_proto::env::BootInstant;
 use capstan_proto::migration::MigrationKind;
 use capstan_proto::rules::Rule;
@@ -64,8 +64,8 @@ impl Migrations {
         Self { bounds, committed: Committed::new(switches) }
     }
 
-    fn commit(&self, world: &mut World, body: Body) -> Option<()> {
-        world.state = self.committed.apply(world.state, body)?;
+    fn commit(&self, world: &mut World, operation: Operation) -> Option<()> {
+        world.state = self.committed.apply(world.state, operation)?;
         Some(())
     }
 
@@ -89,12 +89,12 @@ impl Migrations {
                     slots,
                     way: MigrationKind::Copied,
                 };
-                self.commit(world, Body::BeginMigration { request, why: String::new() })?;
+                self.commit(world, Operation::BeginMigration { request, why: String::new() })?;
             }
             Step::Cancel => {
                 let migration = under_way(state.topology())?.id;
                 let end = MigrationOutcome::Aborted { why: String::new() };
-                self.commit(world, Body::EndMigration { migration, end })?;
+                self.commit(world, Operation::EndMigration { migration, end })?;
             }
             Step::Learn { process } => world.processes[process].learn(&self.committed, world.state),
             Step::Copy { process } => self.copy(world, process)?,
@@ -109,7 +109,7 @@ impl Migrations {
                 let end =
                     MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
                 // Refused or not, it is settled.
-                let _ = self.commit(world, Body::EndMigration { migration, end });
+                let _ = self.commit(world, Operation::EndMigration { migration, end });
             }
             Step::Replace { shard } => self.replace(world, shard)?,
             Step::Resume { process } => world.processes[process].stopped_for = None,

@@ -1,7 +1,7 @@
 //! The model's commands and committed states. Both are interned, so that a world stores only their numbers.
 
 use capstan_meta::state::{
-    Body, Command, Consent, Fence, JoinRole, LeaseOver, NodeUpdate, Outcome, Promote, Register, State,
+    Command, Consent, Fence, JoinRole, LeaseOver, NodeUpdate, Operation, Outcome, Promote, Register, State,
     Switches, WitnessChange, WitnessStep,
 };
 use capstan_proto::env::UnixMs;
@@ -74,7 +74,7 @@ impl Node {
 
     /// Returns the registration of the second incarnation on another host, after the first one's grant has
     /// expired.
-    pub(super) fn registration_elsewhere(self, elsewhere: Elsewhere) -> Body {
+    pub(super) fn registration_elsewhere(self, elsewhere: Elsewhere) -> Operation {
         let mut register = self.registration(2);
         register.place.boot = "another boot".into();
         if elsewhere == Elsewhere::CopiedDirectory {
@@ -82,17 +82,17 @@ impl Node {
         }
         register.lease_over =
             Some(LeaseOver { incarnation: self.member().incarnation, evidence: String::new() });
-        Body::Register(register)
+        Operation::Register(register)
     }
 
     /// Returns the command that records the first incarnation as dead.
-    pub(super) const fn death(self) -> Body {
-        Body::Dead { node: self.id(), token: self.member().incarnation.token }
+    pub(super) const fn death(self) -> Operation {
+        Operation::Dead { node: self.id(), token: self.member().incarnation.token }
     }
 
     /// Returns the promotion of the first incarnation, after the primary's grant has expired.
-    pub(super) fn promotion(self) -> Body {
-        Body::Promote(Promote {
+    pub(super) fn promotion(self) -> Operation {
+        Operation::Promote(Promote {
             shard: SHARD,
             candidate: self.id(),
             incarnation: self.member().incarnation,
@@ -125,15 +125,15 @@ pub(super) enum Author {
 
 /// The number of a committed state.
 pub(super) type StateId = usize;
-/// The number of a command's body.
-pub(super) type BodyId = usize;
+/// The number of a command's operation.
+pub(super) type OperationId = usize;
 
 #[derive(Default)]
 struct Table {
     states: Vec<Arc<State>>,
     by_rows: HashMap<String, StateId>,
-    bodies: Vec<Body>,
-    applied: HashMap<(StateId, BodyId, Author), Option<StateId>>,
+    operations: Vec<Operation>,
+    applied: HashMap<(StateId, OperationId, Author), Option<StateId>>,
 }
 
 impl Table {
@@ -148,7 +148,7 @@ impl Table {
 }
 
 /// Returns the command of the log entry `index`. Its wall-clock time is that of the model's first instant.
-fn command(index: u64, author: Author, body: Body) -> Command {
+fn command(index: u64, author: Author, operation: Operation) -> Command {
     let mut request = [0; 16];
     request[..8].copy_from_slice(&index.to_le_bytes());
     let leader = match author {
@@ -156,7 +156,7 @@ fn command(index: u64, author: Author, body: Body) -> Command {
         Author::DeposedLeader => Some(DEPOSED),
         Author::Nobody => None,
     };
-    Command { request: RequestId(request), author: String::new(), at: UnixMs(0), leader, body }
+    Command { request: RequestId(request), author: String::new(), at: UnixMs(0), leader, operation }
 }
 
 pub(super) struct Committed {
@@ -172,13 +172,15 @@ impl Committed {
     /// Returns the first state: P leads the shard with the witnesses `listed`, and A and B are its replicas.
     pub(super) fn first(&self, level: Level, listed: List) -> StateId {
         let slot = Slot::of_key(b"key");
-        let mut bodies = vec![Body::Found { group: GROUP }, Body::Raise { level, evidence: String::new() }];
-        bodies.extend([Node::P, Node::A, Node::B].map(|node| Body::Register(node.registration(1))));
-        bodies.push(Body::Join { node: Node::P.id(), role: JoinRole::Primary { new_shard: SHARD } });
-        bodies.push(Body::AddSlots { shard: SHARD, ranges: vec![SlotRange { first: slot, last: slot }] });
+        let mut operations =
+            vec![Operation::Found { group: GROUP }, Operation::Raise { level, evidence: String::new() }];
+        operations.extend([Node::P, Node::A, Node::B].map(|node| Operation::Register(node.registration(1))));
+        operations.push(Operation::Join { node: Node::P.id(), role: JoinRole::Primary { new_shard: SHARD } });
+        operations
+            .push(Operation::AddSlots { shard: SHARD, ranges: vec![SlotRange { first: slot, last: slot }] });
         for Member { node, incarnation } in [Node::A.member(), Node::B.member()] {
-            bodies.push(Body::Join { node, role: JoinRole::Replica { shard: SHARD } });
-            bodies.push(Body::Update {
+            operations.push(Operation::Join { node, role: JoinRole::Replica { shard: SHARD } });
+            operations.push(Operation::Update {
                 node,
                 incarnation,
                 what: NodeUpdate::Whole { shard: SHARD, epoch: EPOCH },
@@ -186,7 +188,7 @@ impl Committed {
         }
         if listed.is_some() {
             let (step, why) = (WitnessStep::Replace(members(listed)), String::new());
-            bodies.push(Body::Witnesses(WitnessChange {
+            operations.push(Operation::Witnesses(WitnessChange {
                 shard: SHARD,
                 epoch: EPOCH,
                 revision: 0,
@@ -195,8 +197,8 @@ impl Committed {
             }));
         }
         let mut state = State::remembering(1);
-        for (index, body) in (1..).zip(bodies) {
-            let applied = state.apply(index, LEADER, &command(index, Author::Leader, body));
+        for (index, operation) in (1..).zip(operations) {
+            let applied = state.apply(index, LEADER, &command(index, Author::Leader, operation));
             assert!(matches!(applied.outcome, Outcome::Done { .. }), "{applied:?}");
         }
         self.table.write().keep(state)
@@ -206,34 +208,35 @@ impl Committed {
         Arc::clone(&self.table.read().states[id])
     }
 
-    /// Returns the number of `body`. Bodies that differ only in their text for the history get the same.
-    pub(super) fn intern(&self, mut body: Body) -> BodyId {
-        if let Body::Witnesses(change) = &mut body {
+    /// Returns the number of `operation`. Operations that differ only in their text for the history get the
+    /// same.
+    pub(super) fn intern(&self, mut operation: Operation) -> OperationId {
+        if let Operation::Witnesses(change) = &mut operation {
             change.why.clear();
         }
-        let find = |table: &Table| table.bodies.iter().position(|known| *known == body);
+        let find = |table: &Table| table.operations.iter().position(|known| *known == operation);
         if let Some(id) = find(&self.table.read()) {
             return id;
         }
         let mut table = self.table.write();
         find(&table).unwrap_or_else(|| {
-            table.bodies.push(body.clone());
-            table.bodies.len() - 1
+            table.operations.push(operation.clone());
+            table.operations.len() - 1
         })
     }
 
     /// Returns the state after a command, or `None` if the command is rejected or changes no row.
-    pub(super) fn apply(&self, id: StateId, body: BodyId, author: Author) -> Option<StateId> {
-        if let Some(known) = self.table.read().applied.get(&(id, body, author)) {
+    pub(super) fn apply(&self, id: StateId, operation: OperationId, author: Author) -> Option<StateId> {
+        if let Some(known) = self.table.read().applied.get(&(id, operation, author)) {
             return *known;
         }
         let mut after = State::clone(&self.state(id));
         let index = after.version().index + 1;
-        let command = command(index, author, self.table.read().bodies[body].clone());
+        let command = command(index, author, self.table.read().operations[operation].clone());
         let done = after.apply_with(self.switches, index, LEADER, &command);
         let mut table = self.table.write();
         let next = (!done.rows.is_empty()).then(|| table.keep(after));
-        table.applied.insert((id, body, author), next);
+        table.applied.insert((id, operation, author), next);
         next
     }
 }

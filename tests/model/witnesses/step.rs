@@ -1,14 +1,14 @@
 //! The model's steps and their effects. Every decision is a call into the product.
 
 use super::committed::{
-    Author, BodyId, Committed, EPOCH, Elsewhere, GROUP, LEADER, List, Node, SHARD, StateId, members,
+    Author, Committed, EPOCH, Elsewhere, GROUP, LEADER, List, Node, OperationId, SHARD, StateId, members,
 };
 use super::world::{Bounds, Fault, Leader, Part, Pending, Replacement, Witness, World};
 use crate::failover::nothing_new;
 use capstan_meta::lease::{Heartbeat, LeaseHolder, LeaseTable, NodeStatus, Read, StreamId, Verdict};
 use capstan_meta::planner::witnesses::{FenceReason, Fences};
 use capstan_meta::planner::{self, Decision, LastHeartbeat, View, failover};
-use capstan_meta::state::{Body, Fence, State, WitnessChange, WitnessStep};
+use capstan_meta::state::{Fence, Operation, State, WitnessChange, WitnessStep};
 use capstan_node::view::lease::{Grant, LeaseSource, NodeLease, PrimaryRole, StreamNumber, UsersStamp};
 use capstan_node::view::witness::{PromiseRequest, WitnessState};
 use capstan_proto::env::{BootInstant, UnixMs};
@@ -137,7 +137,7 @@ impl Witnesses {
             Step::Fail(node, fault) => self.fail(&mut world, node, fault)?,
             Step::Commit(command) => {
                 let pending = self.decide(&mut world, command)?;
-                self.apply(&mut world, pending.body, Author::Leader)?;
+                self.apply(&mut world, pending.operation, Author::Leader)?;
             }
             Step::Delay(command) => {
                 spend(&mut world.budget.delays).filter(|()| world.late.is_none())?;
@@ -149,7 +149,7 @@ impl Witnesses {
                 world.leader =
                     Part::new(self.new_leader(world.other_clocks(), world.leader.heartbeats.clone()));
                 if let Some(late) = world.late.take() {
-                    self.apply(&mut world, late.body, Author::DeposedLeader);
+                    self.apply(&mut world, late.operation, Author::DeposedLeader);
                 }
             }
         }
@@ -257,9 +257,9 @@ impl Witnesses {
 
     fn fail(&self, world: &mut World, node: Node, fault: Fault) -> Option<()> {
         spend(&mut world.budget.faults)?;
-        let (body, author) = match fault {
+        let (operation, author) = match fault {
             Fault::Exit => (node.death(), Author::Nobody),
-            Fault::Restart => (Body::Register(node.registration(2)), Author::Nobody),
+            Fault::Restart => (Operation::Register(node.registration(2)), Author::Nobody),
             Fault::Copied | Fault::CopyPoweredOff => {
                 (node.registration_elsewhere(Elsewhere::CopiedDirectory), Author::Leader)
             }
@@ -269,10 +269,14 @@ impl Witnesses {
         if matches!(fault, Fault::Exit | Fault::Restart) {
             world.witnesses[node as usize].take()?;
         }
-        self.apply(world, self.committed.intern(body), author)?;
+        self.apply(world, self.committed.intern(operation), author)?;
         if fault == Fault::CopyPoweredOff {
             let Member { node, incarnation } = node.incarnation(2);
-            self.apply(world, self.committed.intern(Body::PoweredOff { node, incarnation }), Author::Nobody);
+            self.apply(
+                world,
+                self.committed.intern(Operation::PoweredOff { node, incarnation }),
+                Author::Nobody,
+            );
         }
         Some(())
     }
@@ -308,7 +312,8 @@ impl Witnesses {
             leader.fences.request(PRIMARY.node, PRIMARY.incarnation, FenceReason::Replacement, view.now);
             let confirmation =
                 witness_change(leader.fences.plan(view)).filter(|it| it.step == WitnessStep::Confirm);
-            leader.confirmation = confirmation.map(|change| self.committed.intern(Body::Witnesses(change)));
+            leader.confirmation =
+                confirmation.map(|change| self.committed.intern(Operation::Witnesses(change)));
             let fence = failover::fence(view, &view.topology.shards[&SHARD]);
             leader.may_replace = !world.is_replaced && fence == Some(Fence::LeaseOver);
         });
@@ -318,23 +323,26 @@ impl Witnesses {
     /// Returns `command` as the leader proposes it now, or `None` if the leader would not.
     fn decide(&self, world: &mut World, command: Command) -> Option<Pending> {
         let state = self.committed.state(world.newest());
-        let change =
-            |step| Body::Witnesses(WitnessChange::of(&state.topology().shards[&SHARD], step, String::new()));
-        let body = match command {
+        let change = |step| {
+            Operation::Witnesses(WitnessChange::of(&state.topology().shards[&SHARD], step, String::new()))
+        };
+        let operation = match command {
             Command::Proposal => {
                 let heartbeat = nothing_new(PRIMARY.incarnation, world.other_clocks());
                 let heartbeat =
                     LastHeartbeat { witness_proposal: Some(world.primary.proposal()?), ..heartbeat };
                 let decisions = self.with_view(world, &[(PRIMARY.node, heartbeat)].into(), planner::plan);
-                Body::Witnesses(witness_change(decisions)?)
+                Operation::Witnesses(witness_change(decisions)?)
             }
             Command::Fence => spend(&mut world.budget.fences).map(|()| change(WitnessStep::Fence))?,
             Command::Lift => spend(&mut world.budget.lifts).map(|()| change(WitnessStep::Lift))?,
-            Command::Confirm => return Some(Pending { body: world.leader.confirmation?, replacement: None }),
-            Command::Raise => Body::Raise { level: Level::SEVENTH, evidence: String::new() },
+            Command::Confirm => {
+                return Some(Pending { operation: world.leader.confirmation?, replacement: None });
+            }
+            Command::Raise => Operation::Raise { level: Level::SEVENTH, evidence: String::new() },
             Command::Replace(replacement) => return self.decide_replacement(world, &state, replacement),
         };
-        Some(Pending { body: self.committed.intern(body), replacement: None })
+        Some(Pending { operation: self.committed.intern(operation), replacement: None })
     }
 
     /// Stops granting to the primary, and returns the command that replaces it.
@@ -353,18 +361,18 @@ impl Witnesses {
             }
         };
         world.leader.update(stop).ok()?;
-        let body = match replacement {
+        let operation = match replacement {
             Replacement::Promotion(node) => node.promotion(),
             Replacement::Registration => Node::P.registration_elsewhere(Elsewhere::CopiedDirectory),
             Replacement::Lost => Node::P.death(),
         };
-        Some(Pending { body: self.committed.intern(body), replacement: Some(replacement) })
+        Some(Pending { operation: self.committed.intern(operation), replacement: Some(replacement) })
     }
 
     /// Applies the command in flight, which may be rejected, and resumes granting if it had stopped that.
     fn settle(&self, world: &mut World) -> Option<()> {
-        let Pending { body, replacement } = world.late.take()?;
-        self.apply(world, body, Author::Leader);
+        let Pending { operation, replacement } = world.late.take()?;
+        self.apply(world, operation, Author::Leader);
         let version = self.committed.state(world.newest()).version();
         if let Some(replacement) = replacement {
             world.leader.update(|Leader { table, .. }| match replacement {
@@ -378,8 +386,8 @@ impl Witnesses {
     }
 
     /// Applies a command. Returns `None`, and changes nothing, if it is rejected.
-    fn apply(&self, world: &mut World, body: BodyId, author: Author) -> Option<()> {
-        let next = self.committed.apply(world.newest(), body, author)?;
+    fn apply(&self, world: &mut World, operation: OperationId, author: Author) -> Option<()> {
+        let next = self.committed.apply(world.newest(), operation, author)?;
         world.history.push(next);
         world.behind.iter_mut().for_each(|behind| *behind += 1);
         self.forget_seen_states(world);
@@ -405,7 +413,7 @@ impl Witnesses {
 fn witness_change(decisions: Vec<Decision>) -> Option<WitnessChange> {
     decisions.into_iter().find_map(|decision| {
         if let Decision::FenceStep { change, .. }
-        | Decision::UpdateNode { body: Body::Witnesses(change), .. } = decision
+        | Decision::UpdateNode { operation: Operation::Witnesses(change), .. } = decision
         {
             Some(change)
         } else {

@@ -1,6 +1,6 @@
 //! The model's bounds and state. State changes are in `step.rs`.
 
-use super::committed::{BodyId, List, Node, StateId};
+use super::committed::{List, Node, OperationId, StateId};
 use capstan_meta::lease::LeaseTable;
 use capstan_meta::planner::LastHeartbeat;
 use capstan_meta::planner::witnesses::Fences;
@@ -157,7 +157,7 @@ pub(super) struct Leader {
     /// The last heartbeat of each witness.
     pub(super) heartbeats: BTreeMap<NodeId, LastHeartbeat>,
     /// The confirmation of the fence, if the planner has decided on it.
-    pub(super) confirmation: Option<BodyId>,
+    pub(super) confirmation: Option<OperationId>,
     /// Whether the planner holds that the primary has stopped.
     pub(super) may_replace: bool,
 }
@@ -165,7 +165,7 @@ pub(super) struct Leader {
 /// A command that the leader has proposed, and whose outcome is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
-    pub(super) body: BodyId,
+    pub(super) operation: OperationId,
     /// Set if the command replaces the primary, which gets no grant until the outcome is known.
     pub(super) replacement: Option<Replacement>,
 }

@@ -9,8 +9,9 @@ mod contact;
 pub(crate) use contact::LeaderContact;
 
 use crate::controller::Controller;
+use crate::members;
 use crate::raft::MetaRaft;
-use crate::state::{Body, Event, NodeEvent, Outage};
+use crate::state::{Event, NodeEvent, Operation, Outage};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::LeaderId;
 use capstan_proto::level::Level;
@@ -78,9 +79,9 @@ pub fn first_command_delay_ms(evidence: &str) -> Option<u64> {
     evidence.strip_suffix(" ms before")?.parse().ok().filter(|ms| *ms > millis(ELECTION_TIME_MAX))
 }
 
-/// Returns whether `body` records a first command that was served during an outage.
-pub(crate) fn is_late_note(body: &Body) -> bool {
-    matches!(body, Body::Note { what: NodeEvent::FirstServed { .. }, evidence, .. }
+/// Returns whether `operation` records a first command that was served during an outage.
+pub(crate) fn is_late_note(operation: &Operation) -> bool {
+    matches!(operation, Operation::Note { what: NodeEvent::FirstServed { .. }, evidence, .. }
         if first_command_delay_ms(evidence).is_some())
 }
 
@@ -114,11 +115,11 @@ async fn record_gap(
     let on_promises_since =
         if from.is_none() { promises_start(raft, controller, leader).await } else { None };
     for member in raft.members().into_iter().filter(|member| member.id != raft.me()) {
-        let status = raft.links().status(&member.node.address).await.unwrap_or_default();
+        let status = members::status_of(raft.links(), &member).await.unwrap_or_default();
         from = from.max(status.leader_lost_ms.map(|ms| UnixMs(clock.wall().0.saturating_sub(ms))));
     }
     match outage(from.or(on_promises_since)) {
-        Some(outage) => raft.propose(super::command(raft, leader, Body::Outage(outage))).await.is_ok(),
+        Some(outage) => raft.propose(super::command(raft, leader, Operation::Outage(outage))).await.is_ok(),
         None => true,
     }
 }
@@ -165,12 +166,12 @@ mod tests {
 
     /// Returns the start of the outage that ends at 60 s, in a group that was founded at `founded_ms` and has
     /// then applied `later`.
-    fn start(founded_ms: u64, later: Option<(u64, Body)>, from_ms: Option<u64>) -> Option<(u64, bool)> {
+    fn start(founded_ms: u64, later: Option<(u64, Operation)>, from_ms: Option<u64>) -> Option<(u64, bool)> {
         let mut state = State::default();
-        let found = (founded_ms, Body::Found { group: GroupId([1; 16]) });
-        for (index, (ms, body)) in (1..).zip([found].into_iter().chain(later)) {
+        let found = (founded_ms, Operation::Found { group: GroupId([1; 16]) });
+        for (index, (ms, operation)) in (1..).zip([found].into_iter().chain(later)) {
             let request = RequestId([index; 16]);
-            let command = Command { request, author: String::new(), at: UnixMs(ms), leader: None, body };
+            let command = Command { request, author: String::new(), at: UnixMs(ms), leader: None, operation };
             state.apply(index.into(), LeaderId { term: 1, node: MetaId(1) }, &command);
         }
         let outage = outage_between(state.history().iter(), from_ms.map(UnixMs), UnixMs(60_000))?;
@@ -193,6 +194,6 @@ mod tests {
     #[test]
     fn outage_is_recorded_once() {
         let recorded = Outage { from: UnixMs(20_000), until: UnixMs(59_500), is_start_known: true };
-        assert_eq!(start(1000, Some((59_600, Body::Outage(recorded))), Some(20_000)), None);
+        assert_eq!(start(1000, Some((59_600, Operation::Outage(recorded))), Some(20_000)), None);
     }
 }

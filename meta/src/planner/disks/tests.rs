@@ -3,7 +3,7 @@
 use super::super::Decision;
 use super::super::scene::{OTHER, PRIMARY, REPLICA, SHARD, Scene, at, nth_incarnation};
 use super::*;
-use crate::state::{Body, DIR_LOST, NodeUpdate};
+use crate::state::{DIR_LOST, NodeUpdate, Operation};
 use capstan_proto::ids::NodeId;
 use capstan_proto::rules::Rules;
 
@@ -161,7 +161,7 @@ fn holders_and_missed_writes_are_committed_from_level_6() {
     scene.topology.level = Level::SIXTH;
     let update = |by, node, what| Decision::UpdateNode {
         node: by,
-        body: Body::Update { node, incarnation: nth_incarnation(1), what },
+        operation: Operation::Update { node, incarnation: nth_incarnation(1), what },
     };
     let missed = NodeUpdate::MissedWrites { shard: SHARD, epoch: at(4, 9).epoch, missed: true };
     let all = [
@@ -274,7 +274,7 @@ fn primary_with_a_failed_disk_hands_over_to_a_healthy_replica() {
     report(&mut scene, OTHER, Disk { needs_checkpoint: true, ..TRUNCATED }, 8);
     assert_eq!(scene.plan(), []);
     report(&mut scene, OTHER, TRUNCATED, 8);
-    assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
+    assert!(matches!(scene.attempt(), Operation::BeginPlanned { candidate: OTHER, .. }));
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn stalled_primary_hands_over_to_a_replica_that_has_not_stalled() {
     (heartbeat.claim, heartbeat.outrun_by) = (Some((SHARD, at(4, 9).epoch)), vec![OTHER]);
     assert_eq!(scene.plan(), []);
     report(&mut scene, OTHER, TRUNCATED, 8);
-    assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: OTHER, .. }));
+    assert!(matches!(scene.attempt(), Operation::BeginPlanned { candidate: OTHER, .. }));
 }
 
 #[test]

@@ -8,7 +8,7 @@
 
 use super::candidates::{self, CandidatePosition};
 use super::{LastHeartbeat, View, disks};
-use crate::state::{Body, NodeUpdate, in_sync};
+use crate::state::{NodeUpdate, Operation, in_sync};
 use capstan_proto::ids::Position;
 use capstan_proto::rules::{Break, Rule};
 use capstan_proto::topology::{NodeRow, ShardRow};
@@ -86,12 +86,12 @@ pub(super) fn must_wait(view: &View<'_>, shard: &ShardRow, best: CandidatePositi
 
 /// Returns the update for the in-sync set that a primary proposes, if the proposal is based on the current
 /// epoch and revision.
-pub(super) fn proposal(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+pub(super) fn proposal(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let shard = view.topology.led_by(row.id)?;
     let (epoch, set) = heartbeat.in_sync.clone()?;
     let fits = epoch == shard.epoch && set.revision == shard.safety.in_sync.revision;
     let what = NodeUpdate::InSync { shard: shard.id, epoch, set };
-    fits.then_some(Body::Update { node: row.id, incarnation: row.incarnation, what })
+    fits.then_some(Operation::Update { node: row.id, incarnation: row.incarnation, what })
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 use super::candidates;
 use super::failover::{self, primary_exited};
 use super::{Decision, LastHeartbeat, Promotion, View, holder, last_heartbeat, witnesses};
-use crate::state::{Body, Consent, Fence};
+use crate::state::{Consent, Fence, Operation};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, NodeId, Position};
 use capstan_proto::settings::HOLD_LIMIT;
@@ -77,14 +77,14 @@ fn begin(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         return None;
     }
     let candidate = quicker.or_else(|| candidates::best(view, shard))?;
-    let body = Body::BeginPlanned {
+    let operation = Operation::BeginPlanned {
         shard: shard.id,
         candidate,
         expected_epoch: shard.epoch,
         last_attempt: shard.last_attempt,
         why: why.to_owned(),
     };
-    Some(Decision::PlannedFailover { shard: shard.id, body })
+    Some(Decision::PlannedFailover { shard: shard.id, operation })
 }
 
 /// Returns how long the primary's current command has been running, if that is too long to begin a handover.
@@ -179,7 +179,7 @@ fn end(view: &View<'_>, shard: &ShardRow, (attempt, candidate): (AttemptId, Node
     };
     Some(Decision::PlannedFailover {
         shard: shard.id,
-        body: Body::EndAttempt { shard: shard.id, attempt, why },
+        operation: Operation::EndAttempt { shard: shard.id, attempt, why },
     })
 }
 

@@ -31,7 +31,7 @@ fn a_primary_that_is_drained_or_about_to_stop_hands_over_to_the_best_replica() {
     scene.heartbeat(REPLICA).position = Some(at(4, 3));
     scene.heartbeat(OTHER).position = Some(at(4, 7));
     let began = |scene: &Scene| match scene.attempt() {
-        Body::BeginPlanned { candidate, expected_epoch, last_attempt, .. } => {
+        Operation::BeginPlanned { candidate, expected_epoch, last_attempt, .. } => {
             assert_eq!((expected_epoch.0, last_attempt), (4, AttemptId(7)));
             candidate
         }
@@ -56,7 +56,7 @@ fn replica_that_repeats_a_full_sync_is_not_a_handover_candidate() {
     scene.heartbeat(REPLICA).synced_with = None;
     assert_eq!(scene.plan(), []);
     scene.heartbeat(REPLICA);
-    assert!(matches!(scene.attempt(), Body::BeginPlanned { candidate: REPLICA, .. }));
+    assert!(matches!(scene.attempt(), Operation::BeginPlanned { candidate: REPLICA, .. }));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn only_the_primarys_report_for_this_attempt_is_a_fence() {
 #[test]
 fn attempt_is_aborted_at_the_hold_limit_or_when_its_candidate_fails() {
     let ended = |scene: &Scene| match scene.attempt() {
-        Body::EndAttempt { attempt, why, .. } => {
+        Operation::EndAttempt { attempt, why, .. } => {
             assert_eq!(attempt, AttemptId(7));
             why
         }
@@ -144,7 +144,7 @@ fn forced_failover_accepts_an_unsynced_candidate_but_not_a_dead_one() {
     let promotion = scene.promotion();
     assert_eq!((promotion.fence, promotion.candidate), (Fence::ProvenDead, REPLICA));
     scene.node(REPLICA).dead = true;
-    assert!(matches!(scene.attempt(), Body::EndAttempt { .. }));
+    assert!(matches!(scene.attempt(), Operation::EndAttempt { .. }));
 }
 
 #[test]

@@ -12,7 +12,7 @@ pub use unconfirmed::{
 };
 
 use super::{Decision, LastHeartbeat, View, candidates, failover, lag};
-use crate::state::{Body, WitnessChange, WitnessStep, in_sync};
+use crate::state::{Operation, WitnessChange, WitnessStep, in_sync};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId};
 use capstan_proto::in_sync::Member;
@@ -285,14 +285,14 @@ pub(super) fn witnesses_hear_primary(view: &View<'_>, shard: &ShardRow) -> bool 
 
 /// Returns the command for the witnesses that the primary `row` proposes, if the proposal can still be
 /// committed (rule `ask-before-proposing`).
-pub(super) fn proposal(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Body> {
+pub(super) fn proposal(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let proposal = heartbeat.witness_proposal.as_ref()?;
     let shard = view.topology.led_by(row.id).filter(|shard| shard.incarnation == row.incarnation)?;
     let set = &shard.witness_set;
     let fits =
         (proposal.epoch, proposal.revision, FenceStage::Open) == (shard.epoch, set.revision, set.stage);
     let step = WitnessStep::Replace(proposal.witnesses.clone());
-    fits.then(|| Body::Witnesses(WitnessChange::of(shard, step, String::new())))
+    fits.then(|| Operation::Witnesses(WitnessChange::of(shard, step, String::new())))
 }
 
 #[cfg(test)]

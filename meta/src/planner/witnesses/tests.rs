@@ -222,7 +222,8 @@ fn only_a_proposal_for_the_current_open_revision_is_committed() {
         let mut shard = Shard::new(stage);
         let proposal = WitnessProposal { epoch: ShardEpoch(4), revision, witnesses: None };
         shard.scene.heartbeat(PRIMARY).witness_proposal = Some(proposal);
-        let is_change = |it: &&Decision| matches!(it, Decision::UpdateNode { body: Body::Witnesses(_), .. });
+        let is_change =
+            |it: &&Decision| matches!(it, Decision::UpdateNode { operation: Operation::Witnesses(_), .. });
         shard.scene.plan().iter().filter(is_change).count()
     };
     assert_eq!(count(FenceStage::Open, REVISION), 1);

@@ -25,8 +25,8 @@ pub(super) struct BulkSender {
 }
 
 impl BulkSender {
-    /// Closes the connection for large messages. Call this when it is idle: it sends no keepalive pings, and so
-    /// would not notice a broken link.
+    /// Closes the connection for large messages. Call this when it is idle: it sends no keepalive pings, and
+    /// so would not notice a broken link.
     pub(super) fn close(&mut self) {
         self.connection = None;
     }

@@ -108,7 +108,8 @@ impl Link {
         self.send(Kind::Vote, &candidacy, REQUEST_TIMEOUT).await
     }
 
-    /// Sends all chunks of `snapshot`, and returns the receiver's vote. It stops early if that vote is higher.
+    /// Sends all chunks of `snapshot`, and returns the receiver's vote. It stops early if that vote is
+    /// higher.
     async fn send_snapshot(&mut self, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
         let id = format!("{:016x}", self.factory.links.env.random.u64());
         let transfer = SnapshotTransfer::new(snapshot.meta, id);

@@ -34,8 +34,8 @@ pub(crate) enum Kind {
     Vote = 2,
     /// A [`SnapshotChunk`].
     Snapshot = 3,
-    /// Asks the receiver to start an election. It stands in for `HandOver` if either end is of release 0.3.0 or
-    /// earlier.
+    /// Asks the receiver to start an election. It stands in for `HandOver` if either end is of release 0.3.0
+    /// or earlier.
     Campaign = 4,
     /// Requests the receiver's [`v1::ServerStatus`].
     Status = 5,
@@ -46,10 +46,11 @@ pub(crate) enum Kind {
     /// Asks whether the receiver would vote for the sender. The body has the sender's last log id, and the
     /// reply is a `bool`. Release 0.2.0 answers `Unimplemented`.
     PreVote = 8,
-    /// Tells a voter that the leader is handing over. The body has the leader's vote, the id of its successor,
-    /// and its last log id. From release 0.4.0.
+    /// Tells a voter that the leader is handing over. The body has the leader's vote, the id of its
+    /// successor, and its last log id. From release 0.4.0.
     HandOver = 9,
-    /// Like `Vote`, followed by the vote of the leader that is handing over to the sender. From release 0.4.0.
+    /// Like `Vote`, followed by the vote of the leader that is handing over to the sender. From release
+    /// 0.4.0.
     SuccessorVote = 10,
     /// Requests the addresses at which the receiver reaches members in place of their recorded ones. From
     /// release 0.4.0.

@@ -7,7 +7,7 @@
 
 mod parse;
 
-use self::parse::{body, change, invalid_argument, parse_failover, request_id};
+use self::parse::{change, invalid_argument, operation, parse_failover, request_id};
 use super::access::{self, Caller};
 use super::in_force::{self, Awaited};
 use super::settled::settled;
@@ -18,7 +18,7 @@ use crate::host::{GroupMember, Host};
 use crate::members;
 use crate::raft::MetaRaft;
 use crate::state::{
-    Body, ClusterRequest, Command, Done, Event, LayoutChange, Outcome, Rejection, Restore, read_asked,
+    ClusterRequest, Command, Done, Event, LayoutChange, Operation, Outcome, Rejection, Restore, read_asked,
 };
 use capstan_proto::ids::{LeaderId, RequestId, Version};
 use capstan_proto::level::Level;
@@ -66,7 +66,10 @@ impl AdminService {
         let left =
             self.old_lease_wait.lock().remaining(&restore.last, leases_ms, env.clock.boot(), env.rules);
         if left.is_zero() {
-            return Ok(Ok((None, FailoverCommands { first: None, body: Body::Restore(Box::new(restore)) })));
+            return Ok(Ok((
+                None,
+                FailoverCommands { first: None, operation: Operation::Restore(Box::new(restore)) },
+            )));
         }
         let text =
             format!("a lease of the lost group may last for {} s more", left.as_millis().div_ceil(1000));
@@ -86,32 +89,34 @@ async fn prepare_proposal(
     who: &str,
 ) -> Result<PreparedProposal, Status> {
     let Some(v1::verb::Verb::Failover(failover)) = &verb.verb else {
-        let body = body(verb, who)?;
-        if let Body::SetSetting { name, .. } = &body
+        let operation = operation(verb, who)?;
+        if let Operation::SetSetting { name, .. } = &operation
             && let Err(rejection) = crate::maintenance::await_level_of(&member.raft, name).await
         {
             return Ok(Err(rejection));
         }
-        if let Body::SetSetting { name, value } = &body
+        if let Operation::SetSetting { name, value } = &operation
             && is_short_lease(name, value)
         {
             // A new group raises its feature level within moments. If the level stays below 7, the value is
             // raised to the older floor, and the reply says so.
             let _ = crate::maintenance::await_level(&member.raft, Level::SEVENTH).await;
         }
-        if let Body::Access(_) | Body::Libraries(_) | Body::Users(_) = &body
+        if let Operation::Access(_) | Operation::Libraries(_) | Operation::Users(_) = &operation
             && let Err(rejection) = crate::maintenance::await_level(&member.raft, Level::SIXTH).await
         {
             return Ok(Err(rejection));
         }
-        if let Body::Layout(LayoutChange::Declare(wanted)) = &body
+        if let Operation::Layout(LayoutChange::Declare(wanted)) = &operation
             && let Err(rejection) = layout::admit(member, wanted).await
         {
             return Ok(Err(rejection));
         }
-        let judged =
-            member.controller.check_leaving(&body).and(member.controller.check_migration_target(&body).await);
-        return Ok(judged.map(|()| (None, FailoverCommands { first: None, body })));
+        let judged = member
+            .controller
+            .check_leaving(&operation)
+            .and(member.controller.check_migration_target(&operation).await);
+        return Ok(judged.map(|()| (None, FailoverCommands { first: None, operation })));
     };
     let request = parse_failover(failover, who)?;
     member.controller.wait_for_candidate(&request).await;
@@ -135,9 +140,9 @@ async fn cached_reply(
     id: &RequestId,
 ) -> Result<Option<v1::ProposeReply>, Status> {
     let raft = &member.raft;
-    // The log rejects a known request id that comes with a different body. A failover or an operator's
-    // statement is decided afresh on each try, so its body can differ. A retry of one is therefore answered
-    // here, from the remembered outcome. Retries of all other commands go through the log.
+    // The log rejects a known request id that comes with a different operation. A failover or an operator's
+    // statement is decided afresh on each try, so its operation can differ. A retry of one is therefore
+    // answered here, from the remembered outcome. Retries of all other commands go through the log.
     use v1::verb::Verb::{Failover, Lost, Stopped};
     let decided_anew = matches!(verb.verb, Some(Failover(_) | Lost(_) | Stopped(_)));
     if let Some(known) = raft.state().outcome_of(id).filter(|_| decided_anew) {
@@ -148,7 +153,8 @@ async fn cached_reply(
     layout::known(member, verb).await
 }
 
-/// Returns the outcome of the requested command, which is the last one if it was part of a `Body::Batch`.
+/// Returns the outcome of the requested command, which is the last one if it was part of an
+/// `Operation::Batch`.
 pub(super) fn own_outcome(raft: &MetaRaft, outcome: Outcome) -> Result<Outcome, Status> {
     match outcome {
         Outcome::Done { done: Done::Batch(mut outcomes), version } => {
@@ -276,13 +282,13 @@ impl v1::admin_server::Admin for AdminService {
             Some(v1::verb::Verb::Asked(asked)) => Some(read_asked(asked.clone()).map_err(invalid_argument)?),
             Some(_) | None => None,
         };
-        let command = |request, leader, body| {
+        let command = |request, leader, operation| {
             let at = self.host.env.clock.wall();
-            Command { request, author: author.clone(), at, leader, body }
+            Command { request, author: author.clone(), at, leader, operation }
         };
         let fresh = || self.fresh_request_id();
         if let Some((node, ask @ ClusterRequest::Own { .. })) = &asked {
-            let own = command(id, None, Body::Asked { node: *node, ask: ask.clone() });
+            let own = command(id, None, Operation::Asked { node: *node, ask: ask.clone() });
             if let Some(outcome) = assignment::shortcut(member, (*node, ask), own, fresh).await? {
                 return Ok(Response::new(reply(&outcome, false, raft.state().version())));
             }
@@ -297,23 +303,23 @@ impl v1::admin_server::Admin for AdminService {
             Some(v1::verb::Verb::Restore(asked)) => self.restore(raft, asked)?,
             Some(_) | None => prepare_proposal(member, verb, &author).await?,
         };
-        let judged = users::prepare(member, judged, |body| command(fresh(), None, body)).await?;
-        let (leader, FailoverCommands { first, body }) = match judged {
+        let judged = users::prepare(member, judged, |operation| command(fresh(), None, operation)).await?;
+        let (leader, FailoverCommands { first, operation }) = match judged {
             Ok(begun) => begun,
             Err(rejection) => {
                 let refused = Outcome::Rejected(rejection);
                 return Ok(Response::new(reply(&refused, false, raft.state().version())));
             }
         };
-        let awaited = Awaited::of(&body, raft.state().topology());
+        let awaited = Awaited::of(&operation, raft.state().topology());
         let command = match leader {
-            None => command(id, None, body),
-            // Wrap the commands in one `Body::Batch`. If it is committed under another leader, it is rejected
-            // as a whole and no outcome is remembered for the request id, so the sender can retry.
+            None => command(id, None, operation),
+            // Wrap the commands in one `Operation::Batch`. If it is committed under another leader, it is
+            // rejected as a whole and no outcome is remembered for the request id, so the sender can retry.
             Some(_) => {
                 let first = first.map(|first| command(fresh(), leader, first));
-                let all = first.into_iter().chain([command(id, leader, body)]).collect();
-                command(fresh(), leader, Body::Batch(all))
+                let all = first.into_iter().chain([command(id, leader, operation)]).collect();
+                command(fresh(), leader, Operation::Batch(all))
             }
         };
         let mut proposed = raft.submit(command).await.map_err(|error| propose_status(&error))?;

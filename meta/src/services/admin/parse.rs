@@ -2,7 +2,7 @@
 
 use crate::controller::{FailoverKind, ManualFailover};
 use crate::members::Change;
-use crate::state::{Body, Draining, JoinRole, LayoutChange, MigrationOutcome, read_asked};
+use crate::state::{Draining, JoinRole, LayoutChange, MigrationOutcome, Operation, read_asked};
 use capstan_proto::ids::{AttemptId, NodeId, RequestId, ShardId};
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
@@ -18,7 +18,7 @@ pub(super) fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
 }
 
 /// Converts an admin command to a Raft log command. Fails for those that the meta leader decides.
-pub(super) fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
+pub(super) fn operation(verb: v1::Verb, who: &str) -> Result<Operation, Status> {
     let verb =
         verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
     Ok(match verb {
@@ -32,51 +32,55 @@ pub(super) fn body(verb: v1::Verb, who: &str) -> Result<Body, Status> {
                     new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)?,
                 },
             };
-            Body::Join { node, role }
+            Operation::Join { node, role }
         }
         v1::verb::Verb::AddSlots(add) => {
             let ranges: Result<Vec<SlotRange>, BadMessage> =
                 add.runs.into_iter().map(TryInto::try_into).collect();
             let shard = ShardId::from_slice(&add.shard).map_err(invalid_argument)?;
-            Body::AddSlots { shard, ranges: ranges.map_err(invalid_argument)? }
+            Operation::AddSlots { shard, ranges: ranges.map_err(invalid_argument)? }
         }
-        v1::verb::Verb::Replicate(replicate) => Body::Replicate {
+        v1::verb::Verb::Replicate(replicate) => Operation::Replicate {
             node: NodeId::from_slice(&replicate.node).map_err(invalid_argument)?,
             shard: ShardId::from_slice(&replicate.shard).map_err(invalid_argument)?,
         },
-        v1::verb::Verb::SetSetting(setting) => Body::SetSetting { name: setting.name, value: setting.value },
-        v1::verb::Verb::Drain(drain) => Body::Drain {
+        v1::verb::Verb::SetSetting(setting) => {
+            Operation::SetSetting { name: setting.name, value: setting.value }
+        }
+        v1::verb::Verb::Drain(drain) => Operation::Drain {
             node: NodeId::from_slice(&drain.node).map_err(invalid_argument)?,
             what: if drain.end { Draining::Ends } else { Draining::Begins },
         },
-        v1::verb::Verb::Evict(evict) => Body::Evict {
+        v1::verb::Verb::Evict(evict) => Operation::Evict {
             node: NodeId::from_slice(&evict.node).map_err(invalid_argument)?,
             incarnation: evict.incarnation.unwrap_or_default().try_into().map_err(invalid_argument)?,
             why: format!("requested by {who}"),
         },
-        v1::verb::Verb::EndAttempt(end) => Body::EndAttempt {
+        v1::verb::Verb::EndAttempt(end) => Operation::EndAttempt {
             shard: ShardId::from_slice(&end.shard).map_err(invalid_argument)?,
             attempt: AttemptId(end.attempt),
             why: format!("requested by {who}"),
         },
         v1::verb::Verb::Asked(asked) => {
             let (node, ask) = read_asked(asked).map_err(invalid_argument)?;
-            Body::Asked { node, ask }
+            Operation::Asked { node, ask }
         }
         v1::verb::Verb::Layout(layout) => {
-            Body::Layout(LayoutChange::Declare(layout.try_into().map_err(invalid_argument)?))
+            Operation::Layout(LayoutChange::Declare(layout.try_into().map_err(invalid_argument)?))
         }
-        v1::verb::Verb::BeginMigration(what) => Body::BeginMigration {
+        v1::verb::Verb::BeginMigration(what) => Operation::BeginMigration {
             request: what.try_into().map_err(invalid_argument)?,
             why: format!("requested by {who}"),
         },
-        v1::verb::Verb::CancelMigration(id) => Body::EndMigration {
+        v1::verb::Verb::CancelMigration(id) => Operation::EndMigration {
             migration: id.try_into().map_err(invalid_argument)?,
             end: MigrationOutcome::Aborted { why: format!("requested by {who}") },
         },
-        v1::verb::Verb::Access(change) => Body::Access(change.try_into().map_err(invalid_argument)?),
-        v1::verb::Verb::Libraries(change) => Body::Libraries(change.try_into().map_err(invalid_argument)?),
-        v1::verb::Verb::Users(change) => Body::Users(change.try_into().map_err(invalid_argument)?),
+        v1::verb::Verb::Access(change) => Operation::Access(change.try_into().map_err(invalid_argument)?),
+        v1::verb::Verb::Libraries(change) => {
+            Operation::Libraries(change.try_into().map_err(invalid_argument)?)
+        }
+        v1::verb::Verb::Users(change) => Operation::Users(change.try_into().map_err(invalid_argument)?),
         v1::verb::Verb::Failover(_)
         | v1::verb::Verb::Lost(_)
         | v1::verb::Verb::Stopped(_)

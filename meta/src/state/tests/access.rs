@@ -2,15 +2,15 @@
 
 use super::builders::Fixture;
 use crate::state::access::CREDENTIALS_MAX;
-use crate::state::{Body, Rejection, State};
+use crate::state::{Operation, Rejection, State};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role, Token};
 use capstan_proto::env::RealRandom;
 use capstan_proto::level::Level;
 
-fn grant(name: &str, role: Role, token: Option<&Token>) -> Body {
+fn grant(name: &str, role: Role, token: Option<&Token>) -> Operation {
     let kind = if token.is_some() { Kind::Token } else { Kind::Certificate };
     let identity = Identity::new(kind, name).expect("a name");
-    Body::Access(AccessChange::Grant(Credential::asked(identity, role, token.map(Token::hash))))
+    Operation::Access(AccessChange::Grant(Credential::asked(identity, role, token.map(Token::hash))))
 }
 
 #[test]
@@ -18,9 +18,9 @@ fn credentials_need_level_6_survive_a_snapshot_and_are_limited() {
     let (mut bench, [token, other]) = (Fixture::cluster(), [(); 2].map(|()| Token::draw(&RealRandom)));
     let early = bench.command(None, grant("ci", Role::Viewer, Some(&token)));
     assert!(matches!(early.clone().for_log(Level::FIFTH), Err(Rejection::LevelTooLow { .. })));
-    bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+    bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
     let topology = bench.state.topology().clone();
-    bench.done(early.for_log(Level::SIXTH).expect("it has a form").body);
+    bench.done(early.for_log(Level::SIXTH).expect("it has a form").operation);
     assert_eq!(bench.refused(grant("ci", Role::Owner, Some(&other))).code(), "TOKENEXISTS");
     assert_eq!(bench.refused(grant("twin", Role::Owner, Some(&token))).code(), "TOKENEXISTS");
     [Role::Owner, Role::Operator].into_iter().for_each(|role| _ = bench.done(grant("ci", role, None)));

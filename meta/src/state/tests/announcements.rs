@@ -5,7 +5,7 @@ use super::builders::{Fixture, LEADER, node, promotion, range, shard};
 use super::moving::begins;
 use crate::planner::migrations::announcements::{AnnouncementReport, completion, to_announce, withdrawal};
 use crate::state::{
-    AnnouncementEnd, Body, ClusterRequest, Done, OpenDirection, Outcome, Rejection, invariants,
+    AnnouncementEnd, ClusterRequest, Done, OpenDirection, Operation, Outcome, Rejection, invariants,
 };
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::level::Level;
@@ -26,7 +26,7 @@ fn open(bench: &mut Fixture, number: u16) {
         [(4, OpenDirection::Importing { from: node(1) }), (1, OpenDirection::Migrating { to: node(4) })]
     {
         let ask = ClusterRequest::Open { slot: slot(number), side: Some(side) };
-        bench.done(Body::Asked { node: node(at), ask });
+        bench.done(Operation::Asked { node: node(at), ask });
     }
 }
 
@@ -46,9 +46,9 @@ fn cluster() -> Fixture {
 /// Commits SETSLOT NODE for slot `number` and `end` in one entry, and returns the outcome of `end`.
 fn commit(bench: &mut Fixture, number: u16, end: AnnouncementEnd) -> Outcome {
     let before = bench.state.clone();
-    let request = bench.command(None, Body::Asked { node: node(4), ask: own(number) });
-    let end = bench.command(Some(LEADER), Body::EndAnnouncement(end));
-    let batch = bench.command(Some(LEADER), Body::Batch(vec![request, end]));
+    let request = bench.command(None, Operation::Asked { node: node(4), ask: own(number) });
+    let end = bench.command(Some(LEADER), Operation::EndAnnouncement(end));
+    let batch = bench.command(Some(LEADER), Operation::Batch(vec![request, end]));
     let outcome = bench.apply(&batch.for_log(Level::NEWEST).expect("a form")).outcome;
     assert_eq!(invariants::check(&before, &bench.state), Ok(()));
     assert_eq!(bench.state.topology_at(before.version()).as_ref(), Ok(before.topology()));
@@ -79,16 +79,16 @@ fn announced_completion_is_rejected_once_its_attempt_number_is_used_or_its_epoch
     type Interference = fn(&mut Fixture, &AnnouncementReport);
     let cases: [(Interference, &str); 4] = [
         (|bench, _| drop(bench.done(begins(range(100, 199)))), "MIGRATIONOVER"),
-        (|bench, _| drop(bench.done(Body::Asked { node: node(4), ask: own(8) })), "MIGRATIONOVER"),
+        (|bench, _| drop(bench.done(Operation::Asked { node: node(4), ask: own(8) })), "MIGRATIONOVER"),
         (
             |bench, report| {
                 let end = withdrawal(bench.state.topology(), report).expect("it is pending");
-                bench.done(Body::EndAnnouncement(end));
+                bench.done(Operation::EndAnnouncement(end));
             },
             "MIGRATIONOVER",
         ),
         (
-            |bench, _| drop(bench.done(Body::Promote(promotion(&bench.state, shard(1), node(2))))),
+            |bench, _| drop(bench.done(Operation::Promote(promotion(&bench.state, shard(1), node(2))))),
             "STALEEPOCH",
         ),
     ];
@@ -124,13 +124,13 @@ fn only_an_empty_slot_that_the_current_source_has_stopped_serving_is_completed()
 #[test]
 fn nothing_is_announced_below_level_8_or_for_a_slot_that_is_not_migrating() {
     let mut bench = Fixture::cluster();
-    bench.done(Body::Raise { level: Level::SEVENTH, evidence: String::new() });
+    bench.done(Operation::Raise { level: Level::SEVENTH, evidence: String::new() });
     open(&mut bench, 7);
     assert_eq!(to_announce(bench.state.topology(), node(4), &own(7)), None);
     bench.raise_level();
     assert_eq!(to_announce(bench.state.topology(), node(4), &own(8)), None);
     let migration = to_announce(bench.state.topology(), node(4), &own(7)).expect("at level 8");
-    let command = bench.command(None, Body::EndAnnouncement(AnnouncementEnd::Withdraw(migration.id)));
+    let command = bench.command(None, Operation::EndAnnouncement(AnnouncementEnd::Withdraw(migration.id)));
     assert!(matches!(command.for_log(Level::SEVENTH), Err(Rejection::LevelTooLow { .. })));
 }
 
@@ -142,6 +142,6 @@ fn setslot_node_is_a_repetition_only_on_a_primary_without_a_mark_after_the_move(
     let end = completion(bench.state.topology(), &report).expect("the source is empty");
     commit(&mut bench, 7, end);
     assert_eq!([1, 4, 2].map(|at| own(7).repeats_assignment(&bench.state, node(at))), [true, true, false]);
-    bench.done(Body::Asked { node: node(1), ask: ClusterRequest::Keep { ranges: vec![range(7, 7)] } });
+    bench.done(Operation::Asked { node: node(1), ask: ClusterRequest::Keep { ranges: vec![range(7, 7)] } });
     assert!(!own(7).repeats_assignment(&bench.state, node(1)), "it would close the mark");
 }

@@ -1,7 +1,7 @@
 //! Fixtures and short constructors for the state machine tests.
 
 use crate::state::{
-    Applied, Body, Command, Consent, Done, Fence, JoinRole, Outcome, Promote, Register, Rejection, State,
+    Applied, Command, Consent, Done, Fence, JoinRole, Operation, Outcome, Promote, Register, Rejection, State,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -92,7 +92,7 @@ impl Fixture {
     /// Returns a founded group without nodes.
     pub(super) fn founded() -> Self {
         let mut bench = Self { state: State::default(), index: 0 };
-        bench.done(Body::Found { group: GroupId([7; 16]) });
+        bench.done(Operation::Found { group: GroupId([7; 16]) });
         bench
     }
 
@@ -101,22 +101,22 @@ impl Fixture {
     pub(super) fn cluster() -> Self {
         let mut bench = Self::founded();
         for n in 1..=5 {
-            bench.done(Body::Register(register(n, u32::from(n), None)));
+            bench.done(Operation::Register(register(n, u32::from(n), None)));
         }
         for (n, s) in [(1, 1), (4, 2)] {
-            bench.done(Body::Join { node: node(n), role: JoinRole::Primary { new_shard: shard(s) } });
+            bench.done(Operation::Join { node: node(n), role: JoinRole::Primary { new_shard: shard(s) } });
         }
         for n in [2, 3] {
-            bench.done(Body::Join { node: node(n), role: JoinRole::Replica { shard: shard(1) } });
+            bench.done(Operation::Join { node: node(n), role: JoinRole::Replica { shard: shard(1) } });
         }
         bench.mark_synced(2);
-        bench.done(Body::AddSlots { shard: shard(1), ranges: vec![range(0, 8191)] });
+        bench.done(Operation::AddSlots { shard: shard(1), ranges: vec![range(0, 8191)] });
         bench
     }
 
     /// Raises the feature level.
     pub(super) fn raise_level(&mut self) {
-        self.done(Body::Raise { level: Level::NEWEST, evidence: "3 meta servers".into() });
+        self.done(Operation::Raise { level: Level::NEWEST, evidence: "3 meta servers".into() });
     }
 
     pub(super) fn mark_synced(&mut self, n: u8) {
@@ -124,7 +124,7 @@ impl Fixture {
         let of = row.shard.expect("a member");
         let what =
             crate::state::NodeUpdate::Whole { shard: of, epoch: self.state.topology().shards[&of].epoch };
-        self.done(Body::Update { node: node(n), incarnation: row.incarnation, what });
+        self.done(Operation::Update { node: node(n), incarnation: row.incarnation, what });
     }
 
     pub(super) fn incarnation(&self, n: u8) -> Incarnation {
@@ -135,32 +135,32 @@ impl Fixture {
         self.state.topology().shards[&shard(n)].epoch
     }
 
-    pub(super) fn command(&mut self, leader: Option<LeaderId>, body: Body) -> Command {
+    pub(super) fn command(&mut self, leader: Option<LeaderId>, operation: Operation) -> Command {
         self.index += 1;
         let at = UnixMs(1_700_000_000_000 + self.index);
-        Command { request: request(self.index), author: "test".into(), at, leader, body }
+        Command { request: request(self.index), author: "test".into(), at, leader, operation }
     }
 
     pub(super) fn apply(&mut self, command: &Command) -> Applied {
         self.state.apply(self.index, LEADER, command)
     }
 
-    /// Applies `body` as a command of the current leader, with a fresh request id.
-    pub(super) fn submit(&mut self, body: Body) -> Outcome {
-        let command = self.command(Some(LEADER), body);
+    /// Applies `operation` as a command of the current leader, with a fresh request id.
+    pub(super) fn submit(&mut self, operation: Operation) -> Outcome {
+        let command = self.command(Some(LEADER), operation);
         self.apply(&command).outcome
     }
 
-    pub(super) fn done(&mut self, body: Body) -> Done {
-        match self.submit(body) {
+    pub(super) fn done(&mut self, operation: Operation) -> Done {
+        match self.submit(operation) {
             Outcome::Done { done, .. } => done,
             Outcome::Rejected(why) => panic!("refused: {why}"),
         }
     }
 
-    pub(super) fn refused(&mut self, body: Body) -> Rejection {
+    pub(super) fn refused(&mut self, operation: Operation) -> Rejection {
         let before = self.state.clone();
-        match self.submit(body) {
+        match self.submit(operation) {
             Outcome::Rejected(why) => {
                 assert_eq!(self.state.topology(), before.topology(), "a refusal changes nothing");
                 assert_eq!(self.state.history(), before.history(), "a refusal changes nothing");

@@ -2,9 +2,9 @@
 
 use super::builders::{LEADER, OTHER, addresses, node, place, request, shard, token};
 use crate::state::{
-    AnnouncementEnd, Body, ClusterRequest, Command, Consent, Draining, Fence, JoinRole, LeaseOver,
-    MigrationOutcome, MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Promote, Register, State,
-    WitnessChange, WitnessStep,
+    AnnouncementEnd, ClusterRequest, Command, Consent, Draining, Fence, JoinRole, LeaseOver,
+    MigrationOutcome, MigrationRequest, NodeEvent, NodeUpdate, OpenDirection, Operation, Promote, Register,
+    State, WitnessChange, WitnessStep,
 };
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{
@@ -38,34 +38,34 @@ impl Generator {
 
     /// Returns a command with a fresh request id, from a proposer that saw the state `seen`.
     pub(super) fn command(&mut self, seen: &State) -> Command {
-        let body = match self.rng.gen_range(0..12) {
+        let operation = match self.rng.gen_range(0..12) {
             0 => {
                 let many = self.rng.gen_range(1..5);
-                Body::Batch((0..many).map(|_| self.single(seen)).collect())
+                Operation::Batch((0..many).map(|_| self.single(seen)).collect())
             }
             1 if seen.topology().level >= Level::EIGHTH => match self.announced(seen) {
-                Some(commands) => Body::Batch(commands),
+                Some(commands) => Operation::Batch(commands),
                 None => return self.single(seen),
             },
             _ => return self.single(seen),
         };
-        self.wrap(body)
+        self.wrap(operation)
     }
 
     fn single(&mut self, seen: &State) -> Command {
         if seen.topology().level >= Level::SIXTH && self.rng.gen_ratio(1, 6) {
-            let body = self.strict(seen);
-            return self.wrap(body).for_log(Level::NEWEST).expect("a form");
+            let operation = self.strict(seen);
+            return self.wrap(operation).for_log(Level::NEWEST).expect("a form");
         }
         if seen.topology().level >= Level::SEVENTH
             && self.rng.gen_ratio(1, 10)
-            && let Some(body) = self.witnesses(seen)
+            && let Some(operation) = self.witnesses(seen)
         {
-            return self.wrap(body).for_log(Level::NEWEST).expect("a form");
+            return self.wrap(operation).for_log(Level::NEWEST).expect("a form");
         }
         let moves = seen.topology().level >= Level::THIRD && self.rng.gen_ratio(1, 4);
-        let body = if moves { self.moving(seen) } else { self.body(seen) };
-        let command = self.wrap(body);
+        let operation = if moves { self.moving(seen) } else { self.operation(seen) };
+        let command = self.wrap(operation);
         // Commands that move slots exist only in their Raft log form.
         if moves { command.for_log(Level::NEWEST).expect("a form") } else { command }
     }
@@ -80,17 +80,24 @@ impl Generator {
         let slots = vec![SlotRange { first: slot, last: slot }];
         let migration = Migration { id, target: Some(target.id), slots, way: MigrationKind::Emptied };
         let complete = AnnouncementEnd::Complete { migration, source: source.epoch, target: target.epoch };
-        let own =
-            Body::Asked { node: target.primary, ask: ClusterRequest::Own { slot, owner: target.primary } };
-        let bodies = match self.rng.gen_ratio(1, 4) {
-            true => vec![Body::EndAnnouncement(AnnouncementEnd::Withdraw(id))],
-            false => vec![own, Body::EndAnnouncement(complete)],
+        let own = Operation::Asked {
+            node: target.primary,
+            ask: ClusterRequest::Own { slot, owner: target.primary },
         };
-        Some(bodies.into_iter().map(|body| self.wrap(body).for_log(Level::NEWEST).expect("a form")).collect())
+        let operations = match self.rng.gen_ratio(1, 4) {
+            true => vec![Operation::EndAnnouncement(AnnouncementEnd::Withdraw(id))],
+            false => vec![own, Operation::EndAnnouncement(complete)],
+        };
+        Some(
+            operations
+                .into_iter()
+                .map(|operation| self.wrap(operation).for_log(Level::NEWEST).expect("a form"))
+                .collect(),
+        )
     }
 
     /// Returns a command related to moving slots.
-    fn moving(&mut self, seen: &State) -> Body {
+    fn moving(&mut self, seen: &State) -> Operation {
         let topology = seen.topology();
         let migrations: Vec<&Migration> = topology.migrations.values().collect();
         match (migrations.choose(&mut self.rng), self.rng.gen_range(0..10)) {
@@ -103,7 +110,7 @@ impl Generator {
                     true => MigrationOutcome::Aborted { why: "too slow".into() },
                     false => MigrationOutcome::Completed { source, target, floor, evidence: "level".into() },
                 };
-                Body::EndMigration { migration: migration.id, end }
+                Operation::EndMigration { migration: migration.id, end }
             }
             (_, 6 | 7) => {
                 let runs = topology.runs();
@@ -116,12 +123,12 @@ impl Generator {
                     .choose(&mut self.rng)
                     .unwrap_or(&MigrationKind::Left);
                 let target = (way != MigrationKind::Left).then(|| self.shard());
-                Body::BeginMigration {
+                Operation::BeginMigration {
                     request: MigrationRequest { source, target, slots: vec![range], way },
                     why: "asked for".into(),
                 }
             }
-            (_, _) => Body::Asked { node: self.node(), ask: self.ask() },
+            (_, _) => Operation::Asked { node: self.node(), ask: self.ask() },
         }
     }
 
@@ -143,14 +150,14 @@ impl Generator {
         }
     }
 
-    fn wrap(&mut self, body: Body) -> Command {
+    fn wrap(&mut self, operation: Operation) -> Command {
         self.requests += 1;
         // Leaders' clocks differ: time mostly advances, but sometimes jumps back.
         self.now += self.rng.gen_range(0..500);
         let back = if self.rng.gen_ratio(1, 20) { 60_000 } else { 0 };
         let leader = match self.rng.gen_range(0..20) {
             0 => Some(OTHER),
-            1..=4 if !matches!(body, Body::Promote(_)) => None,
+            1..=4 if !matches!(operation, Operation::Promote(_)) => None,
             _ => Some(LEADER),
         };
         Command {
@@ -158,19 +165,19 @@ impl Generator {
             author: format!("author-{}", self.rng.gen_range(0..3)),
             at: UnixMs(self.now - back),
             leader,
-            body,
+            operation,
         }
     }
 
-    pub(super) fn body(&mut self, seen: &State) -> Body {
+    pub(super) fn operation(&mut self, seen: &State) -> Operation {
         match self.rng.gen_range(0..100) {
-            0 => Body::Found { group: GroupId([self.rng.gen_range(1..3); 16]) },
+            0 => Operation::Found { group: GroupId([self.rng.gen_range(1..3); 16]) },
             1..=21 => self.register(seen),
             22..=24 => self.dead(seen),
             25..=37 => self.update(seen),
             38..=48 => self.join(seen),
             49..=57 => self.add_slots(seen),
-            58..=62 => Body::Replicate { node: self.node(), shard: self.shard() },
+            58..=62 => Operation::Replicate { node: self.node(), shard: self.shard() },
             63..=86 => self.promote(seen),
             87..=90 => self.begin(seen),
             91..=92 => self.end(seen),
@@ -188,7 +195,7 @@ impl Generator {
         shard(self.rng.gen_range(1..=SHARDS))
     }
 
-    fn register(&mut self, seen: &State) -> Body {
+    fn register(&mut self, seen: &State) -> Operation {
         let n = self.rng.gen_range(1..=NODES);
         self.tokens += 1;
         let row = seen.topology().nodes.get(&node(n));
@@ -201,7 +208,7 @@ impl Generator {
         let lease_over = last
             .filter(|_| self.rng.gen_ratio(1, 3))
             .map(|incarnation| LeaseOver { incarnation, evidence: "silent for 6 s".into() });
-        Body::Register(Register {
+        Operation::Register(Register {
             node: node(n),
             token: fresh,
             last,
@@ -213,15 +220,15 @@ impl Generator {
         })
     }
 
-    fn dead(&mut self, seen: &State) -> Body {
+    fn dead(&mut self, seen: &State) -> Operation {
         let node = self.node();
         let known = seen.topology().nodes.get(&node).map(|row| row.incarnation.token);
-        Body::Dead { node, token: known.unwrap_or(token(self.tokens)) }
+        Operation::Dead { node, token: known.unwrap_or(token(self.tokens)) }
     }
 
     /// Returns a proposal of the in-sync set by a strict primary: some of its replicas, or occasionally
     /// arbitrary nodes.
-    fn in_sync(&mut self, seen: &State) -> Option<Body> {
+    fn in_sync(&mut self, seen: &State) -> Option<Operation> {
         let topology = seen.topology();
         let strict: Vec<_> = topology.shards.values().filter(|row| topology.is_strict(row)).collect();
         let row = *strict.choose(&mut self.rng)?;
@@ -232,11 +239,11 @@ impl Generator {
         let members = drawn.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
         let set = InSyncSet { revision: row.safety.in_sync.revision, members };
         let what = NodeUpdate::InSync { shard: row.id, epoch: row.epoch, set };
-        Some(Body::Update { node: row.primary, incarnation: row.incarnation, what })
+        Some(Operation::Update { node: row.primary, incarnation: row.incarnation, what })
     }
 
     /// Returns a change of some shard's witness set: arbitrary nodes as witnesses, or any step of a fence.
-    fn witnesses(&mut self, seen: &State) -> Option<Body> {
+    fn witnesses(&mut self, seen: &State) -> Option<Operation> {
         let row = seen.topology().shards.get(&self.shard())?;
         let drawn = seen.topology().nodes.values().filter(|_| self.rng.gen_ratio(1, 4));
         let members = drawn.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
@@ -247,23 +254,27 @@ impl Generator {
             WitnessStep::Confirm,
             WitnessStep::Lift,
         ];
-        Some(Body::Witnesses(WitnessChange::of(row, steps.choose(&mut self.rng)?.clone(), String::new())))
+        Some(Operation::Witnesses(WitnessChange::of(
+            row,
+            steps.choose(&mut self.rng)?.clone(),
+            String::new(),
+        )))
     }
 
     /// Returns a command for strict mode: a proposal, or a change of mode for one shard or for all.
-    fn strict(&mut self, seen: &State) -> Body {
+    fn strict(&mut self, seen: &State) -> Operation {
         self.in_sync(seen).filter(|_| self.rng.gen_ratio(3, 4)).unwrap_or_else(|| {
             let of_shard = WriteSafety::setting_of(self.shard());
             let name = if self.rng.gen_ratio(1, 2) { of_shard } else { WRITE_SAFETY.to_owned() };
             let value = ["strict", "strict", "async", ""][self.rng.gen_range(0..4_usize)].to_owned();
-            Body::SetSetting { name, value }
+            Operation::SetSetting { name, value }
         })
     }
 
-    fn update(&mut self, seen: &State) -> Body {
+    fn update(&mut self, seen: &State) -> Operation {
         let rows: Vec<_> = seen.topology().nodes.values().collect();
         let Some(row) = rows.choose(&mut self.rng) else {
-            return Body::Dead { node: self.node(), token: token(0) };
+            return Operation::Dead { node: self.node(), token: token(0) };
         };
         let what = match (row.shard, self.rng.gen_ratio(2, 3)) {
             (Some(shard), true) => {
@@ -272,10 +283,10 @@ impl Generator {
             }
             _ => NodeUpdate::Addresses(addresses(self.rng.gen_range(0..20_000))),
         };
-        Body::Update { node: row.id, incarnation: row.incarnation, what }
+        Operation::Update { node: row.id, incarnation: row.incarnation, what }
     }
 
-    fn join(&mut self, seen: &State) -> Body {
+    fn join(&mut self, seen: &State) -> Operation {
         let free: Vec<_> = seen.topology().nodes.values().filter(|row| row.shard.is_none()).collect();
         let drawn = free.choose(&mut self.rng).map(|row| row.id);
         let node = drawn.unwrap_or_else(|| self.node());
@@ -283,10 +294,10 @@ impl Generator {
             true => JoinRole::Primary { new_shard: self.shard() },
             false => JoinRole::Replica { shard: self.shard() },
         };
-        Body::Join { node, role }
+        Operation::Join { node, role }
     }
 
-    fn add_slots(&mut self, seen: &State) -> Body {
+    fn add_slots(&mut self, seen: &State) -> Operation {
         let ranges = (0..self.rng.gen_range(1..4)).map(|_| {
             let from = self.rng.gen_range(0..SLOTS);
             // Usually pick the next unowned range, but sometimes any slots.
@@ -301,20 +312,20 @@ impl Generator {
             SlotRange { first: at(first), last: at(last) }
         });
         let ranges = ranges.collect();
-        Body::AddSlots { shard: self.shard(), ranges }
+        Operation::AddSlots { shard: self.shard(), ranges }
     }
 
-    fn promote(&mut self, seen: &State) -> Body {
+    fn promote(&mut self, seen: &State) -> Operation {
         let rows: Vec<_> = seen.topology().shards.values().collect();
         let Some(row) = rows.choose(&mut self.rng) else {
-            return Body::Replicate { node: self.node(), shard: self.shard() };
+            return Operation::Replicate { node: self.node(), shard: self.shard() };
         };
         let members: Vec<NodeId> = row.replicas.iter().copied().chain([row.primary]).collect();
         let planned = row.phase.planned().filter(|_| self.rng.gen_ratio(2, 3));
         let drawn = members.choose(&mut self.rng).copied().unwrap_or(row.primary);
         let candidate = planned.map_or(drawn, |(_, candidate)| candidate);
         let incarnation = seen.topology().nodes.get(&candidate).map(|row| row.incarnation);
-        Body::Promote(Promote {
+        Operation::Promote(Promote {
             shard: row.id,
             candidate,
             incarnation: incarnation.unwrap_or(row.incarnation),
@@ -334,10 +345,10 @@ impl Generator {
         })
     }
 
-    fn begin(&mut self, seen: &State) -> Body {
+    fn begin(&mut self, seen: &State) -> Operation {
         let rows: Vec<_> = seen.topology().shards.values().filter(|row| !row.replicas.is_empty()).collect();
         let Some(row) = rows.choose(&mut self.rng) else {
-            return Body::Replicate { node: self.node(), shard: self.shard() };
+            return Operation::Replicate { node: self.node(), shard: self.shard() };
         };
         let drawn = row.replicas.choose(&mut self.rng).copied();
         let candidate = drawn.unwrap_or(row.primary);
@@ -346,35 +357,40 @@ impl Generator {
         match self.rng.gen_ratio(1, 3) {
             true => {
                 let who = "operator".into();
-                Body::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why }
+                Operation::BeginForced { shard, candidate, expected_epoch, last_attempt, who, why }
             }
-            false => Body::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why },
+            false => Operation::BeginPlanned { shard, candidate, expected_epoch, last_attempt, why },
         }
     }
 
-    fn drain(&mut self) -> Body {
+    fn drain(&mut self) -> Operation {
         let what = if self.rng.gen_ratio(1, 2) { Draining::Begins } else { Draining::Ends };
-        Body::Drain { node: self.node(), what }
+        Operation::Drain { node: self.node(), what }
     }
 
-    fn note(&mut self, seen: &State) -> Body {
+    fn note(&mut self, seen: &State) -> Operation {
         let shard = self.shard();
         let row = seen.topology().shards.get(&shard);
         let what = match self.rng.gen_ratio(1, 2) {
             true => NodeEvent::FirstServed { epoch: row.map_or(ShardEpoch(1), |row| row.epoch) },
             false => NodeEvent::Held { attempt: AttemptId(1), hold_us: self.rng.gen_range(0..9) },
         };
-        Body::Note { shard, node: row.map_or_else(|| node(1), |row| row.primary), what, evidence: "x".into() }
+        Operation::Note {
+            shard,
+            node: row.map_or_else(|| node(1), |row| row.primary),
+            what,
+            evidence: "x".into(),
+        }
     }
 
-    fn end(&mut self, seen: &State) -> Body {
+    fn end(&mut self, seen: &State) -> Operation {
         let rows: Vec<_> = seen.topology().shards.values().collect();
         let open = rows.iter().find(|row| row.phase != ShardPhase::Steady).or_else(|| rows.first());
         let (shard, attempt) = open.map_or((shard(1), AttemptId(1)), |row| (row.id, row.last_attempt));
-        Body::EndAttempt { shard, attempt, why: "hold limit".into() }
+        Operation::EndAttempt { shard, attempt, why: "hold limit".into() }
     }
 
-    fn setting(&mut self) -> Body {
+    fn setting(&mut self) -> Operation {
         let (name, value) = *[
             ("cluster-node-timeout", "3000"),
             ("cluster-node-timeout", "9000"),
@@ -388,6 +404,6 @@ impl Generator {
         ]
         .choose(&mut self.rng)
         .unwrap_or(&("cluster-node-timeout", ""));
-        Body::SetSetting { name: name.into(), value: value.into() }
+        Operation::SetSetting { name: name.into(), value: value.into() }
     }
 }

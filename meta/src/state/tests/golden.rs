@@ -2,7 +2,7 @@
 //! written identically for as long as that release may be in the cluster.
 
 use super::builders::{Fixture, addresses, node, register, request};
-use crate::state::{BadSnapshot, Body, Command, NodeUpdate, SNAPSHOT_FORMAT, State};
+use crate::state::{BadSnapshot, Command, NodeUpdate, Operation, SNAPSHOT_FORMAT, State};
 use capstan_proto::codec::{self, CodecError};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
@@ -29,13 +29,13 @@ fn hex(bytes: &[u8]) -> String {
 fn at(level: Level) -> State {
     let mut bench = Fixture::cluster();
     if level > Level::FIRST {
-        bench.done(Body::Raise { level, evidence: "3 meta servers".into() });
+        bench.done(Operation::Raise { level, evidence: "3 meta servers".into() });
     }
     if level >= Level::FOURTH {
         let migrates = super::replicas::migrates(&mut bench);
         // Use the Raft log form, so that the request's digest pins those bytes too.
         let written = bench.command(None, migrates).for_log(level).expect("it has a form");
-        bench.done(written.body);
+        bench.done(written.operation);
     }
     if level >= Level::THIRD {
         super::moving::everything_moves(&mut bench);
@@ -62,26 +62,27 @@ fn commands_with_addresses_match_the_golden_files() {
     let mut bench = Fixture::cluster();
     let incarnation = bench.incarnation(1);
     let new = NodeUpdate::Addresses(addresses(7100));
-    let bodies = [
-        (1_u64, Body::Update { node: node(1), incarnation, what: new }),
-        (2, Body::Register(register(1, 9, Some(incarnation)))),
+    let operations = [
+        (1_u64, Operation::Update { node: node(1), incarnation, what: new }),
+        (2, Operation::Register(register(1, 9, Some(incarnation)))),
     ];
     for (name, level) in COMMANDS {
-        let command = |(n, body)| Command {
+        let command = |(n, operation)| Command {
             request: request(1_000_000 + n),
             author: "node 1".into(),
             at: UnixMs(1_700_000_000_000),
             leader: None,
-            body,
+            operation,
         };
-        let written = bodies.clone().map(|body| command(body).for_log(level).expect("it has a form"));
+        let written =
+            operations.clone().map(|operation| command(operation).for_log(level).expect("it has a form"));
         let bytes = codec::encode(1, &written).expect("plain data");
         assert_eq!(hex(&bytes), golden(name), "the log of level {level} changed");
         assert_eq!(codec::decode::<[Command; 2]>(1, &bytes), Ok(written.clone()));
         // Every encoding has the same effect.
         let mut state = bench.state.clone();
-        for (command, (_, body)) in written.iter().zip(&bodies) {
-            let plain = bench.command(None, body.clone());
+        for (command, (_, operation)) in written.iter().zip(&operations) {
+            let plain = bench.command(None, operation.clone());
             let outcome = bench.apply(&plain).outcome;
             assert_eq!(state.apply(bench.index, super::builders::LEADER, command).outcome, outcome);
         }

@@ -2,13 +2,13 @@
 //! promoted.
 
 use super::builders::{Fixture, node, promotion, shard};
-use crate::state::{Body, Consent, NodeUpdate, Promote, Rejection};
+use crate::state::{Consent, NodeUpdate, Operation, Promote, Rejection};
 use capstan_proto::in_sync::{InSyncSet, Member, WriteSafety};
 use capstan_proto::level::Level;
 use capstan_proto::settings::WRITE_SAFETY;
 
-fn set(name: &str, value: &str) -> Body {
-    Body::SetSetting { name: name.into(), value: value.into() }
+fn set(name: &str, value: &str) -> Operation {
+    Operation::SetSetting { name: name.into(), value: value.into() }
 }
 
 fn strict() -> Fixture {
@@ -23,23 +23,23 @@ fn in_sync(bench: &Fixture) -> &InSyncSet {
 }
 
 /// Returns a proposal by node `by` of `members` as the in-sync set of shard 1.
-fn proposal(bench: &Fixture, by: u8, members: &[u8]) -> Body {
+fn proposal(bench: &Fixture, by: u8, members: &[u8]) -> Operation {
     let members =
         members.iter().map(|n| Member { node: node(*n), incarnation: bench.incarnation(*n) }).collect();
     let set = InSyncSet { revision: in_sync(bench).revision, members };
     let what = NodeUpdate::InSync { shard: shard(1), epoch: bench.epoch(1), set };
-    Body::Update { node: node(by), incarnation: bench.incarnation(by), what }
+    Operation::Update { node: node(by), incarnation: bench.incarnation(by), what }
 }
 
 #[test]
 fn below_level_6_strict_mode_is_rejected_on_proposal_and_by_apply() {
     let mut bench = Fixture::cluster();
-    bench.done(Body::Raise { level: Level::FIFTH, evidence: "all".into() });
+    bench.done(Operation::Raise { level: Level::FIFTH, evidence: "all".into() });
     let of_shard = WriteSafety::setting_of(shard(1));
-    for body in [set(WRITE_SAFETY, "strict"), set("WRITE-SAFETY", " Strict"), set(&of_shard, "strict")] {
-        let at_the_door = bench.command(None, body.clone()).for_log(Level::FIFTH);
-        assert!(matches!(at_the_door, Err(Rejection::LevelTooLow { .. })), "{body:?}");
-        let by_apply = bench.refused(body);
+    for operation in [set(WRITE_SAFETY, "strict"), set("WRITE-SAFETY", " Strict"), set(&of_shard, "strict")] {
+        let at_the_door = bench.command(None, operation.clone()).for_log(Level::FIFTH);
+        assert!(matches!(at_the_door, Err(Rejection::LevelTooLow { .. })), "{operation:?}");
+        let by_apply = bench.refused(operation);
         assert!(matches!(by_apply, Rejection::BadSetting { .. } | Rejection::UnknownSetting { .. }));
     }
     bench.done(set(WRITE_SAFETY, "async"));
@@ -64,16 +64,16 @@ fn only_the_primary_proposes_and_only_synced_replicas_join() {
 
 #[test]
 fn a_proposal_is_void_after_any_other_change_of_the_set_or_of_the_mode() {
-    let changes: [fn(&Fixture) -> Vec<Body>; 3] = [
+    let changes: [fn(&Fixture) -> Vec<Operation>; 3] = [
         |bench| vec![proposal(bench, 1, &[])],
-        |_| vec![Body::Replicate { node: node(3), shard: shard(2) }],
+        |_| vec![Operation::Replicate { node: node(3), shard: shard(2) }],
         |_| vec![set(WRITE_SAFETY, "async"), set(&WriteSafety::setting_of(shard(1)), "strict")],
     ];
     for change in changes {
         let mut bench = strict();
         let late = proposal(&bench, 1, &[2]);
-        for body in change(&bench) {
-            bench.done(body);
+        for operation in change(&bench) {
+            bench.done(operation);
         }
         assert_eq!(bench.refused(late).code(), "STALESET");
     }
@@ -85,7 +85,7 @@ fn promotion_from_outside_the_set_needs_consent_and_empties_the_set() {
     bench.mark_synced(3);
     bench.done(proposal(&bench, 1, &[2]));
     let outside = promotion(&bench.state, shard(1), node(3));
-    assert_eq!(bench.refused(Body::Promote(outside.clone())).code(), "NOTINSYNC");
-    bench.done(Body::Promote(Promote { consent: Consent::Operator { who: "ada".into() }, ..outside }));
+    assert_eq!(bench.refused(Operation::Promote(outside.clone())).code(), "NOTINSYNC");
+    bench.done(Operation::Promote(Promote { consent: Consent::Operator { who: "ada".into() }, ..outside }));
     assert_eq!(in_sync(&bench).members, []);
 }

@@ -5,7 +5,7 @@
 
 use super::builders::LEADER;
 use super::generator::Generator;
-use crate::state::{Applied, Body, Command, Done, Outcome, Rejection, State, Switches, invariants};
+use crate::state::{Applied, Command, Done, Operation, Outcome, Rejection, State, Switches, invariants};
 use capstan_proto::level::Level;
 use capstan_proto::topology::{Row, ShardRow, Topology};
 use rand::Rng;
@@ -53,7 +53,7 @@ impl RequestModel {
             }
             return Ok(false);
         };
-        let expected = match first.body == command.body {
+        let expected = match first.operation == command.operation {
             true => answer.clone(),
             false => Outcome::Rejected(Rejection::RequestIdReused),
         };
@@ -135,14 +135,14 @@ impl Run {
             let group = capstan_proto::ids::GroupId([1; 16]);
             return Command {
                 leader: None,
-                body: Body::Found { group },
+                operation: Operation::Found { group },
                 ..self.generator.command(&self.state)
             };
         }
         // Every other run raises the feature level halfway through.
         if self.raises && self.log.len() as u64 == COMMANDS / 2 {
-            let body = Body::Raise { level: Level::NEWEST, evidence: "all".into() };
-            let raise = Command { body, leader: None, ..self.generator.command(&self.state) };
+            let operation = Operation::Raise { level: Level::NEWEST, evidence: "all".into() };
+            let raise = Command { operation, leader: None, ..self.generator.command(&self.state) };
             return raise.for_log(Level::FIRST).unwrap_or_else(|why| panic!("{why}"));
         }
         let rng = &mut self.generator.rng;
@@ -188,7 +188,7 @@ impl Run {
     /// row is redundant.
     fn check_rows(&mut self, before: &State, command: &Command, applied: &Applied) -> Result<(), String> {
         // In a batch, a later command may revert an earlier one's change.
-        let single = !matches!(command.body, Body::Batch(_));
+        let single = !matches!(command.operation, Operation::Batch(_));
         for row in &applied.rows {
             let was = self.watcher.clone();
             self.watcher.set(row.clone());
@@ -232,11 +232,11 @@ impl Run {
         }
     }
 
-    /// Checks that a duplicate is answered but not executed again, and that a reused id with another body is
-    /// rejected.
+    /// Checks that a duplicate is answered but not executed again, and that a reused id with another
+    /// operation is rejected.
     fn check_memory(&mut self, before: &State, command: &Command, applied: &Applied) -> Result<(), String> {
         let level = self.state.topology().level;
-        let Body::Batch(members) = &command.body else {
+        let Operation::Batch(members) = &command.operation else {
             let known = self.memory.recall(command, &applied.outcome, level)?;
             return match known && self.state != *before {
                 true => Err("a known request id changed the state".to_owned()),
@@ -360,11 +360,11 @@ mod nets {
 fn leader_id_is_checked_for_a_batch_and_for_each_of_its_commands() {
     use super::builders::{Fixture, OTHER};
     let mut bench = Fixture::cluster();
-    let set = |value: &str| Body::SetSetting { name: "hold-limit".into(), value: value.into() };
+    let set = |value: &str| Operation::SetSetting { name: "hold-limit".into(), value: value.into() };
     let ours = bench.command(Some(LEADER), set("500"));
     let theirs = bench.command(Some(OTHER), set("600"));
-    let nested = bench.command(None, Body::Batch(vec![ours.clone()]));
-    let batch = bench.command(None, Body::Batch(vec![ours.clone(), theirs, nested]));
+    let nested = bench.command(None, Operation::Batch(vec![ours.clone()]));
+    let batch = bench.command(None, Operation::Batch(vec![ours.clone(), theirs, nested]));
     let applied = bench.apply(&batch);
     let Outcome::Done { done: Done::Batch(outcomes), .. } = applied.outcome else {
         panic!("a batch is done, whatever its members are")
@@ -376,8 +376,8 @@ fn leader_id_is_checked_for_a_batch_and_for_each_of_its_commands() {
     // When it is retried alone, the command gets the same answer as in the batch.
     let again = bench.apply(&ours);
     assert!(again.repeated && again.rows.is_empty() && again.outcome == outcomes[0]);
-    let foreign = bench.command(Some(OTHER), Body::Batch(vec![ours]));
+    let foreign = bench.command(Some(OTHER), Operation::Batch(vec![ours]));
     assert!(matches!(bench.apply(&foreign).outcome, Outcome::Rejected(Rejection::ForeignLeader { .. })));
-    let empty = bench.command(None, Body::Batch(Vec::new()));
+    let empty = bench.command(None, Operation::Batch(Vec::new()));
     assert!(matches!(bench.apply(&empty).outcome, Outcome::Rejected(Rejection::BadBatch { .. })));
 }

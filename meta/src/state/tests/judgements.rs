@@ -1,7 +1,9 @@
 //! Validation of promotions, attempts, slots, settings and request ids, and the messages of rejections.
 
 use super::builders::{Fixture, LEADER, OTHER, node, promotion, range, register, request, shard};
-use crate::state::{Body, Command, Consent, Done, Fence, JoinRole, NODES_MAX, Outcome, Rejection, State};
+use crate::state::{
+    Command, Consent, Done, Fence, JoinRole, NODES_MAX, Operation, Outcome, Rejection, State,
+};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::slot::{Slot, SlotRange};
@@ -11,30 +13,30 @@ use capstan_proto::topology::ShardPhase;
 fn promotion_needs_a_running_synced_replica_and_raises_both_epochs() {
     let mut bench = Fixture::cluster();
     let whole = promotion(&bench.state, shard(1), node(2));
-    let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(3))));
+    let why = bench.refused(Operation::Promote(promotion(&bench.state, shard(1), node(3))));
     assert!(matches!(why, Rejection::NotWhole { .. }), "validate-promotion: {why}");
-    let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(5))));
+    let why = bench.refused(Operation::Promote(promotion(&bench.state, shard(1), node(5))));
     assert!(matches!(why, Rejection::NotMember { .. }), "validate-promotion: {why}");
-    let why = bench.refused(Body::Promote(promotion(&bench.state, shard(1), node(1))));
+    let why = bench.refused(Operation::Promote(promotion(&bench.state, shard(1), node(1))));
     assert!(matches!(why, Rejection::AlreadyPrimary { .. }), "{why}");
 
     let before = bench.state.topology().config_epoch;
-    let Done::Promoted { epoch, config_epoch } = bench.done(Body::Promote(whole.clone())) else {
+    let Done::Promoted { epoch, config_epoch } = bench.done(Operation::Promote(whole.clone())) else {
         panic!("promoted")
     };
     assert_eq!((epoch.0, config_epoch), (2, before.next()), "shard-epoch-only: two epochs, each on its own");
     let row = &bench.state.topology().shards[&shard(1)];
     assert_eq!((row.primary, row.replicas.as_slice()), (node(2), &[node(1), node(3)][..]));
-    let why = bench.refused(Body::Promote(whole));
+    let why = bench.refused(Operation::Promote(whole));
     assert!(matches!(why, Rejection::StaleEpoch { .. }), "I3: {why}");
 }
 
 #[test]
 fn a_promotion_without_a_leader_or_of_another_leader_is_refused() {
     let mut bench = Fixture::cluster();
-    let body = Body::Promote(promotion(&bench.state, shard(1), node(2)));
+    let operation = Operation::Promote(promotion(&bench.state, shard(1), node(2)));
     for leader in [None, Some(OTHER)] {
-        let command = bench.command(leader, body.clone());
+        let command = bench.command(leader, operation.clone());
         let outcome = bench.apply(&command).outcome;
         assert!(
             matches!(
@@ -53,17 +55,17 @@ fn only_an_operator_can_waive_a_surviving_copy_and_never_the_fence() {
     promote.consent = Consent::Operator { who: "ops".into() };
     for fence in [Fence::ProvenDead, Fence::HandedOver] {
         promote.fence = fence;
-        let why = bench.refused(Body::Promote(promote.clone()));
+        let why = bench.refused(Operation::Promote(promote.clone()));
         assert!(matches!(why, Rejection::NotFenced { .. }), "I4: {why}");
     }
     promote.fence = Fence::LeaseOver;
     promote.consent = Consent::NoCopyLeft;
-    let why = bench.refused(Body::Promote(promote.clone()));
+    let why = bench.refused(Operation::Promote(promote.clone()));
     assert!(matches!(why, Rejection::CopyLeft { .. }), "{why}");
-    bench.done(Body::Dead { node: node(1), token: bench.incarnation(1).token });
-    bench.done(Body::Dead { node: node(2), token: bench.incarnation(2).token });
+    bench.done(Operation::Dead { node: node(1), token: bench.incarnation(1).token });
+    bench.done(Operation::Dead { node: node(2), token: bench.incarnation(2).token });
     promote.fence = Fence::ProvenDead;
-    bench.done(Body::Promote(promote));
+    bench.done(Operation::Promote(promote));
     assert_eq!(bench.state.topology().shards[&shard(1)].primary, node(3));
 }
 
@@ -72,7 +74,7 @@ fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
     let mut bench = Fixture::cluster();
     let begin = |bench: &Fixture| {
         let row = &bench.state.topology().shards[&shard(1)];
-        Body::BeginPlanned {
+        Operation::BeginPlanned {
             shard: shard(1),
             candidate: node(2),
             expected_epoch: row.epoch,
@@ -80,26 +82,26 @@ fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
             why: "asked for".into(),
         }
     };
-    let body = begin(&bench);
-    assert_eq!(bench.done(body.clone()), Done::AttemptBegun { attempt: AttemptId(1) });
+    let operation = begin(&bench);
+    assert_eq!(bench.done(operation.clone()), Done::AttemptBegun { attempt: AttemptId(1) });
     let why = bench.refused(begin(&bench));
     assert!(matches!(why, Rejection::AttemptUnderWay { .. }), "{why}");
     let mut promote = promotion(&bench.state, shard(1), node(2));
     promote.fence = Fence::HandedOver;
     promote.attempt = Some(AttemptId(1));
-    let end = |attempt| Body::EndAttempt { shard: shard(1), attempt, why: "hold limit".into() };
+    let end = |attempt| Operation::EndAttempt { shard: shard(1), attempt, why: "hold limit".into() };
     bench.done(end(AttemptId(1)));
-    let why = bench.refused(Body::Promote(promote.clone()));
+    let why = bench.refused(Operation::Promote(promote.clone()));
     assert!(matches!(why, Rejection::AttemptOver { .. }), "commit-ends-attempt: {why}");
     let why = bench.refused(end(AttemptId(1)));
     assert!(matches!(why, Rejection::AttemptOver { .. }), "{why}");
-    let why = bench.refused(body);
+    let why = bench.refused(operation);
     assert!(matches!(why, Rejection::AttemptOver { .. }), "a late duplicate: {why}");
 
-    let body = begin(&bench);
-    bench.done(body);
+    let operation = begin(&bench);
+    bench.done(operation);
     promote.attempt = Some(AttemptId(2));
-    bench.done(Body::Promote(promote));
+    bench.done(Operation::Promote(promote));
     let row = &bench.state.topology().shards[&shard(1)];
     assert_eq!((row.phase.clone(), row.primary), (ShardPhase::Steady, node(2)));
     let why = bench.refused(end(AttemptId(2)));
@@ -109,7 +111,7 @@ fn an_attempt_is_over_once_a_promotion_or_its_end_is_committed() {
 #[test]
 fn slots_are_assigned_atomically_and_rejections_match_redis() {
     let mut bench = Fixture::cluster();
-    let add = |ranges: &[SlotRange]| Body::AddSlots { shard: shard(2), ranges: ranges.to_vec() };
+    let add = |ranges: &[SlotRange]| Operation::AddSlots { shard: shard(2), ranges: ranges.to_vec() };
     for (ranges, text) in [
         (vec![range(8192, 9000), range(8000, 8200)], "Slot 8000 is already busy"),
         (vec![range(9000, 9010), range(9010, 9010)], "Slot 9010 specified multiple times"),
@@ -130,11 +132,11 @@ fn slots_are_assigned_atomically_and_rejections_match_redis() {
 #[test]
 fn a_node_joins_once_and_a_primary_replicates_nobody() {
     let mut bench = Fixture::cluster();
-    let join = |n, s| Body::Join { node: node(n), role: JoinRole::Primary { new_shard: shard(s) } };
+    let join = |n, s| Operation::Join { node: node(n), role: JoinRole::Primary { new_shard: shard(s) } };
     assert!(matches!(bench.refused(join(1, 3)), Rejection::AlreadyMember { .. }));
     assert!(matches!(bench.refused(join(9, 3)), Rejection::UnknownNode { .. }));
     assert!(matches!(bench.refused(join(5, 2)), Rejection::ShardExists { .. }));
-    let replicate = |n, s| Body::Replicate { node: node(n), shard: shard(s) };
+    let replicate = |n, s| Operation::Replicate { node: node(n), shard: shard(s) };
     let why = bench.refused(replicate(4, 1));
     assert_eq!(
         why.redis_text().as_deref(),
@@ -145,14 +147,15 @@ fn a_node_joins_once_and_a_primary_replicates_nobody() {
     assert_eq!(topology.shards[&shard(1)].replicas, [node(3)]);
     assert_eq!(topology.shards[&shard(2)].replicas, [node(2)]);
     assert!(!topology.nodes[&node(2)].whole, "whole says something of one shard");
-    bench.done(Body::Dead { node: node(5), token: bench.incarnation(5).token });
+    bench.done(Operation::Dead { node: node(5), token: bench.incarnation(5).token });
     assert!(matches!(bench.refused(join(5, 3)), Rejection::NodeDead { .. }));
 }
 
 #[test]
 fn old_ttl_stays_in_force_after_lowering_despite_clock_skew() {
     let mut bench = Fixture::founded();
-    let set = |value: &str| Body::SetSetting { name: "cluster-node-timeout".into(), value: value.into() };
+    let set =
+        |value: &str| Operation::SetSetting { name: "cluster-node-timeout".into(), value: value.into() };
     bench.done(set("20000"));
     assert_eq!(bench.state.lowered_ttl(), None, "raising takes effect at once");
     let at = UnixMs(1_700_000_100_000);
@@ -188,7 +191,7 @@ fn old_ttl_stays_in_force_after_lowering_despite_clock_skew() {
 #[test]
 fn a_setting_back_at_its_default_leaves_no_row_and_unknown_ones_are_refused() {
     let mut bench = Fixture::founded();
-    let set = |name: &str, value: &str| Body::SetSetting { name: name.into(), value: value.into() };
+    let set = |name: &str, value: &str| Operation::SetSetting { name: name.into(), value: value.into() };
     bench.done(set("Cluster-Require-Full-Coverage", "NO"));
     assert_eq!(bench.state.topology().settings["cluster-require-full-coverage"], "no");
     bench.done(set("cluster-require-full-coverage", ""));
@@ -201,13 +204,13 @@ fn a_setting_back_at_its_default_leaves_no_row_and_unknown_ones_are_refused() {
 #[test]
 fn a_request_id_stands_for_one_command() {
     let mut bench = Fixture::founded();
-    let command = bench.command(None, Body::Register(register(1, 1, None)));
+    let command = bench.command(None, Operation::Register(register(1, 1, None)));
     let first = bench.apply(&command);
     let later = Command { author: "somebody else".into(), at: UnixMs(9), ..command.clone() };
     let again = bench.apply(&later);
     assert!(again.repeated && again.rows.is_empty());
     assert_eq!(again.outcome, first.outcome);
-    let other = Command { body: Body::Register(register(2, 2, None)), ..command.clone() };
+    let other = Command { operation: Operation::Register(register(2, 2, None)), ..command.clone() };
     assert_eq!(bench.apply(&other).outcome, Outcome::Rejected(Rejection::RequestIdReused));
     assert_eq!(bench.state.outcome_of(&command.request), Some(&first.outcome));
     assert_eq!(bench.state.outcome_of(&request(999)), None);
@@ -216,10 +219,10 @@ fn a_request_id_stands_for_one_command() {
 #[test]
 fn rejected_request_stays_rejected_on_retry_even_if_now_valid() {
     let mut bench = Fixture::founded();
-    let join = Body::Join { node: node(1), role: JoinRole::Primary { new_shard: shard(1) } };
+    let join = Operation::Join { node: node(1), role: JoinRole::Primary { new_shard: shard(1) } };
     let early = bench.command(None, join);
     let refused = bench.apply(&early).outcome;
-    bench.done(Body::Register(register(1, 1, None)));
+    bench.done(Operation::Register(register(1, 1, None)));
     assert_eq!(bench.apply(&early).outcome, refused);
     assert!(bench.state.topology().shards.is_empty());
 }
@@ -228,12 +231,12 @@ fn rejected_request_stays_rejected_on_retry_even_if_now_valid() {
 fn group_must_be_founded_first_and_only_once() {
     let mut state = State::default();
     let mut bench = Fixture::founded();
-    let command = bench.command(Some(LEADER), Body::Register(register(1, 1, None)));
+    let command = bench.command(Some(LEADER), Operation::Register(register(1, 1, None)));
     assert_eq!(state.apply(1, LEADER, &command).outcome, Outcome::Rejected(Rejection::NotFounded));
     let group = capstan_proto::ids::GroupId([8; 16]);
-    assert!(matches!(bench.refused(Body::Found { group }), Rejection::AlreadyFounded { .. }));
+    assert!(matches!(bench.refused(Operation::Found { group }), Rejection::AlreadyFounded { .. }));
     let group = capstan_proto::ids::GroupId([7; 16]);
-    assert_eq!(bench.done(Body::Found { group }), Done::Founded { group });
+    assert_eq!(bench.done(Operation::Found { group }), Done::Founded { group });
 }
 
 #[test]
@@ -244,11 +247,11 @@ fn the_state_has_a_limit_on_everything_that_can_be_sent() {
         id[..4].copy_from_slice(&n.to_le_bytes());
         let mut register = register(1, n, None);
         register.node = NodeId(id);
-        bench.done(Body::Register(register));
+        bench.done(Operation::Register(register));
     }
-    let why = bench.refused(Body::Register(register(0xff, 1, None)));
+    let why = bench.refused(Operation::Register(register(0xff, 1, None)));
     assert!(matches!(why, Rejection::Full { .. }), "{why}");
-    bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
+    bench.done(Operation::SetSetting { name: "history-length".into(), value: "100".into() });
     assert_eq!(bench.state.history().len(), 100);
 }
 

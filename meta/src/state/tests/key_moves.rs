@@ -1,7 +1,7 @@
 //! How key-by-key slot moves are recorded in the history.
 
 use super::builders::{Fixture, node, shard};
-use crate::state::{Body, ClusterRequest, Done, JoinRole, MigrationOutcome, OpenDirection, State};
+use crate::state::{ClusterRequest, Done, JoinRole, MigrationOutcome, OpenDirection, Operation, State};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationId;
@@ -25,8 +25,8 @@ fn slot(number: u16) -> Slot {
 impl Cluster {
     fn at(level: Level) -> Self {
         let mut bench = Fixture::cluster();
-        bench.done(Body::Raise { level, evidence: String::new() });
-        bench.done(Body::Join { node: node(THIRD), role: JoinRole::Primary { new_shard: shard(3) } });
+        bench.done(Operation::Raise { level, evidence: String::new() });
+        bench.done(Operation::Join { node: node(THIRD), role: JoinRole::Primary { new_shard: shard(3) } });
         Self { formed: bench.index, bench }
     }
 
@@ -34,13 +34,14 @@ impl Cluster {
         let importing = (to, OpenDirection::Importing { from: node(from) });
         for (at, side) in [importing, (from, OpenDirection::Migrating { to: node(to) })] {
             let ask = ClusterRequest::Open { slot: slot(number), side: Some(side) };
-            self.bench.done(Body::Asked { node: node(at), ask });
+            self.bench.done(Operation::Asked { node: node(at), ask });
         }
     }
 
     fn begin(&mut self, number: u16, to: u8) -> MigrationId {
         let ask = ClusterRequest::Own { slot: slot(number), owner: node(to) };
-        let Done::MigrationBegun { migration } = self.bench.done(Body::Asked { node: node(to), ask }) else {
+        let Done::MigrationBegun { migration } = self.bench.done(Operation::Asked { node: node(to), ask })
+        else {
             panic!("no migration has begun");
         };
         migration
@@ -51,7 +52,7 @@ impl Cluster {
         let (source, target, evidence) = (epoch, Some(epoch), String::new());
         let end = MigrationOutcome::Completed { source, target, floor: None, evidence };
         let mut command =
-            self.bench.command(Some(super::builders::LEADER), Body::EndMigration { migration, end });
+            self.bench.command(Some(super::builders::LEADER), Operation::EndMigration { migration, end });
         command.author = "planner".into();
         self.bench.apply(&command);
     }
@@ -97,7 +98,7 @@ fn unfinished_and_aborted_moves_keep_their_events() {
     cluster.reshard(0..2, FIRST, SECOND);
     let migration = cluster.begin(9, SECOND);
     let end = MigrationOutcome::Aborted { why: "keys are left".into() };
-    cluster.bench.done(Body::EndMigration { migration, end });
+    cluster.bench.done(Operation::EndMigration { migration, end });
     cluster.reshard(2..4, FIRST, SECOND);
     assert_eq!(
         cluster.events(),
@@ -180,7 +181,7 @@ fn a_server_that_starts_from_a_snapshot_continues_the_run_like_the_others() {
 #[test]
 fn topologies_before_and_within_a_run_are_found_by_version_and_by_time() {
     let mut cluster = Cluster::at(Level::SEVENTH);
-    cluster.bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
+    cluster.bench.done(Operation::SetSetting { name: "history-length".into(), value: "100".into() });
     let before = cluster.bench.state.topology().clone();
     cluster.reshard(0..2, FIRST, SECOND);
     let within = cluster.bench.state.topology().clone();
@@ -188,7 +189,7 @@ fn topologies_before_and_within_a_run_are_found_by_version_and_by_time() {
     cluster.reshard(2..40, FIRST, SECOND);
     // These events make the run the oldest one.
     for value in 1..100 {
-        cluster.bench.done(Body::SetSetting { name: "hold-limit".into(), value: value.to_string() });
+        cluster.bench.done(Operation::SetSetting { name: "hold-limit".into(), value: value.to_string() });
     }
     let state = &cluster.bench.state;
     assert!(state.history().iter().next().is_some_and(|oldest| oldest.what.contains("slots 0-39 ")));

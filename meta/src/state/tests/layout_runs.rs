@@ -4,7 +4,7 @@
 use super::builders::{Fixture, node, promotion, range, register};
 use crate::planner::layout::{LayoutFacts, next};
 use crate::planner::scene::{SHARD, Scene};
-use crate::state::{Body, Fence, LayoutChange, MigrationOutcome, Promote, invariants};
+use crate::state::{Fence, LayoutChange, MigrationOutcome, Operation, Promote, invariants};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::{Layout, LayoutShard, Progress};
 use capstan_proto::topology::ShardRow;
@@ -37,9 +37,9 @@ fn layout() -> impl Strategy<Value = Layout> {
     )
 }
 
-fn commit(bench: &mut Fixture, body: Body) {
+fn commit(bench: &mut Fixture, operation: Operation) {
     let before = bench.state.clone();
-    bench.done(body);
+    bench.done(operation);
     invariants::check(&before, &bench.state).expect("a valid step");
 }
 
@@ -50,14 +50,14 @@ fn nodes_work(bench: &mut Fixture) {
         let epoch = |shard: ShardId| topology.shards[&shard].epoch;
         let (source, target) = (epoch(id.source), migration.target.map(epoch));
         let end = MigrationOutcome::Completed { source, target, floor: None, evidence: String::new() };
-        commit(bench, Body::EndMigration { migration: *id, end });
+        commit(bench, Operation::EndMigration { migration: *id, end });
     }
     for shard in topology.shards.values() {
         if let Some((attempt, candidate)) = shard.phase.planned() {
             let planned = promotion(&bench.state, shard.id, candidate);
             commit(
                 bench,
-                Body::Promote(Promote { fence: Fence::HandedOver, attempt: Some(attempt), ..planned }),
+                Operation::Promote(Promote { fence: Fence::HandedOver, attempt: Some(attempt), ..planned }),
             );
         }
     }
@@ -86,9 +86,12 @@ fn planner_pass(bench: &mut Fixture) -> bool {
     }
     scene.topology = topology;
     let due = next(&scene.view(), &plan, &LayoutFacts { is_empty: &|_| true, may_try: &|_| true });
-    due.steps.into_iter().for_each(|step| commit(bench, step.body));
+    due.steps.into_iter().for_each(|step| commit(bench, step.operation));
     if !due.is_unfinished {
-        commit(bench, Body::Layout(LayoutChange::Report { number: plan.number, progress: Progress::Done }));
+        commit(
+            bench,
+            Operation::Layout(LayoutChange::Report { number: plan.number, progress: Progress::Done }),
+        );
     }
     !due.is_unfinished
 }
@@ -101,22 +104,22 @@ fn fail_over(bench: &mut Fixture) -> bool {
         whole.map(|id| (row.id, *id))
     };
     let Some((shard, successor)) = topology.shards.values().find_map(successor) else { return false };
-    commit(bench, Body::Promote(promotion(&bench.state, shard, successor)));
+    commit(bench, Operation::Promote(promotion(&bench.state, shard, successor)));
     true
 }
 
 fn run(earlier: &[(Layout, usize)], last: &Layout, failover_at: usize) {
     let mut bench = Fixture::founded();
     bench.raise_level();
-    (1..=NODES).for_each(|n| drop(bench.done(Body::Register(register(n, n.into(), None)))));
+    (1..=NODES).for_each(|n| drop(bench.done(Operation::Register(register(n, n.into(), None)))));
     for (layout, looks) in earlier {
-        commit(&mut bench, Body::Layout(LayoutChange::Declare(layout.clone())));
+        commit(&mut bench, Operation::Layout(LayoutChange::Declare(layout.clone())));
         for _ in 0..*looks {
             nodes_work(&mut bench);
             planner_pass(&mut bench);
         }
     }
-    commit(&mut bench, Body::Layout(LayoutChange::Declare(last.clone())));
+    commit(&mut bench, Operation::Layout(LayoutChange::Declare(last.clone())));
     let mut has_failed_over = false;
     let is_done = (0..PASSES_MAX).any(|at| {
         nodes_work(&mut bench);

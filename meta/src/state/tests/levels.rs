@@ -1,23 +1,23 @@
 //! Feature levels: what may be written at each level, what raising it changes, and which nodes are rejected.
 
 use super::builders::{Fixture, LEADER, OTHER, node, place, register, shard};
-use crate::state::{Body, Command, Event, Message, Outcome, Rejection};
+use crate::state::{Command, Event, Message, Operation, Outcome, Rejection};
 use capstan_proto::codec;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 use capstan_proto::topology::{Row, SlotRun};
 
-fn raise() -> Body {
-    Body::Raise { level: Level::SECOND, evidence: "3 meta servers, 5 data nodes".into() }
+fn raise() -> Operation {
+    Operation::Raise { level: Level::SECOND, evidence: "3 meta servers, 5 data nodes".into() }
 }
 
 #[test]
 fn what_the_first_release_cannot_read_is_refused_before_it_is_written() {
     let mut bench = Fixture::cluster();
-    let evict = Body::Evict { node: node(5), incarnation: bench.incarnation(5), why: "silent".into() };
+    let evict = Operation::Evict { node: node(5), incarnation: bench.incarnation(5), why: "silent".into() };
     let evict = bench.command(Some(LEADER), evict);
-    let batch = bench.command(Some(LEADER), Body::Batch(vec![evict.clone()]));
+    let batch = bench.command(Some(LEADER), Operation::Batch(vec![evict.clone()]));
     for early in [&evict, &batch] {
         let why = early.clone().for_log(Level::FIRST).expect_err("no form yet");
         assert!(
@@ -51,7 +51,7 @@ fn from_level_2_a_decision_of_a_former_leader_can_be_retried() {
         if raised {
             bench.done(raise());
         }
-        let set = Body::SetSetting { name: "hold-limit".into(), value: "500".into() };
+        let set = Operation::SetSetting { name: "hold-limit".into(), value: "500".into() };
         let command = bench.command(Some(OTHER), set);
         assert!(matches!(bench.apply(&command).outcome, Outcome::Rejected(Rejection::ForeignLeader { .. })));
         let again = bench.state.apply(bench.index + 1, OTHER, &command);
@@ -66,7 +66,7 @@ fn the_history_is_bounded_in_bytes_from_the_second_level_on() {
     let long =
         Event { evidence: "x".repeat(2048), ..Event::clone(bench.state.history.iter().next().expect("one")) };
     (0..6000).for_each(|_| bench.state.history.push(long.clone()));
-    bench.done(Body::SetSetting { name: "hold-limit".into(), value: "500".into() });
+    bench.done(Operation::SetSetting { name: "hold-limit".into(), value: "500".into() });
     assert!(bench.state.history.len() > 6000);
     bench.done(raise());
     assert!(bench.state.history.len() < 5000, "{} of 2 KiB each", bench.state.history.len());
@@ -77,12 +77,12 @@ fn an_evicted_node_comes_back_as_a_newcomer_and_a_member_is_never_evicted() {
     let mut bench = Fixture::cluster();
     bench.done(raise());
     let incarnation = bench.incarnation(1);
-    let why = bench.refused(Body::Evict { node: node(1), incarnation, why: "silent".into() });
+    let why = bench.refused(Operation::Evict { node: node(1), incarnation, why: "silent".into() });
     assert!(matches!(why, Rejection::AlreadyMember { .. }), "{why}");
     let incarnation = bench.incarnation(5);
-    bench.done(Body::Evict { node: node(5), incarnation, why: "silent".into() });
+    bench.done(Operation::Evict { node: node(5), incarnation, why: "silent".into() });
     assert!(!bench.state.topology().nodes.contains_key(&node(5)));
-    bench.done(Body::Register(register(5, 50, Some(incarnation))));
+    bench.done(Operation::Register(register(5, 50, Some(incarnation))));
     assert_eq!(bench.incarnation(5).counter, incarnation.counter + 1);
 }
 
@@ -93,13 +93,13 @@ fn a_change_advances_the_grant_version_of_affected_shards_only() {
     let mut bench = Fixture::cluster();
     let touched = |bench: &Fixture| [1, 2].map(|n| bench.state.grant_version(shard(n)));
     let before = touched(&bench);
-    bench.done(Body::SetSetting { name: "cluster-node-timeout".into(), value: "3000".into() });
-    bench.done(Body::Register(crate::state::Register {
+    bench.done(Operation::SetSetting { name: "cluster-node-timeout".into(), value: "3000".into() });
+    bench.done(Operation::Register(crate::state::Register {
         place: place(2),
         ..register(2, 22, Some(bench.incarnation(2)))
     }));
     assert_eq!(touched(&bench), before, "a setting, and a restart of a replica");
-    bench.done(Body::Register(register(1, 11, Some(bench.incarnation(1)))));
+    bench.done(Operation::Register(register(1, 11, Some(bench.incarnation(1)))));
     assert_eq!(touched(&bench), [bench.state.version(), before[1]], "a restart of a primary");
 
     // Moving slots affects both the source and the target shard, whichever command moves them.
@@ -115,7 +115,7 @@ fn a_change_advances_the_grant_version_of_affected_shards_only() {
 fn the_configuration_version_advances_only_when_a_primary_has_something_to_apply() {
     let mut bench = Fixture::cluster();
     let config = |bench: &Fixture| [1, 2].map(|n| bench.state.config_version(shard(n)));
-    let set = |name: &str| Body::SetSetting { name: name.into(), value: "500".into() };
+    let set = |name: &str| Operation::SetSetting { name: name.into(), value: "500".into() };
     bench.done(set("hold-limit"));
     let changed = [bench.state.version(); 2];
     assert_eq!(config(&bench), changed);

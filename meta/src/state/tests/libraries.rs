@@ -3,7 +3,7 @@
 
 use super::builders::Fixture;
 use super::restores::loses_its_group;
-use crate::state::{Body, State};
+use crate::state::{Operation, State};
 use capstan_proto::level::Level;
 use capstan_proto::library::{CLUSTER_BYTES_MAX, Library, LibraryChange, Policy};
 use capstan_proto::topology::Row;
@@ -13,17 +13,17 @@ fn library(name: &str, bytes: usize) -> Arc<Library> {
     Arc::new(Library { name: name.into(), code: vec![b'-'; bytes], functions: Vec::new() })
 }
 
-fn load(library: &Arc<Library>, policy: Policy) -> Body {
-    Body::Libraries(LibraryChange::Load { libraries: vec![Arc::clone(library)], policy })
+fn load(library: &Arc<Library>, policy: Policy) -> Operation {
+    Operation::Libraries(LibraryChange::Load { libraries: vec![Arc::clone(library)], policy })
 }
 
 fn raise(bench: &mut Fixture) {
-    bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+    bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
 }
 
-/// Applies `body` in its Raft log form and returns the changed rows.
-fn rows(bench: &mut Fixture, body: Body) -> Vec<Row> {
-    let command = bench.command(None, body).for_log(Level::SIXTH).expect("its level");
+/// Applies `operation` in its Raft log form and returns the changed rows.
+fn rows(bench: &mut Fixture, operation: Operation) -> Vec<Row> {
+    let command = bench.command(None, operation).for_log(Level::SIXTH).expect("its level");
     bench.apply(&command).rows
 }
 

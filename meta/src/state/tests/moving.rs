@@ -3,7 +3,7 @@
 
 use super::builders::{Fixture, node, range, register, shard};
 use crate::state::{
-    Body, ClusterRequest, Done, JoinRole, MigrationOutcome, MigrationRequest, NodeEvent, OpenDirection,
+    ClusterRequest, Done, JoinRole, MigrationOutcome, MigrationRequest, NodeEvent, OpenDirection, Operation,
     Rejection,
 };
 use capstan_proto::ids::{AttemptId, BatchNumber, ConfigEpoch, NodeId, Position, ShardEpoch};
@@ -16,14 +16,14 @@ fn slot(n: u16) -> Slot {
 }
 
 /// Returns the command that begins a migration of `slots` from shard 1 to shard 2.
-pub(super) fn begins(slots: SlotRange) -> Body {
+pub(super) fn begins(slots: SlotRange) -> Operation {
     let request = MigrationRequest {
         source: shard(1),
         target: Some(shard(2)),
         slots: vec![slots],
         way: MigrationKind::Copied,
     };
-    Body::BeginMigration { request, why: "asked for".into() }
+    Operation::BeginMigration { request, why: "asked for".into() }
 }
 
 fn id(attempt: u64) -> MigrationId {
@@ -35,14 +35,14 @@ fn floor(batch: u64) -> Position {
 }
 
 /// Returns the command that completes a migration under the current epochs.
-pub(super) fn arrives(bench: &Fixture, attempt: u64) -> Body {
+pub(super) fn arrives(bench: &Fixture, attempt: u64) -> Operation {
     let (source, target) = (bench.epoch(1), Some(bench.epoch(2)));
     let end = MigrationOutcome::Completed { source, target, floor: Some(floor(7)), evidence: "level".into() };
-    Body::EndMigration { migration: id(attempt), end }
+    Operation::EndMigration { migration: id(attempt), end }
 }
 
-fn asks(n: u8, ask: ClusterRequest) -> Body {
-    Body::Asked { node: node(n), ask }
+fn asks(n: u8, ask: ClusterRequest) -> Operation {
+    Operation::Asked { node: node(n), ask }
 }
 
 /// Sets up a running migration, a slot that is open on both sides, and slots claimed by a node without a
@@ -88,13 +88,13 @@ fn slots_change_owner_atomically_when_a_migration_completes() {
 fn a_promotion_on_either_side_makes_the_end_of_a_migration_void() {
     for promoted in [1, 2] {
         let mut bench = cluster();
-        bench.done(Body::Replicate { node: node(5), shard: shard(2) });
+        bench.done(Operation::Replicate { node: node(5), shard: shard(2) });
         bench.mark_synced(5);
         bench.done(begins(range(0, 99)));
         let end = arrives(&bench, 1);
         let candidate = if promoted == 1 { 2 } else { 5 };
         let promote = super::builders::promotion(&bench.state, shard(promoted), node(candidate));
-        bench.done(Body::Promote(promote));
+        bench.done(Operation::Promote(promote));
         assert!(matches!(bench.refused(end), Rejection::StaleEpoch { .. }), "shard {promoted}");
         assert_eq!(bench.state.topology().owner(slot(0)), Some(shard(1)));
         let end = arrives(&bench, 1);
@@ -107,7 +107,7 @@ fn an_aborted_migration_changes_nothing_and_its_id_is_not_reused() {
     let mut bench = cluster();
     let before = bench.state.topology().runs();
     bench.done(begins(range(0, 99)));
-    bench.done(Body::EndMigration {
+    bench.done(Operation::EndMigration {
         migration: id(1),
         end: MigrationOutcome::Aborted { why: "cancelled".into() },
     });
@@ -148,7 +148,7 @@ fn versions(bench: &Fixture, n: u16) -> [(u32, u32); 2] {
 #[test]
 fn a_slot_is_released_only_by_a_completed_or_aborted_migration() {
     let mut bench = cluster();
-    let undone = |attempt| Body::EndMigration {
+    let undone = |attempt| Operation::EndMigration {
         migration: id(attempt),
         end: MigrationOutcome::Aborted { why: "cancelled".into() },
     };
@@ -178,8 +178,8 @@ fn a_slot_is_released_only_by_a_completed_or_aborted_migration() {
 /// Returns a cluster at `level` in which slot 7 of shard 1 is open at a third shard.
 fn open_at_a_third_shard(level: Level) -> Fixture {
     let mut bench = Fixture::cluster();
-    bench.done(Body::Raise { level, evidence: String::new() });
-    bench.done(Body::Join { node: node(5), role: JoinRole::Primary { new_shard: shard(3) } });
+    bench.done(Operation::Raise { level, evidence: String::new() });
+    bench.done(Operation::Join { node: node(5), role: JoinRole::Primary { new_shard: shard(3) } });
     bench.done(asks(5, ClusterRequest::Keep { ranges: vec![range(7, 7)] }));
     bench
 }
@@ -249,7 +249,7 @@ fn invalid_cluster_requests_get_the_errors_of_redis() {
 fn nodes_that_are_given_slots_one_by_one_and_then_meet_become_one_cluster() {
     let mut bench = Fixture::founded();
     bench.raise_level();
-    (1..=5).for_each(|n| drop(bench.done(Body::Register(register(n, u32::from(n), None)))));
+    (1..=5).for_each(|n| drop(bench.done(Operation::Register(register(n, u32::from(n), None)))));
     for (n, ranges) in [(1, range(0, 5460)), (2, range(5461, 10922)), (3, range(10923, 16383))] {
         bench.done(asks(n, ClusterRequest::AddSlots { ranges: vec![ranges], new_shard: shard(n) }));
     }
@@ -270,8 +270,8 @@ fn nodes_that_are_given_slots_one_by_one_and_then_meet_become_one_cluster() {
     assert_eq!(epochs(&bench), [1, 2, 3, 4, 5]);
     assert!(bench.state.topology().staged.is_empty());
     assert_eq!(bench.state.topology().runs().len(), 3);
-    bench.done(Body::Replicate { node: node(4), shard: shard(1) });
-    bench.done(Body::Replicate { node: node(5), shard: shard(2) });
+    bench.done(Operation::Replicate { node: node(4), shard: shard(1) });
+    bench.done(Operation::Replicate { node: node(5), shard: shard(2) });
     assert_eq!(bench.state.topology().shards.len(), 3, "shards that nobody counts on end");
 }
 
@@ -279,7 +279,7 @@ fn nodes_that_are_given_slots_one_by_one_and_then_meet_become_one_cluster() {
 fn the_first_meet_creates_the_cluster_and_later_ones_need_a_member() {
     let mut bench = Fixture::founded();
     bench.raise_level();
-    (1..=4).for_each(|n| drop(bench.done(Body::Register(register(n, u32::from(n), None)))));
+    (1..=4).for_each(|n| drop(bench.done(Operation::Register(register(n, u32::from(n), None)))));
     let meet =
         |n, peer| asks(n, ClusterRequest::Meet { peer: node(peer), new_shards: [shard(n), shard(peer)] });
     bench.done(meet(1, 2));
@@ -310,12 +310,12 @@ fn a_node_leaves_when_nobody_counts_on_it_and_forgetting_it_again_is_no_error() 
 #[test]
 fn the_last_copy_of_a_shard_cannot_be_forgotten_after_its_primary_died() {
     let mut bench = cluster();
-    bench.done(Body::Dead { node: node(1), token: bench.incarnation(1).token });
+    bench.done(Operation::Dead { node: node(1), token: bench.incarnation(1).token });
     let why = bench.refused(asks(4, ClusterRequest::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "{why}");
     // Node 3 has no complete copy, and the other replica is about to take over.
     bench.done(asks(4, ClusterRequest::Forget { node: node(3) }));
-    bench.done(Body::Dead { node: node(2), token: bench.incarnation(2).token });
+    bench.done(Operation::Dead { node: node(2), token: bench.incarnation(2).token });
     let why = bench.refused(asks(4, ClusterRequest::Forget { node: node(2) }));
     assert_eq!(why.code(), "COPYLEFT", "its disk still has the copy: {why}");
 }
@@ -339,12 +339,12 @@ fn an_epoch_is_raised_above_all_others_unless_it_is_the_highest() {
 #[test]
 fn migration_rate_and_pause_notes_of_earlier_attempts_need_level_4() {
     let mut bench = Fixture::cluster();
-    let raise = |level| Body::Raise { level, evidence: String::new() };
+    let raise = |level| Operation::Raise { level, evidence: String::new() };
     bench.done(raise(Level::THIRD));
-    let pace = || Body::SetSetting { name: "migration-rate".into(), value: "1mb".into() };
+    let pace = || Operation::SetSetting { name: "migration-rate".into(), value: "1mb".into() };
     assert!(matches!(bench.refused(pace()), Rejection::UnknownSetting { .. }));
     let held = |attempt| NodeEvent::Held { attempt: AttemptId(attempt), hold_us: 7 };
-    let note = |what| Body::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
+    let note = |what| Operation::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
     bench.done(begins(range(0, 9)));
     bench.done(begins(range(10, 19)));
     bench.done(arrives(&bench, 2));

@@ -1,14 +1,14 @@
 //! Validation of forced failovers, drained nodes and notes in the history.
 
 use super::builders::{Fixture, node, promotion, register, shard};
-use crate::state::{Body, Consent, Done, Draining, Fence, NodeEvent, Promote, Rejection, State};
+use crate::state::{Consent, Done, Draining, Fence, NodeEvent, Operation, Promote, Rejection, State};
 use capstan_proto::ids::{AttemptId, ShardEpoch};
 use capstan_proto::level::Level;
 use capstan_proto::topology::ShardPhase;
 
-fn forced(bench: &Fixture, n: u8) -> Body {
+fn forced(bench: &Fixture, n: u8) -> Operation {
     let row = &bench.state.topology().shards[&shard(1)];
-    Body::BeginForced {
+    Operation::BeginForced {
         shard: shard(1),
         candidate: node(n),
         expected_epoch: row.epoch,
@@ -18,9 +18,9 @@ fn forced(bench: &Fixture, n: u8) -> Body {
     }
 }
 
-fn planned(bench: &Fixture, n: u8) -> Body {
+fn planned(bench: &Fixture, n: u8) -> Operation {
     let row = &bench.state.topology().shards[&shard(1)];
-    Body::BeginPlanned {
+    Operation::BeginPlanned {
         shard: shard(1),
         candidate: node(n),
         expected_epoch: row.epoch,
@@ -50,16 +50,16 @@ fn force_waives_the_in_sync_check_but_never_the_fence() {
         ..promotion(&bench.state, shard(1), node(3))
     };
     let dead = Promote { fence: Fence::ProvenDead, ..promote.clone() };
-    assert!(matches!(bench.refused(Body::Promote(dead)), Rejection::NotFenced { .. }), "I4");
+    assert!(matches!(bench.refused(Operation::Promote(dead)), Rejection::NotFenced { .. }), "I4");
     let without = Promote { consent: Consent::None, ..promote.clone() };
     assert!(
-        matches!(bench.refused(Body::Promote(without)), Rejection::NotWhole { .. }),
+        matches!(bench.refused(Operation::Promote(without)), Rejection::NotWhole { .. }),
         "validate-promotion"
     );
     let handed = Promote { fence: Fence::HandedOver, ..promote };
-    assert!(matches!(bench.done(Body::Promote(handed.clone())), Done::Promoted { .. }));
+    assert!(matches!(bench.done(Operation::Promote(handed.clone())), Done::Promoted { .. }));
     assert_eq!(bench.state.topology().shards[&shard(1)].phase, ShardPhase::Steady);
-    assert!(matches!(bench.refused(Body::Promote(handed)), Rejection::StaleEpoch { .. }));
+    assert!(matches!(bench.refused(Operation::Promote(handed)), Rejection::StaleEpoch { .. }));
 }
 
 #[test]
@@ -73,10 +73,10 @@ fn a_promotion_that_names_an_attempt_is_refused_once_that_was_ended() {
             fence: Fence::HandedOver,
             ..promotion(&bench.state, shard(1), node(2))
         };
-        let end = Body::EndAttempt { shard: shard(1), attempt: AttemptId(1), why: "hold limit".into() };
+        let end = Operation::EndAttempt { shard: shard(1), attempt: AttemptId(1), why: "hold limit".into() };
         bench.done(end.clone());
         assert!(
-            matches!(bench.refused(Body::Promote(late)), Rejection::AttemptOver { .. }),
+            matches!(bench.refused(Operation::Promote(late)), Rejection::AttemptOver { .. }),
             "commit-ends-attempt"
         );
         assert!(matches!(bench.refused(end), Rejection::AttemptOver { .. }));
@@ -88,19 +88,19 @@ fn a_promotion_that_names_an_attempt_is_refused_once_that_was_ended() {
 #[test]
 fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
     for (begin, level, ends) in [
-        (forced as fn(&Fixture, u8) -> Body, Level::THIRD, true),
+        (forced as fn(&Fixture, u8) -> Operation, Level::THIRD, true),
         (planned, Level::THIRD, true),
         // At this level the outcome must match the older release, which applies the same log.
         (forced, Level::SECOND, false),
     ] {
         let mut bench = Fixture::cluster();
-        bench.done(Body::Raise { level, evidence: "3 meta servers".into() });
+        bench.done(Operation::Raise { level, evidence: "3 meta servers".into() });
         let begin = begin(&bench, 2);
         bench.done(begin);
         let phase = |bench: &Fixture| bench.state.topology().shards[&shard(1)].phase.clone();
         let next_incarnation = |bench: &mut Fixture, n: u8| {
             let last = bench.incarnation(n);
-            bench.done(Body::Register(register(n, 70 + u32::from(n), Some(last))));
+            bench.done(Operation::Register(register(n, 70 + u32::from(n), Some(last))));
         };
         let under_way = phase(&bench);
         next_incarnation(&mut bench, 3);
@@ -114,7 +114,7 @@ fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
             ..promotion(&bench.state, shard(1), node(2))
         };
         if ends {
-            assert!(matches!(bench.refused(Body::Promote(empty)), Rejection::AttemptOver { .. }));
+            assert!(matches!(bench.refused(Operation::Promote(empty)), Rejection::AttemptOver { .. }));
         }
     }
 }
@@ -122,12 +122,12 @@ fn a_candidate_that_restarts_ends_its_attempt_and_is_not_promoted_empty() {
 #[test]
 fn a_drained_node_stays_drained_over_its_incarnations_and_is_no_planned_candidate() {
     let mut bench = Fixture::cluster();
-    let drain = |what| Body::Drain { node: node(2), what };
+    let drain = |what| Operation::Drain { node: node(2), what };
     bench.done(drain(Draining::Begins));
     assert!(matches!(bench.refused(planned(&bench, 2)), Rejection::NodeDrained { .. }));
     let incarnation = bench.incarnation(2);
-    bench.done(Body::Dead { node: node(2), token: incarnation.token });
-    bench.done(Body::Register(register(2, 77, Some(incarnation))));
+    bench.done(Operation::Dead { node: node(2), token: incarnation.token });
+    bench.done(Operation::Register(register(2, 77, Some(incarnation))));
     assert!(bench.state.topology().drained.contains(&node(2)));
     let bytes = bench.state.encode().expect("plain data");
     assert_eq!(State::decode(&bytes), Ok(bench.state.clone()));
@@ -136,14 +136,14 @@ fn a_drained_node_stays_drained_over_its_incarnations_and_is_no_planned_candidat
     assert_eq!(bench.state.history().len(), events, "it is so already");
     bench.done(drain(Draining::Ends));
     assert!(bench.state.topology().drained.is_empty());
-    let stranger = Body::Drain { node: node(99), what: Draining::Begins };
+    let stranger = Operation::Drain { node: node(99), what: Draining::Begins };
     assert!(matches!(bench.refused(stranger), Rejection::UnknownNode { .. }));
 }
 
 #[test]
 fn a_note_is_recorded_once_and_changes_nothing_else() {
     let mut bench = Fixture::cluster();
-    let note = |epoch| Body::Note {
+    let note = |epoch| Operation::Note {
         shard: shard(1),
         node: node(1),
         what: NodeEvent::FirstServed { epoch: ShardEpoch(epoch) },
@@ -159,7 +159,7 @@ fn a_note_is_recorded_once_and_changes_nothing_else() {
     assert!(bench.state.is_noted(shard(1), node(1), NodeEvent::FirstServed { epoch: ShardEpoch(1) }));
     assert!(matches!(bench.refused(note(2)), Rejection::StaleEpoch { .. }));
     let held = NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 };
-    bench.done(Body::Note { shard: shard(1), node: node(1), what: held, evidence: String::new() });
+    bench.done(Operation::Note { shard: shard(1), node: node(1), what: held, evidence: String::new() });
     assert!(last_event(&bench).contains("for 1234 us in attempt 4"));
 }
 
@@ -167,19 +167,19 @@ fn a_note_is_recorded_once_and_changes_nothing_else() {
 #[test]
 fn a_note_that_the_history_has_forgotten_is_not_written_again() {
     let mut bench = Fixture::cluster();
-    bench.done(Body::Raise { level: Level::SECOND, evidence: "3 meta servers".into() });
-    bench.done(Body::SetSetting { name: "history-length".into(), value: "100".into() });
+    bench.done(Operation::Raise { level: Level::SECOND, evidence: "3 meta servers".into() });
+    bench.done(Operation::SetSetting { name: "history-length".into(), value: "100".into() });
     let news = [
         NodeEvent::FirstServed { epoch: ShardEpoch(1) },
         NodeEvent::Held { attempt: AttemptId(4), hold_us: 1234 },
     ];
-    let note = |what| Body::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
+    let note = |what| Operation::Note { shard: shard(1), node: node(1), what, evidence: String::new() };
     for what in news {
         bench.done(note(what));
     }
     for n in 0..100 {
         let what = if n % 2 == 0 { Draining::Begins } else { Draining::Ends };
-        bench.done(Body::Drain { node: node(5), what });
+        bench.done(Operation::Drain { node: node(5), what });
     }
     let last = last_event(&bench);
     let read = State::decode(&bench.state.encode().expect("plain data")).expect("a state");

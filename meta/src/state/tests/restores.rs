@@ -2,7 +2,7 @@
 
 use super::builders::{Fixture, LEADER, node, promotion, range, register, shard, token};
 use crate::group_fencing::{RestoreWait, check_group};
-use crate::state::{Body, MigrationRequest, Restore, State, Switches, invariants};
+use crate::state::{MigrationRequest, Operation, Restore, State, Switches, invariants};
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{AttemptId, GroupId, Incarnation, Version};
 use capstan_proto::level::Level;
@@ -16,11 +16,11 @@ const WITHOUT: Rules = Rules::ALL.without(Rule::LostGroupIsFenced);
 
 /// Replaces the state of `bench` with that of a fresh group (id 8), and returns the command that restores the
 /// previous state.
-pub(super) fn loses_its_group(bench: &mut Fixture) -> Body {
+pub(super) fn loses_its_group(bench: &mut Fixture) -> Operation {
     let last = std::mem::take(&mut bench.state).topology().clone();
-    bench.done(Body::Found { group: GroupId([8; 16]) });
+    bench.done(Operation::Found { group: GroupId([8; 16]) });
     bench.raise_level();
-    Body::Restore(Box::new(Restore { last, evidence: "5 nodes".into() }))
+    Operation::Restore(Box::new(Restore { last, evidence: "5 nodes".into() }))
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn restore_keeps_nodes_and_slots_aborts_attempts_and_begins_a_generation() {
     let mut bench = Fixture::cluster();
     bench.raise_level();
     let (expected_epoch, last_attempt, why) = (bench.epoch(1), AttemptId(0), String::new);
-    bench.done(Body::BeginPlanned {
+    bench.done(Operation::BeginPlanned {
         shard: shard(1),
         candidate: node(2),
         expected_epoch,
@@ -41,13 +41,13 @@ fn restore_keeps_nodes_and_slots_aborts_attempts_and_begins_a_generation() {
         slots: vec![range(0, 9)],
         way: MigrationKind::Copied,
     };
-    bench.done(Body::BeginMigration { request, why: why() });
+    bench.done(Operation::BeginMigration { request, why: why() });
     let lost = bench.state.topology().clone();
     // The restore shares a log entry with the next command.
-    let both = [loses_its_group(&mut bench), Body::Register(register(6, 6, None))];
-    let both = both.map(|body| bench.command(None, body).for_log(Level::FIFTH).expect("its level"));
+    let both = [loses_its_group(&mut bench), Operation::Register(register(6, 6, None))];
+    let both = both.map(|operation| bench.command(None, operation).for_log(Level::FIFTH).expect("its level"));
     let before = bench.state.clone();
-    bench.done(Body::Batch(both.into()));
+    bench.done(Operation::Batch(both.into()));
     assert_eq!(invariants::check(&before, &bench.state), Ok(()));
     let now = bench.state.topology();
     assert_eq!((now.version, now.runs()), (Version { generation: 1, index: bench.index }, lost.runs()));
@@ -66,7 +66,7 @@ fn a_state_that_contradicts_itself_is_not_restored() {
 #[test]
 fn a_node_registers_after_an_incarnation_that_only_the_lost_group_knew() {
     let mut bench = Fixture::cluster();
-    let next = Body::Register(register(2, 23, Some(Incarnation { counter: 2, token: token(22) })));
+    let next = Operation::Register(register(2, 23, Some(Incarnation { counter: 2, token: token(22) })));
     bench.refused(next.clone());
     let restore = loses_its_group(&mut bench);
     bench.done(restore);
@@ -78,7 +78,7 @@ fn a_node_registers_after_an_incarnation_that_only_the_lost_group_knew() {
 fn without_one_meta_group_two_primaries_write_under_one_epoch() {
     let promoted = |bench: &mut Fixture, n| {
         bench.mark_synced(n);
-        bench.done(Body::Promote(promotion(&bench.state, shard(1), node(n))));
+        bench.done(Operation::Promote(promotion(&bench.state, shard(1), node(n))));
         bench.epoch(1)
     };
     let after_a_restore = |rules| {

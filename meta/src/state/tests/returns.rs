@@ -2,7 +2,7 @@
 
 use super::builders::{Fixture, node, place, register};
 use super::witnesses::witnessed_by;
-use crate::state::{Body, NodeUpdate, Register, State, WitnessStep};
+use crate::state::{NodeUpdate, Operation, Register, State, WitnessStep};
 use capstan_proto::ids::Incarnation;
 use capstan_proto::level::Level;
 use capstan_proto::topology::{Predecessor, ProcessPlace};
@@ -12,8 +12,8 @@ const BIRTH_NS: u64 = 1_000;
 
 /// Returns the registration of node `n` from a copy on another machine, which has the record that `last`
 /// ended.
-fn after_stop(n: u8, token: u32, last: Incarnation) -> Body {
-    Body::Register(Register {
+fn after_stop(n: u8, token: u32, last: Incarnation) -> Operation {
+    Operation::Register(Register {
         place: place(99),
         predecessor: Predecessor::Ended,
         ..register(n, token, Some(last))
@@ -28,17 +28,17 @@ fn rebooted(n: u8, machine: &str, birth_ns: Option<u64>) -> ProcessPlace {
 impl Fixture {
     fn record_birth(&mut self, n: u8) {
         let what = NodeUpdate::DirBirth { birth_ns: BIRTH_NS };
-        let update = Body::Update { node: node(n), incarnation: self.incarnation(n), what };
+        let update = Operation::Update { node: node(n), incarnation: self.incarnation(n), what };
         let logged = self.command(None, update).for_log(Level::EIGHTH).expect("it has a form");
-        self.done(logged.body);
+        self.done(logged.operation);
     }
 
     fn is_directory_replaced(&self, n: u8) -> bool {
         self.state.topology().nodes[&node(n)].holding.directory_replaced
     }
 
-    fn lost_and_powered_off(&self, n: u8) -> Body {
-        Body::Lost { node: node(n), incarnation: self.incarnation(n), powered_off: true }
+    fn lost_and_powered_off(&self, n: u8) -> Operation {
+        Operation::Lost { node: node(n), incarnation: self.incarnation(n), powered_off: true }
     }
 }
 
@@ -46,9 +46,9 @@ impl Fixture {
 fn record_of_an_orderly_stop_proves_the_exit_but_not_that_the_copy_is_complete() {
     let mut cluster = witnessed_by(&[2, 3]);
     for n in [2, 1] {
-        let body = after_stop(n, 100 + u32::from(n), cluster.incarnation(n));
-        let logged = cluster.command(None, body).for_log(Level::EIGHTH).expect("it has a form");
-        cluster.done(logged.body);
+        let operation = after_stop(n, 100 + u32::from(n), cluster.incarnation(n));
+        let logged = cluster.command(None, operation).for_log(Level::EIGHTH).expect("it has a form");
+        cluster.done(logged.operation);
         assert!(cluster.is_directory_replaced(n));
     }
     assert_eq!(cluster.statuses(), [Exited, Running]);
@@ -74,8 +74,10 @@ fn record_of_an_incarnation_that_an_adopting_group_never_saw_proves_nothing() {
 fn copy_from_an_earlier_incarnation_counts_as_replaced_even_with_the_same_lock_file() {
     for (predecessor, is_replaced) in [(Predecessor::Ended, false), (Predecessor::NewerThanDirectory, true)] {
         let mut cluster = witnessed_by(&[2]);
-        cluster
-            .done(Body::Register(Register { predecessor, ..register(2, 102, Some(cluster.incarnation(2))) }));
+        cluster.done(Operation::Register(Register {
+            predecessor,
+            ..register(2, 102, Some(cluster.incarnation(2)))
+        }));
         assert_eq!(cluster.is_directory_replaced(2), is_replaced);
     }
 }
@@ -119,7 +121,7 @@ fn rejected_loss_neither_drains_the_node_nor_marks_it_as_a_witness() {
     cluster.take(WitnessStep::Fence);
     cluster.take(WitnessStep::Confirm);
     let logged = cluster.command(None, cluster.lost_and_powered_off(1)).for_log(Level::EIGHTH);
-    cluster.done(logged.expect("it has a form").body);
+    cluster.done(logged.expect("it has a form").operation);
     let topology = cluster.state.topology();
     assert!(crate::state::holders::is_declared_lost(topology, &topology.nodes[&node(1)]));
 }
@@ -129,9 +131,11 @@ fn birth_times_and_records_are_not_written_below_level_8() {
     let mut cluster = Fixture::cluster();
     let born = Register { place: rebooted(1, "machine-1", Some(BIRTH_NS)), ..register(1, 101, None) };
     for mut register in [born, Register { predecessor: Predecessor::Ended, ..register(1, 101, None) }] {
-        assert!(cluster.command(None, Body::Register(register.clone())).for_log(Level::SEVENTH).is_err());
+        assert!(
+            cluster.command(None, Operation::Register(register.clone())).for_log(Level::SEVENTH).is_err()
+        );
         register.limit_to(Level::SEVENTH);
-        assert!(cluster.command(None, Body::Register(register)).for_log(Level::SEVENTH).is_ok());
+        assert!(cluster.command(None, Operation::Register(register)).for_log(Level::SEVENTH).is_ok());
     }
     assert!(cluster.command(None, cluster.lost_and_powered_off(1)).for_log(Level::SEVENTH).is_err());
 }

@@ -1,7 +1,7 @@
 //! Tests of witness sets, of the commands that need a confirmed fence, and of the shorter lease (I4).
 
 use super::builders::{Fixture, node, place, promotion, register, shard};
-use crate::state::{Body, Fence, LeaseOver, Promote, Register, State, WitnessChange, WitnessStep};
+use crate::state::{Fence, LeaseOver, Operation, Promote, Register, State, WitnessChange, WitnessStep};
 use capstan_proto::env::UnixMs;
 use capstan_proto::in_sync::Member;
 use capstan_proto::level::Level;
@@ -18,14 +18,17 @@ impl Fixture {
     }
 
     /// Returns a step for the current revision of shard 1, in its Raft log form.
-    fn step(&mut self, step: WitnessStep) -> Body {
+    fn step(&mut self, step: WitnessStep) -> Operation {
         let change = WitnessChange::of(&self.state.topology().shards[&shard(1)], step, "a test".into());
-        self.command(None, Body::Witnesses(change)).for_log(Level::SEVENTH).expect("it has a form").body
+        self.command(None, Operation::Witnesses(change))
+            .for_log(Level::SEVENTH)
+            .expect("it has a form")
+            .operation
     }
 
     pub(super) fn take(&mut self, step: WitnessStep) {
-        let body = self.step(step);
-        self.done(body);
+        let operation = self.step(step);
+        self.done(operation);
     }
 
     pub(super) fn members(&self, nodes: &[u8]) -> WitnessStep {
@@ -34,14 +37,18 @@ impl Fixture {
     }
 
     /// Returns a registration of node `n` from `place`, after the leader has seen its grant expire.
-    pub(super) fn returns_from(&self, n: u8, place: ProcessPlace) -> Body {
+    pub(super) fn returns_from(&self, n: u8, place: ProcessPlace) -> Operation {
         let incarnation = self.incarnation(n);
         let lease_over = Some(LeaseOver { incarnation, evidence: "expired".into() });
-        Body::Register(Register { place, lease_over, ..register(n, 100 + u32::from(n), Some(incarnation)) })
+        Operation::Register(Register {
+            place,
+            lease_over,
+            ..register(n, 100 + u32::from(n), Some(incarnation))
+        })
     }
 
-    pub(super) fn lost(&self, n: u8) -> Body {
-        Body::Dead { node: node(n), token: self.incarnation(n).token }
+    pub(super) fn lost(&self, n: u8) -> Operation {
+        Operation::Dead { node: node(n), token: self.incarnation(n).token }
     }
 
     /// Applies a supervisor's report that node `n` has exited.
@@ -61,9 +68,9 @@ pub(super) fn witnessed_by(witnesses: &[u8]) -> Fixture {
 
 #[test]
 fn an_expired_grant_replaces_a_primary_with_witnesses_only_while_its_fence_is_confirmed() {
-    type Replacement = fn(&Fixture) -> Body;
+    type Replacement = fn(&Fixture) -> Operation;
     let replacements: [(Replacement, &str); 3] = [
-        (|it| Body::Promote(promotion(&it.state, shard(1), node(2))), "NOTFENCED"),
+        (|it| Operation::Promote(promotion(&it.state, shard(1), node(2))), "NOTFENCED"),
         (|it| it.lost(1), "NOTFENCED"),
         (|it| it.returns_from(1, place(9)), "MUSTWAIT"),
     ];
@@ -90,7 +97,7 @@ fn an_expired_grant_replaces_a_primary_with_witnesses_only_while_its_fence_is_co
 fn a_proved_exit_needs_no_fence_and_the_new_epoch_has_no_witnesses() {
     let mut cluster = witnessed_by(&[2, 3]);
     cluster.exits(1);
-    cluster.done(Body::Promote(Promote {
+    cluster.done(Operation::Promote(Promote {
         fence: Fence::ProvenDead,
         ..promotion(&cluster.state, shard(1), node(2))
     }));
@@ -127,14 +134,14 @@ fn only_a_proof_or_the_word_of_an_operator_marks_a_witness_as_exited() {
     cluster.done(cluster.returns_from(4, place(4)));
     cluster.done(cluster.lost(5));
     assert_eq!(cluster.statuses(), [Running, Rebooted, Exited, Running]);
-    let evict = Body::Evict { node: node(5), incarnation: cluster.incarnation(5), why: String::new() };
+    let evict = Operation::Evict { node: node(5), incarnation: cluster.incarnation(5), why: String::new() };
     assert_eq!(cluster.refused(evict.clone()).code(), "WITNESS");
     cluster.exits(2);
-    cluster.done(Body::PoweredOff { node: node(2), incarnation: cluster.incarnation(2) });
+    cluster.done(Operation::PoweredOff { node: node(2), incarnation: cluster.incarnation(2) });
     assert_eq!(cluster.statuses()[0], Running, "the copy has exited, and not the witness");
     let report = cluster.command(None, original);
     cluster.apply(&report);
-    cluster.done(Body::PoweredOff { node: node(5), incarnation: cluster.incarnation(5) });
+    cluster.done(Operation::PoweredOff { node: node(5), incarnation: cluster.incarnation(5) });
     assert_eq!(cluster.statuses(), [Exited, Rebooted, Exited, Exited]);
     cluster.done(evict);
     let bytes = cluster.state.encode().expect("plain data");
@@ -156,11 +163,11 @@ fn a_witness_that_was_declared_lost_has_rebooted_only_if_it_returns_with_its_mac
 #[test]
 fn witnesses_and_the_lower_floor_start_at_level_7() {
     let mut cluster = Fixture::cluster();
-    cluster.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+    cluster.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
     let change =
         WitnessChange::of(&cluster.state.topology().shards[&shard(1)], WitnessStep::Fence, String::new());
-    assert!(cluster.command(None, Body::Witnesses(change)).for_log(Level::SIXTH).is_err());
-    let set = || Body::SetSetting { name: "cluster-node-timeout".into(), value: "1500".into() };
+    assert!(cluster.command(None, Operation::Witnesses(change)).for_log(Level::SIXTH).is_err());
+    let set = || Operation::SetSetting { name: "cluster-node-timeout".into(), value: "1500".into() };
     cluster.done(set());
     cluster.raise_level();
     assert_eq!(cluster.state.topology().lease_ttl_ms(), 3000);
@@ -183,7 +190,7 @@ fn a_longer_lease_with_a_shorter_failure_timeout_counts_as_a_lowering() {
     group.raise_level();
     assert_eq!(group.state.lowered_ttl(), None, "without shards there was no grant");
     for value in ["2999", "3000"] {
-        group.done(Body::SetSetting { name: "cluster-node-timeout".into(), value: value.into() });
+        group.done(Operation::SetSetting { name: "cluster-node-timeout".into(), value: value.into() });
     }
     assert_eq!(group.state.lowered_ttl().map(|(lowered, _)| lowered.ttl_ms), Some(5000));
 }

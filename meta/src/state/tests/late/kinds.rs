@@ -1,6 +1,6 @@
 //! The kinds of command, each of which needs a case with a late duplicate.
 
-use crate::state::Body;
+use crate::state::Operation;
 
 pub(super) const KINDS: [&str; 32] = [
     "Found",
@@ -38,41 +38,41 @@ pub(super) const KINDS: [&str; 32] = [
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
-pub(super) fn kind(body: &Body) -> &'static str {
-    match body {
-        Body::Found { .. } => "Found",
-        Body::Register(_) => "Register",
-        Body::Dead { .. } | Body::Exited { .. } => "Dead",
-        Body::Update { .. } => "Update",
-        Body::Join { .. } => "Join",
-        Body::AddSlots { .. } => "AddSlots",
-        Body::Replicate { .. } => "Replicate",
-        Body::Promote(_) => "Promote",
-        Body::BeginPlanned { .. } => "BeginPlanned",
-        Body::EndAttempt { .. } => "EndAttempt",
-        Body::SetSetting { .. } => "SetSetting",
-        Body::Batch(_) => "Batch",
-        Body::BeginForced { .. } => "BeginForced",
-        Body::Drain { .. } => "Drain",
-        Body::Note { .. } => "Note",
-        Body::Raise { .. } => "Raise",
-        Body::Evict { .. } => "Evict",
-        Body::InitSetting { .. } => "InitSetting",
-        Body::MoveReplica(_) => "MoveReplica",
-        Body::Asked { .. } => "Asked",
-        Body::BeginMigration { .. } => "BeginMigration",
-        Body::EndMigration { .. } => "EndMigration",
-        Body::EndAnnouncement(_) => "EndAnnouncement",
-        Body::Layout(_) => "Layout",
-        Body::Restore(_) => "Restore",
-        Body::Access(_) => "Access",
-        Body::Libraries(_) => "Libraries",
-        Body::Users(_) => "Users",
-        Body::Witnesses(_) => "Witnesses",
-        Body::PoweredOff { .. } => "PoweredOff",
-        Body::Lost { .. } => "Lost",
-        Body::Outage(_) => "Outage",
+pub(super) fn kind(operation: &Operation) -> &'static str {
+    match operation {
+        Operation::Found { .. } => "Found",
+        Operation::Register(_) => "Register",
+        Operation::Dead { .. } | Operation::Exited { .. } => "Dead",
+        Operation::Update { .. } => "Update",
+        Operation::Join { .. } => "Join",
+        Operation::AddSlots { .. } => "AddSlots",
+        Operation::Replicate { .. } => "Replicate",
+        Operation::Promote(_) => "Promote",
+        Operation::BeginPlanned { .. } => "BeginPlanned",
+        Operation::EndAttempt { .. } => "EndAttempt",
+        Operation::SetSetting { .. } => "SetSetting",
+        Operation::Batch(_) => "Batch",
+        Operation::BeginForced { .. } => "BeginForced",
+        Operation::Drain { .. } => "Drain",
+        Operation::Note { .. } => "Note",
+        Operation::Raise { .. } => "Raise",
+        Operation::Evict { .. } => "Evict",
+        Operation::InitSetting { .. } => "InitSetting",
+        Operation::MoveReplica(_) => "MoveReplica",
+        Operation::Asked { .. } => "Asked",
+        Operation::BeginMigration { .. } => "BeginMigration",
+        Operation::EndMigration { .. } => "EndMigration",
+        Operation::EndAnnouncement(_) => "EndAnnouncement",
+        Operation::Layout(_) => "Layout",
+        Operation::Restore(_) => "Restore",
+        Operation::Access(_) => "Access",
+        Operation::Libraries(_) => "Libraries",
+        Operation::Users(_) => "Users",
+        Operation::Witnesses(_) => "Witnesses",
+        Operation::PoweredOff { .. } => "PoweredOff",
+        Operation::Lost { .. } => "Lost",
+        Operation::Outage(_) => "Outage",
         // Another encoding of one of the other kinds.
-        Body::Message(_) => "Message",
+        Operation::Message(_) => "Message",
     }
 }

@@ -5,7 +5,7 @@ use crate::state::tests::builders::{node, register, shard};
 use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
-use crate::state::{Body, Done, WitnessChange, WitnessStep};
+use crate::state::{Done, Operation, WitnessChange, WitnessStep};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
@@ -16,36 +16,42 @@ pub(super) fn cases() -> Vec<Case> {
     vec![
         case(
             "a raised level, after more changes",
-            |_| Body::Raise { level: Level::SECOND, evidence: "3 meta servers".into() },
+            |_| Operation::Raise { level: Level::SECOND, evidence: "3 meta servers".into() },
             |bench| next_incarnation(bench, 2),
             Expected::NoChange(Done::Updated),
         ),
         case(
             "an eviction, after the node has come back",
-            |bench| Body::Evict { node: node(5), incarnation: bench.incarnation(5), why: "silent".into() },
-            |bench| drop(bench.done(Body::Register(register(5, 77, None)))),
+            |bench| Operation::Evict {
+                node: node(5),
+                incarnation: bench.incarnation(5),
+                why: "silent".into(),
+            },
+            |bench| drop(bench.done(Operation::Register(register(5, 77, None)))),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a setting from a node's configuration, after an operator has reset it",
             |bench| {
-                bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
-                Body::InitSetting { node: node(2), name: "hold-limit".into(), value: "7".into() }
+                bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
+                Operation::InitSetting { node: node(2), name: "hold-limit".into(), value: "7".into() }
             },
-            |bench| drop(bench.done(Body::SetSetting { name: "hold-limit".into(), value: String::new() })),
+            |bench| {
+                drop(bench.done(Operation::SetSetting { name: "hold-limit".into(), value: String::new() }))
+            },
             Expected::NoChange(Done::Updated),
         ),
         case(
             "a library, after it was deleted",
             |bench| {
-                bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+                bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
                 let library = Library { name: "a".into(), code: b"code".to_vec(), functions: Vec::new() };
-                Body::Libraries(LibraryChange::Load {
+                Operation::Libraries(LibraryChange::Load {
                     libraries: vec![library.into()],
                     policy: Policy::Append,
                 })
             },
-            |bench| drop(bench.done(Body::Libraries(LibraryChange::Delete { name: "a".into() }))),
+            |bench| drop(bench.done(Operation::Libraries(LibraryChange::Delete { name: "a".into() }))),
             Expected::NewRequest,
         ),
         configured_user(),
@@ -53,7 +59,7 @@ pub(super) fn cases() -> Vec<Case> {
         fence(),
         case(
             "a statement that a host is powered off, after its node has come back",
-            |bench| Body::PoweredOff { node: node(2), incarnation: bench.incarnation(2) },
+            |bench| Operation::PoweredOff { node: node(2), incarnation: bench.incarnation(2) },
             |bench| next_incarnation(bench, 2),
             Expected::Refused("STALEINCARNATION"),
         ),
@@ -84,13 +90,13 @@ fn configured_user() -> Case {
     Case {
         what: "a user from a node's configuration, after it was deleted",
         command: |bench| {
-            bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+            bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
             let edit = bench.state.topology().users.edit("a", Some(RuleText(b"on"[..].into())));
-            Body::Users(UserChange { edits: vec![edit], is_first: true })
+            Operation::Users(UserChange { edits: vec![edit], is_first: true })
         },
         moves_on: |bench| {
             let edits = vec![bench.state.topology().users.edit("a", None)];
-            bench.done(Body::Users(UserChange { edits, is_first: false }));
+            bench.done(Operation::Users(UserChange { edits, is_first: false }));
         },
         then: Expected::Refused("USERCHANGED"),
     }
@@ -103,7 +109,7 @@ fn fence() -> Case {
             bench.raise_level();
             bench.take(bench.members(&[2]));
             let row = &bench.state.topology().shards[&shard(1)];
-            Body::Witnesses(WitnessChange::of(row, WitnessStep::Fence, "silent".into()))
+            Operation::Witnesses(WitnessChange::of(row, WitnessStep::Fence, "silent".into()))
         },
         moves_on: |bench| bench.take(WitnessStep::Lift),
         then: Expected::Refused("STALESET"),
@@ -114,10 +120,14 @@ fn revocation() -> Case {
     Case {
         what: "a revocation, after more changes",
         command: |bench| {
-            bench.done(Body::Raise { level: Level::SIXTH, evidence: String::new() });
+            bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
             let ada = Identity::new(Kind::Certificate, "ada").expect("a name");
-            bench.done(Body::Access(AccessChange::Grant(Credential::asked(ada.clone(), Role::Owner, None))));
-            Body::Access(AccessChange::Revoke(ada))
+            bench.done(Operation::Access(AccessChange::Grant(Credential::asked(
+                ada.clone(),
+                Role::Owner,
+                None,
+            ))));
+            Operation::Access(AccessChange::Revoke(ada))
         },
         moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::Refused("NOCREDENTIAL"),
@@ -127,7 +137,11 @@ fn revocation() -> Case {
 fn loss() -> Case {
     Case {
         what: "a declaration of a loss, after its node has come back",
-        command: |bench| Body::Lost { node: node(2), incarnation: bench.incarnation(2), powered_off: true },
+        command: |bench| Operation::Lost {
+            node: node(2),
+            incarnation: bench.incarnation(2),
+            powered_off: true,
+        },
         moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::Refused("STALEINCARNATION"),
     }
@@ -137,8 +151,8 @@ fn outage() -> Case {
     Case {
         what: "the record of an outage, after more changes",
         command: |bench| {
-            bench.done(Body::Raise { level: Level::EIGHTH, evidence: String::new() });
-            Body::Outage(crate::state::Outage {
+            bench.done(Operation::Raise { level: Level::EIGHTH, evidence: String::new() });
+            Operation::Outage(crate::state::Outage {
                 from: Default::default(),
                 until: Default::default(),
                 is_start_known: true,

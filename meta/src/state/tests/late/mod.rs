@@ -12,8 +12,8 @@ mod moving;
 use self::kinds::{KINDS, kind};
 use super::builders::{Fixture, LEADER, OTHER, node, promotion, range, register, request, shard};
 use crate::state::{
-    Body, Bug, Command, Done, Draining, Fence, JoinRole, NodeEvent, NodeUpdate, Outcome, Planted, Promote,
-    State, Switches,
+    Bug, Command, Done, Draining, Fence, JoinRole, NodeEvent, NodeUpdate, Operation, Outcome, Planted,
+    Promote, State, Switches,
 };
 use capstan_proto::ids::{AttemptId, GroupId};
 use capstan_proto::rules::{Rule, Rules};
@@ -33,23 +33,23 @@ enum Expected<'a> {
 /// A test case: a command with its setup, and the changes that follow before the duplicate arrives.
 struct Case {
     what: &'static str,
-    command: fn(&mut Fixture) -> Body,
+    command: fn(&mut Fixture) -> Operation,
     moves_on: fn(&mut Fixture),
     then: Expected<'static>,
 }
 
 fn next_incarnation(bench: &mut Fixture, n: u8) {
     let last = bench.incarnation(n);
-    bench.done(Body::Register(register(n, 100 * last.counter as u32 + u32::from(n), Some(last))));
+    bench.done(Operation::Register(register(n, 100 * last.counter as u32 + u32::from(n), Some(last))));
 }
 
-fn dies(bench: &Fixture, n: u8) -> Body {
-    Body::Dead { node: node(n), token: bench.incarnation(n).token }
+fn dies(bench: &Fixture, n: u8) -> Operation {
+    Operation::Dead { node: node(n), token: bench.incarnation(n).token }
 }
 
 fn promoted(bench: &mut Fixture, n: u8) {
     let promote = promotion(&bench.state, shard(1), node(n));
-    bench.done(Body::Promote(promote));
+    bench.done(Operation::Promote(promote));
 }
 
 /// Fails shard 1 over from node 1 to a replica, and back.
@@ -59,9 +59,9 @@ fn away_and_back(bench: &mut Fixture) {
     promoted(bench, 1);
 }
 
-fn begins(bench: &Fixture) -> Body {
+fn begins(bench: &Fixture) -> Operation {
     let row = &bench.state.topology().shards[&shard(1)];
-    Body::BeginPlanned {
+    Operation::BeginPlanned {
         shard: shard(1),
         candidate: node(2),
         expected_epoch: row.epoch,
@@ -70,9 +70,9 @@ fn begins(bench: &Fixture) -> Body {
     }
 }
 
-fn begins_by_force(bench: &Fixture) -> Body {
+fn begins_by_force(bench: &Fixture) -> Operation {
     let row = &bench.state.topology().shards[&shard(1)];
-    Body::BeginForced {
+    Operation::BeginForced {
         shard: shard(1),
         candidate: node(3),
         expected_epoch: row.epoch,
@@ -82,9 +82,9 @@ fn begins_by_force(bench: &Fixture) -> Body {
     }
 }
 
-fn ends(bench: &Fixture) -> Body {
+fn ends(bench: &Fixture) -> Operation {
     let attempt = bench.state.topology().shards[&shard(1)].last_attempt;
-    Body::EndAttempt { shard: shard(1), attempt, why: "hold limit".into() }
+    Operation::EndAttempt { shard: shard(1), attempt, why: "hold limit".into() }
 }
 
 fn ended(bench: &mut Fixture) {
@@ -97,24 +97,24 @@ fn begun(bench: &mut Fixture) {
     bench.done(begin);
 }
 
-fn drains(what: Draining) -> Body {
-    Body::Drain { node: node(2), what }
+fn drains(what: Draining) -> Operation {
+    Operation::Drain { node: node(2), what }
 }
 
-fn sets(value: &str) -> Body {
-    Body::SetSetting { name: "cluster-node-timeout".into(), value: value.into() }
+fn sets(value: &str) -> Operation {
+    Operation::SetSetting { name: "cluster-node-timeout".into(), value: value.into() }
 }
 
-fn replicates(s: u8) -> Body {
-    Body::Replicate { node: node(3), shard: shard(s) }
+fn replicates(s: u8) -> Operation {
+    Operation::Replicate { node: node(3), shard: shard(s) }
 }
 
-fn joins(role: JoinRole) -> Body {
-    Body::Join { node: node(5), role }
+fn joins(role: JoinRole) -> Operation {
+    Operation::Join { node: node(5), role }
 }
 
-fn notes(what: NodeEvent) -> Body {
-    Body::Note { shard: shard(1), node: node(1), what, evidence: "3 ms before".into() }
+fn notes(what: NodeEvent) -> Operation {
+    Operation::Note { shard: shard(1), node: node(1), what, evidence: "3 ms before".into() }
 }
 
 fn incarnations() -> Vec<Case> {
@@ -124,15 +124,15 @@ fn incarnations() -> Vec<Case> {
             "a first registration, after the second incarnation",
             |bench| {
                 bench.state = State::default();
-                bench.done(Body::Found { group: GroupId([7; 16]) });
-                Body::Register(register(1, 1, None))
+                bench.done(Operation::Found { group: GroupId([7; 16]) });
+                Operation::Register(register(1, 1, None))
             },
             |bench| next_incarnation(bench, 1),
             Expected::Refused("STALEINCARNATION"),
         ),
         case(
             "a registration, after the incarnation that followed",
-            |bench| Body::Register(register(1, 11, Some(bench.incarnation(1)))),
+            |bench| Operation::Register(register(1, 11, Some(bench.incarnation(1)))),
             |bench| next_incarnation(bench, 1),
             Expected::Refused("STALEINCARNATION"),
         ),
@@ -147,7 +147,7 @@ fn incarnations() -> Vec<Case> {
             |bench| {
                 let addresses = super::builders::addresses(7777);
                 let what = NodeUpdate::Addresses(addresses);
-                Body::Update { node: node(2), incarnation: bench.incarnation(2), what }
+                Operation::Update { node: node(2), incarnation: bench.incarnation(2), what }
             },
             |bench| next_incarnation(bench, 2),
             Expected::Refused("STALEINCARNATION"),
@@ -156,7 +156,7 @@ fn incarnations() -> Vec<Case> {
             "a complete copy, after the next epoch of its shard",
             |bench| {
                 let what = NodeUpdate::Whole { shard: shard(1), epoch: bench.epoch(1) };
-                Body::Update { node: node(3), incarnation: bench.incarnation(3), what }
+                Operation::Update { node: node(3), incarnation: bench.incarnation(3), what }
             },
             |bench| promoted(bench, 2),
             Expected::Refused("STALEEPOCH"),
@@ -171,32 +171,34 @@ fn members() -> Vec<Case> {
             "the founding, after the cluster was made",
             |bench| {
                 bench.state = State::default();
-                Body::Found { group: GroupId([7; 16]) }
+                Operation::Found { group: GroupId([7; 16]) }
             },
-            |bench| drop(bench.done(Body::Register(register(1, 1, None)))),
+            |bench| drop(bench.done(Operation::Register(register(1, 1, None)))),
             Expected::NoChange(Done::Founded { group: GroupId([7; 16]) }),
         ),
         case(
             "a shard founded, after another node became its primary",
             |_| joins(JoinRole::Primary { new_shard: shard(3) }),
             |bench| {
-                bench.done(Body::Replicate { node: node(3), shard: shard(3) });
+                bench.done(Operation::Replicate { node: node(3), shard: shard(3) });
                 bench.mark_synced(3);
                 let promote = promotion(&bench.state, shard(3), node(3));
-                bench.done(Body::Promote(promote));
+                bench.done(Operation::Promote(promote));
             },
             Expected::Refused("ALREADYMEMBER"),
         ),
         case(
             "a replica joined, after it was sent to another shard",
             |_| joins(JoinRole::Replica { shard: shard(1) }),
-            |bench| drop(bench.done(Body::Replicate { node: node(5), shard: shard(2) })),
+            |bench| drop(bench.done(Operation::Replicate { node: node(5), shard: shard(2) })),
             Expected::Refused("ALREADYMEMBER"),
         ),
         case(
             "slots given, after more were given",
-            |_| Body::AddSlots { shard: shard(2), ranges: vec![range(9000, 9100)] },
-            |bench| drop(bench.done(Body::AddSlots { shard: shard(1), ranges: vec![range(9101, 9200)] })),
+            |_| Operation::AddSlots { shard: shard(2), ranges: vec![range(9000, 9100)] },
+            |bench| {
+                drop(bench.done(Operation::AddSlots { shard: shard(1), ranges: vec![range(9101, 9200)] }))
+            },
             Expected::Refused("SLOTBUSY"),
         ),
         case(
@@ -234,7 +236,7 @@ fn failovers() -> Vec<Case> {
     vec![
         case(
             "a promotion, after the shard was promoted back",
-            |bench| Body::Promote(promotion(&bench.state, shard(1), node(2))),
+            |bench| Operation::Promote(promotion(&bench.state, shard(1), node(2))),
             |bench| {
                 bench.mark_synced(1);
                 promoted(bench, 1);
@@ -247,7 +249,7 @@ fn failovers() -> Vec<Case> {
                 begun(bench);
                 let attempt = Some(AttemptId(1));
                 let promote = promotion(&bench.state, shard(1), node(2));
-                Body::Promote(Promote { attempt, fence: Fence::HandedOver, ..promote })
+                Operation::Promote(Promote { attempt, fence: Fence::HandedOver, ..promote })
             },
             |bench| {
                 bench.mark_synced(1);
@@ -310,8 +312,8 @@ fn cases() -> Vec<Case> {
 /// outcome.
 fn moved_on(case: &Case) -> (Fixture, Command, Outcome) {
     let mut bench = Fixture::cluster();
-    let body = (case.command)(&mut bench);
-    let command = bench.command(Some(LEADER), body);
+    let operation = (case.command)(&mut bench);
+    let command = bench.command(Some(LEADER), operation);
     let first = bench.apply(&command).outcome;
     assert!(matches!(first, Outcome::Done { .. }), "{}: {first:?}", case.what);
     let version = bench.state.version();
@@ -386,9 +388,10 @@ fn without_the_memory_of_requests_no_late_duplicate_is_answered_as_the_first_tim
 fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
     let mut bench = Fixture::cluster();
     let promote = Promote { fence: Fence::ProvenDead, ..promotion(&bench.state, shard(1), node(2)) };
-    let members = [dies(&bench, 1), Body::Promote(promote), dies(&bench, 1)];
-    let members: Vec<Command> = members.into_iter().map(|body| bench.command(Some(LEADER), body)).collect();
-    let command = bench.command(Some(LEADER), Body::Batch(members.clone()));
+    let members = [dies(&bench, 1), Operation::Promote(promote), dies(&bench, 1)];
+    let members: Vec<Command> =
+        members.into_iter().map(|operation| bench.command(Some(LEADER), operation)).collect();
+    let command = bench.command(Some(LEADER), Operation::Batch(members.clone()));
     let first = bench.apply(&command);
     let outcomes = |outcome: &Outcome| match outcome {
         Outcome::Done { done: Done::Batch(outcomes), .. } => outcomes.clone(),
@@ -405,7 +408,7 @@ fn a_late_duplicate_of_a_batch_gets_the_first_answer_of_each_of_its_members() {
     assert_eq!(bench.state, before);
 
     let fresh = |at: usize| Command { request: request(1_000_000 + at as u64), ..members[at].clone() };
-    let fresh = Command { body: Body::Batch((0..members.len()).map(fresh).collect()), ..command };
+    let fresh = Command { operation: Operation::Batch((0..members.len()).map(fresh).collect()), ..command };
     let answers = outcomes(&bench.apply(&fresh).outcome);
     let codes: Vec<&str> = answers
         .iter()
@@ -433,8 +436,8 @@ fn without_death_needs_proof_a_late_duplicate_of_a_death_ends_the_next_incarnati
 
 #[test]
 fn every_kind_of_command_has_a_late_duplicate_here() {
-    let tried: BTreeSet<&str> = cases().iter().map(|case| kind(&moved_on(case).1.body)).collect();
+    let tried: BTreeSet<&str> = cases().iter().map(|case| kind(&moved_on(case).1.operation)).collect();
     let all: BTreeSet<&str> =
-        KINDS.into_iter().filter(|name| *name != kind(&Body::Batch(Vec::new()))).collect();
+        KINDS.into_iter().filter(|name| *name != kind(&Operation::Batch(Vec::new()))).collect();
     assert_eq!(tried, all);
 }

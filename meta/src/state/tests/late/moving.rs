@@ -4,7 +4,7 @@ use super::{Case, Expected, promoted};
 use crate::state::tests::announcements::announced;
 use crate::state::tests::builders::{node, range, shard};
 use crate::state::tests::moving::{arrives, begins};
-use crate::state::{AnnouncementEnd, Body, ClusterRequest, Done};
+use crate::state::{AnnouncementEnd, ClusterRequest, Done, Operation};
 
 pub(super) fn cases() -> Vec<Case> {
     let case = |what, command, moves_on, then| Case { what, command, moves_on, then };
@@ -14,9 +14,14 @@ pub(super) fn cases() -> Vec<Case> {
             |bench| {
                 bench.raise_level();
                 let ranges = vec![range(9000, 9100)];
-                Body::Asked { node: node(4), ask: ClusterRequest::AddSlots { ranges, new_shard: shard(9) } }
+                Operation::Asked {
+                    node: node(4),
+                    ask: ClusterRequest::AddSlots { ranges, new_shard: shard(9) },
+                }
             },
-            |bench| drop(bench.done(Body::AddSlots { shard: shard(1), ranges: vec![range(9101, 9200)] })),
+            |bench| {
+                drop(bench.done(Operation::AddSlots { shard: shard(1), ranges: vec![range(9101, 9200)] }))
+            },
             Expected::Refused("SLOTBUSY"),
         ),
         case(
@@ -45,7 +50,7 @@ pub(super) fn cases() -> Vec<Case> {
             "the withdrawal of an announcement, after the next migration has begun",
             |bench| {
                 bench.raise_level();
-                Body::EndAnnouncement(AnnouncementEnd::Withdraw(announced(bench, 7).migration.id))
+                Operation::EndAnnouncement(AnnouncementEnd::Withdraw(announced(bench, 7).migration.id))
             },
             |bench| drop(bench.done(begins(range(100, 199)))),
             Expected::NoChange(Done::Updated),

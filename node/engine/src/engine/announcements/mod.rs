@@ -1,10 +1,10 @@
 //! Pauses clients for a migration that the meta leader has announced but not yet committed (rules
 //! `owner-stops-first`, `commit-ends-attempt`).
 //!
-//! The source's primary stops serving the slot and reports that, so that one commit can begin and complete the
-//! migration. The report must never become false. So the pause ends only when the cluster state shows that the
-//! migration's attempt number is used, or that this node's epoch is over. No timer ends it, and no other
-//! announcement replaces it.
+//! The source's primary stops serving the slot and reports that, so that one commit can begin and complete
+//! the migration. The report must never become false. So the pause ends only when the cluster state shows
+//! that the migration's attempt number is used, or that this node's epoch is over. No timer ends it, and no
+//! other announcement replaces it.
 //!
 //! The target's primary only makes its clients of the slot wait, because they may learn of the new owner
 //! before it does.
@@ -67,8 +67,8 @@ impl Announcements {
     }
 }
 
-/// Pauses the clients of the slot of `migration`, if this node is the primary of its source or target, and its
-/// attempt number is neither used nor announced already. Returns `true` if the caller must now call
+/// Pauses the clients of the slot of `migration`, if this node is the primary of its source or target, and
+/// its attempt number is neither used nor announced already. Returns `true` if the caller must now call
 /// [`confirm_stopped`].
 pub fn accept(core: &Engine, migration: &Migration) -> bool {
     // Read the view under the lock that `end` also takes, so that `end` cannot miss this announcement.
