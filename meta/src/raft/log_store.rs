@@ -11,7 +11,7 @@
 //! Keys: `L` + index (big-endian u64) for each entry, and `vote`, `purged`, `committed`, `identity` and
 //! `snapshot`.
 
-use super::journal::Journal;
+use super::journal::{Done, Journal};
 use super::state_machine;
 use super::types::{Entry, LogId, StoreToken, TypeConfig, Vote};
 use capstan_proto::codec;
@@ -57,7 +57,7 @@ struct Mirror {
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
-    /// `committed` has changed since the last call of [`LogStore::flush_commit_index`].
+    /// `committed` has changed since it was last written.
     commit_index_changed: bool,
 }
 
@@ -166,13 +166,20 @@ impl LogStore {
         self.journal.write(vec![put(IDENTITY, &identity)?]).await
     }
 
-    /// Starts a flush if the commit index has changed since the last call. Otherwise the last commit index of
-    /// an idle server would never reach the disk.
+    /// Starts to write and flush the commit index if it has changed. Otherwise the last commit index of an idle
+    /// server would never reach the disk.
     pub(super) async fn flush_commit_index(&self) {
-        if std::mem::take(&mut self.mirror.lock().commit_index_changed) {
-            // After a failure the next write fails too, which stops the server.
-            let _ = self.journal.submit(Vec::new(), Some(Box::new(drop))).await;
-        }
+        // After a failure the next write fails too, which stops the server.
+        let _ = self.write_commit_index(Some(Box::new(drop))).await;
+    }
+
+    async fn write_commit_index(&self, durable: Option<Done>) -> io::Result<()> {
+        let changed = {
+            let mut mirror = self.mirror.lock();
+            std::mem::take(&mut mirror.commit_index_changed).then_some(mirror.committed).flatten()
+        };
+        let Some(committed) = changed else { return Ok(()) };
+        self.journal.submit(vec![put(COMMITTED, &committed)?], durable).await
     }
 }
 
@@ -268,14 +275,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let Some(committed) = committed else { return Ok(()) };
-        {
-            let mut mirror = self.mirror.lock();
-            (mirror.committed, mirror.commit_index_changed) = (Some(committed), true);
-        }
         // The stored commit index is only a hint, which lets a restarted server apply the committed entries
-        // without waiting for the leader. If it is lost, the leader sends it again.
-        self.journal.submit(vec![put(COMMITTED, &committed)?], None).await
+        // without waiting for the leader. So it goes to disk with the next entry, or within a second.
+        let mut mirror = self.mirror.lock();
+        (mirror.committed, mirror.commit_index_changed) = (committed, true);
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -290,6 +294,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
+        self.write_commit_index(None).await?;
         let mut ops = Vec::new();
         for entry in entries {
             let bytes = codec::encode(FORMAT, &entry).map_err(io::Error::other)?;

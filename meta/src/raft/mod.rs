@@ -369,6 +369,7 @@ impl MetaRaft {
         if let Err(error) = self.shared.raft.shutdown().await {
             tracing::warn!(%error, "openraft did not stop cleanly");
         }
+        self.shared.log.flush_commit_index().await;
     }
 
     /// Asks `member` to restart by executing the binary that is now at its path.

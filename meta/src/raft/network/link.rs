@@ -4,6 +4,7 @@
 //! gets the older message that comes closest.
 
 use super::bulk::BulkSender;
+use super::commit_notices::MergedNotices;
 use super::{Links, REQUEST_TIMEOUT};
 use crate::raft::types::{MetaNode, Snapshot, SnapshotData, TypeConfig, Vote};
 use crate::raft::wire::{
@@ -11,8 +12,9 @@ use crate::raft::wire::{
 };
 use capstan_proto::rpc::v1;
 use capstan_proto::timing::ELECTION_MAX_MS;
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
@@ -22,6 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_stream::Stream;
 use tonic::{Code, Status};
 
 /// How long openraft waits before it sends entries or a snapshot to an unreachable server again.
@@ -139,6 +142,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let result =
             self.append(&rpc).await.map_err(unreachable)?.into_result(rpc.prev_log_id, rpc.last_log_id());
         result.ok_or_else(|| unreachable(Status::internal("the reply does not fit the entries")).into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, Failure>>, Failure>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        stream_append_sequential(self, MergedNotices::new(requests), option)
     }
 
     async fn vote(

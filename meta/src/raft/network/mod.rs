@@ -5,6 +5,7 @@
 //! ([`super::LOG_DIRECTIVE`]).
 
 mod bulk;
+mod commit_notices;
 mod link;
 mod routes;
 
