@@ -2,13 +2,13 @@
 //!
 //! A member that forgets its votes and its log breaks Raft's guarantees, and may found a second group. The
 //! store cannot tell that it was emptied, so the file `member` beside it records whose store it is, and the
-//! store's generation. The generation is a counter in the store. It rises when the server takes an id, gets its
-//! first vote or entry, starts, and stops in an orderly way. The store is always written before the file, so
-//! after a crash the file may be behind the store, but never ahead. Releases up to 0.3.0 ignore both.
+//! store's generation. The generation is a counter in the store. It rises when the server takes an id, gets
+//! its first vote or entry, starts, and stops in an orderly way. The store is always written before the file,
+//! so after a crash the file may be behind the store, but never ahead. Releases up to 0.3.0 ignore both.
 //!
 //! Opening writes nothing unless the directory is new, so a refused directory stays as it was.
 
-use crate::raft::{Identity, LoadedRecords, LogStore, Machine, StoreToken};
+use crate::raft::{Identity, LoadedRecords, LogStore, Machine, REPLACE_SERVER, StoreToken};
 use capstan_proto::codec;
 use capstan_proto::env::{Disk, Env, Op, Store};
 use parking_lot::Mutex;
@@ -98,9 +98,8 @@ fn find_loss(file: MemberFile, store: StoreSummary) -> Option<Loss> {
 
 fn refusal(loss: &Loss) -> io::Error {
     let text = format!(
-        "{loss}. The server does not start without its votes and its log, and nothing was changed. Remove this \
-         server, rejoin with a new id (an empty --dir and --join, then `capstan meta members replace`). If the \
-         group has no majority left, start a new one on empty directories and run `capstan adopt`"
+        "{loss}. The server does not start without its votes and its log, and nothing was changed. \
+         {REPLACE_SERVER}. If the group has no majority left, start a new one on empty directories and run `capstan adopt`"
     );
     io::Error::new(io::ErrorKind::InvalidData, text)
 }

@@ -293,7 +293,7 @@ async fn run_member(
         // initializes the group again.
         raft.initialize(founders).await.map_err(MetaError::Stopped)?;
     }
-    // Not earlier: this is the first write to an existing store, which Raft could still have refused.
+    // Write only after Raft has accepted the store, so that a refused store stays unchanged.
     if let Err(error) = host.record_generation().await {
         raft.stop().await;
         return Err(dir(error));

@@ -65,7 +65,7 @@ const SCENARIOS: &[Scenario] = &[
     ("control", "a_forced_failover_waits", &[("grant-after-force", LONG_LEASE_MS)]),
     ("control", "the_meta_leaders_disk_hangs", &[("write-while-meta-disk-hangs", 200)]),
     ("control", "goes_on_writing_while_the_meta_group", &[("write-while-meta-elects", 200)]),
-    // A follower waits at least 850 ms before it campaigns by itself.
+    // A follower waits at least 820 ms before it campaigns by itself.
     ("group", "leaders_that_stop_are_replaced", &[("meta-leader-stopped", 700)]),
 ];
 

@@ -21,8 +21,8 @@ pub(super) struct ServedSlots {
     pub(super) unconfirmed: usize,
     /// Slots whose primary has no grant, but may be serving on promises.
     pub(super) on_promises: usize,
-    /// Slots whose primary has no grant, but has itself said that it serves.
-    pub(super) attested: usize,
+    /// Those of `on_promises` whose primary has itself said that it serves.
+    pub(super) confirmed_by_primary: usize,
 }
 
 /// Returns the number of served slots and the cluster's current problems.
@@ -192,7 +192,7 @@ fn assess_shard(
         served.unconfirmed += slots;
     } else if view.says_it_serves(shard) || view.may_be_serving(shard) {
         served.on_promises += slots;
-        served.attested += if view.says_it_serves(shard) { slots } else { 0 };
+        served.confirmed_by_primary += if view.says_it_serves(shard) { slots } else { 0 };
         // A new meta leader is about to grant a lease to a primary that serves.
         if slots > 0 && quorum && !(view.leader_is_new && view.says_it_serves(shard)) {
             let found = witnesses::may_be_serving(view, shard, &why_no_lease(view, shard));

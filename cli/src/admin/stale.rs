@@ -60,7 +60,7 @@ pub(super) fn json_rows(rows: impl IntoIterator<Item = impl Serialize>, stale: O
 
 /// Creates the client of a subcommand that only reads.
 pub(super) fn connect(options: &AdminOptions) -> Result<Client, Ended> {
-    Ok(client::connect(options)?.with_patience(Patience::CurrentElection))
+    Ok(client::connect(options)?.with_patience(Patience::RestOfElection))
 }
 
 /// Returns the result of `read`, which is linearizable if its second argument is true. Without a quorum, it

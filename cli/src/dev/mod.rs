@@ -31,7 +31,7 @@ const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The timeout for one request to the meta group.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a reachable majority of the meta servers may take to elect a leader before an outage is reported.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const REPORT_OUTAGE_AFTER: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If the cluster has not formed after this long, the reason for the wait is printed once.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ const REFUSALS_MAX: u32 = 20;
 pub(crate) fn run(args: DevArgs) -> Ended {
     let start = || {
         let cluster = Cluster::prepare(&args)?;
-        let (client, watcher) = (cluster.client(REQUEST_TIMEOUT)?, cluster.client(ELECTION_TIMEOUT)?);
+        let (client, watcher) = (cluster.client(REQUEST_TIMEOUT)?, cluster.client(REPORT_OUTAGE_AFTER)?);
         // This future is first polled once the cluster is ready, and reads the clock only then. The
         // promotions during startup are earlier, and so are not reported.
         let report = async {

@@ -379,7 +379,7 @@ fn with_statistics(leader: &LeaderState, id: MigrationId, end: MigrationOutcome)
 /// If `operation` is the history note that a new primary has served its first command, replaces its evidence
 /// with the timeline of the failover as this leader saw it.
 fn with_failover_timeline(leader: &LeaderState, operation: Operation) -> Operation {
-    if crate::maintenance::outages::is_late_note(&operation) {
+    if crate::maintenance::outages::is_first_command_in_outage(&operation) {
         return operation;
     }
     let Operation::Note { shard, node, what, evidence } = operation else { return operation };

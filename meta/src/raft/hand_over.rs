@@ -9,7 +9,7 @@ use std::time::Duration;
 /// How long the successor may take to catch up. The leader keeps working meanwhile.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the next leader. If the successor fails, an ordinary election follows.
-const ELECTION_TIMEOUT: Duration = Duration::from_millis(META_FAILOVER_MAX_MS + 500);
+const NEXT_LEADER_TIMEOUT: Duration = Duration::from_millis(META_FAILOVER_MAX_MS + 500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why the chosen successor is not the leader after a hand-over.
@@ -56,7 +56,7 @@ impl MetaRaft {
             self.metrics().last_applied.is_some_and(|entry| entry.leader_id.term >= leader.term)
         };
         let next_leader = || self.shared.lead.now().filter(|leader| *leader != mine).filter(has_committed);
-        let electing = poll(ELECTION_TIMEOUT, next_leader);
+        let electing = poll(NEXT_LEADER_TIMEOUT, next_leader);
         let elected = electing.await.ok_or(HandOverError::NoElection(successor))?.node;
         if !is_successor(elected) {
             return Err(HandOverError::OtherElected { successor, elected });

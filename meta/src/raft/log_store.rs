@@ -5,8 +5,8 @@
 //! the log short enough for that. Every record has a version byte. An unreadable record or a gap in the log
 //! makes startup fail.
 //!
-//! The journal writes in order, so a power failure loses only the newest writes. A write on which no promise
-//! rests therefore waits for no flush, and does not hold up openraft's heartbeats.
+//! The journal writes in order, so a power failure loses only the newest writes. A write that Raft's safety
+//! does not depend on therefore waits for no flush, and does not hold up openraft's heartbeats.
 //!
 //! Keys: `L` + index (big-endian u64) for each entry, and `vote`, `purged`, `committed`, `identity` and
 //! `snapshot`.
@@ -39,6 +39,9 @@ const ENTRIES_END: &[u8] = b"M";
 const LOAD_PAGE_ENTRIES: usize = 1024;
 /// The maximum bytes of entries in one message to a follower. A message always carries at least one entry.
 const SEND_BYTES_MAX: usize = 256 << 10;
+
+/// The remedy for a store that is refused.
+pub(crate) const REPLACE_SERVER: &str = "Remove this server, rejoin with a new id (an empty --dir and --join, then `capstan meta members replace`)";
 
 /// The identity of a meta server's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,10 +101,7 @@ pub(crate) struct LoadedRecords {
 }
 
 pub(super) fn unreadable(what: &str, why: &dyn std::fmt::Display) -> io::Error {
-    let text = format!(
-        "{what} in the store cannot be read: {why}. Remove this server, rejoin with a new id (an empty --dir, then \
-         `capstan meta members replace`)"
-    );
+    let text = format!("{what} in the store cannot be read: {why}. {REPLACE_SERVER}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -166,8 +166,8 @@ impl LogStore {
         self.journal.write(vec![put(IDENTITY, &identity)?]).await
     }
 
-    /// Starts to write and flush the commit index if it has changed. Otherwise the last commit index of an idle
-    /// server would never reach the disk.
+    /// Starts to write and flush the commit index if it has changed. Otherwise the last commit index of an
+    /// idle server would never reach the disk.
     pub(super) async fn flush_commit_index(&self) {
         // After a failure the next write fails too, which stops the server.
         let _ = self.write_commit_index(Some(Box::new(drop))).await;
@@ -202,8 +202,7 @@ fn check_purged_entries(purged: Option<LogId>, snapshot: Option<&[u8]>) -> io::R
     let Some(purged) = purged.filter(|purged| Some(*purged) > covered) else { return Ok(()) };
     let text = format!(
         "the store has neither the Raft log up to entry {} nor a snapshot of it, probably because the server \
-         stopped while it installed a snapshot. The other meta servers have that data. Remove this server, \
-         rejoin with a new id (an empty --dir, then `capstan meta members replace`)",
+         stopped while it installed a snapshot. The other meta servers have that data. {REPLACE_SERVER}",
         purged.index
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
@@ -266,8 +265,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let earlier = self.mirror.lock().vote.replace(*vote);
         let ops = vec![put(VOTE, vote)?];
-        // That the candidate has won is no new promise. Waiting would add a flush on each server to every
-        // election, while the voters' timers run.
+        // Marking the same vote as committed need not be durable. Waiting would add a flush on each server to
+        // every election, while the voters' timers run.
         match earlier.is_some_and(|earlier| earlier.leader_id == vote.leader_id) {
             true => self.journal.submit(ops, None).await,
             false => self.journal.write(ops).await,

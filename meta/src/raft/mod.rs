@@ -38,7 +38,7 @@ pub use types::{MetaNode, Raft, Reply, StoreToken, TypeConfig};
 
 pub(crate) use hand_over::HandOverError;
 pub(crate) use leader_tracker::LeaderTracker;
-pub(crate) use log_store::{Identity, LoadedRecords};
+pub(crate) use log_store::{Identity, LoadedRecords, REPLACE_SERVER};
 pub(crate) use network::{Detours, Links, REMOVED};
 pub(crate) use types::{LogId, Vote};
 

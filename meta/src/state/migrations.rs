@@ -1,5 +1,5 @@
-//! Validates the two commits that begin and end a slot migration (rules `owner-stops-first`,
-//! `commit-ends-attempt`, `target-has-all-data`).
+//! Validates the commands that begin and end a slot migration (rules `owner-stops-first`,
+//! `commit-ends-attempt`, `target-has-all-data`). An announced migration has both in one log entry.
 //!
 //! After the first commit, the source prepares to give up the slots. The second commit either changes their
 //! owner or aborts the migration. A change of owner relies on reports to the leader that the source has
@@ -51,7 +51,8 @@ pub enum MigrationOutcome {
         /// there is no target.
         target: Option<ShardEpoch>,
         /// The position from which the target's log has all the migrated data. A member whose log ends before
-        /// it may not be promoted (rule `target-has-all-data`).
+        /// it may not be promoted (rule `target-has-all-data`). An announced migration has both in one log
+        /// entry.
         floor: Option<Position>,
         /// The evidence, for the history.
         evidence: String,

@@ -96,7 +96,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.with_lease(|lease, _| lease.in_force(version));
         incarnation.duty.send_replace(duty);
         slot_handoff::end(&incarnation.core.engine, &topology);
-        announcements::end(&incarnation.core.engine);
+        announcements::resume_ended(&incarnation.core.engine);
         incarnation.core.engine.moves().follow(&incarnation.core.engine.view());
         incarnation
             .unrecorded

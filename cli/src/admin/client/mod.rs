@@ -99,7 +99,7 @@ pub(crate) struct Client {
     patience: Patience,
     /// Whether a leader has answered a linearizable read. From then on the client waits until the timeout.
     has_met_leader: bool,
-    /// Whether to warn the user, once, that no server can be reached yet.
+    /// Whether to warn the user, once, that no server answers or no leader is elected.
     warns: bool,
 }
 
@@ -128,7 +128,7 @@ impl Client {
             channels: BTreeMap::new(),
             leader: None,
             timeout,
-            patience: Patience::Election,
+            patience: Patience::FullElection,
             has_met_leader: false,
             warns: false,
         }
@@ -157,7 +157,7 @@ impl Client {
             return Ok(());
         }
         match self.history(v1::HistoryRequest { limit: 1, linearizable: true, ..Default::default() }).await {
-            // The change itself gets the more telling refusal.
+            // Send the change anyway: its own refusal explains more.
             Ok(_) | Err(AskError::Refused(_)) => Ok(()),
             Err(error) => Err(error),
         }

@@ -5,7 +5,7 @@
 
 use super::{AskError, CALL_TIMEOUT_MIN, CallResult, Client, ROUND_PAUSE};
 use crate::{logging, output};
-use capstan_meta::maintenance::outages::ELECTION_TIME_MAX;
+use capstan_meta::maintenance::outages::OUTAGE_AFTER;
 use capstan_proto::env::{BootInstant, BoxFuture, Clock};
 use capstan_proto::rpc::v1;
 use std::collections::BTreeMap;
@@ -29,11 +29,11 @@ pub(crate) enum Patience {
     /// Until the timeout.
     Timeout,
     /// Through an election, counted from now, because servers may just have been started.
-    Election,
+    FullElection,
     /// Through an election, counted from the loss of the leader. For subcommands that can show older state.
-    CurrentElection,
-    /// Like `CurrentElection`, but not at all if no server answers. For subcommands that can ask data nodes.
-    OnlyIfAnswered,
+    RestOfElection,
+    /// Like `RestOfElection`, but not at all if no server answers. For subcommands that can ask data nodes.
+    RestOfElectionUnlessSilent,
 }
 
 /// A meta group without a quorum, as the server with the newest cluster state sees it.
@@ -53,7 +53,7 @@ impl fmt::Display for NoQuorum {
         if has_majority(&self.members) {
             return write!(f, ", but they elect no leader. See their logs and `capstan meta members`");
         }
-        write!(f, " (not {}). To go on, {QUORUM_REMEDY}", missing.join(", "))
+        write!(f, " (unreachable: {}). To go on, {QUORUM_REMEDY}", missing.join(", "))
     }
 }
 
@@ -111,17 +111,17 @@ impl Answers {
         let newest = self.groups().max_by_key(|(_, group)| group.commit);
         let may_elect = self.groups().any(|(_, group)| group.quorum || has_majority(group));
         let limit = match (patience, newest) {
-            (Patience::OnlyIfAnswered, None) if self.is_silent() => Duration::ZERO,
+            (Patience::RestOfElectionUnlessSilent, None) if self.is_silent() => Duration::ZERO,
             (Patience::Timeout, _) => timeout,
             (_, None) if self.is_silent() => SILENCE_MAX,
             (_, None) => timeout,
             (_, Some(_)) if may_elect => timeout,
-            (Patience::CurrentElection | Patience::OnlyIfAnswered, Some((_, group)))
+            (Patience::RestOfElection | Patience::RestOfElectionUnlessSilent, Some((_, group)))
                 if is_outage_old(group) =>
             {
                 Duration::ZERO
             }
-            (_, Some(_)) => ELECTION_TIME_MAX,
+            (_, Some(_)) => OUTAGE_AFTER,
         };
         if waited < limit.min(timeout) {
             return None;
@@ -139,7 +139,7 @@ impl Answers {
         let error = |answer: &Answer| match answer {
             Answer::NotReady(why) | Answer::Silent(why) => why.clone(),
             Answer::Pending => super::TOO_SLOW.to_owned(),
-            Answer::Group(_) => "it answers, but the leader does not".to_owned(),
+            Answer::Group(_) => "this server answers, but the meta leader does not".to_owned(),
         };
         self.0.iter().map(|(address, answer)| (address.clone(), error(answer))).collect()
     }
@@ -148,7 +148,7 @@ impl Answers {
 /// Returns whether the answering server has been running without a leader for longer than an election takes.
 fn is_outage_old(group: &v1::MembersReply) -> bool {
     let uptime_ms = group.members.iter().find(|it| it.id == group.answered_by).map_or(0, |it| it.lives_ms);
-    Duration::from_millis(group.state_age_ms.unwrap_or(0).min(uptime_ms)) > ELECTION_TIME_MAX
+    Duration::from_millis(group.state_age_ms.unwrap_or(0).min(uptime_ms)) > OUTAGE_AFTER
 }
 
 /// Asks every meta server for its view of the group, again and again until it is dropped.
@@ -235,11 +235,11 @@ impl Survey {
     fn warn_of_wait(&mut self, waited: Duration) {
         let (what, after, limit) = match (self.answers.is_silent(), self.patience) {
             _ if self.answers.groups().any(|(_, group)| group.quorum) => return,
-            (true, Patience::OnlyIfAnswered) => return,
+            (true, Patience::RestOfElectionUnlessSilent) => return,
             (true, Patience::Timeout) => ("cannot reach a meta server", WARN_AFTER, self.timeout),
             // A server needs a moment to find out that the others are frozen.
             (true, _) => ("cannot reach a meta server", CALL_TIMEOUT_MIN, SILENCE_MAX.min(self.timeout)),
-            (false, _) => ("the meta group has no leader", ELECTION_TIME_MAX + WARN_AFTER, self.timeout),
+            (false, _) => ("the meta group has no leader", OUTAGE_AFTER + WARN_AFTER, self.timeout),
         };
         if waited >= after && std::mem::take(&mut self.warns) {
             let limit = output::counted(limit.as_secs(), "second");
@@ -282,32 +282,36 @@ mod tests {
 
     #[test]
     fn minority_is_reported_as_no_quorum_after_an_election() {
-        let (second, said) = gives_up(Patience::Election, [leaderless(1, 60_000), refused()]);
+        let (second, said) = gives_up(Patience::FullElection, [leaderless(1, 60_000), refused()]);
         assert_eq!(second, 3);
-        assert!(said.contains("no quorum: 1 of 3 servers are reachable (not meta:2, meta:3)"), "{said}");
+        assert!(
+            said.contains("no quorum: 1 of 3 servers are reachable (unreachable: meta:2, meta:3)"),
+            "{said}"
+        );
         assert!(said.contains(QUORUM_REMEDY) && !said.contains("--meta"), "{said}");
     }
 
     #[test]
     fn reader_does_not_wait_in_an_old_outage() {
-        assert_eq!(gives_up(Patience::CurrentElection, [leaderless(1, 60_000), refused()]).0, 0);
-        assert_eq!(gives_up(Patience::CurrentElection, [leaderless(1, 500), refused()]).0, 3);
-        assert_eq!(gives_up(Patience::CurrentElection, [leaderless(1, 60_000), Answer::Pending]).0, 3);
+        assert_eq!(gives_up(Patience::RestOfElection, [leaderless(1, 60_000), refused()]).0, 0);
+        assert_eq!(gives_up(Patience::RestOfElection, [leaderless(1, 500), refused()]).0, 3);
+        assert_eq!(gives_up(Patience::RestOfElection, [leaderless(1, 60_000), Answer::Pending]).0, 3);
     }
 
     #[test]
     fn majority_gets_the_whole_timeout_to_elect() {
-        let (second, said) = gives_up(Patience::CurrentElection, [leaderless(2, 60_000), refused()]);
+        let (second, said) = gives_up(Patience::RestOfElection, [leaderless(2, 60_000), refused()]);
         assert!(second == 10 && said.contains("elect no leader"), "{second}: {said}");
         assert_eq!(gives_up(Patience::Timeout, [leaderless(1, 60_000), refused()]).0, 10);
     }
 
     #[test]
     fn no_server_answered_is_said_only_if_none_did() {
-        let (second, said) = gives_up(Patience::Election, [Answer::Pending, refused()]);
+        let (second, said) = gives_up(Patience::FullElection, [Answer::Pending, refused()]);
         assert!(second == 5 && said.starts_with("no meta server answered"), "{second}: {said}");
-        assert_eq!(gives_up(Patience::OnlyIfAnswered, [refused(), refused()]).0, 0);
-        let (second, said) = gives_up(Patience::Election, [Answer::NotReady("unfounded".into()), refused()]);
+        assert_eq!(gives_up(Patience::RestOfElectionUnlessSilent, [refused(), refused()]).0, 0);
+        let (second, said) =
+            gives_up(Patience::FullElection, [Answer::NotReady("unfounded".into()), refused()]);
         assert!(second == 10 && !said.contains("answered") && said.contains("unfounded"), "{second}: {said}");
     }
 }

@@ -89,7 +89,11 @@ impl PrimaryLease {
 /// Creates the client of `status` or `check`. With `--node`, it does not wait for silent meta servers.
 pub(super) fn connect(options: &AdminOptions, data_nodes: &DataNodeOptions) -> Result<Client, Ended> {
     let client = stale::connect(options)?;
-    Ok(if data_nodes.nodes.is_empty() { client } else { client.with_patience(Patience::OnlyIfAnswered) })
+    Ok(if data_nodes.nodes.is_empty() {
+        client
+    } else {
+        client.with_patience(Patience::RestOfElectionUnlessSilent)
+    })
 }
 
 fn credentials(client: &Client, options: &DataNodeOptions) -> NodeCredentials {

@@ -12,7 +12,7 @@ use crate::admin::view::{Role, View};
 use crate::admin::{in_sync, levels, names, witnesses};
 use crate::args::monitoring::{DataNodeOptions, StatusArgs};
 use crate::output::{self, Ended};
-use capstan_meta::maintenance::outages::ELECTION_TIME_MAX;
+use capstan_meta::maintenance::outages::OUTAGE_AFTER;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
 use capstan_proto::topology::ShardRow;
@@ -169,7 +169,7 @@ pub(super) async fn observe(
     let mut view = View::read(reply?)?.marked(Stale::of(&members));
     if view.leader_is_new {
         // A leader that has regained its quorum still has the heartbeats from before the outage.
-        let listening = view.levels.listening + ELECTION_TIME_MAX;
+        let listening = view.levels.listening + OUTAGE_AFTER;
         view.reports.retain(|_, report| Duration::from_millis(report.heartbeat_age_ms) <= listening);
     }
     let polls = if members.quorum && patience == Patience::AwaitWitnesses { WITNESS_POLLS_MAX } else { 0 };
@@ -205,7 +205,7 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
     let (served, problems) = health::assess(view, members);
     let unassigned_slots = view.unassigned_slots();
     let all = usize::from(SLOTS);
-    let known = served.confirmed + served.attested;
+    let known = served.confirmed + served.confirmed_by_primary;
     StatusReport {
         state: match (known == all, known + served.unconfirmed == all, problems.is_empty()) {
             (true, _, true) => "ok",
@@ -228,7 +228,7 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         slots: Slots {
             owned: all - unassigned_slots,
             served: known,
-            in_doubt: served.on_promises - served.attested,
+            in_doubt: served.on_promises - served.confirmed_by_primary,
             may_be_served: served.on_promises,
             unassigned: unassigned_slots,
         },

@@ -8,7 +8,7 @@ use std::time::Duration;
 const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(1);
 /// A server that was suspended or restarted may name its old leader for up to this long, although that
 /// leader is gone.
-const MEMORY_MAX: Duration = Duration::from_millis(1500);
+const STALE_LEADER_MAX: Duration = Duration::from_millis(1500);
 
 /// An unbroken time in which this server knew one leader.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +17,7 @@ struct Period {
     first: BootInstant,
     last: BootInstant,
     /// Whether the server has seen the leader change to this one, and so does not merely remember it.
-    is_news: bool,
+    saw_leader_change: bool,
 }
 
 /// This server's contact with the leaders of the meta group since its process started.
@@ -39,13 +39,14 @@ impl LeaderContact {
         if let Some(ended) = self.current.take_if(is_over) {
             self.previous_leader = Some(ended.leader);
             let was_suspended = now.since(ended.last) > OBSERVATION_GAP_MAX;
-            if ended.is_news || was_suspended || ended.last.since(ended.first) >= MEMORY_MAX {
+            if ended.saw_leader_change || was_suspended || ended.last.since(ended.first) >= STALE_LEADER_MAX {
                 self.lost_at = Some(ended.last);
             }
         }
         if let Some(leader) = leader {
-            let is_news = self.previous_leader.is_some_and(|previous| previous != leader);
-            self.current.get_or_insert(Period { leader, first: now, last: now, is_news }).last = now;
+            let saw_leader_change = self.previous_leader.is_some_and(|previous| previous != leader);
+            self.current.get_or_insert(Period { leader, first: now, last: now, saw_leader_change }).last =
+                now;
         }
     }
 

@@ -18,7 +18,7 @@ use capstan_proto::level::Level;
 use std::time::Duration;
 
 /// An ordinary election or hand-over is over within this time. A longer time without a leader is an outage.
-pub const ELECTION_TIME_MAX: Duration = Duration::from_secs(3);
+pub const OUTAGE_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many polls a new leader waits for a primary that reports how long it has been without a grant.
 const HEARTBEAT_POLLS_MAX: usize = 20;
@@ -76,11 +76,11 @@ pub(crate) fn state_age_ms(raft: &MetaRaft, controller: &Controller) -> Option<u
 /// of that event. Returns `None` unless the delay is that of an outage.
 #[must_use]
 pub fn first_command_delay_ms(evidence: &str) -> Option<u64> {
-    evidence.strip_suffix(" ms before")?.parse().ok().filter(|ms| *ms > millis(ELECTION_TIME_MAX))
+    evidence.strip_suffix(" ms before")?.parse().ok().filter(|ms| *ms > millis(OUTAGE_AFTER))
 }
 
 /// Returns whether `operation` records a first command that was served during an outage.
-pub(crate) fn is_late_note(operation: &Operation) -> bool {
+pub(crate) fn is_first_command_in_outage(operation: &Operation) -> bool {
     matches!(operation, Operation::Note { what: NodeEvent::FirstServed { .. }, evidence, .. }
         if first_command_delay_ms(evidence).is_some())
 }
@@ -97,7 +97,7 @@ async fn record_gap(
     leader: LeaderId,
     (lost_at, until): (Option<BootInstant>, BootInstant),
 ) -> bool {
-    if lost_at.is_some_and(|lost_at| until.since(lost_at) <= ELECTION_TIME_MAX) {
+    if lost_at.is_some_and(|lost_at| until.since(lost_at) <= OUTAGE_AFTER) {
         return true;
     }
     // The level and the history are complete only once everything that was committed has been applied.
@@ -155,7 +155,7 @@ fn outage_between<'a>(
     let last_change = history.rev().find(is_proof)?.time;
     let start = from.map_or(last_change, |from| from.max(last_change));
     let outage = Outage { from: start, until, is_start_known: from.is_some() };
-    (until.0.saturating_sub(start.0) > millis(ELECTION_TIME_MAX)).then_some(outage)
+    (until.0.saturating_sub(start.0) > millis(OUTAGE_AFTER)).then_some(outage)
 }
 
 #[cfg(test)]

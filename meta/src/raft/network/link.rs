@@ -1,7 +1,7 @@
 //! Sends openraft's messages to one other server.
 //!
 //! A server of release 0.3.0 or earlier answers `Unimplemented` to a message that it does not know. It then
-//! gets the older message that comes closest.
+//! gets the older message that comes closest. An unknown pre-vote counts as granted.
 
 use super::bulk::BulkSender;
 use super::commit_notices::MergedNotices;
@@ -41,7 +41,7 @@ pub(in crate::raft) struct Factory {
     links: Links,
     me: MemberIdentity,
     /// The voters that have not answered this server's request for a vote yet.
-    deciding: Arc<Mutex<BTreeSet<u64>>>,
+    pending_voters: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// openraft's connection to one other server. Heartbeats, entries and snapshots each have their own.
@@ -55,7 +55,7 @@ pub(in crate::raft) struct Link {
 
 impl Factory {
     pub(in crate::raft) fn new(links: Links, me: MemberIdentity) -> Self {
-        Self { links, me, deciding: Arc::default() }
+        Self { links, me, pending_voters: Arc::default() }
     }
 }
 
@@ -160,9 +160,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        self.factory.deciding.lock().insert(self.ends.to.id);
+        self.factory.pending_voters.lock().insert(self.ends.to.id);
         let reply = self.request_vote(rpc).await;
-        self.factory.deciding.lock().remove(&self.ends.to.id);
+        self.factory.pending_voters.lock().remove(&self.ends.to.id);
         Ok(reply.and_then(|envelope| read_reply(&envelope)).map_err(unreachable)?)
     }
 
@@ -171,9 +171,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        // The voter may be writing its vote to a slow disk. Its pre-vote would begin the next election just
-        // before this one is won, every time.
-        if self.factory.deciding.lock().contains(&self.ends.to.id) {
+        // The voter may still be writing its vote to a slow disk. A pre-vote from it would start a new
+        // election and cancel the one in progress, on every retry.
+        if self.factory.pending_voters.lock().contains(&self.ends.to.id) {
             return Ok(wire::pre_vote_response(false));
         }
         let reply = self.send(Kind::PreVote, &rpc.last_log_id, REQUEST_TIMEOUT).await;

@@ -20,7 +20,7 @@ pub(crate) type Origins = BTreeMap<u64, (MemberIdentity, SocketAddr)>;
 pub(crate) struct Routes {
     /// The detours that `--peers` has led to.
     pub(crate) listed: Detours,
-    /// The detours that the members' own connections have led to.
+    /// The detours learned from the members' connections, or from other servers.
     pub(crate) learned: Detours,
     /// The origins of the messages since the last call of `take_origins`.
     origins: Origins,

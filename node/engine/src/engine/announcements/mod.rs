@@ -102,7 +102,7 @@ pub fn confirm_stopped(core: &Engine, migration: &Migration) {
 }
 
 /// Resumes the clients of announcements that have ended. Called after each cluster state has taken effect.
-pub fn end(core: &Engine) {
+pub fn resume_ended(core: &Engine) {
     let mut all = core.announcements.0.lock();
     let view = core.view_snapshot();
     let (mut ended, mut keeps_slot) = (Vec::new(), false);

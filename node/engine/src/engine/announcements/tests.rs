@@ -36,7 +36,7 @@ fn learn(core: &Engine, byte: u8, change: impl FnOnce(&mut ShardRow)) {
     change(&mut row);
     topology.set(Row::Shard(row));
     core.publish_view(seen_by(byte, topology));
-    end(core);
+    resume_ended(core);
 }
 
 /// Returns the access to slot `number`, and whether its refused commands wait.

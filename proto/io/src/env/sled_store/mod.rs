@@ -7,7 +7,7 @@
 //!   Values are therefore split into parts of at most [`PART_BYTES_MAX`] bytes, so that no page (at most 20
 //!   entries) gets that large.
 //! * **Opening without a change.** sled recovers on a [`working_copy`], which also repairs the index files.
-//! * **Clear errors.** Any other damage makes `open` fail with a message that explains how to recover. So
+//! * **Clear errors.** Damage outside the index files makes `open` fail with a message that explains how to recover. So
 //!   does a panic inside sled on a damaged file (I12). Recovery never guesses: the other meta servers are the
 //!   backup.
 //!
@@ -60,8 +60,8 @@ enum Stage {
 }
 
 impl SledStore {
-    /// Opens or creates the store. Fails if any of its entries cannot be read. The files in `dir` stay as they
-    /// are until the first write or flush.
+    /// Opens or creates the store. Fails if any of its entries cannot be read. The files in `dir` stay as
+    /// they are until the first write or flush.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         Self::open_with(dir, Box::new(File::sync_data))
     }
@@ -78,7 +78,7 @@ impl SledStore {
     }
 
     /// Makes the working copy the store, unless that has happened.
-    fn leave_copy(&self) -> io::Result<()> {
+    fn install_copy(&self) -> io::Result<()> {
         let mut stage = self.stage.lock();
         match std::mem::replace(&mut *stage, Stage::Failed) {
             Stage::Copy(copy) => self.db.flush().and_then(|()| copy.replace_store())?,
@@ -179,7 +179,7 @@ fn explain_full_disk(dir: &Path, error: io::Error) -> io::Error {
 fn unreadable_store(dir: &Path, why: &str) -> io::Error {
     damaged(&format!(
         "the store in {} cannot be read: {why}. Nothing was changed in it. The other servers of the group hold all \
-         of it: remove this server, rejoin with a new id (an empty --dir, then `capstan meta members replace`)",
+         of it: remove this server, rejoin with a new id (an empty --dir and --join, then `capstan meta members replace`)",
         dir.display()
     ))
 }
@@ -250,7 +250,7 @@ impl Store for SledStore {
     }
 
     fn write(&self, ops: Vec<Op>) -> io::Result<()> {
-        self.leave_copy()?;
+        self.install_copy()?;
         let mut changes: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
         for op in ops {
             let (key, value) = match op {
@@ -276,7 +276,7 @@ impl Store for SledStore {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.leave_copy()?;
+        self.install_copy()?;
         self.db.flush()
     }
 }

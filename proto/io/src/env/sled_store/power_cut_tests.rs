@@ -135,7 +135,7 @@ impl Watched {
         });
         cuts.lock().synced.clear();
         let watched = Self { store: SledStore::open_with(&dir, sync).expect("a whole store"), cuts };
-        watched.store.leave_copy().expect("room");
+        watched.store.install_copy().expect("room");
         watched.cuts.lock().synced = fs::read(dir.join("db")).expect("a file");
         watched
     }

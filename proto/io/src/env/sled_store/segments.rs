@@ -7,12 +7,12 @@
 //!   segment that the headers vouch for. If that segment is missing, it finds an empty or an older store.
 //! * Once a header has been written, sled reuses or truncates segments before the one that it vouches for.
 //!
-//! Every call to sled therefore goes through [`SyncedDb`], reads included, because they split and merge pages.
-//! It keeps one invariant: **between two calls, the header of the current segment and all earlier segments are
-//! synced.** A header then vouches at most for that segment, which recovery checks message by message. Only a
-//! batch fills several segments in one call. sled vouches for no part of an unfinished batch, and recovery
-//! drops an incomplete one. No segment is reused on the word of a header that is not synced yet, because sled
-//! postpones that while any thread holds an epoch guard, and each call holds one.
+//! Every call to sled therefore goes through [`SyncedDb`], reads included, because they split and merge
+//! pages. It keeps one invariant: **between two calls, the header of the current segment and all earlier
+//! segments are synced.** A header then vouches at most for that segment, which recovery checks message by
+//! message. Only a batch fills several segments in one call. sled vouches for no part of an unfinished batch,
+//! and recovery drops an incomplete one. No segment is reused before the header that frees it is synced,
+//! because sled postpones that while any thread holds an epoch guard, and each call holds one.
 //!
 //! This uses parts of sled that are public but undocumented. The version of sled is pinned.
 
@@ -24,8 +24,8 @@ use std::os::unix::fs::FileExt;
 
 /// The size of sled's segments. It is part of the format.
 pub(super) const SEGMENT_BYTES: u64 = 512 << 10;
-/// How many zeros are written at a time. Larger writes get larger pages in the kernel's cache, which slow down
-/// the small writes that follow.
+/// How many zeros are written at a time. Larger writes get larger pages in the kernel's cache, which slow
+/// down the small writes that follow.
 const FILL_BYTES: u64 = 4 << 10;
 /// The page that a cancelled message names. Any page but sled's first two will do.
 const UNUSED_PAGE: u64 = 2;
@@ -110,8 +110,8 @@ impl SyncedDb {
         Ok(())
     }
 
-    /// Returns the position that the log has reached in sled's buffer. sled tells it only for a new message, so
-    /// this adds a cancelled one of a few bytes.
+    /// Returns the position that the log has reached in sled's buffer. sled tells it only for a new message,
+    /// so this adds a cancelled one of a few bytes.
     fn probe_end(&self) -> io::Result<u64> {
         let log = &self.db.context.pagecache.log;
         let message = log.reserve(sled::LogKind::Replace, UNUSED_PAGE, &0_u64, &sled::pin());

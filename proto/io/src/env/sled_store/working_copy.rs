@@ -1,8 +1,8 @@
 //! The copy of a store on which sled recovers, and which replaces the store at the first write.
 //!
 //! sled changes its files when it opens them, before anybody knows whether the store is usable. On a copy, a
-//! refusal or a crash leaves the store as it was. The copy is a subdirectory of the store, so that both are on
-//! one file system.
+//! refusal or a crash leaves the store as it was. The copy is a subdirectory of the store, so that both are
+//! on one file system.
 //!
 //! The files `snap.*` are only an index over `db`, which sled writes when it opens. An index file with a bad
 //! checksum is not copied, so sled rebuilds it. An intact one is, because it reveals a truncated `db`.
@@ -25,7 +25,8 @@ const COPY_PREFIX: &str = "opening.";
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const LOCK_RETRIES_MAX: u32 = 200;
 
-/// Gives each copy of this process its own name, because sled deletes its directory some time after it closes.
+/// Gives each copy of this process its own name, because sled deletes its directory some time after it
+/// closes.
 static COPIES_MADE: AtomicU64 = AtomicU64::new(0);
 
 /// A copy of a store's files. Dropping it deletes the copy.
@@ -77,7 +78,8 @@ impl WorkingCopy {
 
     /// Replaces the store's files by those of the copy, whose `db` must be synced. sled keeps its descriptor.
     ///
-    /// The store opens after a crash at any point: the new index describes the old `db` too, so it goes first.
+    /// The store opens after a crash at any point: the new index describes the old `db` too, so it goes
+    /// first.
     pub(super) fn replace_store(self) -> io::Result<()> {
         let store = self.store.clone();
         let dir = File::open(&store)?;
@@ -190,9 +192,6 @@ fn index_is_intact(file: &[u8]) -> bool {
     tail.get(8..) == Some(&crc32(contents).to_le_bytes()[..])
 }
 
-/// Computes CRC-32 (IEEE) bit by bit. An index file is small, and is read only at startup.
 fn crc32(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(u32::MAX, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xEDB8_8320 & (crc & 1).wrapping_neg()))
-    })
+    crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC).checksum(bytes)
 }
