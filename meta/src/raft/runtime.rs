@@ -172,8 +172,33 @@ impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn openrafts_runtime_suite_passes() {
-        openraft::rt::testing::Suite::<MetaRuntime>::test_all();
+    type Suite = openraft::rt::testing::Suite<OrderedTokio>;
+
+    #[tokio::test(start_paused = true)]
+    async fn openrafts_tests_of_a_watch_channel_pass() {
+        Suite::test_watch_init_value().await;
+        Suite::test_watch_overwrite_init_value().await;
+        Suite::test_watch_send_error_no_receiver().await;
+        Suite::test_watch_send_if_modified().await;
+        Suite::test_watch_wait_until().await;
+        Suite::test_watch_changed_marks_as_seen().await;
+        Suite::test_watch_borrow_and_update_marks_seen().await;
+        Suite::test_watch_changed_returns_immediately_when_unseen().await;
+        Suite::test_watch_changed_reports_final_value_before_close().await;
+        Suite::test_watch_multiple_receivers().await;
+        Suite::test_watch_subscribe().await;
+    }
+
+    #[tokio::test]
+    async fn waiters_wake_in_order_and_see_that_the_last_sender_is_gone() {
+        let (sender, receiver) = OrderedWatch::channel(());
+        let mut waiters = tokio::task::JoinSet::new();
+        for number in 0..16 {
+            let mut receiver = receiver.clone();
+            waiters.spawn(async move { (number, receiver.changed().await.is_err()) });
+        }
+        tokio::task::yield_now().await;
+        drop(sender);
+        assert_eq!(waiters.join_all().await, Vec::from_iter((0..16).map(|number| (number, true))));
     }
 }

@@ -19,8 +19,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Each round has one hand-over, one replacement and one snapshot.
-const ROUNDS_IN_CI: u64 = 2;
+const ROUNDS_IN_CI: u64 = 1;
+/// Each round has this many hand-overs and replacements, and one snapshot.
+const CHANGES_PER_ROUND: u64 = 3;
 /// After this many entries, every server has taken a snapshot and purged the entries before it.
 const ENTRIES_PER_SNAPSHOT_MAX: usize = 1700;
 
@@ -36,7 +37,7 @@ struct Run {
 impl Run {
     fn start(size: u64, rounds: u64, seed: u64) -> Self {
         let mut members = unstarted_group(size);
-        members.extend((size + 1..=size + rounds).map(newcomer));
+        members.extend((size + 1..=size + rounds * CHANGES_PER_ROUND).map(newcomer));
         let traps = members.iter_mut().map(|server| (server.config.id, Trap::install(server))).collect();
         let stream = Stream::start(&members, 1);
         let spares = members.split_off(size as usize);
@@ -117,14 +118,14 @@ impl Run {
         self.member(behind).kill();
         self.traps[&taker].arm(Trigger::Snapshot);
         let mut client = TestClient::of(&self.members);
-        let mut filling = tokio::spawn(async move { client.fill_log(ENTRIES_PER_SNAPSHOT_MAX, LIMIT).await });
+        let filling = tokio::spawn(async move { client.fill_log(ENTRIES_PER_SNAPSHOT_MAX, LIMIT).await });
         eventually("a snapshot is taken", async || self.traps[&taker].has_sprung()).await;
         self.kill_when_trapped(taker).await;
         if minority > 1 {
             self.stream.wait_for_progress(5).await;
         }
         self.member(taker).start();
-        (&mut filling).await.expect("no panic");
+        filling.await.expect("no panic");
 
         let triggers = [Trigger::Snapshot, Trigger::AfterCalls(self.random.gen_range(0..10))];
         for trigger in triggers {
@@ -156,15 +157,17 @@ async fn kill_at_random(size: u64) {
     let rounds = number_from_environment("CAPSTAN_KILL_ROUNDS").unwrap_or(ROUNDS_IN_CI);
     let (mut run, minority) = (Run::start(size, rounds, seed), size as usize / 2);
     run.check_members().await;
-    for _ in 0..rounds {
+    for change in 0..rounds * CHANGES_PER_ROUND {
         let successor = run.members.choose(&mut run.random).expect("a member").config.id;
         println!("the leader hands over to server {successor}");
         run.interrupt(Change::Lead(successor), minority).await;
         run.check_members().await;
         run.replace_member(minority).await;
         run.check_members().await;
-        run.interrupt_snapshots(minority).await;
-        run.check_members().await;
+        if change % CHANGES_PER_ROUND == 1 {
+            run.interrupt_snapshots(minority).await;
+            run.check_members().await;
+        }
     }
     run.stream.check(&run.members).await;
 }
