@@ -132,6 +132,17 @@ fn a_second_start_on_the_same_dir_is_the_same_cluster() {
 }
 
 #[test]
+fn meta_server_that_refuses_its_store_is_reported_and_the_cluster_runs_without_it() {
+    let mut dev = start();
+    assert_eq!(dev.process.stop(Signal::TERM).code(), Some(0));
+    std::fs::remove_dir_all(dev.dir().join("meta-1/store")).expect("the store is there");
+    dev.restart_with(&[]).expect("it gets ready again");
+    until("the reason is printed", || dev.output().contains("its store is missing or empty"));
+    assert_eq!(dev.output().matches("meta-1 does not start").count(), 1, "{}", dev.output());
+    assert_eq!(dev.admin.json(&["status"])["slots"]["served"], 16384);
+}
+
+#[test]
 fn killed_node_restarts_and_no_process_outlives_a_killed_cluster() {
     let dev = start();
     let before = dev.serving();

@@ -150,7 +150,9 @@ impl Directory {
         let (log, found) = LogStore::open(Arc::clone(&self.store))?;
         let LoadedRecords { identity, snapshot } = found;
         let machine = Machine::open(snapshot.as_deref())?;
-        let file = match disk.read(&self.member_file)? {
+        let in_file =
+            |error: io::Error| io::Error::new(error.kind(), format!("the file `{MEMBER_FILE}`: {error}"));
+        let file = match disk.read(&self.member_file).map_err(in_file)? {
             Some(bytes) => MemberRecord::decode(&bytes).map_or(MemberFile::Damaged, MemberFile::Intact),
             None => MemberFile::Missing,
         };

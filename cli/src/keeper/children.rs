@@ -27,8 +27,8 @@ use tokio::sync::{Notify, watch};
 /// Initial delay before a child is restarted. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Maximum restart delay for a data node that refuses to load its data. It is long because each restart adds
-/// an entry to the history.
+/// Maximum restart delay for a server that refuses to load its data. It is long because each restart of a
+/// data node adds an entry to the history.
 const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A child that has run this long counts as healthy, which resets its backoff.
 const HEALTHY_UPTIME: Duration = Duration::from_secs(10);
@@ -94,7 +94,7 @@ pub(crate) struct Server {
     /// Extra environment variables. Unlike arguments, they are not visible to other users of the host.
     pub(crate) variables: Vec<(String, String)>,
     pub(crate) log: PathBuf,
-    /// Whether this is a data node that has run before. If such a node refuses to start, the keeper retries
+    /// Whether the server has run before. If such a server refuses to start, the keeper retries
     /// it and keeps the other servers running, instead of failing.
     pub(crate) has_data: bool,
 }
@@ -185,7 +185,7 @@ pub(super) async fn keep_running(
     mut phase: watch::Receiver<Phase>,
 ) -> Result<(), String> {
     let mut pause = BACKOFF_MIN;
-    let (mut failures, mut was_healthy) = (0, false);
+    let (mut failures, mut was_healthy, mut has_shown_log) = (0, false, false);
     while inherited.is_some() || !phase.borrow_and_update().stops(server.kind) {
         let started = family.env.clock.boot();
         let (status, code) = match run_once(&server, inherited.take(), &family, &mut phase).await {
@@ -193,16 +193,19 @@ pub(super) async fn keep_running(
             Ok(Some(status)) => (status.to_string(), status.code()),
             Err(why) => (why.to_string(), None),
         };
-        let refuses = server.has_data && code == Some(Code::Refused as i32);
+        let is_refusal = code == Some(Code::Refused as i32);
+        let refuses = server.has_data && is_refusal;
         let healthy = !refuses && family.env.clock.boot().since(started) >= HEALTHY_UPTIME;
         failures = if healthy { 0 } else { failures + 1 };
         was_healthy |= healthy;
-        if refuses && failures == 1 {
+        has_shown_log &= !healthy;
+        if is_refusal && (refuses || was_healthy) && !has_shown_log {
             output::line(format!(
                 "{} does not start, and is tried again:\n{}",
                 server.name,
                 tail(&server.log)
             ));
+            has_shown_log = true;
         }
         if !refuses && failures >= FAILURES_MAX && !was_healthy && *phase.borrow() == Phase::Forming {
             return Err(format!(

@@ -87,7 +87,11 @@ impl Keeper {
         let dir = self.dir.join(&name).display().to_string();
         let fixed = [kind.subcommand(), "--port", &port.to_string(), "--dir", &dir].map(str::to_owned);
         let args = fixed.into_iter().chain(flags).collect();
-        let has_data = kind == Kind::Node && Path::new(&dir).join("data").exists();
+        let traces: &[&str] = match kind {
+            Kind::Node => &["data"],
+            Kind::Meta => &["store", "member"],
+        };
+        let has_data = traces.iter().any(|trace| Path::new(&dir).join(trace).exists());
         let log = self.dir.join("logs").join(format!("{name}.log"));
         Server { kind, name, port, metrics_port: None, args, variables: Vec::new(), log, has_data }
     }

@@ -116,10 +116,10 @@ async fn leave_change_to_successor(raft: &MetaRaft, wanted: &BTreeSet<u64>) -> S
 fn hand_over_status(error: HandOverError) -> Status {
     match error {
         HandOverError::NoSuccessor => refuse(error.to_string()),
-        HandOverError::NotLeader
-        | HandOverError::Behind(_)
-        | HandOverError::NoElection(_)
-        | HandOverError::OtherElected { .. } => Status::unavailable(format!("{error}: try again")),
+        HandOverError::Behind(_) => refuse(format!("{error}: see `capstan meta members`, and try again")),
+        HandOverError::NotLeader | HandOverError::NoElection(_) | HandOverError::OtherElected { .. } => {
+            Status::unavailable(format!("{error}: try again"))
+        }
     }
 }
 
@@ -199,7 +199,7 @@ fn free_number(raft: &MetaRaft, wanted: Option<u64>, offered: u64) -> Result<u64
     if let Some(wanted) = wanted {
         return match ever.contains(&wanted) {
             false => Ok(wanted),
-            true => Err(refuse(format!("number {wanted} was used before: give the new server a new one"))),
+            true => Err(refuse(format!("the id {wanted} was used before: give the new server another id"))),
         };
     }
     let next = ever.last().map_or(1, |last| last.saturating_add(1));
@@ -328,7 +328,9 @@ async fn hand_over(raft: &MetaRaft, to: Option<u64>) -> Result<(), Status> {
         }
         if status_of(raft.links(), &member).await.is_none() {
             let address = member.node.address;
-            return Err(refuse(format!("meta server {to} does not answer at {address}: start it first")));
+            return Err(refuse(format!(
+                "meta server {to} does not answer at {address}, or has lost its directory: start it, or see its log"
+            )));
         }
     }
     raft.hand_over(|id| to.is_none_or(|to| id == to)).await.map_err(hand_over_status)

@@ -7,7 +7,7 @@ use capstan_proto::timing::META_FAILOVER_MAX_MS;
 use std::time::Duration;
 
 /// How long the successor may take to catch up. The leader keeps working meanwhile.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the next leader. If the successor fails, an ordinary election follows.
 const NEXT_LEADER_TIMEOUT: Duration = Duration::from_millis(META_FAILOVER_MAX_MS + 500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

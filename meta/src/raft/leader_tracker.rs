@@ -106,6 +106,9 @@ impl LeaderTracker {
             if has_changed {
                 *self.seen.lock() = observe(&metrics.borrow_and_update(), self.clock.boot());
             }
+            if metrics.borrow_watched().running_state.is_err() {
+                break;
+            }
             let now = self.now();
             self.note(now);
             self.published.send_if_modified(|shown| {

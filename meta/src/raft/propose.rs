@@ -23,6 +23,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 /// How long a proposal waits for its outcome. After that, the outcome of a command that was already written
 /// is unknown.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a proposal that has no outcome yet checks that this server still leads.
+const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of commands waiting to be written.
 const QUEUED_COMMANDS_MAX: usize = 4096;
 /// The maximum number of entries being written or replicated at once. Commands that arrive meanwhile are
@@ -98,17 +100,19 @@ fn claim(stage: &AtomicU8, to: u8) -> bool {
 #[derive(Clone)]
 pub(super) struct Proposals {
     queue: mpsc::Sender<QueuedCommand>,
+    lead: LeaderTracker,
 }
 
 impl Proposals {
     /// Starts the writer task, which exits when the last clone of the returned handle is dropped.
     pub(super) fn start(env: &Env, raft: Raft, lead: LeaderTracker) -> Self {
         let (queue, items) = mpsc::channel(QUEUED_COMMANDS_MAX);
-        tokio::spawn(write(env.clone(), raft, lead, items));
-        Self { queue }
+        tokio::spawn(write(env.clone(), raft, lead.clone(), items));
+        Self { queue, lead }
     }
 
-    /// Proposes one command and waits at most [`PROPOSE_TIMEOUT`] for its outcome.
+    /// Proposes one command and waits for its outcome, for at most [`PROPOSE_TIMEOUT`] and only while this
+    /// server leads.
     pub(super) async fn propose(&self, command: Command) -> Answer {
         let bytes = size(&command)?;
         let (answer, answered) = oneshot::channel();
@@ -119,7 +123,15 @@ impl Proposals {
             Err(mpsc::error::TrySendError::Full(_)) => return Err(ProposeError::Busy),
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(ProposeError::Stopping),
         }
-        match tokio::time::timeout(PROPOSE_TIMEOUT, answered).await {
+        let result = tokio::select! {
+            biased;
+            result = tokio::time::timeout(PROPOSE_TIMEOUT, answered) => result,
+            () = self.leadership_lost() => return Err(match claim(&stage, ABANDONED) {
+                true => ProposeError::NotLeader { leader: None },
+                false => ProposeError::Unknown("this server lost its leadership in the meantime".to_owned()),
+            }),
+        };
+        match result {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) if claim(&stage, ABANDONED) => Err(ProposeError::Stopping),
             Ok(Err(_)) => Err(ProposeError::Unknown("this meta server stopped".to_owned())),
@@ -127,6 +139,17 @@ impl Proposals {
             Err(_) => {
                 let text = format!("no quorum confirmed it within {} s", PROPOSE_TIMEOUT.as_secs());
                 Err(ProposeError::Unknown(text))
+            }
+        }
+    }
+
+    /// Waits until this server no longer leads. openraft gives no answer then if it is blocked on the disk,
+    /// or hears from no other server.
+    async fn leadership_lost(&self) {
+        loop {
+            tokio::time::sleep(LEADERSHIP_POLL_INTERVAL).await;
+            if self.lead.mine().is_none() {
+                return;
             }
         }
     }

@@ -54,6 +54,10 @@ async fn changes_fail_in_bounded_time_until_the_quorum_returns() {
     let id = lonely.fresh_id();
     let answer = lonely.set(id, "1000", Duration::from_secs(1)).await;
     assert!(matches!(answer, Answer::Unknown(_)), "{answer:?}");
+    assert!(
+        !format!("{answer:?}").contains("within 5 s"),
+        "it waits although it no longer leads: {answer:?}"
+    );
     assert!(!format!("{answer:?}").contains(NO_ANSWER), "the server itself must give up: {answer:?}");
     let members = lonely.members().await.expect("any server shows the members");
     assert!(!members.quorum, "a leader without a quorum says that it has one");

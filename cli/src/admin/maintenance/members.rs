@@ -16,6 +16,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of polls after a leadership transfer, enough for the new leader to reach its quorum.
 const POLLS_MAX: u32 = 40;
+const ADDRESSES_ADVICE: &str = "a data node looks for a new meta leader only at the addresses in its --meta. If the \
+    addresses of the group have changed, update --meta everywhere, and restart the nodes one at a time";
 
 #[derive(Serialize)]
 struct MemberEntry {
@@ -50,6 +52,7 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
     let mut reply = match args.change {
         None => client.group().await?,
         Some(change) if args.step.dry_run => {
+            client.require_quorum().await?;
             let said = preview(&change, &client.group().await?.members).map_err(Ended::refused)?;
             return to_wire(change).map(|_| print_dry_run(&said, args.options.json));
         }
@@ -57,7 +60,8 @@ pub(super) async fn run(args: MembersArgs) -> Result<Ended, Ended> {
             let (change, given) = to_wire(change)?;
             let request = begin_request(&mut client, given).await?;
             let reply = client.change_members(request, &author(), change).await?;
-            // A leader that has removed itself answers before the next one is elected.
+            crate::logging::error(ADDRESSES_ADVICE);
+            // A leader of release 0.3.0 that has removed itself answers before the next one is elected.
             if reply.quorum { reply } else { client.group().await.unwrap_or(reply) }
         }
     };
@@ -146,11 +150,28 @@ fn preview(change: &MembersChange, members: &[v1::Member]) -> Result<String, Str
     let joins = |id, address| format!("meta server {id} at {address} joins the group");
     Ok(match change {
         MembersChange::Add { id, address, .. } => joins(id, address),
-        MembersChange::Remove { id, .. } => leaves(id)?,
+        MembersChange::Remove { id, .. } => {
+            let said = leaves(id)?;
+            check_remaining_voters(members, *id)?;
+            said
+        }
         MembersChange::Replace { old, id, address, .. } => {
             format!("{}; {}", joins(id, address), leaves(old)?)
         }
     })
+}
+
+/// Checks that a majority of the voters other than `removed` is reachable, as the leader does.
+fn check_remaining_voters(members: &[v1::Member], removed: u64) -> Result<(), String> {
+    let remaining = members.iter().filter(|member| member.voter && member.id != removed);
+    match (remaining.clone().count(), remaining.filter(|member| member.reachable).count()) {
+        (0, _) => Err("the last meta server cannot be removed".to_owned()),
+        (voters, reachable) if reachable * 2 <= voters => Err(format!(
+            "of the {voters} voters that would remain only {reachable} are reachable, which is not a majority: \
+             bring them back first"
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn to_wire(change: MembersChange) -> Result<(Change, Option<capstan_proto::ids::RequestId>), Ended> {
@@ -205,8 +226,9 @@ fn print(reply: v1::MembersReply, json: bool) {
             (true, true) => "yes, but its disk is stalled",
             (false, _) => "no",
         };
-        let (id, applied, lag) = (row.id.to_string(), row.applied.to_string(), row.lag.to_string());
-        vec![id, row.address, part.to_owned(), answers.to_owned(), applied, lag, row.software]
+        let [applied, lag] = [row.applied, row.lag]
+            .map(|count| if row.reachable { count.to_string() } else { "-".to_owned() });
+        vec![row.id.to_string(), row.address, part.to_owned(), answers.to_owned(), applied, lag, row.software]
     };
     let header = ["ID", "ADDRESS", "ROLE", "REACHABLE", "APPLIED", "LAG", "SOFTWARE"];
     output::table(&header, members.members.into_iter().map(cells));
@@ -218,6 +240,20 @@ fn print(reply: v1::MembersReply, json: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dry_run_refuses_a_removal_that_leaves_no_reachable_majority() {
+        let members = [(1, true), (2, true), (3, false)].map(|(id, reachable)| v1::Member {
+            id,
+            voter: true,
+            reachable,
+            ..Default::default()
+        });
+        let remove = |id, members| preview(&MembersChange::Remove { id, request_id: None }, members);
+        assert!(remove(3, &members).is_ok());
+        assert!(remove(2, &members).is_err_and(|why| why.contains("not a majority")));
+        assert!(remove(1, &members[..1]).is_err_and(|why| why.contains("last meta server")));
+    }
 
     #[test]
     fn transfer_succeeds_only_if_the_named_server_leads() {
