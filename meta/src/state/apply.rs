@@ -97,14 +97,21 @@ impl State {
         if self.topology.group.is_none() && !matches!(command.operation, Operation::Found { .. }) {
             return Err(Rejection::NotFounded);
         }
-        let read;
-        let operation = match &command.operation {
+        match &command.operation {
             Operation::Message(message) => {
-                read = message.read().map_err(levels::unreadable)?;
-                &read
+                self.judge_operation(entry, command, &message.read().map_err(levels::unreadable)?)
             }
-            operation => operation,
-        };
+            operation => self.judge_operation(entry, command, operation),
+        }
+    }
+
+    /// Judges `operation`, which is that of `command` after it has been decoded.
+    fn judge_operation(
+        &self,
+        entry: Entry,
+        command: &Command,
+        operation: &Operation,
+    ) -> Result<Change, Rejection> {
         let (Switches { rules, planted }, now) = (entry.switches, self.latest.max(command.at));
         match operation {
             Operation::Found { group } => members::found(self, *group),

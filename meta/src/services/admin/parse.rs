@@ -22,18 +22,7 @@ pub(super) fn operation(verb: v1::Verb, who: &str) -> Result<Operation, Status> 
     let verb =
         verb.verb.ok_or_else(|| invalid_argument("this version does not know the requested operation"))?;
     Ok(match verb {
-        v1::verb::Verb::Join(join) => {
-            let node = NodeId::from_slice(&join.node).map_err(invalid_argument)?;
-            let role = match join.shard {
-                Some(shard) => {
-                    JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(invalid_argument)? }
-                }
-                None => JoinRole::Primary {
-                    new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)?,
-                },
-            };
-            Operation::Join { node, role }
-        }
+        v1::verb::Verb::Join(join) => join_operation(join)?,
         v1::verb::Verb::AddSlots(add) => {
             let ranges: Result<Vec<SlotRange>, BadMessage> =
                 add.runs.into_iter().map(TryInto::try_into).collect();
@@ -88,6 +77,17 @@ pub(super) fn operation(verb: v1::Verb, who: &str) -> Result<Operation, Status> 
             return Err(invalid_argument("only the meta leader can decide this request"));
         }
     })
+}
+
+fn join_operation(join: v1::JoinVerb) -> Result<Operation, Status> {
+    let node = NodeId::from_slice(&join.node).map_err(invalid_argument)?;
+    let role = match join.shard {
+        Some(shard) => JoinRole::Replica { shard: ShardId::from_slice(&shard).map_err(invalid_argument)? },
+        None => {
+            JoinRole::Primary { new_shard: ShardId::from_slice(&join.new_shard).map_err(invalid_argument)? }
+        }
+    };
+    Ok(Operation::Join { node, role })
 }
 
 pub(super) fn parse_failover(failover: &v1::FailoverVerb, who: &str) -> Result<ManualFailover, Status> {

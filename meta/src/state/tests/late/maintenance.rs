@@ -41,19 +41,7 @@ pub(super) fn cases() -> Vec<Case> {
             },
             Expected::NoChange(Done::Updated),
         ),
-        case(
-            "a library, after it was deleted",
-            |bench| {
-                bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
-                let library = Library { name: "a".into(), code: b"code".to_vec(), functions: Vec::new() };
-                Operation::Libraries(LibraryChange::Load {
-                    libraries: vec![library.into()],
-                    policy: Policy::Append,
-                })
-            },
-            |bench| drop(bench.done(Operation::Libraries(LibraryChange::Delete { name: "a".into() }))),
-            Expected::NewRequest,
-        ),
+        library(),
         configured_user(),
         revocation(),
         fence(),
@@ -84,6 +72,22 @@ pub(super) fn cases() -> Vec<Case> {
             Expected::Refused("NOTRESTORED"),
         ),
     ]
+}
+
+fn library() -> Case {
+    Case {
+        what: "a library, after it was deleted",
+        command: |bench| {
+            bench.done(Operation::Raise { level: Level::SIXTH, evidence: String::new() });
+            let library = Library { name: "a".into(), code: b"code".to_vec(), functions: Vec::new() };
+            Operation::Libraries(LibraryChange::Load {
+                libraries: vec![library.into()],
+                policy: Policy::Append,
+            })
+        },
+        moves_on: |bench| drop(bench.done(Operation::Libraries(LibraryChange::Delete { name: "a".into() }))),
+        then: Expected::NewRequest,
+    }
 }
 
 fn configured_user() -> Case {
