@@ -4,6 +4,8 @@
 //!
 //! `CAPSTAN_SEED` sets the choices, though not the timing. `CAPSTAN_KILL_ROUNDS` makes a run longer.
 
+#![expect(clippy::print_stdout, reason = "the output shows the seed and the steps of a failed run")]
+
 use crate::asker::TestClient;
 use crate::membership::{newcomer, replace};
 use crate::servers::{Server, unstarted_group};
