@@ -158,10 +158,11 @@ pub(super) fn run_command(
 }
 
 /// Returns whether a command's reply may be sent only while the lease holds. That is not so for a replica's
-/// reads, or for INFO on a node without a lease.
+/// reads.
 ///
 /// A strict primary reveals data only under its lease, even for a command without keys (I8). Keyless commands
-/// that may run during loading reveal no data, so INFO replies even while the node waits for the in-sync set.
+/// that may run during loading reveal no data, so INFO replies even if the lease has just expired, or the
+/// node waits for the in-sync set.
 #[inline]
 fn depends_on_lease(
     core: &NodeCore,
@@ -173,11 +174,11 @@ fn depends_on_lease(
     // `leased` was read before the lanes were locked. The command depends on that lease even if it has been
     // released since.
     let is_covered = || leased || core.engine.serving.covers(now.boot);
+    let reveals_data = |by: Flags| holds_lanes || flags.intersects(by) && !flags.contains(Flags::LOADING);
     if !core.engine.log.in_sync().is_strict() {
-        return Ok((holds_lanes || flags.contains(Flags::WHOLE_NODE)) && is_covered());
+        return Ok(reveals_data(Flags::WHOLE_NODE) && is_covered());
     }
-    let tells = holds_lanes
-        || flags.intersects(Flags::WHOLE_NODE.union(Flags::READONLY)) && !flags.contains(Flags::LOADING);
+    let tells = reveals_data(Flags::WHOLE_NODE.union(Flags::READONLY));
     match tells && is_covered() {
         false if tells && call.keys.is_empty() => Err(locks::without_lease(core, now, None)),
         under_lease => Ok(under_lease),

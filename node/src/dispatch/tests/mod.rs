@@ -363,6 +363,16 @@ fn replies_allowed_without_a_lease_do_not_depend_on_it() {
 }
 
 #[test]
+fn reply_of_info_does_not_depend_on_a_lease_that_is_about_to_expire() {
+    let mut bench = Bench::new();
+    bench.core.engine.serving.set_until(BootInstant(1000));
+    for (command, depends_on_lease) in [("INFO", false), ("CONFIG RESETSTAT", false), ("DBSIZE", true)] {
+        bench.arrive(format!("{command}\n").as_bytes());
+        assert_eq!(bench.run().2.under_lease, depends_on_lease, "{command}");
+    }
+}
+
+#[test]
 fn long_command_checks_the_lease_after_it_gets_its_lane() {
     let mut bench = Bench::new();
     bench.core.engine.serving.set_until(BootInstant(1000));
