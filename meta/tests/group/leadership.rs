@@ -82,11 +82,14 @@ async fn await_redirect(asker: &mut TestClient, server: &Server, leader: Option<
 async fn a_restarted_server_that_is_unreachable_does_not_disturb_the_leader() {
     let (mut servers, net) = named_group(3);
     let mut asker = TestClient::of(&servers);
+    // A server stores its commit index with the next entry. Without one it would not know its group after
+    // the restart, and would answer no read until it hears the leader.
+    commit_on(&mut asker, &servers).await;
     commit_on(&mut asker, &servers).await;
     let before = leadership(&mut asker).await;
     let follower = &mut servers[(before.0 + 1) % 3];
     net.set(&[follower.address(), &name_of(follower.address())]);
-    follower.kill();
+    follower.kill_without_power_failure();
     follower.start();
     await_redirect(&mut asker, follower, None).await;
     tokio::time::sleep(SEVERAL_ELECTIONS).await;
