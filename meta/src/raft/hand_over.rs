@@ -41,7 +41,11 @@ impl MetaRaft {
         let last_index = self.metrics().last_log_index;
         let has_caught_up = |row: &MemberRow| row.id == successor && row.matched >= last_index;
         let catching_up = poll(CATCH_UP_TIMEOUT, || self.members().into_iter().find(has_caught_up));
-        catching_up.await.ok_or(HandOverError::Behind(successor))?;
+        if catching_up.await.is_none() {
+            // Only a leader knows how far the others are.
+            let still_leads = self.leads() == Some(mine);
+            return Err(if still_leads { HandOverError::Behind(successor) } else { HandOverError::NotLeader });
+        }
 
         *self.shared.successor.lock() = Some((Vote::new_committed(mine.term, mine.node.0), successor));
         self.shared
