@@ -143,6 +143,17 @@ fn meta_server_that_refuses_its_store_is_reported_and_the_cluster_runs_without_i
 }
 
 #[test]
+fn start_fails_if_a_majority_of_the_meta_servers_refuse_their_stores() {
+    let mut dev = start();
+    assert_eq!(dev.process.stop(Signal::TERM).code(), Some(0));
+    for store in ["meta-1/store", "meta-3/store"] {
+        std::fs::remove_dir_all(dev.dir().join(store)).expect("the store is there");
+    }
+    dev.restart_with(&[]).expect_err("it exits");
+    assert!(dev.output().contains("exited 5 times while starting"), "{}", dev.output());
+}
+
+#[test]
 fn killed_node_restarts_and_no_process_outlives_a_killed_cluster() {
     let dev = start();
     let before = dev.serving();

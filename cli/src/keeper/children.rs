@@ -14,7 +14,7 @@ use crate::{notify, servers};
 use capstan_proto::env::Env;
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -27,8 +27,8 @@ use tokio::sync::{Notify, watch};
 /// Initial delay before a child is restarted. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Maximum restart delay for a server that refuses to load its data. It is long because each restart of a
-/// data node adds an entry to the history.
+/// Maximum restart delay for a data node that refuses to load its data. It is long because each restart adds
+/// an entry to the history.
 const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A child that has run this long counts as healthy, which resets its backoff.
 const HEALTHY_UPTIME: Duration = Duration::from_secs(10);
@@ -111,10 +111,14 @@ pub(super) struct ChildProcesses {
     pub(super) loading: Notify,
     /// One report for each data node that did not stop cleanly.
     pub(super) failed_stops: RefCell<Vec<String>>,
+    /// The ports of the meta servers that keep refusing to start.
+    refusing_metas: RefCell<BTreeSet<u16>>,
+    /// The size of the meta group, if all its servers are children.
+    group_size: Option<usize>,
 }
 
 impl ChildProcesses {
-    pub(super) fn new(env: &Env, dir: &Path) -> Rc<Self> {
+    pub(super) fn new(env: &Env, dir: &Path, group_size: Option<usize>) -> Rc<Self> {
         let [serving, supervisors] = ["pids", "supervisors"].map(|name| PidFile::new(env, dir.join(name)));
         Rc::new(Self {
             env: env.clone(),
@@ -123,7 +127,17 @@ impl ChildProcesses {
             meta_reexecuted: Notify::new(),
             loading: Notify::new(),
             failed_stops: RefCell::default(),
+            refusing_metas: RefCell::default(),
+            group_size,
         })
+    }
+
+    /// Records that `server` keeps refusing to start. Returns whether the cluster can form without all such
+    /// servers.
+    fn can_form_without(&self, server: &Server) -> bool {
+        let mut refusing = self.refusing_metas.borrow_mut();
+        refusing.extend((server.kind == Kind::Meta).then_some(server.port));
+        self.group_size.is_none_or(|size| 2 * refusing.len() < size)
     }
 
     /// Returns the server's running process if the keeper started it before the keeper re-executed itself.
@@ -195,7 +209,10 @@ pub(super) async fn keep_running(
         };
         let is_refusal = code == Some(Code::Refused as i32);
         let refuses = server.has_data && is_refusal;
-        let healthy = !refuses && family.env.clock.boot().since(started) >= HEALTHY_UPTIME;
+        // A data node may load for a long time before it refuses. A meta server refuses at once, and also
+        // exits with that code when its disk fails later.
+        let is_unloadable = refuses && server.kind == Kind::Node;
+        let healthy = !is_unloadable && family.env.clock.boot().since(started) >= HEALTHY_UPTIME;
         failures = if healthy { 0 } else { failures + 1 };
         was_healthy |= healthy;
         has_shown_log &= !healthy;
@@ -207,7 +224,8 @@ pub(super) async fn keep_running(
             ));
             has_shown_log = true;
         }
-        if !refuses && failures >= FAILURES_MAX && !was_healthy && *phase.borrow() == Phase::Forming {
+        let never_starts = failures >= FAILURES_MAX && !was_healthy && *phase.borrow() == Phase::Forming;
+        if never_starts && !(refuses && family.can_form_without(&server)) {
             return Err(format!(
                 "{} exited {failures} times while starting ({status}):\n{}",
                 server.name,
@@ -220,7 +238,7 @@ pub(super) async fn keep_running(
             () = tokio::time::sleep(pause) => {}
             () = stop_requested(&mut phase, server.kind) => return Ok(()),
         }
-        pause = (pause * 2).min(if refuses { REFUSED_BACKOFF_MAX } else { BACKOFF_MAX });
+        pause = (pause * 2).min(if is_unloadable { REFUSED_BACKOFF_MAX } else { BACKOFF_MAX });
     }
     Ok(())
 }

@@ -125,7 +125,9 @@ impl Keeper {
     ) -> Result<Ended, Ended> {
         let mut signals = Signals::new()
             .map_err(|why| Ended::refused(format!("signal handlers cannot be installed: {why}")))?;
-        let family = ChildProcesses::new(&self.env, &self.dir);
+        let meta_count = servers.iter().filter(|server| server.kind == Kind::Meta).count();
+        let group_size = (self.extent == Extent::Cluster).then_some(meta_count);
+        let family = ChildProcesses::new(&self.env, &self.dir, group_size);
         let inherited: Vec<_> = servers.iter().map(|server| family.inherit(server)).collect();
         let (phase, watching) = watch::channel(Phase::Forming);
         match inherited.iter().any(Option::is_some) {
