@@ -5,6 +5,12 @@ pub(crate) use crate::time::{duration, time};
 use comfy_table::{ColumnConstraint, Table, Width, presets};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
+use std::rc::Rc;
+
+tokio::task_local! {
+    /// Takes the lines that a subcommand prints while the console runs it.
+    static CAPTURE: Rc<dyn Fn(&str)>;
+}
 
 /// Maximum line width on a terminal.
 pub(crate) const WIDTH: usize = 100;
@@ -81,15 +87,23 @@ pub(crate) fn text(text: &str) -> Result<(), Ended> {
     write(text, "").map_err(|_| Ended::Success)
 }
 
+/// Runs `subcommand`, and passes what it prints to `take` instead of stdout.
+pub(crate) async fn capture<T>(take: impl Fn(&str) + 'static, subcommand: impl Future<Output = T>) -> T {
+    CAPTURE.scope(Rc::new(take), subcommand).await
+}
+
 fn write(text: &str, end: &str) -> std::io::Result<()> {
+    if CAPTURE.try_with(|take| take(text)).is_ok() {
+        return Ok(());
+    }
     let mut out = std::io::stdout().lock();
     write!(out, "{text}{end}")?;
     out.flush()
 }
 
-/// Returns whether stdout is a terminal.
+/// Returns whether what is printed goes to a terminal.
 pub(crate) fn on_a_terminal() -> bool {
-    std::io::stdout().is_terminal()
+    CAPTURE.try_with(|_| ()).is_err() && std::io::stdout().is_terminal()
 }
 
 /// Prints an explanation below a table, on a terminal only: a script gets the rows alone.
@@ -159,9 +173,12 @@ fn lay_out(rows: &[Vec<String>], width: usize) -> Vec<String> {
     table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// Escapes control characters, so that the text cannot break a row or control the terminal.
+/// Escapes control characters, so that the text cannot break a row, control the terminal or change the
+/// direction of the text after it.
 pub(crate) fn printable(text: &str) -> String {
-    let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    let is_control =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let escaped = |c: char| if is_control(c) { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(escaped).collect()
 }
 

@@ -43,6 +43,11 @@ pub(crate) fn make(env: &Env, path: &Path) -> io::Result<()> {
     let mut bytes = [0; 32];
     env.random.fill(&mut bytes);
     let text: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+    write_unless_present(path, &text)
+}
+
+/// Creates a file with the line `text` that only its owner can read, unless the file already exists.
+pub(crate) fn write_unless_present(path: &Path, text: &str) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }

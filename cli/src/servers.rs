@@ -1,6 +1,7 @@
 //! Starts a data node or a meta server: loads the settings and the secret, builds a runtime, and handles stop
 //! signals. The servers themselves are in their own crates.
 
+use crate::admin::console;
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
 use crate::supervisor::{Announce, Respawn, Supervisor};
@@ -241,7 +242,7 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         Err(ended) => return ended,
     };
     let metrics_bind = args.metrics_bind.filter(|it| !it.trim().is_empty()).unwrap_or(args.bind.clone());
-    let bind = if args.bind.contains(':') { format!("[{}]", args.bind) } else { args.bind };
+    let bind = if args.bind.contains(':') { format!("[{}]", args.bind) } else { args.bind.clone() };
     let config = MetaConfig {
         id: args.id,
         listen: format!("{bind}:{}", args.port),
@@ -262,6 +263,11 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
             0 => None,
             port => Some(Endpoint::start(&env, &metrics_bind, port, monitor).await.map_err(Ended::refused)?),
         };
+        let has_tls = env.net.tls().is_some() && args.tls.tls_cluster.as_deref() != Some("no");
+        console::start(
+            &args.console,
+            console::MetaServer { env: &env, config: &config, bind: &args.bind, has_tls },
+        )?;
         let loading = tokio::spawn(report_loading());
         // The server first polls this future once its store is loaded and its port is open, so readiness is
         // reported here. It does not wait for a quorum, so that the servers of a group can be started one

@@ -27,6 +27,11 @@ pub(crate) fn time_of_day(ms: u64) -> String {
     utc(ms).strftime("%H:%M:%S UTC").to_string()
 }
 
+/// Formats Unix milliseconds as the date `2026-11-22` and the time `20:07:44.123`, both in UTC.
+pub(crate) fn day_and_clock(ms: u64) -> (String, String) {
+    (utc(ms).date().to_string(), format!("{:.3}", utc(ms).time()))
+}
+
 /// Formats a range of Unix milliseconds as `between 20:07:44.123 and 20:07:44.200 UTC`, with dates if they
 /// differ.
 pub(crate) fn between(from_ms: u64, until_ms: u64) -> String {

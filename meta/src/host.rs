@@ -9,6 +9,7 @@ use crate::directory::{Directory, Loaded};
 use crate::members::reachability::Callers;
 use crate::raft::wire::MemberIdentity;
 use crate::raft::{Identity, Links, LogStore, Machine, MetaRaft};
+use crate::usage::UsageStore;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
@@ -38,6 +39,7 @@ pub(crate) struct Host {
     pub(crate) links: Links,
     /// The data nodes that have recently called this server.
     pub(crate) callers: Arc<Callers>,
+    pub(crate) usage: UsageStore,
     directory: Directory,
     identity: Mutex<Identity>,
     /// This server's id in the group, once it has one.
@@ -61,6 +63,7 @@ impl Host {
         Self {
             started: env.clock.boot(),
             callers: Callers::new(Arc::clone(&env.clock)),
+            usage: UsageStore::default(),
             env,
             address,
             peers,

@@ -18,3 +18,4 @@ pub mod raft;
 pub mod server;
 mod services;
 pub mod state;
+pub mod usage;

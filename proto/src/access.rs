@@ -4,6 +4,7 @@
 //! A token is 256 random bits, so a single round of SHA-256 is enough for its stored form.
 
 use crate::env::{Random, UnixMs};
+use crate::level::Level;
 use crate::rpc::convert::BadMessage;
 use crate::rpc::v1::{self, access_change::Change as Wire};
 use sha2::{Digest, Sha256};
@@ -13,6 +14,9 @@ use std::str::FromStr;
 /// The prefix of every token, so that people and secret scanners can recognise it.
 const TOKEN_PREFIX: &str = "capstan_";
 const TOKEN_BYTES: usize = 32;
+/// The gRPC header with which a caller that has the cluster secret limits a call to the role of an
+/// [`Identity`], which also becomes the author of the change.
+pub const ON_BEHALF_HEADER: &str = "capstan-on-behalf-of";
 /// The maximum length of a name, in characters. This is the limit of a common name in X.509.
 const NAME_CHARS_MAX: usize = 64;
 
@@ -118,6 +122,12 @@ impl Identity {
         (fits && is_valid).then(|| Self { kind, name: name.to_owned() }).ok_or(rule)
     }
 
+    /// Parses the form that `Display` writes, such as `token:alice`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        Kind::of_author(text).and_then(|(kind, name)| Self::new(kind, name).ok())
+    }
+
     #[must_use]
     pub const fn kind(&self) -> Kind {
         self.kind
@@ -169,6 +179,13 @@ impl Token {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct TokenHash([u8; 32]);
 
+impl TokenHash {
+    #[must_use]
+    pub const fn as_bytes(&self) -> &[u8; 32] {
+        &self.0
+    }
+}
+
 impl fmt::Debug for TokenHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TokenHash")
@@ -186,6 +203,8 @@ pub struct Credential {
     pub granted: UnixMs,
     /// The administrator who granted the role.
     pub granted_by: String,
+    /// The time from which the credential is refused, if there is one.
+    pub expires: Option<UnixMs>,
 }
 
 impl Credential {
@@ -193,7 +212,12 @@ impl Credential {
     /// the request is applied.
     #[must_use]
     pub fn asked(identity: Identity, role: Role, hash: Option<TokenHash>) -> Self {
-        Self { identity, role, hash, granted: UnixMs::default(), granted_by: String::new() }
+        Self { identity, role, hash, granted: UnixMs::default(), granted_by: String::new(), expires: None }
+    }
+
+    #[must_use]
+    pub fn has_expired(&self, now: UnixMs) -> bool {
+        self.expires.is_some_and(|expires| expires <= now)
     }
 
     /// Converts to the message used in responses, which omits the hash.
@@ -203,6 +227,7 @@ impl Credential {
             role: self.role.word().to_owned(),
             granted_ms: self.granted.0,
             granted_by: self.granted_by.clone(),
+            expires_ms: self.expires.map_or(0, |expires| expires.0),
             ..(&self.identity).into()
         }
     }
@@ -222,6 +247,17 @@ pub enum AccessChange {
     Grant(Credential),
     /// Removes a credential.
     Revoke(Identity),
+}
+
+impl AccessChange {
+    /// Returns the feature level that this change needs.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Grant(Credential { expires: Some(_), .. }) => Level::EIGHTH,
+            Self::Grant(_) | Self::Revoke(_) => Level::SIXTH,
+        }
+    }
 }
 
 fn bad(field: &'static str, why: &str) -> BadMessage {
@@ -257,7 +293,9 @@ impl TryFrom<v1::Credential> for Credential {
             }
         };
         let role = Role::from_str(&read.role).map_err(|why| bad("role", why))?;
-        Ok(Self { identity, role, hash, granted: UnixMs(read.granted_ms), granted_by: read.granted_by })
+        let (granted, expires) =
+            (UnixMs(read.granted_ms), (read.expires_ms != 0).then_some(UnixMs(read.expires_ms)));
+        Ok(Self { identity, role, hash, granted, granted_by: read.granted_by, expires })
     }
 }
 
@@ -277,8 +315,8 @@ impl TryFrom<v1::AccessChange> for AccessChange {
     fn try_from(read: v1::AccessChange) -> Result<Self, BadMessage> {
         Ok(match read.change.ok_or(BadMessage::Missing("change"))? {
             Wire::Grant(granted) => {
-                let Credential { identity, role, hash, .. } = granted.try_into()?;
-                Self::Grant(Credential::asked(identity, role, hash))
+                let Credential { identity, role, hash, expires, .. } = granted.try_into()?;
+                Self::Grant(Credential { expires, ..Credential::asked(identity, role, hash) })
             }
             Wire::Revoke(revoked) => Self::Revoke((&revoked).try_into()?),
         })

@@ -20,6 +20,7 @@ pub mod reach;
 pub mod rpc;
 pub mod settings;
 pub mod topology;
+pub mod usage;
 pub mod users;
 pub mod witness;
 

@@ -14,6 +14,7 @@ pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ende
     let consequence = match command {
         AdminCommand::Monitoring(Monitoring::Status(args)) if args.watch => return Ended::Success,
         AdminCommand::Monitoring(Monitoring::History(args)) if args.follow => return Ended::Success,
+        AdminCommand::Monitoring(Monitoring::Top(args)) if !args.once => return Ended::Success,
         AdminCommand::Monitoring(_)
         | AdminCommand::Maintenance(Maintenance::Outcome(_))
         | AdminCommand::Recovery(Recovery::Verify(_) | Recovery::Inspect(_) | Recovery::Aside(_)) => {

@@ -5,7 +5,7 @@ use crate::args::options::AdminOptions;
 use crate::output::Ended;
 use crate::{secret, tls};
 use capstan_io::tls::Connector;
-use capstan_proto::access::Token;
+use capstan_proto::access::{Identity, ON_BEHALF_HEADER, Token};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use capstan_proto::rpc::login::{self, TokenTransport};
@@ -24,21 +24,24 @@ const TOKEN_VARIABLE: &str = "CAPSTAN_TOKEN";
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 
 /// The credential presented to a meta server.
+#[derive(Clone)]
 pub(super) enum Login {
     /// The cluster secret. It may be unset, for servers that run without one.
     Secret(Secret),
     Token(Token, TokenTransport),
     Certificate(Connector),
+    /// The cluster secret, limited to the role of the console's user if that user has a token.
+    Console(Secret, Option<Identity>),
 }
 
-/// A gRPC interceptor that adds the admin token, if there is one, to each request.
+/// A gRPC interceptor that adds the header which names the caller, if there is one, to each request.
 #[derive(Clone)]
-pub(super) struct Bearer(Option<AsciiMetadataValue>);
+pub(super) struct Bearer(Option<(&'static str, AsciiMetadataValue)>);
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(value) = &self.0 {
-            request.metadata_mut().insert("authorization", value.clone());
+        if let Some((name, value)) = &self.0 {
+            request.metadata_mut().insert(*name, value.clone());
         }
         Ok(request)
     }
@@ -70,21 +73,35 @@ impl Login {
 
     pub(super) fn channel(&self, env: &Env, address: &str) -> Result<Channel, BadAddress> {
         match self {
-            Self::Secret(secret) => transport::channel(env, secret, address),
+            Self::Secret(secret) | Self::Console(secret, _) => transport::channel(env, secret, address),
             Self::Token(_, way) => login::for_token(env, way, address),
             Self::Certificate(tls) => login::for_certificate(env, tls, address),
         }
     }
 
     pub(super) fn bearer(&self) -> Bearer {
-        let Self::Token(token, _) = self else { return Bearer(None) };
-        let mut value: Option<AsciiMetadataValue> = format!("Bearer {}", token.reveal()).parse().ok();
-        value.iter_mut().for_each(|value| value.set_sensitive(true));
-        Bearer(value)
+        let (name, text) = match self {
+            Self::Token(token, _) => ("authorization", format!("Bearer {}", token.reveal())),
+            Self::Console(_, Some(identity)) => (ON_BEHALF_HEADER, identity.to_string()),
+            Self::Secret(_) | Self::Certificate(_) | Self::Console(_, None) => return Bearer(None),
+        };
+        // An empty header is refused, whereas none at all could give the rights of the secret.
+        let mut value = text.parse().unwrap_or_else(|_| AsciiMetadataValue::from_static(""));
+        value.set_sensitive(true);
+        Bearer(Some((name, value)))
+    }
+
+    /// Returns the author that a change should claim, given that of the subcommand.
+    pub(super) fn author(&self, of_subcommand: &str) -> String {
+        match self {
+            Self::Console(_, Some(identity)) => identity.to_string(),
+            Self::Console(_, None) => "console".to_owned(),
+            Self::Secret(_) | Self::Token(..) | Self::Certificate(_) => of_subcommand.to_owned(),
+        }
     }
 
     pub(super) const fn has_secret(&self) -> bool {
-        matches!(self, Self::Secret(secret) if secret.is_set())
+        matches!(self, Self::Secret(secret) | Self::Console(secret, _) if secret.is_set())
     }
 
     /// Returns the TLS connector of a token login, for connecting to the client ports of data nodes.

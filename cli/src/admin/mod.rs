@@ -2,12 +2,14 @@
 //!
 //! There is one directory for each group of `capstan --help`. The files beside them are shared: [`client`]
 //! calls the meta group, [`peer`] and [`client_port`] call a data node's two ports, [`view`] holds the
-//! cluster state, and [`names`] resolves the names that users type.
+//! cluster state, and [`names`] resolves the names that users type. [`live`] follows the cluster for
+//! `capstan top` and for the web [`console`], which is built from the same parts as the subcommands.
 
 pub(crate) mod admission;
 pub(crate) mod change;
 pub(crate) mod client;
 mod client_port;
+pub(crate) mod console;
 mod finding;
 #[cfg(test)]
 mod fixtures;
@@ -17,6 +19,7 @@ pub(crate) mod history_text;
 mod in_sync;
 mod interrupt;
 mod levels;
+mod live;
 mod login;
 mod maintenance;
 mod migration;

@@ -36,17 +36,18 @@ pub(crate) fn unreachable_node(view: &View, text: &str) -> Result<NodeId, String
     node_preferring(view, text, |node| !node.dead && view.unreachable_for(node.id).is_some())
 }
 
+/// Returns whether `text` names `node` without a look-up in the DNS.
+pub(super) fn is_named(node: &NodeRow, text: &str) -> bool {
+    let by_id = text.len() >= PREFIX_MIN && node.id.to_string().starts_with(&text.to_ascii_lowercase());
+    by_id || is_at(node, text) || text.starts_with(':') && address(&node.addresses).ends_with(text)
+}
+
 fn node_preferring(
     view: &View,
     text: &str,
     is_preferred: impl Fn(&NodeRow) -> bool,
 ) -> Result<NodeId, String> {
-    let is_match = |node: &&NodeRow| {
-        let at = address(&node.addresses);
-        let by_id = text.len() >= PREFIX_MIN && node.id.to_string().starts_with(&text.to_ascii_lowercase());
-        by_id || is_at(node, text) || text.starts_with(':') && at.ends_with(text)
-    };
-    let found: Vec<&NodeRow> = view.topology.nodes.values().filter(is_match).collect();
+    let found: Vec<&NodeRow> = view.topology.nodes.values().filter(|node| is_named(node, text)).collect();
     let found = if found.is_empty() { resolve::nodes_at(view, text) } else { found };
     let better: Vec<&NodeRow> = found.iter().copied().filter(|node| is_preferred(node)).collect();
     let found = if better.len() == 1 { better } else { found };
@@ -162,7 +163,7 @@ pub(crate) fn replace_ids(view: &View, text: &str) -> String {
 
 /// Returns the display name of the shard or node with this id.
 fn name(view: &View, id: &str) -> String {
-    if let Some(shard) = view.topology.shards.values().find(|shard| shard.id.to_string() == id) {
+    if let Some(shard) = id.parse().ok().and_then(|id| view.topology.shards.get(&id)) {
         return shard.number.to_string();
     }
     let node = id.parse().ok().filter(|id| view.topology.nodes.contains_key(id));

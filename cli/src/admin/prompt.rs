@@ -59,7 +59,7 @@ pub(super) async fn confirm_on(
 
 /// Returns whether everything that a plan may depend on is the same in `now` as in `then`. Completed
 /// migrations, completed full syncs and newly registered nodes do not count as changes.
-fn is_as_planned(then: &Topology, now: &Topology) -> bool {
+pub(super) fn is_as_planned(then: &Topology, now: &Topology) -> bool {
     let shape = |of: &Topology| {
         let goal = |slot| of.migration_of(slot).map_or(of.owner(slot), |migration| migration.target);
         let node = |id| of.nodes.get(id).map(|row| (row.incarnation, row.dead));

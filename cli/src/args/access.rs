@@ -1,6 +1,8 @@
 //! Arguments of `capstan access`: admin tokens and certificate names.
 
+use super::amounts::duration;
 use super::options::{AdminOptions, DryRunOptions};
+use capstan_node::config::units::Unit;
 use capstan_proto::access::{Identity, Kind, Role};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -9,6 +11,8 @@ use std::path::PathBuf;
 pub(crate) const SERVER_NAME: &str = "Capstan server";
 /// The common name of the certificate that all clients share.
 pub(crate) const CLIENT_NAME: &str = "Capstan client";
+/// The longest time after which a token can be set to expire: ten years.
+const TOKEN_SECONDS_MAX: u64 = 3650 * 86_400;
 
 #[derive(Args)]
 pub(crate) struct AccessArgs {
@@ -34,6 +38,9 @@ pub(crate) enum AccessCommand {
         /// viewer, operator or owner
         #[arg(long)]
         role: Role,
+        /// Refuse the token after this time, such as 8h or 30d [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = duration(Unit::Seconds, 1..=TOKEN_SECONDS_MAX))]
+        expires_in: Option<u64>,
         /// Write the token to this new file, with mode 600, instead of printing it
         #[arg(long, short, value_name = "FILE")]
         output: Option<PathBuf>,

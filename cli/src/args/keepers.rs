@@ -36,6 +36,9 @@ pub(crate) struct DevArgs {
     /// First metrics port, laid out like --port; 0 disables metrics [default: 20000 above --port]
     #[arg(long, env = "CAPSTAN_METRICS_PORT", value_name = "PORT", value_parser = super::servers::metrics_port)]
     pub(crate) metrics_port: Option<u16>,
+    /// Web console port of the first meta server; 0 disables the console [default: 30000 above --port]
+    #[arg(long, env = "CAPSTAN_CONSOLE_PORT", value_name = "PORT", value_parser = super::servers::metrics_port)]
+    pub(crate) console_port: Option<u16>,
     /// Use TLS on client, peer and meta ports, with certificates in DIR/tls
     #[arg(long)]
     pub(crate) tls: bool,
@@ -65,4 +68,6 @@ pub(crate) struct MachineArgs {
     /// `capstan add-node`
     #[arg(long)]
     pub(crate) join: bool,
+    #[command(flatten)]
+    pub(crate) console: super::ConsoleArgs,
 }

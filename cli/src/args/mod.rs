@@ -22,7 +22,7 @@ pub(crate) mod transfer;
 
 pub(crate) use host::Host;
 pub(crate) use keepers::{DevArgs, MachineArgs};
-pub(crate) use servers::{MetaArgs, MetaServer, NodeArgs};
+pub(crate) use servers::{ConsoleArgs, MetaArgs, MetaServer, NodeArgs};
 pub(crate) use tls::{CertsArgs, TlsArgs};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn every_subcommand_that_changes_something_takes_json_dry_run_and_yes() {
-        let others = "dev machine node meta certs completion man status nodes shards slots history outcome check why topology diff \
+        let others = "dev machine node meta certs completion man status top nodes shards slots history outcome check why topology diff \
                       inspect verify backup aside list export compare help";
         let mut all = command();
         // Propagate global flags to the subcommands.

@@ -4,12 +4,15 @@ use super::options::{AdminOptions, host_and_port};
 use super::scaling::Password;
 use crate::time;
 use capstan_proto::rpc::v1::{self, past_request::At};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
+use serde::{Deserialize, Serialize};
 
 #[derive(Subcommand)]
 pub(crate) enum MonitoringCommand {
     /// Show the health of the cluster
     Status(StatusArgs),
+    /// Watch slots, nodes and events in the terminal
+    Top(TopArgs),
     /// List errors and warnings with advice; exit with 1 on an error
     Check(CheckArgs),
     /// List the data nodes
@@ -40,6 +43,33 @@ pub(crate) struct StatusArgs {
     pub(crate) watch: bool,
     #[command(flatten)]
     pub(crate) data_nodes: DataNodeOptions,
+}
+
+#[derive(Args)]
+pub(crate) struct TopArgs {
+    /// Print one frame as text and exit, as in a pipe
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// Column by which to sort the nodes
+    #[arg(long, value_enum, value_name = "COLUMN", default_value = "shard")]
+    pub(crate) sort: NodeOrder,
+    #[command(flatten)]
+    pub(crate) options: AdminOptions,
+}
+
+/// A column by which a table of nodes is sorted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum NodeOrder {
+    Address,
+    #[default]
+    Shard,
+    State,
+    Commands,
+    Latency,
+    Memory,
+    Lag,
+    Disk,
 }
 
 /// Options for asking primaries directly whether they serve.

@@ -26,7 +26,7 @@ pub(crate) struct NodeArgs {
     pub(crate) supervised: bool,
 }
 
-/// Parses a metrics port, treating `tcp://...` as 0. Kubernetes sets `CAPSTAN_METRICS_PORT` to such a URL in
+/// Parses a metrics port or a console port, treating `tcp://...` as 0. Kubernetes sets `CAPSTAN_METRICS_PORT` to such a URL in
 /// every pod if a service is named capstan-metrics.
 pub(super) fn metrics_port(text: &str) -> Result<u16, std::num::ParseIntError> {
     if text.starts_with("tcp://") { Ok(0) } else { text.parse() }
@@ -77,4 +77,38 @@ pub(crate) struct MetaServer {
     pub(crate) secret_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) tls: super::TlsArgs,
+    #[command(flatten)]
+    pub(crate) console: ConsoleArgs,
+}
+
+/// The options of a meta server's web console.
+#[derive(Args, Default)]
+pub(crate) struct ConsoleArgs {
+    /// Port of the web console; 0 disables it
+    #[arg(long, env = "CAPSTAN_CONSOLE_PORT", default_value = "0", value_name = "PORT", value_parser = metrics_port)]
+    pub(crate) console_port: u16,
+    /// Address of the console; any but loopback needs a secret and TLS [default: BIND with both, else 127.0.0.1]
+    #[arg(long, env = "CAPSTAN_CONSOLE_BIND", value_name = "ADDRESS", allow_hyphen_values = true)]
+    pub(crate) console_bind: Option<String>,
+    /// Further host names under which browsers reach the console, such as that of a proxy
+    #[arg(long, env = "CAPSTAN_CONSOLE_HOSTS", value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) console_hosts: Vec<String>,
+    /// For `capstan dev`: file with a token that logs in to this console alone, as an operator
+    #[arg(long, env = "CAPSTAN_CONSOLE_TOKEN_FILE", hide = true, value_name = "FILE")]
+    pub(crate) console_token_file: Option<PathBuf>,
+}
+
+impl ConsoleArgs {
+    /// Returns these options for a child process, as variables, which a release without a console ignores.
+    pub(crate) fn variables(&self) -> Vec<(String, String)> {
+        let all = [
+            ("PORT", Some(self.console_port.to_string())),
+            ("BIND", self.console_bind.clone()),
+            ("HOSTS", Some(self.console_hosts.join(",")).filter(|hosts| !hosts.is_empty())),
+            ("TOKEN_FILE", self.console_token_file.as_ref().map(|path| path.display().to_string())),
+        ];
+        all.into_iter()
+            .filter_map(|(name, value)| Some((format!("CAPSTAN_CONSOLE_{name}"), value?)))
+            .collect()
+    }
 }

@@ -5,6 +5,7 @@
 //! signal kills them. [`layout`] describes the cluster, [`form`] picks the next request, and [`keeper`] keeps
 //! the processes running.
 
+mod console;
 mod failovers;
 mod form;
 mod layout;
@@ -20,6 +21,7 @@ use crate::output::{self, Ended};
 use crate::{certs, secret};
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::rpc::v1;
+use console::Consoles;
 use form::Step;
 use layout::{Layout, LayoutRequest};
 use std::io;
@@ -63,6 +65,7 @@ struct Cluster {
     keeper: Keeper,
     layout: Layout,
     metrics: MetricsPorts,
+    consoles: Consoles,
     trace_serving: bool,
     /// The TLS flags of every server; empty without `--tls`.
     tls: TlsArgs,
@@ -85,6 +88,7 @@ impl Cluster {
             known.clone().map_or_else(|| Layout::generate(&env, requested), Ok).map_err(Ended::usage)?;
         layout.matches(requested).map_err(Ended::refused)?;
         let metrics = metrics::choose(&layout, args.metrics_port)?;
+        let consoles = Consoles::prepare(&env, &keeper.dir, &layout, args.console_port)?;
         let mut tls = TlsArgs::default();
         if args.tls {
             let dir = keeper.dir.join(crate::tls::DEV_DIRECTORY);
@@ -92,7 +96,7 @@ impl Cluster {
             tls = TlsArgs::in_directory(&dir, "yes");
             keeper.env = crate::tls::with_flags(env.clone(), &tls)?;
         }
-        let cluster = Self { keeper, layout, metrics, tls, trace_serving: args.trace_serving };
+        let cluster = Self { keeper, layout, metrics, consoles, tls, trace_serving: args.trace_serving };
         if known.is_none() {
             // Check the ports before saving the layout, so that the directory is not tied to unusable ports.
             keeper::check_ports_free(HOST, &cluster.servers())?;
@@ -116,9 +120,10 @@ impl Cluster {
             }
             server
         };
-        let metas = self.layout.meta_servers().map(|(id, port)| {
+        let metas = self.layout.meta_servers().enumerate().map(|(index, (id, port))| {
             let id = id.to_string();
-            server(Kind::Meta, format!("meta-{id}"), port, &["--id", &id, "--peers", &peers])
+            let meta = server(Kind::Meta, format!("meta-{id}"), port, &["--id", &id, "--peers", &peers]);
+            Server { variables: self.consoles.variables(index), ..meta }
         });
         let nodes = self.layout.node_ports().map(|port| {
             let name = format!("node-{port}");
@@ -225,6 +230,9 @@ impl Cluster {
                 )
             }
         };
+        if let Some(url) = self.consoles.url(if self.tls.tls_cluster.is_some() { "https" } else { "http" }) {
+            output::verbatim(format!("  console: {url}"));
+        }
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
         let tls = tls.unwrap_or_default();

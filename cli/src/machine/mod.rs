@@ -178,6 +178,7 @@ impl Machine {
         let metrics_tls = self.settings.iter().filter(|(name, _)| name == Key::MetricsTls.row().name);
         flags.extend(metrics_tls.map(|(name, value)| format!("--{name}={}", value.to_ascii_lowercase())));
         let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
+        let meta = Server { variables: self.args.console.variables(), ..meta };
         let is_secret =
             |name: &str| rows::find(name).is_some_and(|row| matches!(row.kind, config::Kind::Secret));
         let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| is_secret(&it.0));

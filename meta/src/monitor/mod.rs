@@ -6,6 +6,7 @@ pub mod promises;
 
 use crate::host::{GroupMember, Host, SOFTWARE};
 use crate::raft::MetaRaft;
+use crate::state::State;
 use capstan_io::metrics::{Page, Reason, Source};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -22,6 +23,13 @@ impl Monitor {
     /// Connects the monitor to the server, once that has loaded its store.
     pub(crate) fn attach(&self, host: &Arc<Host>) {
         let _ = self.0.set(Arc::downgrade(host));
+    }
+
+    /// Returns the cluster state that this server has applied, or `None` before it has loaded its store. Drop
+    /// the result soon: while it is held, applying the next change has to copy the state.
+    #[must_use]
+    pub fn state(&self) -> Option<Arc<State>> {
+        Some(self.0.get()?.upgrade()?.machine.state())
     }
 }
 

@@ -44,7 +44,11 @@ impl MetaRaft {
         if catching_up.await.is_none() {
             // Only a leader knows how far the others are.
             let still_leads = self.leads() == Some(mine);
-            return Err(if still_leads { HandOverError::Behind(successor) } else { HandOverError::NotLeader });
+            return Err(if still_leads {
+                HandOverError::Behind(successor)
+            } else {
+                HandOverError::NotLeader
+            });
         }
 
         *self.shared.successor.lock() = Some((Vote::new_committed(mine.term, mine.node.0), successor));

@@ -233,6 +233,15 @@ impl v1::nodes_server::Nodes for NodesService {
         self.dead_here(self.0.in_group()?, node, token, request.exit).await.map(Response::new)
     }
 
+    async fn report_usage(
+        &self,
+        request: Request<v1::NodeUsage>,
+    ) -> Result<Response<v1::UsageReceipt>, Status> {
+        let (state, now) = (self.0.in_group()?.raft.state(), self.0.env.clock.boot());
+        let receipt = self.0.usage.record(request.into_inner(), state.topology(), now);
+        receipt.map(Response::new).map_err(|why| Status::invalid_argument(format!("usage report: {why}")))
+    }
+
     async fn heartbeat(
         &self,
         request: Request<Streaming<v1::HeartbeatRequest>>,

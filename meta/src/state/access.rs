@@ -66,13 +66,21 @@ pub(super) fn judge(state: &State, change: &AccessChange, command: &Command) -> 
     let mut after = BTreeMap::clone(&state.credentials.0);
     let told = match change {
         AccessChange::Grant(asked) => {
-            let Credential { identity, role, hash, .. } = asked;
+            let Credential { identity, role, hash, expires, .. } = asked;
+            if asked.has_expired(command.at) {
+                let text = format!("{identity} would have expired already: check this machine's clock");
+                return Err(refusal("EXPIRED", text));
+            }
+            // An expired token gives way to a new one of its name.
+            if after.get(identity).is_some_and(|before| before.has_expired(command.at)) {
+                after.remove(identity);
+            }
             let before = after.get(identity);
             let twin = hash.and_then(|hash| state.credentials.with_hash(hash));
             if let Some(taken) = before.filter(|_| identity.kind() == Kind::Token).or(twin) {
                 return Err(refusal("TOKENEXISTS", format!("{} exists: revoke it first", taken.identity)));
             }
-            if before.is_some_and(|before| before.role == *role) {
+            if before.is_some_and(|before| (before.role, before.expires) == (*role, *expires)) {
                 return Ok(Change::nothing(Done::Updated));
             }
             if before.is_none() && after.len() >= CREDENTIALS_MAX {

@@ -193,7 +193,7 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Layout(change) => (Level::SIXTH, Deed::Layout(change.into())),
         Operation::MoveReplica(what) => (Level::FOURTH, Deed::MoveReplica(what.into())),
         Operation::Restore(what) => (Level::FIFTH, Deed::Restore(what.as_ref().into())),
-        Operation::Access(change) => (Level::SIXTH, Deed::Access(change.into())),
+        Operation::Access(change) => (change.level(), Deed::Access(change.into())),
         Operation::Libraries(change) => (Level::SIXTH, Deed::Libraries(change.into())),
         Operation::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),

@@ -44,6 +44,7 @@ pub(crate) mod stall;
 pub mod supervised;
 pub(crate) mod topology_cache;
 pub(crate) mod unexplained;
+mod usage;
 mod users;
 pub mod watch;
 pub(crate) mod watch_lag;
@@ -56,6 +57,7 @@ use crate::config::Key;
 use crate::engine::group_binding::Adoption;
 use crate::engine::offload::Offload;
 use crate::metrics::busy::Busy;
+use crate::metrics::usage::UsageLog;
 use crate::persistence::identity::{DataDir, DataDirError, Identity};
 use crate::services::Services;
 use crate::view::notices::Board;
@@ -295,6 +297,7 @@ fn start_serving_tasks(
         crate::persistence::retention::run(core.services.disk.clone(), in_force(), (node, incarnation));
     tasks.start("kept log", retention);
     tasks.start("in-sync set", in_sync::run(Arc::clone(context)));
+    tasks.start("usage reports", usage::run(Arc::clone(context)));
     tasks.start("silence", isolation::run(Arc::clone(context)));
 }
 
@@ -434,6 +437,8 @@ pub struct Control {
     /// Whether this node's promotion to primary is being applied, which has to lock every lane.
     pub(crate) promoting: AtomicBool,
     pub(crate) ending: ending::Ending,
+    /// The figures for the next usage report.
+    pub(crate) usage: parking_lot::Mutex<UsageLog>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) blocking: Arc<Blocking>,
     pub(crate) acl: Arc<crate::acl::Acl>,

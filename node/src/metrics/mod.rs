@@ -12,3 +12,4 @@ pub(crate) mod sampled;
 pub(crate) mod slow;
 pub(crate) mod threads;
 pub mod trace;
+pub(crate) mod usage;

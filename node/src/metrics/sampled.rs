@@ -1,5 +1,5 @@
-//! The command latency histograms of the metrics port. They are sampled, because timing every command costs
-//! too much.
+//! The command latency histograms of the metrics port and of usage reports, and the load on each slot. They
+//! are sampled, because timing every command costs too much.
 //!
 //! Up to [`TIMED_PER_SECOND`] commands per second, every command is timed. Above that rate, one in N pipeline
 //! chunks is timed, and each of its commands counts N times. Commands that are timed anyway (long commands,
@@ -7,8 +7,9 @@
 
 use capstan_io::metrics::Buckets;
 use capstan_proto::env::BootInstant;
+use capstan_proto::slot::Slot;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The approximate number of commands per second that are timed as samples for the metrics port's latency
@@ -20,6 +21,30 @@ const SAMPLE_PERIOD_MAX: u64 = 1024;
 const BOUNDS_MICROS: [u64; 16] =
     [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000, 25_000, 100_000, 1_000_000, 10_000_000];
 
+/// The number of calls in each bucket, for all commands together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct BucketCounts([u64; BOUNDS_MICROS.len() + 1]);
+
+impl BucketCounts {
+    /// Returns the calls that were counted after `earlier`.
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        Self(std::array::from_fn(|bucket| self.0[bucket].saturating_sub(earlier.0[bucket])))
+    }
+
+    /// Estimates the time in nanoseconds that `share` of the calls did not exceed, or returns 0 if there are
+    /// none. The calls of a bucket are assumed to be spread evenly.
+    pub(crate) fn quantile(self, share: f64) -> u64 {
+        let (mut rank, mut lower) = (share * self.0.iter().sum::<u64>() as f64, 0);
+        for (count, upper) in self.0.into_iter().zip(BOUNDS_MICROS.map(|bound| bound * 1000)) {
+            if count > 0 && rank <= count as f64 {
+                return lower + ((upper - lower) as f64 * rank / count as f64).round() as u64;
+            }
+            (rank, lower) = (rank - count as f64, upper);
+        }
+        if self == Self::default() { 0 } else { lower }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Counts {
     /// The last bucket has no upper bound.
@@ -30,16 +55,19 @@ struct Counts {
 /// The histograms of all commands, by command id.
 #[derive(Debug)]
 pub struct SampledTimes {
-    /// One in this many groups of pipelined commands is timed. A power of two, or 0 if there is no metrics
-    /// port.
+    /// One in this many groups of pipelined commands is timed. A power of two, or 0 if nothing reads the
+    /// samples.
     sample_period: AtomicU64,
     commands: Box<[OnceLock<Box<Counts>>]>,
+    /// The calls by the slot of their first key, once [`Self::take_slot_calls`] has been called.
+    slots: OnceLock<Box<[AtomicU32]>>,
 }
 
 impl SampledTimes {
     /// Creates histograms for `commands` commands. Nothing is recorded until [`Self::adapt`] is called.
     pub(crate) fn new(commands: usize) -> Self {
-        Self { sample_period: AtomicU64::new(0), commands: (0..commands).map(|_| OnceLock::new()).collect() }
+        let commands = (0..commands).map(|_| OnceLock::new()).collect();
+        Self { sample_period: AtomicU64::new(0), commands, slots: OnceLock::new() }
     }
 
     /// Chooses how often commands are sampled, so that about `TIMED_PER_SECOND` of `commands_per_second` are
@@ -71,6 +99,29 @@ impl SampledTimes {
         counts.buckets[BOUNDS_MICROS.partition_point(|bound| bound * 1000 < nanos)]
             .fetch_add(weight, Relaxed);
         counts.nanos.fetch_add(nanos.saturating_mul(weight), Relaxed);
+    }
+
+    /// Counts a call `weight` times for the slot of its first key.
+    pub(crate) fn record_slot(&self, slot: Slot, weight: u64) {
+        if let Some(slots) = self.slots.get() {
+            slots[slot.index()].fetch_add(weight as u32, Relaxed);
+        }
+    }
+
+    /// Returns the slots that had calls since the previous call of this function, with their number.
+    pub(crate) fn take_slot_calls(&self) -> impl Iterator<Item = (Slot, u64)> {
+        let slots = self.slots.get_or_init(|| Slot::all().map(|_| AtomicU32::new(0)).collect());
+        let used = Slot::all().zip(slots).filter(|(_, calls)| calls.load(Relaxed) > 0);
+        used.map(|(slot, calls)| (slot, calls.swap(0, Relaxed).into()))
+    }
+
+    /// Returns the histogram of all commands together.
+    pub(crate) fn totals(&self) -> BucketCounts {
+        let mut totals = BucketCounts::default();
+        for counts in self.commands.iter().filter_map(OnceLock::get) {
+            totals.0.iter_mut().zip(&counts.buckets).for_each(|(total, count)| *total += count.load(Relaxed));
+        }
+        totals
     }
 
     /// Returns a command's histogram, or `None` if no call was recorded.
@@ -110,6 +161,28 @@ mod tests {
             assert!(timed < 5000 && (900_000..1_100_000).contains(&sum), "step {step}: {timed}, {sum}");
         }
         assert_eq!(times.weight(BootInstant(1), true), 1);
+    }
+
+    #[test]
+    fn quantiles_cover_all_commands_since_an_earlier_reading() {
+        let times = SampledTimes::new(2);
+        times.record(0, 5_000_000_000, 1000);
+        let earlier = times.totals();
+        assert_eq!(earlier.since(earlier).quantile(0.5), 0);
+        times.record(0, 1500, 98);
+        times.record(1, 30_000, 1);
+        times.record(1, 20_000_000_000, 1);
+        let recent = times.totals().since(earlier);
+        assert_eq!([0.49, 0.985, 1.0].map(|share| recent.quantile(share)), [1500, 37_500, 10_000_000_000]);
+    }
+
+    #[test]
+    fn calls_of_a_slot_are_taken_once() {
+        let (times, slot) = (SampledTimes::new(1), Slot::of_key(b"key"));
+        assert_eq!(times.take_slot_calls().count(), 0);
+        [4, 8].into_iter().for_each(|weight| times.record_slot(slot, weight));
+        assert_eq!(Vec::from_iter(times.take_slot_calls()), [(slot, 12)]);
+        assert_eq!(times.take_slot_calls().count(), 0);
     }
 
     #[test]

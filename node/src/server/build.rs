@@ -50,6 +50,7 @@ impl NodeCore {
                 busy,
                 promoting,
                 ending: Default::default(),
+                usage: Default::default(),
                 clients,
                 blocking,
                 acl,

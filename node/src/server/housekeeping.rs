@@ -1,8 +1,9 @@
-//! Periodic tasks: samples the rates for INFO ten times a second, checks all clients once a second, and
-//! drives the `Reclaimer`, which frees memory in the background.
+//! Periodic tasks: samples the rates for INFO and the usage report ten times a second, checks all clients
+//! once a second, and drives the `Reclaimer`, which frees memory in the background.
 
+use super::usage::Meter;
 use crate::clients::sweep::{self, Reason};
-use crate::config::{Key, memory};
+use crate::config::{Key, Mode, memory};
 use crate::core::NodeCore;
 use crate::engine::awake::AwakeClock;
 use crate::engine::workers::LATE_AFTER;
@@ -29,6 +30,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut count = 0u32;
     let mut clock = AwakeClock::new(LATE_AFTER, core.now());
+    let mut meter = (core.engine.mode == Mode::Cluster).then(|| Meter::new(core.now()));
     loop {
         ticks.tick().await;
         clock.tick(core.now());
@@ -41,6 +43,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         };
         core.gauges.tick(core.now(), totals);
         core.gauges.memory_peak((core.lanes().memory() + core.lanes().memory_pending()) as u64);
+        meter.iter_mut().for_each(|meter| meter.tick(&core));
         limit_backlog(&core, &clock);
         evict_clients(&core);
         core.acl.tick(core.now());

@@ -13,6 +13,7 @@ mod monitor;
 mod readiness;
 mod resident;
 mod standby;
+mod usage;
 
 pub use readiness::ServiceState;
 

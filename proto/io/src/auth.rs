@@ -73,6 +73,22 @@ impl Secret {
         u32::from_le_bytes([mac[0], mac[1], mac[2], mac[3]]).max(1)
     }
 
+    /// Returns a signature of `message` for the console's sessions. It is valid for no other purpose.
+    #[must_use]
+    pub fn sign(&self, message: &[u8]) -> [u8; PROOF_BYTES] {
+        self.signer(message).finalize().into_bytes().into()
+    }
+
+    /// Returns whether `signature` is what [`Self::sign`] returns for `message`. Takes constant time.
+    #[must_use]
+    pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+        self.signer(message).verify_slice(signature).is_ok()
+    }
+
+    fn signer(&self, message: &[u8]) -> Hmac<Sha256> {
+        self.prove([b"console session ", message], [&[0; NONCE_BYTES]; 2])
+    }
+
     fn prove(&self, label: [&[u8]; 2], nonces: [&[u8; NONCE_BYTES]; 2]) -> Hmac<Sha256> {
         let key: &[u8] = self.0.as_deref().unwrap_or_default();
         // HMAC takes keys of any length; the error type exists for other MACs.

@@ -9,6 +9,7 @@ mod from_options;
 mod lag;
 mod quorum;
 mod server;
+mod usage;
 
 pub(super) use from_options::{connect, connect_with_secret};
 pub(crate) use quorum::{NoQuorum, Patience, QUORUM_REMEDY};
@@ -89,6 +90,7 @@ impl From<AskError> for Ended {
 }
 
 /// A client of one meta group. It is cheap to create, and connects on first use.
+#[derive(Clone)]
 pub(crate) struct Client {
     env: Env,
     login: Login,
@@ -120,7 +122,7 @@ impl Client {
         self.login.has_secret()
     }
 
-    fn with_login((env, login): (Env, Login), addresses: Vec<String>, timeout: Duration) -> Self {
+    pub(super) fn with_login((env, login): (Env, Login), addresses: Vec<String>, timeout: Duration) -> Self {
         Self {
             env,
             login,
@@ -244,7 +246,7 @@ impl Client {
         );
         let message = v1::ProposeRequest {
             request_id: request.0.to_vec().into(),
-            author: author.to_owned(),
+            author: self.login.author(author),
             obeys: None,
             verb: Some(v1::Verb { verb: Some(verb) }),
         };

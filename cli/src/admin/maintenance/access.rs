@@ -5,12 +5,14 @@
 //! to return a secret.
 
 use crate::admin::client::{Client, connect};
+use crate::admin::view::View;
 use crate::admin::{change, stale};
 use crate::args::access::{AccessArgs, AccessCommand};
 use crate::logging;
 use crate::output::{self, Code, Ended};
-use capstan_proto::access::{AccessChange, Credential, Identity, Role, Token};
-use capstan_proto::env::RealRandom;
+use capstan_proto::access::{AccessChange, Credential, Token};
+use capstan_proto::env::{Clock, RealClock, RealRandom, UnixMs};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, verb::Verb};
 use serde_json::json;
 use std::io::{self, Write};
@@ -26,8 +28,10 @@ pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Re
             client.credentials(true).await?;
             return Ok(change::print_dry_run(&format!("{name} has the role {role}"), options.json));
         }
-        AccessCommand::CreateToken { name, role, output } => {
-            return create(&mut client, (name, role), output.as_deref(), options.json).await;
+        AccessCommand::CreateToken { name, role, expires_in, output } => {
+            let expires = expiry(&mut client, expires_in).await?;
+            let asked = Credential { expires, ..Credential::asked(name, role, None) };
+            return create(&mut client, asked, output.as_deref(), options.json).await;
         }
         AccessCommand::GrantCert { name, role } => {
             let said = format!("{name} has the role {role}");
@@ -50,9 +54,21 @@ pub(super) async fn run(AccessArgs { command, step, options }: AccessArgs) -> Re
     .await
 }
 
+/// Returns the time at which a token expires that lasts for `seconds` from now.
+async fn expiry(client: &mut Client, seconds: Option<u64>) -> Result<Option<UnixMs>, Ended> {
+    let Some(seconds) = seconds else { return Ok(None) };
+    // A leader of an earlier release would ignore the time, and create a token that never expires.
+    let is_unsupported = |member: &v1::Member| member.level < Level::EIGHTH.0;
+    let is_active = View::fetch(client).await?.topology.level >= Level::EIGHTH;
+    if !is_active && client.group().await?.members.iter().any(is_unsupported) {
+        return Err(Ended::refused("--expires-in needs feature level 8: upgrade all servers first"));
+    }
+    Ok(Some(UnixMs(RealClock.wall().0 + seconds * 1000)))
+}
+
 async fn create(
     client: &mut Client,
-    (identity, role): (Identity, Role),
+    asked: Credential,
     file: Option<&Path>,
     json: bool,
 ) -> Result<Ended, Ended> {
@@ -62,8 +78,9 @@ async fn create(
     if let Some(path) = file {
         write_new(path, &token).map_err(|why| Ended::refused(format!("{}: {why}", path.display())))?;
     }
-    let name = v1::Credential::from(&identity).name;
-    let grant = AccessChange::Grant(Credential::asked(identity, role, Some(token.hash())));
+    let (name, role) = (v1::Credential::from(&asked.identity).name, asked.role);
+    let until = asked.expires.map(|at| format!(" until {}", output::time(at.0))).unwrap_or_default();
+    let grant = AccessChange::Grant(Credential { hash: Some(token.hash()), ..asked });
     match (change::ask(client, None, Verb::Access((&grant).into())).await, file) {
         (Ok(_), _) => {}
         (Err(Ended::Failure { code: Code::Unknown, message }), _) => {
@@ -79,7 +96,7 @@ async fn create(
             return Err(refused);
         }
     }
-    let created = format!("created the token {name} with the role {role}");
+    let created = format!("created the token {name} with the role {role}{until}");
     match (json, file.map(|path| path.display().to_string())) {
         (true, None) => {
             output::json(&json!({ "done": true, "name": name, "role": role.word(), "token": token.reveal() }))
@@ -106,19 +123,27 @@ async fn list(client: &mut Client, json: bool) -> Result<Ended, Ended> {
     let (reply, stale) =
         stale::read(client, async |client, linearizable| client.credentials(linearizable).await).await?;
     let all = reply.credentials.into_iter();
+    let expires = |credential: &v1::Credential| Some(credential.expires_ms).filter(|ms| *ms != 0);
     if json {
         let rows = all.map(|it| {
             json!({
                 "kind": it.kind, "name": it.name, "role": it.role,
                 "granted": output::time(it.granted_ms), "granted_ms": it.granted_ms, "granted_by": it.granted_by,
+                "expires": expires(&it).map(output::time), "expires_ms": expires(&it),
             })
         });
         stale::json_rows(rows, stale);
     } else {
-        let cells =
-            |it: v1::Credential| [it.kind, it.name, it.role, output::time(it.granted_ms), it.granted_by];
+        let cells = |it: v1::Credential| {
+            let end = match expires(&it) {
+                None => "never".to_owned(),
+                Some(ms) if ms <= RealClock.wall().0 => "expired".to_owned(),
+                Some(ms) => output::time(ms),
+            };
+            [it.kind, it.name, it.role, output::time(it.granted_ms), it.granted_by, end]
+        };
         let rows = all.map(|it| Vec::from_iter(cells(it).iter().map(|cell| output::printable(cell))));
-        output::table(&["KIND", "NAME", "ROLE", "GRANTED", "BY"], rows);
+        output::table(&["KIND", "NAME", "ROLE", "GRANTED", "BY", "EXPIRES"], rows);
     }
     Ok(Ended::Success)
 }

@@ -3,7 +3,7 @@
 //! A node stays drained across restarts until `--end`. A shard with no replica that could take over keeps its
 //! primary. The subcommand reports this, and the meta group keeps trying after the subcommand has exited.
 
-use crate::admin::client::{Client, connect};
+use crate::admin::client::Client;
 use crate::admin::view::View;
 use crate::admin::{change, names};
 use crate::args::maintenance::DrainArgs;
@@ -30,9 +30,8 @@ struct DrainReport {
     leads: Vec<u32>,
 }
 
-pub(super) async fn run(args: DrainArgs) -> Result<Ended, Ended> {
+pub(in crate::admin) async fn run(mut client: Client, args: DrainArgs) -> Result<Ended, Ended> {
     let json = args.request.options.json;
-    let mut client = connect(&args.request.options)?;
     let view = View::fetch(&mut client).await?;
     let nodes = names::nodes(&view, &args.node).map_err(Ended::refused)?;
     if args.step.dry_run {

@@ -7,7 +7,7 @@
 use crate::admin::change::{
     Change, author, print_dry_run, print_reply, propose, request_id, with_readable_names,
 };
-use crate::admin::client::{Client, connect};
+use crate::admin::client::Client;
 use crate::admin::names;
 use crate::admin::view::View;
 use crate::args::maintenance::FailoverArgs;
@@ -62,8 +62,7 @@ enum AttemptState {
     Ended,
 }
 
-pub(super) async fn run(args: FailoverArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.request.options)?;
+pub(in crate::admin) async fn run(mut client: Client, args: FailoverArgs) -> Result<Ended, Ended> {
     let view = View::fetch(&mut client).await?;
     let id = names::shard(&view, &args.shard).map_err(Ended::refused)?;
     let to = args.to.as_ref().map(|text| names::node(&view, text)).transpose().map_err(Ended::refused)?;

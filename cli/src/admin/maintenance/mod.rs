@@ -1,21 +1,22 @@
 //! Subcommands for failovers, restarts, settings and the meta group's members.
 
 mod access;
-mod drain;
-mod failover;
+pub(super) mod drain;
+pub(super) mod failover;
 mod lost;
 mod members;
 mod outcome;
 mod restart;
 pub(super) mod settings;
 
+use super::client::connect;
 use crate::args::maintenance::{MaintenanceCommand, MetaCommand};
 use crate::output::Ended;
 
 pub(super) async fn run(command: MaintenanceCommand) -> Result<Ended, Ended> {
     match command {
-        MaintenanceCommand::Failover(args) => failover::run(args).await,
-        MaintenanceCommand::Drain(args) => drain::run(args).await,
+        MaintenanceCommand::Failover(args) => failover::run(connect(&args.request.options)?, args).await,
+        MaintenanceCommand::Drain(args) => drain::run(connect(&args.request.options)?, args).await,
         MaintenanceCommand::RollingRestart(args) => restart::run(args).await,
         MaintenanceCommand::Settings(args) => settings::run(args).await,
         MaintenanceCommand::Access(args) => access::run(args).await,

@@ -156,7 +156,7 @@ fn cells(view: &View, event: &v1::HistoryEvent, evidence: bool) -> Vec<String> {
 
 /// Formats an event's author. A caller with the cluster secret may claim any name. If that name imitates a
 /// token or certificate, the history stores it with the prefix `secret:`, and it is shown as self-declared.
-pub(super) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
+pub(in crate::admin) fn who_in_text(view: &View, event: &v1::HistoryEvent) -> String {
     match event.who.strip_prefix("secret:") {
         Some(name) => format!("\"{}\" (self-declared)", names::replace_ids(view, name)),
         None => short_author(view, event),

@@ -1,16 +1,17 @@
 //! Subcommands that only read the cluster state.
 
-mod check;
-mod history;
+pub(super) mod check;
+pub(super) mod history;
 mod loss;
-mod nodes;
+pub(super) mod nodes;
 mod past;
 mod primaries;
 mod shards;
 mod slots;
-mod status;
+pub(super) mod status;
+mod top;
 mod watch;
-mod why;
+pub(super) mod why;
 
 use crate::args::monitoring::MonitoringCommand;
 use crate::output::Ended;
@@ -19,6 +20,7 @@ pub(super) async fn run(command: MonitoringCommand) -> Result<Ended, Ended> {
     match command {
         MonitoringCommand::Status(args) if args.watch => watch::run(args).await,
         MonitoringCommand::Status(args) => status::run(args).await,
+        MonitoringCommand::Top(args) => top::run(args).await,
         MonitoringCommand::Check(args) => check::run(args).await,
         MonitoringCommand::Nodes(args) => nodes::run(args).await,
         MonitoringCommand::Shards(args) => shards::run(args).await,

@@ -5,6 +5,7 @@ use crate::admin::stale;
 use crate::admin::view::{self, DISK_STALL_MS, UNREACHABLE_AFTER_MS, View};
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
+use capstan_proto::topology::NodeRow;
 use serde::Serialize;
 
 #[derive(Default, Serialize)]
@@ -65,37 +66,43 @@ pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
 fn rows(view: &View) -> Vec<NodeEntry> {
     let mut nodes: Vec<_> = view.topology.nodes.values().collect();
     nodes.sort_by_key(|node| (view.shard_number(node).unwrap_or(u32::MAX), view.role(node).name(), node.id));
-    let row = |node: &capstan_proto::topology::NodeRow| {
-        let last_report = view.reports.get(&node.id);
-        let report = last_report.cloned().unwrap_or_default();
-        NodeEntry {
-            id: node.id.to_string(),
-            address: view::address(&node.addresses),
-            hostname: node.addresses.hostname.clone(),
-            role: view.role(node).name(),
-            shard: view.shard_number(node),
-            incarnation: node.incarnation.counter,
-            dead: node.dead,
-            whole: view.is_synced(node),
-            drained: view.topology.drained.contains(&node.id),
-            lost: view.is_lost(node),
-            heartbeat_age_ms: last_report.map(|report| report.heartbeat_age_ms),
-            lease_left_ms: report.lease_left_ms,
-            may_be_serving: view.topology.led_by(node.id).is_some_and(|shard| view.may_be_serving(shard)),
-            refused_why: report.refused_why,
-            version: report.version.to_string(),
-            keys: report.health.keys,
-            memory_bytes: report.health.memory_bytes,
-            clients: report.health.clients,
-            busy_command: report.health.busy_command,
-            busy_ms: report.health.busy_ms,
-            disk_hangs_ms: report.health.disk_ms,
-            software: node.software.clone(),
-            is_stale: view.stale.is_some(),
-            is_silent_and_behind: view.is_silent_and_behind(node),
-        }
-    };
-    nodes.into_iter().map(row).collect()
+    nodes.into_iter().map(|node| entry(view, node)).collect()
+}
+
+/// Returns a few words on the state of `node`, such as "serving" or "dead".
+pub(in crate::admin) fn state_of(view: &View, node: &NodeRow) -> String {
+    state(&entry(view, node))
+}
+
+fn entry(view: &View, node: &NodeRow) -> NodeEntry {
+    let last_report = view.reports.get(&node.id);
+    let report = last_report.cloned().unwrap_or_default();
+    NodeEntry {
+        id: node.id.to_string(),
+        address: view::address(&node.addresses),
+        hostname: node.addresses.hostname.clone(),
+        role: view.role(node).name(),
+        shard: view.shard_number(node),
+        incarnation: node.incarnation.counter,
+        dead: node.dead,
+        whole: view.is_synced(node),
+        drained: view.topology.drained.contains(&node.id),
+        lost: view.is_lost(node),
+        heartbeat_age_ms: last_report.map(|report| report.heartbeat_age_ms),
+        lease_left_ms: report.lease_left_ms,
+        may_be_serving: view.topology.led_by(node.id).is_some_and(|shard| view.may_be_serving(shard)),
+        refused_why: report.refused_why,
+        version: report.version.to_string(),
+        keys: report.health.keys,
+        memory_bytes: report.health.memory_bytes,
+        clients: report.health.clients,
+        busy_command: report.health.busy_command,
+        busy_ms: report.health.busy_ms,
+        disk_hangs_ms: report.health.disk_ms,
+        software: node.software.clone(),
+        is_stale: view.stale.is_some(),
+        is_silent_and_behind: view.is_silent_and_behind(node),
+    }
 }
 
 /// Returns the text of the STATE column. If several conditions apply, the most severe one is shown.

@@ -166,12 +166,7 @@ pub(super) async fn observe(
         members = outage.members;
         reply = client.state(false).await;
     }
-    let mut view = View::read(reply?)?.marked(Stale::of(&members));
-    if view.leader_is_new {
-        // A leader that has regained its quorum still has the heartbeats from before the outage.
-        let listening = view.levels.listening + OUTAGE_AFTER;
-        view.reports.retain(|_, report| Duration::from_millis(report.heartbeat_age_ms) <= listening);
-    }
+    let mut view = view_of(reply?, &members)?;
     let polls = if members.quorum && patience == Patience::AwaitWitnesses { WITNESS_POLLS_MAX } else { 0 };
     for _ in 0..polls {
         let is_choosing =
@@ -183,6 +178,17 @@ pub(super) async fn observe(
         view = View::fetch_or_stale(client, true).await?;
     }
     Ok((view, members))
+}
+
+/// Converts `reply` to a view that has only the heartbeats which count in the present state of the group.
+pub(in crate::admin) fn view_of(reply: v1::StateReply, members: &v1::MembersReply) -> Result<View, AskError> {
+    let mut view = View::read(reply)?.marked(Stale::of(members));
+    if view.leader_is_new {
+        // A leader that has regained its quorum still has the heartbeats from before the outage.
+        let listening = view.levels.listening + OUTAGE_AFTER;
+        view.reports.retain(|_, report| Duration::from_millis(report.heartbeat_age_ms) <= listening);
+    }
+    Ok(view)
 }
 
 /// Fetches the cluster's current status.

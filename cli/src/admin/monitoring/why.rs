@@ -21,7 +21,7 @@ use serde::Serialize;
 
 /// The object to explain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Subject {
+pub(in crate::admin) enum Subject {
     Shard(ShardId),
     Node(NodeId),
     Slot(Slot),
@@ -102,7 +102,7 @@ impl Decision {
 }
 
 #[derive(Serialize)]
-struct Cause {
+pub(in crate::admin) struct Cause {
     version: String,
     time: String,
     who: String,
@@ -123,17 +123,17 @@ struct Cause {
     witness: Option<String>,
     /// The stored event, from which the text output is made.
     #[serde(skip)]
-    event: v1::HistoryEvent,
+    pub(in crate::admin) event: v1::HistoryEvent,
 }
 
 #[derive(Serialize)]
-struct Explanation {
+pub(in crate::admin) struct Explanation {
     /// A description of the subject's current state.
-    now: String,
+    pub(in crate::admin) now: String,
     /// The history events that led to the current state, newest first.
-    because: Vec<Cause>,
+    pub(in crate::admin) because: Vec<Cause>,
     /// The number of decisions behind the current state whose events are no longer in the history.
-    forgotten: usize,
+    pub(in crate::admin) forgotten: usize,
 }
 
 pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
@@ -172,12 +172,18 @@ pub(super) async fn run(args: WhyArgs) -> Result<Ended, Ended> {
     Ok(Ended::Success)
 }
 
+/// Explains `subject` from `events`, which may be the whole history.
+pub(in crate::admin) fn answer(view: &View, subject: Subject, events: &[v1::HistoryEvent]) -> Explanation {
+    let (now, decisions, _) = state(view, subject);
+    explain(view, now, &decisions, events)
+}
+
 fn slot_number(name: &str) -> Option<Slot> {
     name.parse().ok().and_then(Slot::new)
 }
 
 /// Resolves `name`. A number is tried as a shard, then as a node's port, then as a slot.
-fn resolve_subject(view: &View, name: &str) -> Result<Subject, String> {
+pub(in crate::admin) fn resolve_subject(view: &View, name: &str) -> Result<Subject, String> {
     let slot = slot_number(name);
     let is_port = |port| view.topology.nodes.values().any(|node| node.addresses.has_port(port));
     if name.parse().is_ok_and(|port| port != 0 && is_port(port)) && names::shard(view, name).is_err() {
@@ -345,12 +351,12 @@ fn origin(view: &View, promotion: &v1::HistoryEvent, events: &[v1::HistoryEvent]
     })
 }
 
-fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
-    output::line(&answer.now);
-    for Cause { event, origin, witness, .. } in &answer.because {
+impl Cause {
+    /// Returns the named lines that describe this cause, without the empty ones.
+    pub(in crate::admin) fn rows(&self, view: &View) -> Vec<(&'static str, String)> {
+        let Self { event, origin, witness, .. } = self;
         let age = output::duration(RealClock.wall().0.saturating_sub(event.time_ms));
-        let facts = history_text::evidence(view, event).into_iter().chain(witness.clone());
-        let evidence = if args.evidence { Vec::from_iter(facts) } else { Vec::new() };
+        let evidence = Vec::from_iter(history_text::evidence(view, event).into_iter().chain(witness.clone()));
         let rows = [
             ("since", format!("{} ({age} ago)", time::date_and_time(event.time_ms))),
             ("what", history_text::readable(view, &event.what)),
@@ -359,10 +365,16 @@ fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
             ("writes", history_text::loss(event).unwrap_or_default()),
             ("evidence", evidence.join("\n")),
         ];
+        rows.into_iter().filter(|(_, text)| !text.is_empty()).collect()
+    }
+}
+
+fn print(view: &View, answer: &Explanation, args: &WhyArgs) {
+    output::line(&answer.now);
+    for cause in &answer.because {
+        let rows = cause.rows(view).into_iter().filter(|(name, _)| args.evidence || *name != "evidence");
         output::line("");
-        output::lay_out_pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()))
-            .iter()
-            .for_each(output::line);
+        output::lay_out_pairs(rows).iter().for_each(output::line);
     }
     if answer.forgotten > 0 {
         output::line("");

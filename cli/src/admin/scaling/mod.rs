@@ -7,6 +7,9 @@ mod move_slots;
 mod replicas;
 mod reshape;
 
+pub(super) use reshape::rebalance;
+
+use super::client::connect;
 use crate::args::scaling::ScalingCommand;
 use crate::output::Ended;
 
@@ -16,7 +19,7 @@ pub(super) async fn run(command: ScalingCommand) -> Result<Ended, Ended> {
         ScalingCommand::AddNode(args) => replicas::add(args).await,
         ScalingCommand::RemoveNode(args) => reshape::remove::run(args).await,
         ScalingCommand::Replicate(args) => replicas::replicate(args).await,
-        ScalingCommand::Rebalance(args) => reshape::rebalance::run(args).await,
+        ScalingCommand::Rebalance(args) => rebalance::run(connect(&args.reshape.options)?, args).await,
         ScalingCommand::MoveSlots(args) => move_slots::run(args).await,
         ScalingCommand::Migrations(args) => migrations::run(args).await,
         ScalingCommand::Apply(args) => reshape::apply::run(args).await,

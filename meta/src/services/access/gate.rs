@@ -9,7 +9,7 @@ use super::table::{self, Requirement};
 use super::{Admin, Caller};
 use crate::host::Host;
 use crate::raft::ReadError;
-use capstan_proto::access::{Credential, Identity, Kind, Role, Token, TokenHash};
+use capstan_proto::access::{Credential, Identity, Kind, ON_BEHALF_HEADER, Role, Token, TokenHash};
 use capstan_proto::rpc::authenticator::Refusals;
 use capstan_proto::rpc::guests::{CALLS_MAX, Guest};
 use capstan_proto::rpc::redirect;
@@ -51,12 +51,13 @@ pub(super) struct Guard {
     denials: Mutex<Refusals>,
 }
 
-/// The credential presented by a caller without the cluster secret. A token takes precedence over a
-/// certificate.
+/// The credential that decides a caller's role. A token takes precedence over a certificate.
 enum PresentedCredential<'a> {
     /// `None` if the `authorization` header is not a well-formed bearer token.
     Token(Option<TokenHash>),
     Certificate(&'a str),
+    /// The administrator for whom a caller with the cluster secret acts, or `None` if the header is malformed.
+    OnBehalf(Option<Identity>),
     Nothing,
 }
 
@@ -70,20 +71,23 @@ impl<'a> PresentedCredential<'a> {
         Self::Token(token.and_then(|(_, text)| Token::from_text(text)).map(|token| token.hash()))
     }
 
+    /// Returns the credential, unless it is unknown or has expired.
     fn find(&self, host: &Host) -> Option<Credential> {
         let state = host.machine.state();
-        match self {
-            Self::Token(hash) => state.credentials().with_hash((*hash)?).cloned(),
-            Self::Certificate(name) => {
-                state.credentials().get(&Identity::new(Kind::Certificate, name).ok()?).cloned()
-            }
+        let found = match self {
+            Self::Token(hash) => state.credentials().with_hash((*hash)?),
+            Self::Certificate(name) => state.credentials().get(&Identity::new(Kind::Certificate, name).ok()?),
+            Self::OnBehalf(identity) => state.credentials().get(identity.as_ref()?),
             Self::Nothing => None,
-        }
+        };
+        found.filter(|credential| !credential.has_expired(host.env.clock.wall())).cloned()
     }
 
     fn why_unknown(&self) -> String {
         match self {
-            Self::Token(_) => "the token is not known, or was revoked: ask an owner for a new one".to_owned(),
+            Self::Token(_) | Self::OnBehalf(_) => {
+                "the token is not known, or was revoked, or has expired: ask an owner for a new one".to_owned()
+            }
             Self::Certificate(name) => format!(
                 "the certificate name '{}' has no role: pass --secret-file or --token-file, or have an owner run `capstan access grant-cert`",
                 String::from_iter(name.escape_debug().take(128))
@@ -112,17 +116,19 @@ impl Guard {
         // This server may not have applied a newly granted credential yet. The leader catches up with a
         // linearizable read, and a follower adds the leader's address to its error.
         let leader = match shown {
-            PresentedCredential::Token(None) | PresentedCredential::Nothing => None,
-            PresentedCredential::Token(Some(_)) | PresentedCredential::Certificate(_) => {
-                match self.host.in_group()?.raft.read_index().await {
-                    Ok(_) => None,
-                    Err(ReadError::NotLeader { leader: Some(leader) }) => Some(leader),
-                    Err(why) => {
-                        let why = Status::unavailable(format!("{why}, so it cannot check this login"));
-                        return Err(self.failed(from, why).await);
-                    }
+            PresentedCredential::Token(None)
+            | PresentedCredential::OnBehalf(None)
+            | PresentedCredential::Nothing => None,
+            PresentedCredential::Token(Some(_))
+            | PresentedCredential::Certificate(_)
+            | PresentedCredential::OnBehalf(Some(_)) => match self.host.in_group()?.raft.read_index().await {
+                Ok(_) => None,
+                Err(ReadError::NotLeader { leader: Some(leader) }) => Some(leader),
+                Err(why) => {
+                    let why = Status::unavailable(format!("{why}, so it cannot check this login"));
+                    return Err(self.failed(from, why).await);
                 }
-            }
+            },
         };
         let mut status = match shown.find(&self.host) {
             Some(credential) if is_enough(&credential) => return Ok(admin(credential)),
@@ -179,7 +185,18 @@ impl Gate {
         let origin = request.extensions().get::<Origin>().cloned();
         let Origin { from, guest } = origin.ok_or_else(|| Status::internal("a call without a connection"))?;
         let Some(guest) = guest else {
-            request.extensions_mut().insert(Caller::Secret);
+            let on_behalf = request
+                .headers()
+                .get(ON_BEHALF_HEADER)
+                .map(|name| name.to_str().ok().and_then(Identity::parse));
+            let caller = match on_behalf.map(PresentedCredential::OnBehalf) {
+                None => Caller::Secret,
+                Some(shown) => {
+                    let route = table::route(request.uri().path());
+                    Caller::Admin(Arc::new(self.guard.check(route, &shown, from).await?))
+                }
+            };
+            request.extensions_mut().insert(caller);
             let Ok(response) = self.for_owners.call(request).await;
             return Ok(response);
         };

@@ -51,11 +51,16 @@ impl Caller {
         caller.is_valid().map(|()| caller)
     }
 
-    /// Checks that the credential has not been revoked or changed, according to the state applied on this
-    /// server.
+    /// Checks that the credential has not expired, or been revoked or changed, according to the state
+    /// applied on this server.
     pub(super) fn is_valid(&self) -> Result<(), Status> {
         let Self::Admin(admin) = self else { return Ok(()) };
         let identity = &admin.credential.identity;
+        if admin.credential.has_expired(admin.guard.host.env.clock.wall()) {
+            return Err(Status::unauthenticated(format!(
+                "{identity} has expired: ask an owner for a new one"
+            )));
+        }
         match admin.guard.host.machine.state().credentials().get(identity) == Some(&admin.credential) {
             true => Ok(()),
             false => Err(Status::unauthenticated(format!("the role of {identity} was revoked or changed"))),
@@ -74,11 +79,15 @@ impl Caller {
         std::future::pending().await
     }
 
-    pub(super) fn is_owner(&self) -> bool {
+    pub(super) fn role(&self) -> Role {
         match self {
-            Self::Secret => true,
-            Self::Admin(admin) => admin.credential.role == Role::Owner,
+            Self::Secret => Role::Owner,
+            Self::Admin(admin) => admin.credential.role,
         }
+    }
+
+    pub(super) fn is_owner(&self) -> bool {
+        self.role() == Role::Owner
     }
 
     /// Returns whether the caller may see `row`. Rows of ACL users need the `Owner` role, because their rules

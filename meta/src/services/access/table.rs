@@ -27,6 +27,7 @@ const ROUTES: &[(&str, Requirement)] = &[
     ("/capstan.v1.Admin/Past", Requirement::Role(Viewer)),
     ("/capstan.v1.Admin/Members", Requirement::Role(Viewer)),
     ("/capstan.v1.Admin/Outcome", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/Usage", Requirement::Role(Viewer)),
     ("/capstan.v1.Watch/Watch", Requirement::Role(Viewer)),
     // Individual requests on these routes may require a higher role: see `ChangeRequest`.
     ("/capstan.v1.Admin/Propose", Requirement::Role(Operator)),
@@ -36,6 +37,7 @@ const ROUTES: &[(&str, Requirement)] = &[
     ("/capstan.v1.Nodes/Register", Requirement::Secret),
     ("/capstan.v1.Nodes/Heartbeat", Requirement::Secret),
     ("/capstan.v1.Nodes/Dead", Requirement::Secret),
+    ("/capstan.v1.Nodes/ReportUsage", Requirement::Secret),
     ("/capstan.v1.Raft/Call", Requirement::Secret),
 ];
 

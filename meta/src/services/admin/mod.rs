@@ -20,6 +20,7 @@ use crate::raft::MetaRaft;
 use crate::state::{
     ClusterRequest, Command, Done, Event, LayoutChange, Operation, Outcome, Rejection, Restore, read_asked,
 };
+use crate::usage;
 use capstan_proto::ids::{LeaderId, RequestId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::{redirect, v1};
@@ -102,7 +103,12 @@ async fn prepare_proposal(
             // raised to the older floor, and the reply says so.
             let _ = crate::maintenance::await_level(&member.raft, Level::SEVENTH).await;
         }
-        if let Operation::Access(_) | Operation::Libraries(_) | Operation::Users(_) = &operation
+        if let Operation::Access(change) = &operation
+            && let Err(rejection) = crate::maintenance::await_level(&member.raft, change.level()).await
+        {
+            return Ok(Err(rejection));
+        }
+        if let Operation::Libraries(_) | Operation::Users(_) = &operation
             && let Err(rejection) = crate::maintenance::await_level(&member.raft, Level::SIXTH).await
         {
             return Ok(Err(rejection));
@@ -436,6 +442,14 @@ impl v1::admin_server::Admin for AdminService {
         Caller::of(&request)?;
         let credentials = raft.state().credentials().iter().map(|it| it.shown()).collect();
         Ok(Response::new(v1::CredentialsReply { credentials }))
+    }
+
+    async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageReply>, Status> {
+        let role = Caller::of(&request)?.role();
+        let detailed = usage::detailed_nodes(request.get_ref()).map_err(invalid_argument)?;
+        let mut nodes = self.host.usage.read(&detailed, self.host.env.clock.boot());
+        nodes.iter_mut().for_each(|node| usage::hide_data(node, role));
+        Ok(Response::new(v1::UsageReply { nodes }))
     }
 }
 

@@ -152,6 +152,7 @@ struct Loaded {
     for_peers: Arc<ServerConfig>,
     for_guests: Arc<ServerConfig>,
     for_metrics: Option<Arc<ServerConfig>>,
+    for_browsers: Arc<ServerConfig>,
     connector: Connector,
     expires: Option<UnixMs>,
 }
@@ -206,6 +207,7 @@ impl Loaded {
             for_clients: Arc::new(for_clients),
             for_guests: Arc::new(for_guests),
             for_metrics: settings.metrics.map(for_auth).transpose()?.map(Arc::new),
+            for_browsers: Arc::new(for_auth(ClientAuth::No)?),
             for_peers: Arc::new(server(Some(of_peers.clone()))?),
             connector: Connector::of(provider.clone(), &versions, of_peers, Some(as_client))?,
             expires: expires.map(UnixMs),
@@ -240,6 +242,7 @@ pub struct Tls {
     pub(super) client_turns: Turns,
     server_turns: Turns,
     metrics_turns: Turns,
+    console_turns: Turns,
 }
 
 impl Tls {
@@ -253,6 +256,7 @@ impl Tls {
             client_turns: Turns::new(),
             server_turns: Turns::new(),
             metrics_turns: Turns::new(),
+            console_turns: Turns::new(),
         });
         let weak = Arc::downgrade(&tls);
         let started =
@@ -316,6 +320,14 @@ impl Tls {
         // A silent client takes no turn.
         stream.fill_buf().await?;
         self.metrics_turns.drive(accept(config, stream)).await
+    }
+
+    /// Runs the handshake on a connection to the console's port. The caller must apply a timeout.
+    pub async fn accept_browser(&self, stream: Stream) -> io::Result<Stream> {
+        let config = self.loaded.lock().for_browsers.clone();
+        let mut stream = Encrypted::buffered(stream);
+        stream.fill_buf().await?;
+        self.console_turns.drive(accept(config, stream)).await
     }
 
     pub(super) async fn accept_peer(&self, stream: BufReader<Stream>) -> io::Result<Stream> {

@@ -19,7 +19,7 @@ use crate::admin::view::{self, Role, View, address};
 use crate::admin::{admission, levels, witnesses};
 use crate::args::monitoring::CheckArgs;
 use crate::output::{self, Ended, counted};
-use capstan_proto::env::Env;
+use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
@@ -44,15 +44,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     };
     let mut view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let primaries = primaries::ask(&client, &args.data_nodes, &mut view).await;
-    let key_findings =
-        open_slots(&view).into_iter().chain(Unexplained::all(&view).map(|keys| keys.finding()));
-    let wrong = health::assess(&view, &members).1.into_iter().chain(key_findings).collect();
-    let mut report = CheckReport { wrong, soon: warnings(&view, &members), primaries };
-    report.wrong.extend(aside::errors(&view));
-    report.soon.extend(aside::warnings(&view));
-    let (expired, expiring) = certificates::findings(&view, &members, Env::real().clock.wall());
-    report.wrong.extend(expired);
-    report.soon.extend(expiring);
+    let (wrong, soon) = findings(&view, &members, Env::real().clock.wall());
+    let report = CheckReport { wrong, soon, primaries };
     if args.options.json {
         stale::json(&report, view.stale);
     } else {
@@ -68,6 +61,19 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
         ))),
         false => Ok(Ended::Success),
     }
+}
+
+/// Returns the errors and the warnings.
+pub(in crate::admin) fn findings(
+    view: &View,
+    members: &v1::MembersReply,
+    now: UnixMs,
+) -> (Vec<Finding>, Vec<Finding>) {
+    let (expired, expiring) = certificates::findings(view, members, now);
+    let mut errors = health::assess(view, members).1;
+    errors.extend(open_slots(view).into_iter().chain(Unexplained::all(view).map(|keys| keys.finding())));
+    errors.extend(aside::errors(view).into_iter().chain(expired));
+    (errors, warnings(view, members).into_iter().chain(aside::warnings(view)).chain(expiring).collect())
 }
 
 fn print(report: &CheckReport) {

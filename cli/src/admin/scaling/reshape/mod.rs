@@ -11,7 +11,7 @@ mod dragonfly;
 mod execute;
 mod keys;
 mod plan;
-pub(super) mod rebalance;
+pub(in crate::admin) mod rebalance;
 mod recheck;
 pub(super) mod remove;
 pub(super) mod repair;

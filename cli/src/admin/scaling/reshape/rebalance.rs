@@ -2,7 +2,7 @@
 
 use super::execute;
 use super::plan::{Loads, Plan};
-use crate::admin::client::connect;
+use crate::admin::client::Client;
 use crate::admin::client_port::NodeCredentials;
 use crate::admin::names;
 use crate::admin::view::View;
@@ -12,8 +12,7 @@ use capstan_proto::ids::ShardId;
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 
-pub(crate) async fn run(args: RebalanceArgs) -> Result<Ended, Ended> {
-    let mut client = connect(&args.reshape.options)?;
+pub(crate) async fn run(mut client: Client, args: RebalanceArgs) -> Result<Ended, Ended> {
     let view = View::fetch(&mut client).await?;
     let primaries = NodeCredentials { password: args.password.requirepass, tls: client.connector() };
     let loads = primaries.loads(&view, args.by).await.map_err(Ended::refused)?;

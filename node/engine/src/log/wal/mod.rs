@@ -73,6 +73,8 @@ pub(crate) struct State {
     /// (`persistence/stall_detector.rs`). `outrun_at` is when this list last changed.
     pub(crate) outrun_by: Vec<NodeId>,
     pub(crate) outrun_at: Option<BootInstant>,
+    /// The longest write or fsync that has ended since [`Wal::take_longest_call`].
+    longest_call: Option<Duration>,
     no_inline_until: BootInstant,
     retry_at: BootInstant,
     pub(crate) has_ended: bool,
@@ -227,6 +229,14 @@ impl Wal {
         (state.outrun_by.clone(), state.outrun_at)
     }
 
+    /// Returns the time of the longest write or fsync since the previous call, including those in progress,
+    /// or `None` if there was none.
+    pub fn take_longest_call(&self) -> Option<Duration> {
+        let (now, mut state) = (self.clock.boot(), self.state.lock());
+        let oldest_start = [state.writing.since, state.syncing.since].into_iter().flatten().min();
+        state.longest_call.take().max(oldest_start.map(|since| now.since(since)))
+    }
+
     /// Returns whether a worker thread is inside a WAL write, and no replacement batcher has taken over from
     /// it.
     pub(crate) fn is_blocking_a_worker(&self) -> bool {
@@ -347,6 +357,7 @@ impl Wal {
         self.update(|state| {
             (state.appender, state.writing, state.worker_is_writing) =
                 (Some(appender), IoStatus::default(), false);
+            state.longest_call = state.longest_call.max(Some(now.since(began)));
             if now.since(began) > SLOW_CALL_THRESHOLD {
                 state.no_inline_until = now.after(INLINE_WRITE_BACKOFF);
             }
@@ -368,7 +379,9 @@ impl Wal {
 
     fn sync(&self, mut syncer: Syncer, round: SyncRound, unsynced: Unsynced) {
         let synced = syncer.sync(unsynced).map(|()| syncer.mark(round));
+        let now = self.clock.boot();
         self.update(|state| {
+            state.longest_call = state.longest_call.max(state.syncing.since.map(|since| now.since(since)));
             (state.syncer, state.syncing) = (Some(syncer), IoStatus::default());
             match synced {
                 Ok(Ok(())) => return state.watermarks.synced(round, true),
@@ -381,7 +394,7 @@ impl Wal {
                     state.watermarks.restart_stream(state.watermarks.current.last);
                 }
             }
-            state.back_off(self.clock.boot());
+            state.back_off(now);
         });
         // This thread sends replies next, so wake the other background thread to do the pending write.
         if self.state.lock().write_due().is_some() {

@@ -21,8 +21,8 @@ pub(crate) struct Account<'c> {
     /// When this chunk of pipelined commands started, if it is the one in `SAMPLE_EVERY` whose total time is
     /// measured to estimate the others.
     sampled: Option<BootInstant>,
-    /// How many commands each timed command stands for in the latency histograms of the metrics port, or 0 if
-    /// these commands are not sampled for them.
+    /// How many commands each timed command stands for in the sampled latency histograms, or 0 if these
+    /// commands are not sampled for them.
     weight: u64,
     /// The id of the last command. `calls` is the number of its consecutive calls that have not been added to
     /// the shared counters yet.
@@ -74,6 +74,9 @@ impl<'c> Account<'c> {
             self.core.engine.stats.command(command.id).nanos.fetch_add(nanos, Ordering::Relaxed);
             if self.weight != 0 {
                 self.core.sampled_times.record(command.id, nanos, self.weight);
+                if let Some(key) = args.keys().next() {
+                    self.core.sampled_times.record_slot(key.slot, self.weight);
+                }
             }
             if self.watch.thresholds.want_histograms() {
                 self.core.latencies.record(command.id, nanos);

@@ -1,0 +1,213 @@
+//! The web console of a meta server (`docs/operations/console.md`).
+//!
+//! It runs on a thread of its own, and is a client of the meta group like any subcommand, so that no page
+//! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`session`] knows the
+//! user, and [`routes`] answers with [`pages`], which do no I/O. [`actions`] runs subcommands.
+
+mod actions;
+mod address;
+mod guard;
+mod listener;
+mod pages;
+mod routes;
+mod session;
+mod updates;
+
+use super::client::Client;
+use super::live::Picture;
+use super::live::feed::Feed;
+use super::login::Login;
+use crate::args::ConsoleArgs;
+use crate::output::Ended;
+use capstan_meta::monitor::Monitor;
+use capstan_meta::server::MetaConfig;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{BootInstant, Env};
+use capstan_proto::rpc::transport::is_loopback;
+use parking_lot::Mutex;
+use session::{Sessions, User};
+use std::convert::Infallible;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::LocalSet;
+
+/// The timeout of a read from the meta group. It is short, so that a page soon says that its state is old.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of each request of an action, as for a subcommand.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(crate::args::options::DEFAULT_TIMEOUT_SECONDS);
+/// The console stops following the cluster this long after the last page was shown or updated.
+const IDLE_AFTER: Duration = Duration::from_secs(20);
+/// How often the console looks for a new version of its own server's cluster state.
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// The number of history events that the console keeps, which is the most that one reply has.
+const EVENTS_MAX: usize = 10_000;
+
+/// The meta server that a console belongs to.
+#[derive(Clone, Copy)]
+pub(crate) struct MetaServer<'a> {
+    pub(crate) env: &'a Env,
+    pub(crate) config: &'a MetaConfig,
+    /// The value of `--bind`.
+    pub(crate) bind: &'a str,
+    /// Whether the meta group uses TLS.
+    pub(crate) has_tls: bool,
+}
+
+/// The state that all requests share.
+struct Console {
+    env: Env,
+    monitor: Monitor,
+    secret: Secret,
+    /// The address of this console's meta server.
+    meta: String,
+    has_tls: bool,
+    /// The host names that requests may have, beside `localhost` and IP addresses.
+    hosts: Vec<String>,
+    sessions: Sessions,
+    /// The client for reads. Its clones share the connections that it has.
+    reader: Mutex<Client>,
+    /// The newest picture, or `None` while the console is idle.
+    pictures: watch::Sender<Option<Arc<Picture>>>,
+    wanted_until: Mutex<BootInstant>,
+    wanted: Notify,
+    /// One permit for each page that may be updated live.
+    streams: Arc<Semaphore>,
+    jobs: actions::Jobs,
+}
+
+/// Starts the console, if `args` gives it a port. It runs until the process exits.
+pub(crate) fn start(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(), Ended> {
+    if args.console_port == 0 {
+        return Ok(());
+    }
+    let (address, is_optional) = listen_address(args, server)?;
+    let listener = match TcpListener::bind(&address) {
+        Ok(listener) => listener,
+        Err(error) if is_optional => {
+            tracing::warn!(%error, address, "the console is off, because its port cannot be opened");
+            return Ok(());
+        }
+        Err(error) => {
+            return Err(Ended::refused(format!("cannot listen on {address} for the console: {error}")));
+        }
+    };
+    let console = Arc::new(Console::new(args, server)?);
+    let started = listener.set_nonblocking(true).and_then(|()| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listener = {
+            let _context = runtime.enter();
+            tokio::net::TcpListener::from_std(listener)?
+        };
+        std::thread::Builder::new().name("capstan-console".to_owned()).spawn(move || {
+            LocalSet::new().block_on(&runtime, async {
+                tokio::join!(listener::accept(listener, Arc::clone(&console)), console.follow_while_wanted())
+            })
+        })
+    });
+    started.map_err(|error| Ended::refused(format!("the console cannot start: {error}")))?;
+    tracing::info!(address, tls = server.has_tls, "listening for the console");
+    Ok(())
+}
+
+/// Returns the address to listen on, and whether the server starts even if it cannot be bound.
+fn listen_address(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(String, bool), Ended> {
+    let is_protected = server.config.secret.is_set() && server.has_tls;
+    let given = args.console_bind.as_deref().map(str::trim).filter(|bind| !bind.is_empty());
+    let bind = given.unwrap_or(if is_protected { server.bind } else { "127.0.0.1" });
+    let (host, is_optional) = bind.strip_prefix('-').map_or((bind, false), |host| (host, true));
+    let (host, port) = (host.trim_matches(['[', ']']), args.console_port);
+    let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    if !is_protected && !is_loopback(&address) {
+        let lack = match server.config.secret.is_set() {
+            true => "without TLS, where tokens could be read on the way,",
+            false => "without a cluster secret",
+        };
+        return Err(Ended::usage(format!(
+            "{lack} the console listens on loopback only, not on {host}: give the server --secret-file and \
+             --tls-cert-file, or reach the console through a tunnel such as `ssh -L {port}:127.0.0.1:{port}`"
+        )));
+    }
+    Ok((address, is_optional))
+}
+
+impl Console {
+    fn new(
+        args: &ConsoleArgs,
+        MetaServer { env, config, has_tls, .. }: MetaServer<'_>,
+    ) -> Result<Self, Ended> {
+        let meta = match config.listen.rsplit_once(':') {
+            Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
+            Some(("[::]", port)) => format!("[::1]:{port}"),
+            Some(_) | None => config.listen.clone(),
+        };
+        let own_entry = config.peers.iter().filter(|peer| peer.id == config.id).map(|peer| &peer.address);
+        let own =
+            own_entry.chain(&config.announce).chain([&config.listen]).map(|address| guard::host_of(address));
+        let hosts = own.chain(args.console_hosts.iter().map(|name| guard::host_of(name.trim())));
+        let login = (env.clone(), Login::Secret(config.secret.clone()));
+        Ok(Self {
+            env: env.clone(),
+            monitor: config.monitor.clone(),
+            secret: config.secret.clone(),
+            has_tls,
+            hosts: hosts.map(str::to_owned).collect(),
+            sessions: Sessions::new(env, &config.secret, args.console_token_file.as_deref())?,
+            reader: Mutex::new(Client::with_login(login, vec![meta.clone()], READ_TIMEOUT)),
+            meta,
+            pictures: watch::Sender::new(None),
+            wanted_until: Mutex::default(),
+            wanted: Notify::new(),
+            streams: Arc::new(Semaphore::new(updates::STREAMS_MAX)),
+            jobs: actions::Jobs::default(),
+        })
+    }
+
+    /// Returns a client that has the role of `user`, and names that user as the author of changes.
+    fn client_of(&self, user: &User) -> Client {
+        let login = Login::Console(self.secret.clone(), user.identity.clone());
+        Client::with_login((self.env.clone(), login), vec![self.meta.clone()], ACTION_TIMEOUT)
+    }
+
+    /// Returns the newest picture of the cluster, after waiting for the first one if the console was idle.
+    async fn picture(&self) -> Arc<Picture> {
+        let mut pictures = self.pictures.subscribe();
+        loop {
+            *self.wanted_until.lock() = self.env.clock.boot().after(IDLE_AFTER);
+            self.wanted.notify_one();
+            if let Some(picture) = pictures.borrow_and_update().clone() {
+                return picture;
+            }
+            // This cannot fail, because `self` owns the sender.
+            let _ = pictures.changed().await;
+        }
+    }
+
+    /// Publishes pictures for as long as pages ask for them. A console without users costs nothing.
+    async fn follow_while_wanted(&self) -> Infallible {
+        loop {
+            self.wanted.notified().await;
+            let (changed, client) = (Notify::new(), self.reader.lock().clone());
+            let feed = Feed { client, events_max: EVENTS_MAX, changed: &changed };
+            tokio::select! {
+                biased;
+                () = self.notify_until_idle(&changed) => {}
+                never = feed.run(|picture| drop(self.pictures.send_replace(Some(Arc::new(picture))))) => match never {},
+            }
+            self.pictures.send_replace(None);
+        }
+    }
+
+    /// Notifies `changed` whenever this server has applied a change, and returns once no page is open.
+    async fn notify_until_idle(&self, changed: &Notify) {
+        let version = || self.monitor.state().map(|state| state.version());
+        let mut known = version();
+        while self.env.clock.boot() < *self.wanted_until.lock() {
+            tokio::time::sleep(VERSION_POLL_INTERVAL).await;
+            if std::mem::replace(&mut known, version()) != known {
+                changed.notify_one();
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The page of a shard and the page of a node: their charts, hot slots, slow commands and events.
+
+use super::chart::{self, Series};
+use super::{Context, Page, history, lists, parts, strip};
+use crate::admin::console::actions::{Action, Verb};
+use crate::admin::console::address::{Address, HistoryQuery};
+use crate::admin::live::nodes::NodeLine;
+use crate::admin::live::{Picture, figures};
+use crate::admin::view::{self, Role};
+use crate::output::printable;
+use crate::time;
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
+use capstan_proto::usage::{HOT_SLOTS_MAX, SLOW_COMMANDS_MAX};
+use maud::{Markup, html};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+const EVENTS_SHOWN: usize = 8;
+/// The number of slot runs that are written out.
+const RUNS_SHOWN: usize = 6;
+
+/// The detailed usage reports of a page's nodes.
+type Reports = BTreeMap<NodeId, v1::NodeUsage>;
+/// The nodes of a page that have a report, with that report. A primary comes first.
+type Measured<'a> = [(&'a NodeLine, &'a v1::NodeUsage)];
+
+pub(in crate::admin::console) fn shard(context: Context<'_>, number: u32, reports: &Reports) -> Page {
+    let (picture, topology) = (context.picture, &context.picture.view.topology);
+    let Some(shard) = topology.shards.values().find(|shard| shard.number == number) else {
+        return Page::missing("The cluster has no such shard.");
+    };
+    let members = Vec::from_iter(picture.nodes.iter().filter(|line| line.shard == Some(number)).cloned());
+    let ((tone, words), runs) = (lists::shard_state(picture, shard, &members), topology.runs_of(shard.id));
+    let heading = html! {
+        div.heading {
+            div {
+                h1 { "Shard " (number) }
+                p.muted {
+                    (parts::state(tone, &words)) " · epoch " (shard.epoch.0) " · " (figures::exact(view::count(&runs) as u64))
+                    " slots " (view::runs(&runs[..runs.len().min(RUNS_SHOWN)])) @if runs.len() > RUNS_SHOWN { " …" }
+                }
+            }
+            div.tools {
+                a.button href={ "/search?q=" (shard.id) } { "Why this primary?" }
+                @if !shard.replicas.is_empty() {
+                    (parts::action(context, "Fail over", Action { shard: Some(number), ..Action::new(Verb::Failover) }))
+                }
+            }
+        }
+    };
+    let is_about = |about: &str| {
+        about == number.to_string() || members.iter().any(|line| line.address == printable(about))
+    };
+    let rows = html! { @for line in &members { (lists::node_row(line)) } };
+    let nodes = html! {
+        div.thin { (strip::current(picture, None, |other| other.id != shard.id)) }
+        (parts::table("Nodes of the shard", &lists::node_head(None), &rows))
+    };
+    let findings =
+        parts::findings(picture, picture.findings.iter().filter(|(_, finding)| is_about(&finding.about)));
+    let top = [heading, findings, parts::card("Slots and nodes", &html! {}, &nodes)];
+    let rest =
+        measurements(context, &members, reports).into_iter().chain([events(picture, &shard.id.to_string())]);
+    Page::new(format!("Shard {number}"), Vec::from_iter(top.into_iter().chain(rest)))
+}
+
+pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports: &Reports) -> Page {
+    let picture = context.picture;
+    let Some(line) = picture.nodes.iter().find(|line| line.id == id) else {
+        return Page::missing("The cluster has no such node.");
+    };
+    let with_node = |verb| Action { node: Some(id.to_string()), ..Action::new(verb) };
+    let heading = html! {
+        div.heading {
+            div {
+                h1 { "Node " (line.address) }
+                p.muted {
+                    (parts::state(line.tone, &line.state)) " · " (lists::role(line)) " · on "
+                    a href=(parts::host_address(&line.host)) { (line.host) }
+                    @if !line.host_name.is_empty() { " (" (line.host_name) ")" }
+                    " · version " (line.software) " · id " code { (view::short(id)) }
+                }
+            }
+            div.tools {
+                a.button href={ "/search?q=" (id) } { "Why this role?" }
+                @if line.role == Role::Replica {
+                    (parts::action(context, "Promote", Action { shard: line.shard, ..with_node(Verb::Failover) }))
+                }
+                @if picture.view.topology.drained.contains(&id) {
+                    (parts::action(context, "End the drain", with_node(Verb::EndDrain)))
+                } @else {
+                    (parts::action(context, "Drain", with_node(Verb::Drain)))
+                }
+            }
+        }
+    };
+    let figure = |of: fn(v1::UsageSample) -> u64, format| figures::or_unknown(line.sample.map(of), format);
+    let limit = reports.get(&id).map(|usage| usage.memory_max_bytes).filter(|bytes| *bytes > 0);
+    let tiles = parts::tiles(&[
+        ("Keys", figure(|sample| sample.keys, figures::count)),
+        ("Memory", figure(|sample| sample.memory_bytes, figures::bytes)),
+        ("Memory limit", limit.map_or_else(|| "none".to_owned(), figures::bytes)),
+        ("Clients", figure(|sample| sample.clients, figures::count)),
+        ("Lease", line.lease.to_owned()),
+    ]);
+    let own = picture
+        .findings
+        .iter()
+        .filter(|(_, finding)| [&line.address, &line.host].contains(&&printable(&finding.about)));
+    let top = [heading, parts::findings(picture, own), tiles];
+    let rest = measurements(context, std::slice::from_ref(line), reports)
+        .into_iter()
+        .chain([events(picture, &id.to_string())]);
+    Page::new(format!("Node {}", line.address), Vec::from_iter(top.into_iter().chain(rest)))
+}
+
+/// Returns the sections that are made from the usage reports of `lines`.
+fn measurements(context: Context<'_>, lines: &[NodeLine], reports: &Reports) -> [Markup; 2] {
+    let measured = Vec::from_iter(lines.iter().filter_map(|line| Some((line, reports.get(&line.id)?))));
+    if measured.is_empty() {
+        let text = "No figures have arrived in the last 15 minutes. Nodes send them from release 0.4.0 on.";
+        return [html! { p.card.muted.blank { (text) } }, html! {}];
+    }
+    [
+        charts(&measured),
+        html! { div.pair { (hot_slots(context.picture, &measured)) (slow_commands(context, &measured)) } },
+    ]
+}
+
+fn charts(measured: &Measured<'_>) -> Markup {
+    type Figure = fn(&v1::UsageSample) -> Option<u64>;
+    let minutes = chart::span_minutes(measured.iter().map(|(_, usage)| *usage));
+    let of_each = |title: &str, figure: Figure, format| {
+        let series =
+            measured.iter().map(|(line, usage)| Series { name: line.address.clone(), usage, figure });
+        chart::chart(title, &Vec::from_iter(series), format, minutes)
+    };
+    let percentiles: [(&str, Figure); 3] = [
+        ("p50", |sample| Some(sample.p50_ns).filter(|nanos| *nanos > 0)),
+        ("p99", |sample| Some(sample.p99_ns).filter(|nanos| *nanos > 0)),
+        ("p99.9", |sample| Some(sample.p999_ns).filter(|nanos| *nanos > 0)),
+    ];
+    let latency = measured.first().into_iter().flat_map(|(_, usage)| {
+        percentiles.map(|(name, figure)| Series { name: name.to_owned(), usage, figure })
+    });
+    let latency_title = if measured.len() > 1 { "Execution time on the primary" } else { "Execution time" };
+    html! {
+        div.charts {
+            (of_each("Commands per second", |sample| Some(sample.commands), figures::count))
+            (chart::chart(latency_title, &Vec::from_iter(latency), figures::nanos, minutes))
+            (of_each("Memory", |sample| Some(sample.memory_bytes), figures::bytes))
+            (of_each("Replica lag, at most", |sample| sample.lag_ms, figures::millis))
+            (of_each("Longest disk write or fsync", |sample| sample.disk_us, figures::micros))
+            (of_each("Clients", |sample| Some(sample.clients), figures::count))
+        }
+    }
+}
+
+fn hot_slots(picture: &Picture, measured: &Measured<'_>) -> Markup {
+    let mut by_slot: BTreeMap<u32, v1::SlotUsage> = BTreeMap::new();
+    for slot in
+        measured.iter().filter(|(line, _)| picture.usage(line.id).is_some()).flat_map(|(_, usage)| &usage.hot)
+    {
+        let sum = by_slot.entry(slot.first).or_insert(v1::SlotUsage { commands: 0, ..*slot });
+        sum.commands = sum.commands.saturating_add(slot.commands);
+    }
+    let mut slots = Vec::from_iter(by_slot.into_values());
+    slots.sort_by_key(|slot| Reverse(slot.commands));
+    let head = html! { th { "Slot" } th.figure { "Commands/s" } th.figure { "Keys" } th.figure { "Memory" } };
+    let rows = html! {
+        @for slot in slots.iter().take(HOT_SLOTS_MAX) {
+            tr {
+                td { a href={ "/search?q=slot+" (slot.first) } { (slot.first) } } td.figure { (figures::count(slot.commands)) }
+                td.figure { (figures::count(slot.keys)) } td.figure { (figures::bytes(slot.bytes)) }
+            }
+        }
+    };
+    let content = match slots.is_empty() {
+        true => html! { p.muted.blank { "No commands with keys are running." } },
+        false => parts::table("Busiest slots", &head, &rows),
+    };
+    parts::card("Busiest slots", &html! { span.muted { "estimated from samples" } }, &content)
+}
+
+fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
+    let mut commands = Vec::from_iter(
+        measured.iter().flat_map(|(line, usage)| usage.slow.iter().map(move |it| (*line, it))),
+    );
+    commands.sort_by_key(|(_, command)| Reverse(command.time_ms));
+    let words = |command: &v1::SlowCommand| {
+        Vec::from_iter(command.args.iter().map(|arg| printable_bytes(arg))).join(" ")
+    };
+    let head = html! { th { "Time" } th.figure { "Took" } th { "Command" } };
+    let rows = html! {
+        @for (line, command) in commands.iter().take(SLOW_COMMANDS_MAX) {
+            tr {
+                td title=(time::date_and_time(command.time_ms)) { (time::time_of_day(command.time_ms)) }
+                td.figure { (figures::micros(command.duration_us)) }
+                td.text {
+                    code { (words(command)) }
+                    span.muted {
+                        @if measured.len() > 1 { " on " (line.address) }
+                        @if !command.client.is_empty() { " from " (printable(&command.client)) }
+                    }
+                }
+            }
+        }
+    };
+    let content = match commands.is_empty() {
+        true => html! { p.muted.blank { "The slow log is empty." } },
+        false => parts::table("Slow log", &head, &rows),
+    };
+    let note = html! { @if !context.user.may_act() { span.muted { "viewers see no arguments" } } };
+    parts::card("Slow log", &note, &content)
+}
+
+/// Returns an argument as text, with escapes for control characters and for bytes that are not UTF-8.
+fn printable_bytes(bytes: &[u8]) -> String {
+    bytes
+        .utf8_chunks()
+        .map(|chunk| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii()))
+        .collect()
+}
+
+/// Returns the latest events about the shard or node with this id.
+fn events(picture: &Picture, id: &str) -> Markup {
+    let own = picture.events.iter().rev().filter(|event| event.subject.contains(id)).take(EVENTS_SHOWN);
+    let all = Address::History(HistoryQuery { about: Some(id.to_owned()), ..HistoryQuery::default() });
+    parts::card("Latest events", &html! { a href=(all) { "All its events" } }, &history::events(picture, own))
+}

@@ -1,0 +1,103 @@
+//! The document around a page: its head, the navigation and the search box. Also the login page.
+
+use super::Page;
+use crate::admin::console::address::Address;
+use crate::admin::console::session::User;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use capstan_proto::rpc::v1;
+use maud::{DOCTYPE, Markup, html};
+
+fn document(title: &str, body: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · Capstan" }
+                link rel="icon" href="/assets/icon.svg";
+                link rel="stylesheet" href="/assets/console.css";
+                script type="module" src="/assets/console.js" {}
+            }
+            body { (body) }
+        }
+    }
+}
+
+/// Returns `page` as a response. `address` is `None` for a page that is the result of a form.
+pub(in crate::admin::console) fn around(page: Page, user: &User, address: Option<&Address>) -> Response {
+    let live_address = address.filter(|address| address.is_live() && page.status.is_success());
+    let body = html! {
+        a.skip href="#content" { "Skip to the content" }
+        header.top {
+            a.brand href="/" { img src="/assets/icon.svg" alt="" width="26" height="26"; "Capstan" }
+            (navigation(address))
+            form.search role="search" action="/search" {
+                input #search type="search" name="q" required maxlength="1024" aria-label="Key, slot, shard or node"
+                    placeholder="Key, slot, shard or node" autocomplete="off" autocapitalize="off" spellcheck="false";
+            }
+            (account(user))
+        }
+        main #content data-updates=[live_address] {
+            p #disconnected .banner.bad role="alert" hidden {
+                "This page has lost its connection to the console, and may be out of date. It keeps trying."
+            }
+            div #sections { @for section in &page.sections { div.section { (section) } } }
+        }
+    };
+    (page.status, document(&page.title, &body)).into_response()
+}
+
+fn navigation(address: Option<&Address>) -> Markup {
+    let current = address.and_then(|address| match address {
+        Address::Overview(_) => Some("/"),
+        Address::Shards(_) | Address::Shard(_) => Some("/shards"),
+        Address::Nodes(_) | Address::Node(_) => Some("/nodes"),
+        Address::History(_) | Address::Event(_) => Some("/history"),
+        Address::Search(_) | Address::Plan(_) | Address::Job(_) => None,
+    });
+    let entries = [("/", "Overview"), ("/shards", "Shards"), ("/nodes", "Nodes"), ("/history", "History")];
+    html! {
+        nav aria-label="Pages" {
+            @for (path, name) in entries {
+                a href=(path) aria-current=[(current == Some(path)).then_some("page")] { (name) }
+            }
+        }
+    }
+}
+
+fn account(user: &User) -> Markup {
+    html! {
+        form.account method="post" action="/logout" {
+            span {
+                @if let Some(identity) = &user.identity { (v1::Credential::from(identity).name) " · " }
+                (user.role.word())
+            }
+            @if user.has_session { button.quiet { "Log out" } }
+        }
+    }
+}
+
+/// Returns the login page, which leads on to `next`.
+pub(in crate::admin::console) fn login(next: Option<&Address>, failure: Option<&str>) -> Response {
+    let body = html! {
+        main.login {
+            form.card method="post" action="/login" {
+                h1.brand { img src="/assets/icon.svg" alt="" width="32" height="32"; "Log in to Capstan" }
+                @if let Some(failure) = failure { p.banner.bad role="alert" { (failure) } }
+                label for="token" { "Admin token" }
+                input #token type="password" name="token" required autofocus autocomplete="current-password"
+                    placeholder="capstan_…";
+                input type="hidden" name="next" value=[next];
+                button.primary { "Log in" }
+                p.muted {
+                    "An owner creates one with "
+                    code { "capstan access create-token NAME --role viewer" }
+                    ". For a dev cluster, open the URL that " code { "capstan dev" } " has printed."
+                }
+            }
+        }
+    };
+    (StatusCode::UNAUTHORIZED, document("Log in", &body)).into_response()
+}

@@ -1,0 +1,214 @@
+//! The timeline of events, and the page of one event with the slot map at its version.
+
+use super::{Context, Page, parts, strip};
+use crate::admin::console::address::{Address, HistoryQuery};
+use crate::admin::live::timeline::{self, FailoverStep, Topic};
+use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::monitoring::history::who_in_text;
+use crate::admin::view::{self, View};
+use crate::admin::{history_text, names};
+use crate::output::{self, printable};
+use crate::time;
+use capstan_meta::planner::loss::Loss;
+use capstan_proto::rpc::v1;
+use maud::{Markup, html};
+
+const EVENTS_PER_PAGE: usize = 50;
+/// The number of shards that are listed below a past slot map.
+const PAST_SHARDS_MAX: usize = 12;
+/// A first command later than this after the promotion only shows that no client came, and gets no bar.
+const FIRST_COMMAND_MS_MAX: u64 = 3000;
+
+/// Returns a timeline of `events`, which come newest first.
+pub(super) fn events<'a>(picture: &Picture, events: impl Iterator<Item = &'a v1::HistoryEvent>) -> Markup {
+    let dated =
+        Vec::from_iter(events.map(|event| (time::day_and_clock(history_text::time_ms(event)), event)));
+    html! {
+        @if dated.is_empty() { p.muted.blank { "There are no such events." } }
+        @for of_day in dated.chunk_by(|a, b| a.0.0 == b.0.0) {
+            p.day { (of_day[0].0.0) ", in UTC" }
+            ol.events {
+                @for ((_, clock), event) in of_day {
+                    @let topic = Topic::of(event).name();
+                    li.key-event[timeline::is_promotion(event)] {
+                        time { (clock) }
+                        span.topic.(topic) { (topic) }
+                        div {
+                            a href=(Address::Event(timeline::index(event))) { (sentence(&picture.view, event)) }
+                            span.muted.author { " by " (author(&picture.view, event)) }
+                            (loss(event))
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn sentence(view: &View, event: &v1::HistoryEvent) -> String {
+    parts::capitalised(&history_text::event(view, event))
+}
+
+fn author(view: &View, event: &v1::HistoryEvent) -> String {
+    printable(&who_in_text(view, event))
+}
+
+/// Returns what a promotion means for acknowledged writes, or nothing for any other event.
+fn loss(event: &v1::HistoryEvent) -> Markup {
+    let Some((loss, text)) = Loss::of(event).zip(history_text::loss(event)) else { return html! {} };
+    let tone = match loss {
+        Loss::None => Tone::Good,
+        Loss::Possible { .. } => Tone::Warning,
+        Loss::All { .. } => Tone::Bad,
+    };
+    html! { p.loss { (parts::state(tone, &parts::capitalised(&text))) } }
+}
+
+pub(in crate::admin::console) fn list(context: Context<'_>, query: &HistoryQuery) -> Page {
+    let (picture, view) = (context.picture, &context.picture.view);
+    let wanted = query.q.as_deref().unwrap_or_default().trim().to_lowercase();
+    let is_wanted = |event: &&v1::HistoryEvent| {
+        query.before.is_none_or(|before| timeline::index(event) < before)
+            && query.topic.is_none_or(|topic| topic == Topic::of(event))
+            && query.about.as_ref().is_none_or(|id| event.subject.contains(id))
+            && (wanted.is_empty()
+                || format!("{} {}", sentence(view, event), author(view, event))
+                    .to_lowercase()
+                    .contains(&wanted))
+    };
+    let mut found = Vec::from_iter(picture.events.iter().rev().filter(is_wanted).take(EVENTS_PER_PAGE + 1));
+    let next_index = found.get(EVENTS_PER_PAGE).map(|event| timeline::index(event));
+    found.truncate(EVENTS_PER_PAGE);
+    let with = |topic, before| Address::History(HistoryQuery { topic, before, ..query.clone() });
+    let subject = query.about.as_deref().map(|id| printable(&names::replace_ids(view, id)));
+    let heading = html! {
+        div.heading {
+            h1 { "History" @if let Some(name) = subject { " of " @if name.parse::<u32>().is_ok() { "shard " } (name) } }
+            div.tools {
+                nav.switch aria-label="Topic" {
+                    @for topic in [None].into_iter().chain(Topic::ALL.map(Some)) {
+                        a href=(with(topic, None)) aria-current=[(topic == query.topic).then_some("true")] {
+                            (parts::capitalised(topic.map_or("all", Topic::name)))
+                        }
+                    }
+                }
+                form.filter role="search" aria-label="Filter the events" action="/history" {
+                    input type="search" name="q" value=[&query.q] aria-label="Words in the event" placeholder="Words in the event";
+                    input type="hidden" name="topic" value=[query.topic.map(Topic::name)];
+                    input type="hidden" name="about" value=[&query.about];
+                    button { "Filter" }
+                }
+            }
+        }
+    };
+    let timeline = html! {
+        section.card {
+            (events(picture, found.into_iter()))
+            div.pager {
+                @if query.before.is_some() { a.button href=(with(query.topic, None)) { "Newest" } }
+                @if let Some(index) = next_index { a.button href=(with(query.topic, Some(index + 1))) { "Older" } }
+            }
+        }
+    };
+    Page::new("History", [heading, timeline])
+}
+
+/// Returns the page of the event at `index`. `past` is the cluster state right after it.
+pub(in crate::admin::console) fn event(context: Context<'_>, index: u64, past: Result<View, String>) -> Page {
+    let (picture, view) = (context.picture, &context.picture.view);
+    let Some(at) = picture.events.iter().rposition(|event| timeline::index(event) == index) else {
+        return Page::missing("The history does not have this event, or no longer has it.");
+    };
+    let event = &picture.events[at];
+    let neighbour = |at: Option<usize>, text: &str| {
+        let found = at.and_then(|at| picture.events.get(at));
+        html! { @if let Some(event) = found { a.button href=(Address::Event(timeline::index(event))) { (text) } } }
+    };
+    let heading = html! {
+        div.heading {
+            div.grow {
+                h1.sentence { (sentence(view, event)) }
+                p.muted { (time::date_and_time(history_text::time_ms(event))) " · by " (author(view, event)) }
+            }
+            div.tools { (neighbour(at.checked_sub(1), "Earlier")) (neighbour(Some(at + 1), "Later")) }
+        }
+    };
+    let steps = timeline::failover_steps(view, &picture.events, at);
+    let facts = history_text::evidence(view, event);
+    let evidence = html! { ul.facts { @for fact in &facts { li { (parts::capitalised(fact)) } } } };
+    let sections = [
+        heading,
+        html! { @if !steps.is_empty() { (failover(event, &steps)) } },
+        slot_map(event, past),
+        html! { @if !facts.is_empty() { (parts::card("Evidence", &html! {}, &evidence)) } },
+    ];
+    Page::new(format!("Event {index}"), sections)
+}
+
+/// Draws the steps of a failover, each with a bar for the time since the step before.
+fn failover(promotion: &v1::HistoryEvent, steps: &[FailoverStep]) -> Markup {
+    let start_ms = steps.first().map_or(0, |step| step.time_ms);
+    let has_bar = |step: &&FailoverStep| step.time_ms <= promotion.time_ms + FIRST_COMMAND_MS_MAX;
+    let span_ms = steps.iter().rfind(has_bar).map_or(0, |step| step.time_ms - start_ms).max(1);
+    let percent = |time_ms: u64| format!("{:.1}%", 100.0 * (time_ms - start_ms) as f64 / span_ms as f64);
+    let content = html! {
+        (loss(promotion))
+        ol.steps {
+            @for (number, step) in steps.iter().enumerate() {
+                li {
+                    span.figure title=(time::date_and_time(step.time_ms)) { "+" (output::duration(step.time_ms - start_ms)) }
+                    div { b { (step.title) } p.muted { (parts::capitalised(&step.detail)) } }
+                    svg aria-hidden="true" {
+                        line.track x2="100%" y1="8" y2="8" {}
+                        @if has_bar(&step) {
+                            line.bar x1=(percent(steps[number.saturating_sub(1)].time_ms)) x2=(percent(step.time_ms)) y1="8" y2="8" {}
+                            circle cx=(percent(step.time_ms)) cy="8" r="6" {}
+                        }
+                    }
+                }
+            }
+        }
+    };
+    let took = output::duration(promotion.time_ms.saturating_sub(start_ms));
+    parts::card("Steps of the failover", &html! { span.muted { (took) " until the promotion" } }, &content)
+}
+
+fn slot_map(event: &v1::HistoryEvent, past: Result<View, String>) -> Markup {
+    let view = match past {
+        Ok(view) => view,
+        Err(why) => {
+            return parts::card(
+                "Slot map",
+                &html! {},
+                &html! { p.muted { "It cannot be shown: " (parts::prose(&why)) } },
+            );
+        }
+    };
+    let mut shards = view.shards();
+    if shards.len() > PAST_SHARDS_MAX {
+        shards.sort_by_cached_key(|shard| !event.subject.contains(&shard.id.to_string()));
+    }
+    let head = html! { th { "Shard" } th { "Primary" } th.wide { "Replicas" } th.figure { "Slots" } th.figure { "Epoch" } };
+    let rows = html! {
+        @for shard in shards.iter().take(PAST_SHARDS_MAX) {
+            tr {
+                td { a href=(Address::Shard(shard.number)) { "Shard " (shard.number) } }
+                td { (parts::node_link(&view, shard.primary)) }
+                td.wide { @for replica in &shard.replicas { (parts::node_link(&view, *replica)) " " } }
+                td.figure { (figures::exact(view::count(&view.topology.runs_of(shard.id)) as u64)) }
+                td.figure { (shard.epoch.0) }
+            }
+        }
+    };
+    let command = format!("capstan topology --at {}", view.topology.version);
+    let content = html! {
+        (strip::owners(&view, |_| false, |_| false)) (strip::axis())
+        @if !shards.is_empty() { (parts::table("Shards at that version", &head, &rows)) }
+        @if shards.len() > PAST_SHARDS_MAX { p.muted { code { (command) } " lists all " (shards.len()) " shards." } }
+    };
+    parts::card(
+        "Slot map after this event",
+        &html! { span.muted { "cluster state " (view.topology.version) } },
+        &content,
+    )
+}

@@ -1,0 +1,191 @@
+//! The lists of all shards and of all nodes.
+
+use super::{Context, Page, parts};
+use crate::admin::console::actions::{Action, Verb};
+use crate::admin::console::address::{Address, ListQuery};
+use crate::admin::live::nodes::{self, NodeLine, Totals};
+use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::view::{self, Role};
+use crate::args::monitoring::NodeOrder;
+use crate::output::printable;
+use capstan_proto::topology::ShardRow;
+use maud::{Markup, html};
+
+/// The number of rows on one page of a list.
+const ROWS_PER_PAGE: usize = 50;
+
+/// The columns of figures, with their headers, and whether a narrow screen leaves them out.
+const FIGURES: [(NodeOrder, &str, bool); 5] = [
+    (NodeOrder::Commands, "Commands/s", false),
+    (NodeOrder::Latency, "p99", true),
+    (NodeOrder::Memory, "Memory", true),
+    (NodeOrder::Lag, "Lag", false),
+    (NodeOrder::Disk, "Disk", true),
+];
+
+/// Returns the header of a table of nodes. With a `query`, its cells are links that sort.
+pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
+    let cell = |column: NodeOrder, name: &str, (is_figure, is_wide): (bool, bool)| {
+        let is_sorted = query.is_some_and(|query| query.sort.unwrap_or_default() == column);
+        let direction = if is_figure { "descending" } else { "ascending" };
+        html! {
+            th.figure[is_figure].wide[is_wide] aria-sort=[is_sorted.then_some(direction)] {
+                @match query {
+                    Some(query) => a href=(Address::Nodes(ListQuery { sort: Some(column), from: None, ..query.clone() })) { (name) },
+                    None => (name),
+                }
+            }
+        }
+    };
+    html! {
+        @for (column, name) in [(NodeOrder::Address, "Node"), (NodeOrder::State, "State"), (NodeOrder::Shard, "Role")] {
+            (cell(column, name, (false, false)))
+        }
+        th.wide { "Lease" }
+        @for (column, name, is_wide) in FIGURES { (cell(column, name, (true, is_wide))) }
+        th.wide { "Version" }
+    }
+}
+
+pub(super) fn node_row(line: &NodeLine) -> Markup {
+    html! {
+        tr {
+            td { a href=(Address::Node(line.id)) { (line.address) } }
+            td { (parts::state(line.tone, &line.state)) }
+            td { (role(line)) }
+            td.wide { (line.lease) }
+            @for (column, _, is_wide) in FIGURES { td.figure.wide[is_wide] { (line.cell(column)) } }
+            td.wide { (line.software) }
+        }
+    }
+}
+
+/// Returns a node's role, with a link to its shard.
+pub(super) fn role(line: &NodeLine) -> Markup {
+    html! {
+        span.primary[line.role == Role::Primary] { (line.role.name()) }
+        @if let Some(number) = line.shard { " of " a href=(Address::Shard(number)) { "shard " (number) } }
+    }
+}
+
+pub(in crate::admin::console) fn nodes(context: Context<'_>, query: &ListQuery) -> Page {
+    let wanted = query.q.as_deref().unwrap_or_default().trim().to_lowercase();
+    let is_wanted = |line: &&NodeLine| {
+        let texts = [&line.address, &line.host_name, &line.state, &line.software, &line.id.to_string()];
+        query.host.as_ref().is_none_or(|host| *host == line.host)
+            && texts
+                .into_iter()
+                .map(String::as_str)
+                .chain([line.role.name()])
+                .any(|it| it.to_lowercase().contains(&wanted))
+    };
+    let lines = Vec::from_iter(
+        nodes::sorted(context.picture, query.sort.unwrap_or_default()).into_iter().filter(is_wanted),
+    );
+    let title = query
+        .host
+        .as_ref()
+        .map_or_else(|| "Nodes".to_owned(), |host| format!("Nodes on {}", printable(host)));
+    let heading = html! {
+        div.heading {
+            h1 { (title) }
+            div.tools {
+                form.filter role="search" aria-label="Filter the nodes" action="/nodes" {
+                    input type="search" name="q" value=[&query.q] aria-label="Address, state or role" placeholder="Address, state or role";
+                    input type="hidden" name="host" value=[&query.host];
+                    button { "Filter" }
+                }
+                @if query.host.is_some() && !lines.is_empty() {
+                    @let is_drained = lines.iter().all(|line| context.picture.view.topology.drained.contains(&line.id));
+                    @let (label, verb) = if is_drained { ("End the drain", Verb::EndDrain) } else { ("Drain the host", Verb::Drain) };
+                    (parts::action(context, label, Action { host: query.host.clone(), ..Action::new(verb) }))
+                }
+            }
+        }
+    };
+    let rows = html! { @for line in page_of(&lines, query) { (node_row(line)) } };
+    let table = html! {
+        section.card { (parts::table("Nodes", &node_head(Some(query)), &rows)) (pager(lines.len(), query, Address::Nodes)) }
+    };
+    Page::new(title, [heading, table])
+}
+
+/// Returns the state of a shard whose nodes are `members`.
+pub(super) fn shard_state(picture: &Picture, shard: &ShardRow, members: &[NodeLine]) -> (Tone, String) {
+    let worst = members.iter().filter(|line| line.tone < Tone::Unknown).min_by_key(|line| line.tone);
+    match (picture.service(shard), worst) {
+        _ if shard.phase.planned().is_some() => (Tone::Warning, "failing over".to_owned()),
+        (Tone::Bad, _) => (Tone::Bad, "not served".to_owned()),
+        (Tone::Good, None) => (Tone::Good, "served".to_owned()),
+        (Tone::Good, Some(line)) => (Tone::Warning, format!("served; {}: {}", line.role.name(), line.state)),
+        (Tone::Warning | Tone::Unknown, _) => (Tone::Unknown, "may be served".to_owned()),
+    }
+}
+
+pub(in crate::admin::console) fn shards(context: Context<'_>, query: &ListQuery) -> Page {
+    let (picture, topology) = (context.picture, &context.picture.view.topology);
+    let with_state = |members| {
+        let members: &[NodeLine] = members;
+        let shard = topology.shards.get(&topology.nodes.get(&members.first()?.id)?.shard?)?;
+        Some((shard_state(picture, shard, members), shard, members))
+    };
+    let mut shards = Vec::from_iter(picture.nodes.chunk_by(|a, b| a.shard == b.shard).filter_map(with_state));
+    let is_paged = shards.len() > ROWS_PER_PAGE;
+    if is_paged {
+        shards.sort_by_key(|((tone, _), ..)| *tone);
+    }
+    let head = html! {
+        th { "Shard" } th { "State" } th { "Primary" } th.figure.wide { "Replicas" } th.figure { "Slots" }
+        th.figure { "Commands/s" } th.figure.wide { "Keys" } th.figure.wide { "Memory" } th.figure.wide { "Epoch" }
+    };
+    let rows = html! {
+        @for ((tone, words), shard, members) in page_of(&shards, query) {
+            @let totals = Totals::of(members);
+            @let known = |figure| Some(figure).filter(|_| members[0].sample.is_some());
+            tr {
+                td { a href=(Address::Shard(shard.number)) { "Shard " (shard.number) } }
+                td { (parts::state(*tone, words)) }
+                td { (parts::node_link(&picture.view, shard.primary)) }
+                td.figure.wide { (shard.replicas.len()) }
+                td.figure { (figures::exact(view::count(&topology.runs_of(shard.id)) as u64)) }
+                td.figure { (figures::or_unknown(known(totals.commands), figures::count)) }
+                td.figure.wide { (figures::or_unknown(known(totals.keys), figures::count)) }
+                td.figure.wide { (figures::or_unknown(known(totals.memory_bytes), figures::bytes)) }
+                td.figure.wide { (shard.epoch.0) }
+            }
+        }
+    };
+    let heading = html! {
+        div.heading {
+            div { h1 { "Shards" } @if is_paged { p.muted { "Shards with problems come first." } } }
+            div.tools { (parts::action(context, "Rebalance", Action::new(Verb::Rebalance))) }
+        }
+    };
+    let table = html! { section.card { (parts::table("Shards", &head, &rows)) (pager(shards.len(), query, Address::Shards)) } };
+    Page::new("Shards", [heading, table])
+}
+
+/// Returns the index of the first row on the page, which is the last page if the query is beyond it.
+fn first_row(count: usize, query: &ListQuery) -> usize {
+    query.from.unwrap_or(0).min(count.saturating_sub(1)) / ROWS_PER_PAGE * ROWS_PER_PAGE
+}
+
+fn page_of<'a, T>(rows: &'a [T], query: &ListQuery) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    rows.iter().skip(first_row(rows.len(), query)).take(ROWS_PER_PAGE)
+}
+
+/// Returns the links to the other pages of a list with `count` rows.
+fn pager(count: usize, query: &ListQuery, address: fn(ListQuery) -> Address) -> Markup {
+    let first = first_row(count, query);
+    let link = |from: usize, text: &str| html! { a.button href=(address(ListQuery { from: Some(from), ..query.clone() })) { (text) } };
+    html! {
+        @if count == 0 { p.muted.blank { "There is nothing to list." } }
+        @if count > ROWS_PER_PAGE {
+            div.pager {
+                span.muted { (first + 1) " to " (count.min(first + ROWS_PER_PAGE)) " of " (count) }
+                @if first > 0 { (link(first - ROWS_PER_PAGE, "Previous")) }
+                @if first + ROWS_PER_PAGE < count { (link(first + ROWS_PER_PAGE, "Next")) }
+            }
+        }
+    }
+}

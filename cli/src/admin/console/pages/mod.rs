@@ -1,0 +1,49 @@
+//! The console's pages. They do no I/O.
+//!
+//! maud escapes every text that a template takes, and nothing here bypasses that. Texts from outside also
+//! pass `output::printable`, which makes their control characters visible.
+
+pub(super) mod actions;
+mod chart;
+pub(super) mod details;
+pub(super) mod frame;
+pub(super) mod history;
+pub(super) mod lists;
+pub(super) mod overview;
+pub(super) mod parts;
+pub(super) mod search;
+mod strip;
+#[cfg(test)]
+mod tests;
+
+use super::session::User;
+use crate::admin::live::Picture;
+use axum::http::StatusCode;
+use maud::{Markup, html};
+
+/// What every page is made from.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) picture: &'a Picture,
+    pub(super) user: &'a User,
+}
+
+/// The content of a page. A live update replaces only the sections that have changed.
+pub(super) struct Page {
+    pub(super) status: StatusCode,
+    pub(super) title: String,
+    pub(super) sections: Vec<Markup>,
+}
+
+impl Page {
+    fn new(title: impl Into<String>, sections: impl Into<Vec<Markup>>) -> Self {
+        Self { status: StatusCode::OK, title: title.into(), sections: sections.into() }
+    }
+
+    /// Returns the page for something that does not exist.
+    pub(super) fn missing(explanation: &str) -> Self {
+        let section =
+            html! { h1 { "Not found" } p { (explanation) " " a href="/" { "Go to the overview." } } };
+        Self { status: StatusCode::NOT_FOUND, ..Self::new("Not found", [section]) }
+    }
+}

@@ -1,0 +1,162 @@
+//! The overview: the cluster's health, its slots, its hosts, the latest events and the meta group.
+
+use super::{Context, Page, history, lists, parts, strip};
+use crate::admin::console::actions::{Action, Verb};
+use crate::admin::console::address::{Address, StripQuery};
+use crate::admin::live::nodes::{self, NodeLine, Totals};
+use crate::admin::live::slots::Measure;
+use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::view::{DISK_STALL_MS, Role};
+use crate::args::monitoring::NodeOrder;
+use crate::output::{counted, printable};
+use capstan_proto::rpc::v1;
+use maud::{Markup, html};
+
+/// Up to this many nodes are each shown in a row. In a larger cluster each host is one tile.
+const NODE_ROWS_MAX: usize = 24;
+/// The number of hosts that have a tile. Those with problems come first.
+const HOST_TILES_MAX: usize = 48;
+const EVENTS_SHOWN: usize = 6;
+
+/// Returns the overview. `running` are the number and the title of each action that runs.
+pub(in crate::admin::console) fn page(
+    context: Context<'_>,
+    query: StripQuery,
+    running: &[(u64, String)],
+) -> Page {
+    let picture = context.picture;
+    let running = html! {
+        @for (number, title) in running.iter().filter(|_| context.user.may_act()) {
+            p.banner { span { "This console is running an action: " a href=(Address::Job(*number)) { (title) } } }
+        }
+    };
+    let latest = history::events(picture, picture.events.iter().rev().take(EVENTS_SHOWN));
+    let sections = [
+        verdict(picture),
+        running,
+        parts::findings(picture, picture.findings.iter()),
+        totals(picture),
+        slots(context, query.by),
+        hosts(context),
+        parts::card("Latest events", &html! { a href="/history" { "All events" } }, &latest),
+        meta_group(picture),
+    ];
+    Page::new("Overview", sections)
+}
+
+fn verdict(picture: &Picture) -> Markup {
+    let (tone, sentence) = &picture.verdict;
+    let topology = &picture.view.topology;
+    html! {
+        div.verdict.(parts::class(*tone)) {
+            (parts::symbol(*tone))
+            div {
+                h1 aria-live="polite" { (sentence) }
+                p.muted {
+                    (counted(topology.shards.len() as u64, "shard")) " · "
+                    (counted(topology.nodes.len() as u64, "node")) " on "
+                    (counted(nodes::by_host(picture).len() as u64, "host")) " · cluster state "
+                    span data-version=(topology.version.index) { (topology.version) }
+                }
+            }
+        }
+    }
+}
+
+fn totals(picture: &Picture) -> Markup {
+    let totals = Totals::of(&picture.nodes);
+    parts::tiles(&[
+        ("Commands per second", figures::count(totals.commands)),
+        ("Highest p99", figures::or_unknown(totals.p99_ns, figures::nanos)),
+        ("Keys", figures::count(totals.keys)),
+        ("Memory of primaries", figures::bytes(totals.memory_bytes)),
+        ("Nodes up", format!("{} of {}", totals.nodes_up, picture.nodes.len())),
+    ])
+}
+
+fn slots(context: Context<'_>, chosen: Option<Measure>) -> Markup {
+    let tools = html! {
+        nav.switch aria-label="What the strip shows" {
+            @for by in [None].into_iter().chain(Measure::ALL.map(Some)) {
+                a href={ (Address::Overview(StripQuery { by })) "#slots" } aria-current=[(by == chosen).then_some("true")] {
+                    (parts::capitalised(by.map_or("shards", Measure::name)))
+                }
+            }
+        }
+        (parts::action(context, "Rebalance", Action::new(Verb::Rebalance)))
+    };
+    html! { div #slots { (parts::card("Slots", &tools, &strip::current(context.picture, chosen, |_| false))) } }
+}
+
+fn hosts(context: Context<'_>) -> Markup {
+    let mut hosts = nodes::by_host(context.picture);
+    let all_nodes = html! { a href="/nodes" { "All nodes" } };
+    if context.picture.nodes.len() <= NODE_ROWS_MAX {
+        let rows = html! {
+            @for lines in &hosts {
+                tr.group { th colspan="10" scope="colgroup" { (host_name(lines[0])) } }
+                @for line in lines { (lists::node_row(line)) }
+            }
+        };
+        return parts::card(
+            "Nodes by host",
+            &all_nodes,
+            &parts::table("Nodes by host", &lists::node_head(None), &rows),
+        );
+    }
+    let worst = |lines: &[&NodeLine]| lines.iter().map(|line| line.tone).min().unwrap_or(Tone::Good);
+    hosts.sort_by_key(|lines| worst(lines));
+    let tiles = html! {
+        ul.hosts {
+            @for lines in hosts.iter().take(HOST_TILES_MAX) {
+                @let primaries = lines.iter().filter(|line| line.role == Role::Primary).count();
+                @let troubled = lines.iter().filter(|line| line.tone < Tone::Unknown).count();
+                @let commands = lines.iter().filter_map(|line| line.figure(NodeOrder::Commands)).fold(0, u64::saturating_add);
+                li.(parts::class(worst(lines))) {
+                    (parts::symbol(worst(lines))) (host_name(lines[0]))
+                    span.muted {
+                        @if troubled > 0 { (troubled) " of " (lines.len()) " nodes have problems" }
+                        @else { (counted(lines.len() as u64, "node")) ", " (primaries) " primary, " (figures::count(commands)) "/s" }
+                    }
+                }
+            }
+        }
+        @if hosts.len() > HOST_TILES_MAX {
+            p.muted { (hosts.len() - HOST_TILES_MAX) " more hosts are not shown. Hosts with problems come first." }
+        }
+    };
+    parts::card("Hosts", &all_nodes, &tiles)
+}
+
+fn host_name(line: &NodeLine) -> Markup {
+    html! { a href=(parts::host_address(&line.host)) { (line.host) @if !line.host_name.is_empty() { " (" (line.host_name) ")" } } }
+}
+
+fn meta_group(picture: &Picture) -> Markup {
+    let group = &picture.group;
+    let state = |member: &v1::Member| match member {
+        v1::Member { reachable: false, .. } => (Tone::Bad, "unreachable".to_owned()),
+        v1::Member { disk_hangs_ms: DISK_STALL_MS.., .. } => (Tone::Bad, "disk stalled".to_owned()),
+        _ if !group.quorum => (Tone::Warning, "no quorum".to_owned()),
+        v1::Member { lag: lag @ 1.., .. } => (Tone::Warning, format!("{lag} behind")),
+        _ => (Tone::Good, "up to date".to_owned()),
+    };
+    let role = |member: &v1::Member| match (member.leader && group.quorum, member.voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    };
+    let head = html! { th { "Server" } th { "Address" } th { "Role" } th { "State" } th.wide { "Version" } };
+    let rows = html! {
+        @for member in &group.members {
+            @let (tone, words) = state(member);
+            tr {
+                td { (member.id) } td { (printable(&member.address)) } td { (role(member)) }
+                td { (parts::state(tone, &words)) } td.wide { (printable(&member.software)) }
+            }
+        }
+    };
+    let note =
+        html! { span.muted { "term " (group.term) " · feature level " (picture.view.topology.level) } };
+    parts::card("Meta group", &note, &parts::table("Meta servers", &head, &rows))
+}

@@ -1,0 +1,59 @@
+//! Tests that hold for all pages.
+
+use super::*;
+use crate::admin::console::address::{HistoryQuery, ListQuery, SearchQuery, StripQuery};
+use crate::admin::fixtures::{PRIMARY, SHARD, node};
+use crate::admin::live::tests::{healthy, picture};
+use capstan_proto::access::Role;
+use capstan_proto::rpc::v1;
+use std::collections::BTreeMap;
+
+const HOSTILE: &str = "<img src=x>\"\x1b[2J\r\u{202e}";
+
+/// Renders every page of a cluster in which each text from outside is [`HOSTILE`].
+fn hostile_pages(role: Role) -> Vec<String> {
+    let (mut answers, text) = (healthy(), || HOSTILE.to_owned());
+    let row = node(&mut answers.view, PRIMARY);
+    (row.addresses.ip, row.addresses.hostname, row.software) = (text(), text() + "2", text());
+    answers.view.reports.entry(PRIMARY).or_default().refused_why = text();
+    answers.view.reports.entry(PRIMARY).or_default().lease_left_ms = 0;
+    (answers.group.members[0].address, answers.group.members[0].software) = (text(), text());
+    let event = v1::HistoryEvent {
+        what: format!("promoted node {PRIMARY} to primary of shard 1 in epoch 1, founded shard 1 {HOSTILE}"),
+        subject: format!("shard {SHARD} node {PRIMARY}"),
+        who: text(),
+        why: text(),
+        evidence: text(),
+        ..Default::default()
+    };
+    answers.events = vec![event].into();
+    let slow = vec![v1::SlowCommand { args: vec![text().into()], client: text(), ..Default::default() }];
+    let reports = BTreeMap::from([(PRIMARY, v1::NodeUsage { slow, ..Default::default() })]);
+    let (past, picture) = (answers.view.clone(), picture(answers));
+    let context = Context { picture: &picture, user: &User { identity: None, role, has_session: true } };
+    let pages = [
+        overview::page(context, StripQuery::default(), &[]),
+        lists::shards(context, &ListQuery::default()),
+        lists::nodes(context, &ListQuery::default()),
+        details::shard(context, 1, &reports),
+        details::node(context, PRIMARY, &reports),
+        history::list(context, &HistoryQuery::default()),
+        history::event(context, 0, Ok(past)),
+        search::page(context, &SearchQuery { q: Some(text()), key: None }),
+    ];
+    pages.map(|page| page.sections.into_iter().map(Markup::into_string).collect()).into()
+}
+
+#[test]
+fn markup_and_control_characters_stay_text_on_every_page() {
+    for page in hostile_pages(Role::Operator) {
+        assert!(page.contains("&lt;img src=x&gt;&quot;\\u{1b}[2J\\r\\u{202e}"), "{page}");
+        assert!(!page.contains("<img") && !page.contains(['\x1b', '\r', '\u{202e}']), "{page}");
+    }
+}
+
+#[test]
+fn only_operators_are_offered_actions() {
+    let offers = |role| hostile_pages(role).iter().filter(|page| page.contains("/actions")).count();
+    assert_eq!([Role::Viewer, Role::Operator].map(offers), [0, 4]);
+}

@@ -1,0 +1,222 @@
+//! The console's routes. They identify the user, fetch what a page needs beside the picture, and leave the
+//! rest to [`pages`].
+
+use super::actions::{self, Action, Verb};
+use super::address::Address;
+use super::pages::{self, Context, Page};
+use super::session::{Cookie, User};
+use super::{Console, guard, updates};
+use crate::admin::live::Picture;
+use crate::admin::view::View;
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, Form, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1::{self, past_request::At};
+use capstan_proto::usage::DETAILED_NODES_MAX;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The maximum size of a request's body.
+const BODY_BYTES_MAX: usize = 8 << 10;
+/// The delay before a login with an unknown token is tried once more and then refused. The token may be so
+/// new that this server has not applied it yet.
+const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(200);
+
+/// The files that pages load, with their content types. They need no login.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/assets/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("/assets/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("/assets/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+pub(super) fn router(console: Arc<Console>) -> Router {
+    let with_assets = ASSETS.into_iter().fold(Router::new(), |router, (path, content_type, text)| {
+        router.route(path, get(move || std::future::ready(([(header::CONTENT_TYPE, content_type)], text))))
+    });
+    with_assets
+        .route("/updates", get(updates::open))
+        .route("/login", post(log_in).get(|| std::future::ready(Redirect::to("/"))))
+        .route("/logout", post(log_out))
+        .route("/run", post(run_action))
+        .route("/interrupt", post(interrupt_action))
+        .fallback(get(show))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(axum::middleware::from_fn_with_state(Arc::clone(&console), guard::guard))
+        .with_state(console)
+}
+
+/// Returns the user of a request, according to the credentials that this server has applied.
+pub(super) fn user_of(console: &Console, headers: &HeaderMap) -> Option<User> {
+    let state = console.monitor.state();
+    let known = state.iter().flat_map(|state| state.credentials().iter());
+    console.sessions.user(headers, known, console.env.clock.wall())
+}
+
+async fn show(State(console): State<Arc<Console>>, headers: HeaderMap, uri: Uri) -> Response {
+    let address = uri.path_and_query().and_then(|url| Address::parse(url.as_str()));
+    let Some(user) = user_of(&console, &headers) else { return pages::frame::login(address.as_ref(), None) };
+    let page = match &address {
+        Some(address) => page(&console, &user, address).await,
+        None => Page::missing("The console has no such page."),
+    };
+    pages::frame::around(page, &user, address.as_ref())
+}
+
+/// Builds the page at `address` for `user`.
+pub(super) async fn page(console: &Console, user: &User, address: &Address) -> Page {
+    let picture = console.picture().await;
+    let context = Context { picture: &picture, user };
+    let mut page = match address {
+        Address::Overview(query) => pages::overview::page(context, *query, &console.jobs.running()),
+        Address::Shards(query) => pages::lists::shards(context, query),
+        Address::Nodes(query) => pages::lists::nodes(context, query),
+        Address::Shard(number) => {
+            let members = picture.nodes.iter().filter(|line| line.shard == Some(*number)).map(|line| line.id);
+            pages::details::shard(
+                context,
+                *number,
+                &details(console, context, &Vec::from_iter(members)).await,
+            )
+        }
+        Address::Node(id) => pages::details::node(context, *id, &details(console, context, &[*id]).await),
+        Address::History(query) => pages::history::list(context, query),
+        Address::Event(index) => {
+            pages::history::event(context, *index, past(console, &picture, *index).await)
+        }
+        Address::Search(query) => pages::search::page(context, query),
+        Address::Plan(_) | Address::Job(_) if !user.may_act() => pages::actions::forbidden(user),
+        Address::Plan(action) => {
+            pages::actions::plan(action, actions::plan(console.client_of(user), action).await)
+        }
+        Address::Job(number) => pages::actions::job(context, *number, console.jobs.transcript(*number)),
+    };
+    page.sections.insert(0, pages::parts::staleness(&picture));
+    page
+}
+
+/// Fetches the detailed usage reports of `nodes`, without what the user may not see.
+async fn details(
+    console: &Console,
+    context: Context<'_>,
+    nodes: &[NodeId],
+) -> BTreeMap<NodeId, v1::NodeUsage> {
+    if nodes.is_empty() {
+        return BTreeMap::new();
+    }
+    let mut client = console.reader.lock().clone();
+    let mut reports =
+        client.usage(&context.picture.group, &nodes[..nodes.len().min(DETAILED_NODES_MAX)]).await;
+    *console.reader.lock() = client;
+    reports.values_mut().for_each(|report| capstan_meta::usage::hide_data(report, context.user.role));
+    reports
+}
+
+/// Fetches the cluster state as it was at `index`.
+async fn past(console: &Console, picture: &Picture, index: u64) -> Result<View, String> {
+    let mut client = console.reader.lock().clone();
+    // The console's own server may not have applied an event that the picture has.
+    let is_applied = console.monitor.state().is_some_and(|state| state.version().index >= index);
+    let request =
+        v1::PastRequest { at: Some(At::Index(index)), linearizable: picture.group.quorum && !is_applied };
+    let v1::PastReply { version, rows, .. } = client.past(request).await.map_err(|why| why.to_string())?;
+    View::read(v1::StateReply { version, rows, ..Default::default() }).map_err(|why| why.to_string())
+}
+
+#[derive(Deserialize)]
+struct LoginForm {
+    token: String,
+    /// The page to show afterwards.
+    #[serde(default)]
+    next: String,
+}
+
+async fn log_in(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Form(form): Form<LoginForm>,
+) -> Response {
+    let attempt = || {
+        let state = console.monitor.state();
+        let known = state.iter().flat_map(|state| state.credentials().iter());
+        console.sessions.log_in(&form.token, known, console.env.clock.wall())
+    };
+    // Parsing keeps the redirect within the console.
+    let (next, mut cookie) = (Address::parse(&form.next), attempt());
+    if cookie.is_none() {
+        tokio::time::sleep(FAILED_LOGIN_DELAY).await;
+        cookie = attempt();
+    }
+    let Some(cookie) = cookie else {
+        tracing::warn!("a login to the console failed");
+        return pages::frame::login(
+            next.as_ref(),
+            Some("This token is not known, or was revoked, or has expired."),
+        );
+    };
+    let next = next.map_or_else(|| "/".to_owned(), |address| address.to_string());
+    ([(header::SET_COOKIE, cookie.header(&headers))], Redirect::to(&next)).into_response()
+}
+
+async fn log_out(headers: HeaderMap) -> Response {
+    ([(header::SET_COOKIE, Cookie::ended().header(&headers))], Redirect::to("/")).into_response()
+}
+
+/// Returns the user of a request that changes something, or else the response that refuses it.
+fn operator_of(console: &Console, headers: &HeaderMap) -> Result<User, Box<Response>> {
+    match user_of(console, headers) {
+        Some(user) if user.may_act() => Ok(user),
+        Some(user) => Err(pages::frame::around(pages::actions::forbidden(&user), &user, None).into()),
+        None => Err(pages::frame::login(None, None).into()),
+    }
+}
+
+#[derive(Deserialize)]
+struct RunForm {
+    verb: Verb,
+    shard: Option<u32>,
+    node: Option<String>,
+    host: Option<String>,
+    /// The index of the cluster state on which the plan was based.
+    index: u64,
+}
+
+async fn run_action(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Form(form): Form<RunForm>,
+) -> Response {
+    let user = match operator_of(&console, &headers) {
+        Ok(user) => user,
+        Err(refusal) => return *refusal,
+    };
+    let action = Action { verb: form.verb, shard: form.shard, node: form.node, host: form.host };
+    match console.jobs.start(console.client_of(&user), &action, form.index).await {
+        Ok(number) => Redirect::to(&Address::Job(number).to_string()).into_response(),
+        Err(why) => {
+            let page = Page { status: StatusCode::CONFLICT, ..pages::actions::not_started(&action, &why) };
+            pages::frame::around(page, &user, None)
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct InterruptForm {
+    number: u64,
+}
+
+async fn interrupt_action(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Form(form): Form<InterruptForm>,
+) -> Response {
+    if let Err(refusal) = operator_of(&console, &headers) {
+        return *refusal;
+    }
+    console.jobs.interrupt(form.number);
+    Redirect::to(&Address::Job(form.number).to_string()).into_response()
+}

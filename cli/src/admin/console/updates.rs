@@ -1,0 +1,85 @@
+//! Keeps an open page up to date. Each new picture is rendered as that page, and the sections that differ
+//! are sent as one server-sent event.
+
+use super::address::Address;
+use super::{Console, routes};
+use crate::admin::live::Picture;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Response};
+use capstan_proto::env::BootInstant;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+/// The maximum number of open streams.
+pub(super) const STREAMS_MAX: usize = 64;
+/// A stream ends after this time, and the browser opens another.
+pub(super) const STREAM_LIFETIME: Duration = Duration::from_secs(300);
+/// The longest time between two events. The page's script takes a longer silence for a lost connection.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Deserialize)]
+pub(super) struct UpdatesQuery {
+    /// The path and the query of the page.
+    page: String,
+}
+
+/// One page's stream of updates.
+struct Updates {
+    console: Arc<Console>,
+    address: Address,
+    /// The request's headers, with which the user's session is checked again for each update.
+    headers: HeaderMap,
+    pictures: watch::Receiver<Option<Arc<Picture>>>,
+    /// The sections that the browser has.
+    sent: Vec<String>,
+    ends: BootInstant,
+    _permit: OwnedSemaphorePermit,
+}
+
+pub(super) async fn open(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Query(query): Query<UpdatesQuery>,
+) -> Response {
+    if routes::user_of(&console, &headers).is_none() {
+        return (StatusCode::UNAUTHORIZED, "Log in first.\n").into_response();
+    }
+    let Some(address) = Address::parse(&query.page).filter(Address::is_live) else {
+        return (StatusCode::NOT_FOUND, "No such page has updates.\n").into_response();
+    };
+    let Ok(_permit) = Arc::clone(&console.streams).try_acquire_owned() else {
+        let text =
+            format!("{STREAMS_MAX} pages are open. Close one, or use another meta server's console.\n");
+        return (StatusCode::TOO_MANY_REQUESTS, text).into_response();
+    };
+    let (pictures, ends) = (console.pictures.subscribe(), console.env.clock.boot().after(STREAM_LIFETIME));
+    let updates = Updates { console, address, headers, pictures, sent: Vec::new(), ends, _permit };
+    let events = futures_util::stream::unfold(updates, |mut updates| async move {
+        Some((Ok::<_, Infallible>(updates.next().await?), updates))
+    });
+    Sse::new(events).into_response()
+}
+
+impl Updates {
+    /// Waits for the next update. Returns `None` once the stream's time is up or the session has ended.
+    async fn next(&mut self) -> Option<Event> {
+        if !self.sent.is_empty() {
+            let _ = tokio::time::timeout(SILENCE_MAX, self.pictures.changed()).await;
+        }
+        self.pictures.mark_unchanged();
+        let user = routes::user_of(&self.console, &self.headers)
+            .filter(|_| self.console.env.clock.boot() < self.ends)?;
+        let page = routes::page(&self.console, &user, &self.address).await;
+        let sections = Vec::from_iter(page.sections.into_iter().map(maud::Markup::into_string));
+        let changed = sections.iter().enumerate().filter(|(at, html)| self.sent.get(*at) != Some(*html));
+        let update = serde_json::json!({ "count": sections.len(), "sections": BTreeMap::from_iter(changed) });
+        self.sent = sections;
+        Some(Event::default().data(update.to_string()))
+    }
+}

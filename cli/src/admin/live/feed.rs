@@ -1,0 +1,144 @@
+//! Asks the meta group for the cluster's state, its members and the nodes' usage, again and again.
+//!
+//! Each of the three has its own loop, so that a server which is slow to answer one question does not delay
+//! the others. Only the loop of the state publishes.
+
+use super::{Answers, Picture};
+use crate::admin::client::{AskError, Client, Patience};
+use crate::admin::monitoring::status;
+use capstan_proto::env::{Clock, RealClock};
+use capstan_proto::rpc::v1;
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The interval between two pictures while nothing is known to have changed.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest pause between two reads of the state, and the same for each node of the cluster. A read costs
+/// the meta leader about 600 bytes per node.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_PER_NODE: Duration = Duration::from_micros(250);
+/// How soon the state is read again after a change, to show the heartbeats that answer it.
+const FOLLOW_UP: Duration = Duration::from_millis(250);
+/// How many of the newest known events are read again, because the history may merge them with later ones.
+const REREAD_EVENTS: usize = 16;
+
+/// A source of pictures.
+pub(in crate::admin) struct Feed<'a> {
+    pub(in crate::admin) client: Client,
+    /// The number of events to keep.
+    pub(in crate::admin) events_max: usize,
+    /// Notified when the cluster state is known to have changed.
+    pub(in crate::admin) changed: &'a Notify,
+}
+
+impl Feed<'_> {
+    /// Passes a new picture to `publish` about every second, and soon after each change. Never returns.
+    pub(in crate::admin) async fn run(&self, publish: impl Fn(Picture)) -> Infallible {
+        let answers = RefCell::new(Answers::default());
+        let mut members_client = self.client.clone().with_patience(Patience::RestOfElection);
+        let mut usage_client = self.client.clone();
+        let began = RealClock.boot();
+        while let Err(why) = read_group(&mut members_client, &answers).await {
+            let failure = Some((why.to_string(), RealClock.boot().since(began).as_millis() as u64));
+            publish(Picture::new(Answers { failure, ..Answers::default() }, RealClock.wall()));
+            tokio::time::sleep(INTERVAL).await;
+        }
+        read_usage(&mut usage_client, &answers).await;
+        let following_members = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                // A failure also shows in the read of the state.
+                let _ = read_group(&mut members_client, &answers).await;
+            }
+        };
+        let following_usage = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                read_usage(&mut usage_client, &answers).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = self.follow_state(&answers, publish) => never,
+            never = following_members => never,
+            never = following_usage => never,
+        }
+    }
+
+    async fn follow_state(&self, answers: &RefCell<Answers>, publish: impl Fn(Picture)) -> Infallible {
+        let (mut client, mut read_at) = (self.client.clone(), RealClock.boot());
+        loop {
+            let version_before = answers.borrow().view.topology.version;
+            let failure = self.read_state(&mut client, answers).await.err();
+            let now = RealClock.boot();
+            read_at = if failure.is_none() { now } else { read_at };
+            let failure = failure.map(|why| (why.to_string(), now.since(read_at).as_millis() as u64));
+            let picture = Picture::new(Answers { failure, ..answers.borrow().clone() }, RealClock.wall());
+            let pause = PAUSE_MIN.max(PAUSE_PER_NODE * picture.nodes.len() as u32);
+            let interval = if picture.view.topology.version == version_before { INTERVAL } else { FOLLOW_UP };
+            publish(picture);
+            tokio::time::sleep(pause).await;
+            let _ = tokio::time::timeout(interval.saturating_sub(pause), self.changed.notified()).await;
+        }
+    }
+
+    async fn read_state(&self, client: &mut Client, answers: &RefCell<Answers>) -> Result<(), AskError> {
+        let has_quorum = answers.borrow().group.quorum;
+        let mut reply = client.state(has_quorum).await;
+        // A leader does not notice at once that it has lost its quorum.
+        if let Err(AskError::NoQuorum(outage)) = reply {
+            answers.borrow_mut().group = outage.members;
+            reply = client.state(false).await;
+        }
+        let mut group = answers.borrow().group.clone();
+        // The group may have regained its quorum during a read that did not need one.
+        group.quorum &= has_quorum;
+        let view = status::view_of(reply?, &group)?;
+        let (version, known) = (view.topology.version, Arc::clone(&answers.borrow().events));
+        let version_before = answers.borrow().view.topology.version;
+        if version != version_before {
+            let known = if version.generation == version_before.generation { &known[..] } else { &[] };
+            let events = self.read_events(client, known).await?;
+            answers.borrow_mut().events = Arc::new(events);
+        }
+        answers.borrow_mut().view = view;
+        Ok(())
+    }
+
+    /// Returns the newest events, of which the older ones are taken from `known`.
+    async fn read_events(
+        &self,
+        client: &mut Client,
+        known: &[v1::HistoryEvent],
+    ) -> Result<Vec<v1::HistoryEvent>, AskError> {
+        let limit = self.events_max as u32;
+        let mut events = known[..known.len().saturating_sub(REREAD_EVENTS)].to_vec();
+        let after_index = events.last().and_then(|event| event.version).map_or(0, |version| version.index);
+        let mut newer =
+            client.history(v1::HistoryRequest { after_index, limit, ..Default::default() }).await?.events;
+        if after_index != 0 && newer.len() >= self.events_max {
+            // The reply may end before the newest event.
+            events.clear();
+            newer = client.history(v1::HistoryRequest { limit, ..Default::default() }).await?.events;
+        }
+        events.extend(newer);
+        events.drain(..events.len().saturating_sub(self.events_max));
+        Ok(events)
+    }
+}
+
+async fn read_group(client: &mut Client, answers: &RefCell<Answers>) -> Result<(), AskError> {
+    let mut group = client.group().await?;
+    client.confirm_lag(&mut group).await;
+    answers.borrow_mut().group = group;
+    Ok(())
+}
+
+async fn read_usage(client: &mut Client, answers: &RefCell<Answers>) {
+    let group = answers.borrow().group.clone();
+    let usage = client.usage(&group, &[]).await;
+    answers.borrow_mut().usage = Arc::new(usage);
+}

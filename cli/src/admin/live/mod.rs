@@ -1,0 +1,162 @@
+//! Follows a cluster for the console and for `capstan top`.
+//!
+//! [`feed`] asks the meta group again and again, and publishes each result as a [`Picture`]. The other files
+//! do no I/O: they derive what both front ends show.
+
+pub(super) mod feed;
+pub(super) mod figures;
+pub(super) mod nodes;
+mod notices;
+pub(super) mod slots;
+#[cfg(test)]
+pub(super) mod tests;
+pub(super) mod timeline;
+
+use super::finding::Finding;
+use super::health;
+use super::monitoring::check;
+use super::view::View;
+use crate::output::{self, counted};
+use capstan_proto::env::UnixMs;
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::SLOTS;
+use capstan_proto::topology::ShardRow;
+use nodes::NodeLine;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A usage report describes the present for this long, which is more than two of its usual intervals.
+const USAGE_CURRENT_MS: u64 = 12_000;
+/// A primary's report that it serves counts for this long.
+const SERVING_CURRENT_MS: u64 = 6000;
+
+/// How well something is doing. Front ends show it with a word or a symbol, and not by colour alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tone {
+    Bad,
+    Warning,
+    Unknown,
+    Good,
+}
+
+/// What the meta group has last answered.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Answers {
+    pub(super) view: View,
+    pub(super) group: v1::MembersReply,
+    pub(super) usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
+    /// The newest events, oldest first.
+    pub(super) events: Arc<Vec<v1::HistoryEvent>>,
+    /// Why `view` could not be read again, and its age in milliseconds, if it is out of date.
+    pub(super) failure: Option<(String, u64)>,
+}
+
+/// A cluster at one moment.
+#[derive(Debug)]
+pub(super) struct Picture {
+    pub(super) view: View,
+    pub(super) group: v1::MembersReply,
+    pub(super) events: Arc<Vec<v1::HistoryEvent>>,
+    /// All nodes, by shard and role.
+    pub(super) nodes: Vec<NodeLine>,
+    /// The findings of `capstan check`, and what the usage reports show. The most serious come first.
+    pub(super) findings: Vec<(Tone, Finding)>,
+    /// The cluster's health in one sentence.
+    pub(super) verdict: (Tone, String),
+    /// A sentence on the age of the state, if it is not the current one.
+    pub(super) staleness: Option<String>,
+    usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
+}
+
+impl Picture {
+    pub(super) fn new(answers: Answers, now: UnixMs) -> Self {
+        let Answers { mut view, group, usage, events, failure } = answers;
+        // The meta group cannot know whether a primary without a grant serves, but its report tells.
+        let is_in_doubt = |shard: &&ShardRow| view.stale.is_some() || view.may_be_serving(shard);
+        let says = |shard: &ShardRow| {
+            let report = usage.get(&shard.primary).filter(|report| report.age_ms < SERVING_CURRENT_MS)?;
+            Some((shard.primary, report.serving))
+        };
+        view.says_serving = view.topology.shards.values().filter(is_in_doubt).filter_map(says).collect();
+        let staleness = match (&failure, view.stale) {
+            (Some((why, age_ms)), _) => {
+                Some(format!("This state is {} old: {why}.", output::duration(*age_ms)))
+            }
+            (None, Some(stale)) => {
+                Some(format!("The meta group has no quorum. This is {}.", stale.describe()))
+            }
+            (None, None) => None,
+        };
+        let verdict = (Tone::Unknown, "The meta group does not answer.".to_owned());
+        let mut picture =
+            Self { view, group, events, nodes: Vec::new(), findings: Vec::new(), verdict, staleness, usage };
+        if picture.view.topology.group.is_none() && failure.is_some() {
+            return picture;
+        }
+        picture.nodes = nodes::all(&picture);
+        let (errors, warnings) = check::findings(&picture.view, &picture.group, now);
+        let errors =
+            notices::lost_hosts(&picture).into_iter().chain(errors).map(|finding| (Tone::Bad, finding));
+        let warnings =
+            notices::of_usage(&picture).into_iter().chain(warnings).map(|finding| (Tone::Warning, finding));
+        picture.findings = errors.chain(warnings).collect();
+        if failure.is_none() {
+            picture.verdict = picture.judge();
+        }
+        picture
+    }
+
+    fn judge(&self) -> (Tone, String) {
+        let served = health::assess(&self.view, &self.group).0;
+        let (all, known) = (u64::from(SLOTS), (served.confirmed + served.confirmed_by_primary) as u64);
+        let in_doubt = (served.unconfirmed + served.on_promises - served.confirmed_by_primary) as u64;
+        let count = |tone| self.findings.iter().filter(|(other, _)| *other == tone).count() as u64;
+        let of_all = |slots| format!("{} of {} slots", figures::exact(slots), figures::exact(all));
+        match (all.saturating_sub(known + in_doubt), count(Tone::Bad), count(Tone::Warning)) {
+            _ if self.view.topology.shards.is_empty() => {
+                (Tone::Warning, "The cluster has no shard yet.".to_owned())
+            }
+            (down @ 1.., ..) => (Tone::Bad, format!("{} are not served.", of_all(down))),
+            _ if in_doubt > 0 => {
+                (Tone::Unknown, format!("It is not known whether {} are served.", of_all(in_doubt)))
+            }
+            _ if !self.group.quorum => {
+                (Tone::Warning, "Every slot is served, but no failover is possible.".to_owned())
+            }
+            (0, errors @ 1.., _) => {
+                (Tone::Warning, format!("Every slot is served, despite {}.", counted(errors, "error")))
+            }
+            (0, 0, warnings @ 1..) => {
+                (Tone::Warning, format!("Every slot is served, with {}.", counted(warnings, "warning")))
+            }
+            (0, 0, 0) => (Tone::Good, "Every slot is served, and all is well.".to_owned()),
+        }
+    }
+
+    /// Returns the node's usage report, if it describes the present.
+    pub(super) fn usage(&self, node: NodeId) -> Option<&v1::NodeUsage> {
+        let is_gone = self.view.topology.nodes.get(&node)?.dead
+            || self.view.stale.is_none() && self.view.unreachable_for(node).is_some();
+        self.usage.get(&node).filter(|report| !is_gone && report.age_ms < USAGE_CURRENT_MS)
+    }
+
+    /// Returns the usage reports that describe the present.
+    fn current_usage(&self) -> impl Iterator<Item = (NodeId, &v1::NodeUsage)> {
+        self.usage.keys().filter_map(|node| Some((*node, self.usage(*node)?)))
+    }
+
+    /// Returns whether the primary of `shard` serves: `Good`, `Bad` or `Unknown`.
+    pub(super) fn service(&self, shard: &ShardRow) -> Tone {
+        let view = &self.view;
+        if view.holds_lease(shard.primary) || view.says_it_serves(shard) {
+            Tone::Good
+        } else if view.may_be_serving(shard)
+            || view.leader_is_new && !view.reports.contains_key(&shard.primary)
+        {
+            Tone::Unknown
+        } else {
+            Tone::Bad
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What the console and `capstan top` point out beyond the findings of `capstan check`: a lost host, a slow
+//! disk, a lagging replica and a hot slot. The last three rest on usage reports and on rules of thumb, so
+//! they decide no exit code.
+
+use super::{Picture, figures, nodes};
+use crate::admin::finding::Finding;
+use crate::output::counted;
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::v1;
+
+/// A disk is slow if each of the recent samples has a write or an fsync that took this long.
+const SLOW_DISK_US: u64 = 40_000;
+/// A replica lags if it may lack a write of this age.
+const LAGGING_MS: u64 = 2000;
+/// A slot is hot if it gets this many commands per second, and [`HOT_PERCENT`] of those on its node.
+const HOT_COMMANDS: u64 = 200;
+const HOT_PERCENT: u64 = 30;
+
+/// Returns a finding for each host on which no node answers, unless that is true of all hosts.
+pub(super) fn lost_hosts(picture: &Picture) -> Vec<Finding> {
+    let view = &picture.view;
+    let row = |line: &&nodes::NodeLine| view.topology.nodes.get(&line.id).filter(|row| !view.is_lost(row));
+    let hosts = nodes::by_host(picture);
+    let lost = hosts.iter().filter_map(|lines| {
+        let rows = Vec::from_iter(lines.iter().filter_map(row));
+        let is_lost =
+            view.stale.is_none() && rows.iter().all(|row| row.dead || view.unreachable_for(row.id).is_some());
+        let host = &lines.first().filter(|_| is_lost && rows.len() > 1)?.host;
+        let what = format!(
+            "host {host} is down or cut off: none of its {} answers",
+            counted(rows.len() as u64, "node")
+        );
+        Some(Finding::new("host-down", host, what).advise("start the host, or restore its network"))
+    });
+    let lost = Vec::from_iter(lost);
+    if lost.len() < hosts.len() { lost } else { Vec::new() }
+}
+
+/// Returns the findings of all usage reports.
+pub(super) fn of_usage(picture: &Picture) -> Vec<Finding> {
+    picture.nodes.iter().flat_map(|line| of_node(picture, line.id)).map(|(_, finding)| finding).collect()
+}
+
+/// Returns the findings of one node's usage report, each with a word for the node's state.
+pub(super) fn of_node(picture: &Picture, node: NodeId) -> impl Iterator<Item = (&'static str, Finding)> {
+    let found = picture.usage(node).map(|usage| {
+        let address = picture.view.address(node);
+        [
+            slow_disk(usage, &address).map(|finding| ("slow disk", finding)),
+            lag(picture, node, usage).map(|finding| ("lagging", finding)),
+            hot_slot(usage, &address).map(|finding| ("hot slot", finding)),
+        ]
+    });
+    found.into_iter().flatten().flatten()
+}
+
+fn slow_disk(usage: &v1::NodeUsage, address: &str) -> Option<Finding> {
+    let calls_us =
+        Vec::from_iter(usage.history.iter().chain(&usage.current).filter_map(|sample| sample.disk_us));
+    let usual_us = calls_us.iter().copied().min().filter(|us| *us >= SLOW_DISK_US && calls_us.len() >= 3)?;
+    let what = format!(
+        "node {address} has a slow disk: a write or fsync takes {} or more",
+        figures::micros(usual_us)
+    );
+    let advice = format!(
+        "check the disk and what else uses it; `capstan drain {address}` keeps the node from being a primary"
+    );
+    Some(Finding::new("slow-disk", address, what).advise(advice))
+}
+
+fn lag(picture: &Picture, node: NodeId, usage: &v1::NodeUsage) -> Option<Finding> {
+    let view = &picture.view;
+    let lag_ms = usage.current?.lag_ms.filter(|ms| *ms >= LAGGING_MS)?;
+    // Without a serving primary the bound on the lag grows, although no write is missed.
+    let shard = view.topology.shards.get(&view.topology.nodes.get(&node)?.shard?)?;
+    let address = view.address(node);
+    let what = format!(
+        "replica {address} lags {} behind the primary of shard {}: a failover could lose writes of that age",
+        figures::millis(lag_ms),
+        shard.number
+    );
+    let finding = Finding::new("lagging-replica", address, what)
+        .advise("check its link to the primary, its CPU and its disk");
+    (shard.primary != node && picture.service(shard) == super::Tone::Good).then_some(finding)
+}
+
+fn hot_slot(usage: &v1::NodeUsage, address: &str) -> Option<Finding> {
+    let (hottest, all) =
+        (usage.hot.first()?, usage.cells.iter().map(|cell| cell.commands).fold(0, u64::saturating_add));
+    let percent = hottest.commands.saturating_mul(100) / all.max(hottest.commands).max(1);
+    let what = format!(
+        "slot {} is hot: it gets {} commands a second, {percent}% of those on node {address}",
+        hottest.first,
+        figures::count(hottest.commands)
+    );
+    let advice = "`HOTKEYS START` on that node finds the keys; spread them over more slots, or give this slot a shard of its own";
+    let finding = Finding::new("hot-slot", address, what).advise(advice);
+    (hottest.commands >= HOT_COMMANDS && percent >= HOT_PERCENT).then_some(finding)
+}

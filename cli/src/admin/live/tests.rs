@@ -1,0 +1,124 @@
+//! Tests of what is derived from the meta group's answers, and their fixtures.
+
+use super::timeline::{Topic, failover_steps};
+use super::*;
+use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, well};
+use crate::args::monitoring::NodeOrder;
+use capstan_proto::ids::GroupId;
+use capstan_proto::topology::Row;
+
+/// Returns the answers of a healthy cluster with one shard.
+pub(in crate::admin) fn healthy() -> Answers {
+    let member = |id| v1::Member { id, voter: true, reachable: true, level: 99, ..Default::default() };
+    let group =
+        v1::MembersReply { quorum: true, members: [1, 2, 3].map(member).into(), ..Default::default() };
+    let mut view = well();
+    view.topology.group = Some(GroupId([1; 16]));
+    Answers { view, group, ..Answers::default() }
+}
+
+pub(in crate::admin) fn picture(answers: Answers) -> Picture {
+    Picture::new(answers, UnixMs(0))
+}
+
+fn with_usage(node: NodeId, usage: v1::NodeUsage) -> Picture {
+    picture(Answers { usage: Arc::new([(node, usage)].into()), ..healthy() })
+}
+
+fn kinds(picture: &Picture) -> Vec<&'static str> {
+    picture.findings.iter().map(|(_, finding)| finding.kind).collect()
+}
+
+#[test]
+fn verdict_tells_a_healthy_a_degraded_and_a_down_cluster_apart() {
+    assert_eq!(picture(healthy()).verdict, (Tone::Good, "Every slot is served, and all is well.".to_owned()));
+    let mut answers = healthy();
+    node(&mut answers.view, REPLICA).dead = true;
+    assert_eq!(picture(answers.clone()).verdict.1, "Every slot is served, despite 1 error.");
+    answers.view.reports.remove(&PRIMARY);
+    assert_eq!(picture(answers).verdict, (Tone::Bad, "16,384 of 16,384 slots are not served.".to_owned()));
+}
+
+#[test]
+fn state_that_cannot_be_read_again_is_not_called_healthy() {
+    let outdated = picture(Answers { failure: Some(("no answer".to_owned(), 4200)), ..healthy() });
+    assert_eq!(outdated.verdict.0, Tone::Unknown);
+    assert_eq!(outdated.staleness.as_deref(), Some("This state is 4.2 s old: no answer."));
+}
+
+#[test]
+fn disk_is_slow_only_if_every_recent_sample_says_so() {
+    let of_disk = |calls_us: &[u64], age_ms| {
+        let history = calls_us.iter().map(|us| v1::UsageSample { disk_us: Some(*us), ..Default::default() });
+        with_usage(PRIMARY, v1::NodeUsage { history: history.collect(), age_ms, ..Default::default() })
+    };
+    let slow = of_disk(&[50_000, 90_000, 51_000], 0);
+    assert_eq!((kinds(&slow), slow.nodes[0].state.as_str()), (vec!["slow-disk"], "slow disk"));
+    for quiet in [of_disk(&[900_000, 300, 900_000], 0), of_disk(&[900_000], 0), of_disk(&[50_000; 3], 60_000)]
+    {
+        assert_eq!(kinds(&quiet), [""; 0]);
+    }
+}
+
+#[test]
+fn lag_counts_only_while_the_primary_serves() {
+    let current = Some(v1::UsageSample { lag_ms: Some(4000), ..Default::default() });
+    let usage = Arc::new([(REPLICA, v1::NodeUsage { current, ..Default::default() })].into());
+    let mut answers = Answers { usage, ..healthy() };
+    let lagging = picture(answers.clone());
+    assert_eq!(kinds(&lagging), ["lagging-replica"]);
+    assert_eq!(nodes::sorted(&lagging, NodeOrder::Lag)[0].cell(NodeOrder::Lag), "4.0 s");
+    answers.view.reports.remove(&PRIMARY);
+    assert_eq!(kinds(&picture(answers)), ["not-served"]);
+}
+
+#[test]
+fn slot_is_hot_only_with_many_commands_and_a_large_share() {
+    let is_hot = |(hottest, all)| {
+        let slots = |commands| vec![v1::SlotUsage { first: 77, commands, ..Default::default() }];
+        kinds(&with_usage(
+            PRIMARY,
+            v1::NodeUsage { hot: slots(hottest), cells: slots(all), ..Default::default() },
+        )) == ["hot-slot"]
+    };
+    assert_eq!([(5000, 6000), (5000, 60_000), (50, 50)].map(is_hot), [true, false, false]);
+}
+
+#[test]
+fn host_is_down_if_none_of_its_nodes_answers() {
+    let mut answers = healthy();
+    for number in [3, 4] {
+        answers.view.topology.set(Row::Node(free(NodeId([number; 20]), "10.0.0.9", number.into())));
+    }
+    let down = picture(answers.clone());
+    assert_eq!(down.findings[0].1.what, "host 10.0.0.9 is down or cut off: none of its 2 nodes answers");
+    answers.view.reports.insert(NodeId([3; 20]), Default::default());
+    assert!(!kinds(&picture(answers)).contains(&"host-down"));
+}
+
+#[test]
+fn failover_has_its_own_steps_and_none_of_an_earlier_fence() {
+    let event = |(time_ms, what): (u64, String)| v1::HistoryEvent {
+        time_ms,
+        what,
+        subject: format!("shard {SHARD} node {PRIMARY}"),
+        evidence: format!(
+            "old primary {PRIMARY} (1/x): its lease had expired; last heartbeat 1800 ms before"
+        ),
+        ..Default::default()
+    };
+    let events = [
+        (100, "told the witnesses of shard 1 to stop its primary".to_owned()),
+        (200, "lifted the fence of shard 1".to_owned()),
+        (4000, format!("node {REPLICA} died in life 1")),
+        (4980, "told the witnesses of shard 1 to stop its primary".to_owned()),
+        (4990, "confirmed the fence of shard 1".to_owned()),
+        (5000, format!("promoted node {REPLICA} to primary of shard 1 in epoch 2")),
+        (5020, format!("node {REPLICA} served its first command of shard 1 in epoch 2")),
+    ]
+    .map(event);
+    let steps = failover_steps(&well(), &events, 5);
+    assert_eq!(Vec::from_iter(steps.iter().map(|step| step.time_ms)), [3200, 4980, 4990, 5000, 5020]);
+    assert_eq!(failover_steps(&well(), &events, 4), []);
+    assert_eq!([1, 2, 5].map(|at| Topic::of(&events[at])), [Topic::Failover, Topic::Node, Topic::Failover]);
+}

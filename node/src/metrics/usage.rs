@@ -1,0 +1,161 @@
+//! Turns one reading of a node's counters per second into the samples of its usage report. This module does
+//! no I/O. `server/usage.rs` takes the readings, and `control/usage.rs` sends the report.
+
+use super::sampled::BucketCounts;
+use super::slow::Entry;
+use capstan_proto::env::{BootInstant, UnixMs};
+use capstan_proto::rpc::v1;
+use capstan_proto::usage::{HISTORY_SAMPLES, HISTORY_STEP, SLOW_ARGS_MAX, SLOW_TEXT_BYTES_MAX};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The number of readings that one sample of the history covers.
+const READINGS_PER_STEP: usize = HISTORY_STEP.as_secs() as usize;
+/// The number of readings that the current sample covers.
+const CURRENT_READINGS: usize = 2;
+/// Marks the place where a slow command was shortened.
+const ELLIPSIS: &[u8] = b"...";
+
+/// The node's figures at one instant.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Reading {
+    pub(crate) at: BootInstant,
+    pub(crate) wall: UnixMs,
+    /// The commands so far, and their times.
+    pub(crate) commands: u64,
+    pub(crate) times: BucketCounts,
+    pub(crate) memory_bytes: u64,
+    pub(crate) keys: u64,
+    pub(crate) clients: u64,
+    /// A replica's lag, and the longest disk call, since the previous reading.
+    pub(crate) lag: Option<Duration>,
+    pub(crate) disk_call: Option<Duration>,
+}
+
+/// A node's usage report, as far as it has been measured.
+#[derive(Debug, Default)]
+pub(crate) struct UsageLog {
+    readings: VecDeque<Reading>,
+    readings_since_step: usize,
+    history: VecDeque<v1::UsageSample>,
+    /// The parts of the report that are replaced as a whole.
+    pub(crate) latest: v1::NodeUsage,
+}
+
+impl UsageLog {
+    pub(crate) fn add(&mut self, reading: Reading) {
+        if self.readings.len() > READINGS_PER_STEP {
+            self.readings.pop_front();
+        }
+        self.readings.push_back(reading);
+        self.latest.current = self.sample(CURRENT_READINGS);
+        self.readings_since_step += 1;
+        if self.readings_since_step > READINGS_PER_STEP {
+            // If the clock was set back, drop the samples that now lie in the future.
+            self.history.retain(|sample| sample.time_ms < reading.wall.0);
+            self.history.drain(..(self.history.len() + 1).saturating_sub(HISTORY_SAMPLES));
+            self.history.extend(self.sample(READINGS_PER_STEP));
+            self.readings_since_step = 1;
+        }
+    }
+
+    /// Returns the sample that covers the last `count` readings, or `None` before the second reading.
+    fn sample(&self, count: usize) -> Option<v1::UsageSample> {
+        let base = self.readings.len().saturating_sub(count + 1);
+        let covered = || self.readings.iter().skip(base + 1);
+        let (first, last) = (self.readings.get(base)?, covered().next_back()?);
+        let seconds = last.at.since(first.at).as_secs_f64().max(f64::EPSILON);
+        let times = last.times.since(first.times);
+        Some(v1::UsageSample {
+            time_ms: last.wall.0,
+            // CONFIG RESETSTAT lowers the counter.
+            commands: (last.commands.saturating_sub(first.commands) as f64 / seconds).round() as u64,
+            p50_ns: times.quantile(0.5),
+            p99_ns: times.quantile(0.99),
+            p999_ns: times.quantile(0.999),
+            memory_bytes: last.memory_bytes,
+            keys: last.keys,
+            clients: last.clients,
+            lag_ms: covered().filter_map(|it| it.lag).max().map(|lag| lag.as_millis() as u64),
+            disk_us: covered().filter_map(|it| it.disk_call).max().map(|call| call.as_micros() as u64),
+        })
+    }
+
+    /// Returns the report for a server whose history of this node ends at `known_until_ms`, or `None` if
+    /// nothing has been measured yet.
+    pub(crate) fn report(&self, known_until_ms: u64) -> Option<v1::NodeUsage> {
+        let now_ms = self.latest.current?.time_ms;
+        let continues_ms = if known_until_ms > now_ms { 0 } else { known_until_ms };
+        let history = self.history.iter().filter(|sample| sample.time_ms > continues_ms).copied().collect();
+        Some(v1::NodeUsage { history, continues_ms, ..self.latest.clone() })
+    }
+}
+
+/// Shortens an entry of the slow log to the limits of a report.
+pub(crate) fn slow_command(entry: Entry) -> v1::SlowCommand {
+    let Entry { at, amount, mut args, client: (client, _), .. } = entry;
+    if args.len() > SLOW_ARGS_MAX {
+        args.truncate(SLOW_ARGS_MAX - 1);
+        args.push(ELLIPSIS.to_vec());
+    }
+    for arg in args.iter_mut().filter(|arg| arg.len() > SLOW_TEXT_BYTES_MAX) {
+        arg.truncate(SLOW_TEXT_BYTES_MAX - ELLIPSIS.len());
+        arg.extend_from_slice(ELLIPSIS);
+    }
+    v1::SlowCommand {
+        time_ms: at.saturating_mul(1000),
+        duration_us: amount,
+        args: args.into_iter().map(Into::into).collect(),
+        client: if client.len() <= SLOW_TEXT_BYTES_MAX { client } else { String::new() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(second: u64) -> Reading {
+        Reading {
+            at: BootInstant(second * 1_000_000_000),
+            wall: UnixMs(second * 1000),
+            commands: second * 300,
+            disk_call: Some(Duration::from_micros(if second == 1001 { 900 } else { 10 })),
+            ..Reading::default()
+        }
+    }
+
+    #[test]
+    fn report_has_rates_and_peaks_of_the_samples_that_the_server_lacks() {
+        let mut log = UsageLog::default();
+        log.add(reading(0));
+        assert_eq!(log.report(0), None);
+        (1..=1005).for_each(|second| log.add(reading(second)));
+        let whole = log.report(0).expect("measured");
+        assert_eq!((whole.history.len(), whole.history[0].time_ms), (HISTORY_SAMPLES, 110_000));
+        let news = log.report(1_000_000).expect("measured");
+        let figures =
+            |sample: v1::UsageSample| (sample.time_ms, sample.commands, sample.disk_us, sample.lag_ms);
+        assert_eq!(news.current.map(figures), Some((1_005_000, 300, Some(10), None)));
+        assert_eq!(
+            Vec::from_iter(news.history.into_iter().map(figures)),
+            [(1_005_000, 300, Some(900), None)]
+        );
+    }
+
+    #[test]
+    fn history_is_sent_again_after_the_clock_was_set_back() {
+        let mut log = UsageLog::default();
+        (0..=20).for_each(|second| log.add(reading(second)));
+        (21..=25).for_each(|second| log.add(Reading { wall: UnixMs(12_000), ..reading(second) }));
+        let history = log.report(20_000).expect("measured").history;
+        assert_eq!(Vec::from_iter(history.iter().map(|sample| sample.time_ms)), [5000, 10_000, 12_000]);
+    }
+
+    #[test]
+    fn slow_command_is_shortened_to_the_limits() {
+        let entry =
+            Entry { id: 0, at: 1, amount: 2, args: vec![vec![b'x'; 128]; 32], client: Default::default() };
+        let lengths = Vec::from_iter(slow_command(entry).args.iter().map(|arg| arg.len()));
+        assert_eq!(lengths, [80, 80, 80, 80, 80, 3]);
+    }
+}

@@ -1,0 +1,147 @@
+//! Measures a cluster node for its usage report, in small steps on the housekeeping tick. It never waits for
+//! a lane.
+
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::metrics::gauges::TICK;
+use crate::metrics::slow::LogKind;
+use crate::metrics::usage::{Reading, slow_command};
+use crate::view::role::Role;
+use capstan_proto::env::BootInstant;
+use capstan_proto::rpc::v1;
+use capstan_proto::slot::Slot;
+use capstan_proto::usage::{CELL_SLOTS, CELLS, HOT_SLOTS_MAX, SLOW_COMMANDS_MAX};
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The number of `TICK`s between two readings of the counters, which is one second.
+const READING_TICKS: usize = (1000 / TICK.as_millis()) as usize;
+/// The number of `TICK`s over which one count of all slots is spread.
+const COUNT_TICKS: usize = 2 * READING_TICKS;
+
+/// The state of the measurements between two ticks.
+pub(super) struct Meter {
+    ticks: usize,
+    /// The lowest lag since the last reading. The bound on the lag grows between two echoes of the primary,
+    /// so its lowest value is the closest to the truth.
+    lag: Option<Duration>,
+    /// The keys and bytes of each cell, in the lanes before `next_lane`.
+    counting: Vec<(u64, u64)>,
+    next_lane: usize,
+    /// The result of the last complete count.
+    counted: Vec<(u64, u64)>,
+    calls_taken_at: BootInstant,
+}
+
+impl Meter {
+    pub(super) fn new(now: BootInstant) -> Self {
+        let cells = vec![(0, 0); CELLS];
+        Self {
+            ticks: 0,
+            lag: None,
+            counting: cells.clone(),
+            next_lane: 0,
+            counted: cells,
+            calls_taken_at: now,
+        }
+    }
+
+    /// Must be called every `TICK`.
+    pub(super) fn tick(&mut self, core: &NodeCore) {
+        core.sampled_times.adapt(core.gauges.rates().commands);
+        let is_replica = matches!(core.engine.role(), Role::Replica { .. });
+        let lag = core.replication.lag(core.now());
+        self.lag = self.lag.into_iter().chain(lag).min().filter(|_| is_replica);
+        self.count_some_lanes(core);
+        if self.ticks.is_multiple_of(COUNT_TICKS) {
+            self.publish_slots(core);
+        }
+        if self.ticks.is_multiple_of(READING_TICKS) {
+            self.publish_reading(core);
+        }
+        self.ticks = self.ticks.wrapping_add(1);
+    }
+
+    /// Counts the keys and bytes of the next lanes, and stops at one that is in use.
+    fn count_some_lanes(&mut self, core: &NodeCore) {
+        let (lanes, is_own) = (core.lanes(), own_slots(core));
+        for _ in 0..lanes.count().div_ceil(COUNT_TICKS) {
+            let Some(lane) = lanes.try_lock(self.next_lane) else { return };
+            for (slot, table) in lane.slots().filter(|(slot, table)| !table.is_empty() && is_own(*slot)) {
+                let (keys, bytes) = &mut self.counting[slot.index() / CELL_SLOTS];
+                (*keys, *bytes) = (*keys + table.len() as u64, *bytes + table.bytes() as u64);
+            }
+            self.next_lane = (self.next_lane + 1) % lanes.count();
+            if self.next_lane == 0 {
+                std::mem::swap(&mut self.counted, &mut self.counting);
+                self.counting.fill((0, 0));
+            }
+        }
+    }
+
+    fn publish_slots(&mut self, core: &NodeCore) {
+        let now = core.now();
+        let elapsed = now.since(std::mem::replace(&mut self.calls_taken_at, now)).max(TICK);
+        let per_second = |calls: u64| (calls as f64 / elapsed.as_secs_f64()).ceil() as u64;
+        let (mut cell_calls, mut hottest) = (vec![0; CELLS], Vec::with_capacity(HOT_SLOTS_MAX + 1));
+        for (slot, calls) in core.sampled_times.take_slot_calls() {
+            cell_calls[slot.index() / CELL_SLOTS] += calls;
+            let entry = (Reverse(calls), slot);
+            if hottest.get(HOT_SLOTS_MAX - 1).is_none_or(|coolest| entry < *coolest) {
+                hottest.insert(hottest.partition_point(|hotter| *hotter < entry), entry);
+                hottest.truncate(HOT_SLOTS_MAX);
+            }
+        }
+        let cells = self.counted.iter().zip(cell_calls).zip((0..).step_by(CELL_SLOTS));
+        let cells = cells.filter(|(((keys, _), calls), _)| *keys > 0 || *calls > 0);
+        let cells = cells.map(|((&(keys, bytes), calls), first)| v1::SlotUsage {
+            first,
+            keys,
+            bytes,
+            commands: per_second(calls),
+        });
+        let hot = hottest.into_iter().map(|(Reverse(calls), slot)| {
+            let (keys, bytes) = size_of_slot(core, slot).unwrap_or_default();
+            v1::SlotUsage { first: slot.number().into(), keys, bytes, commands: per_second(calls) }
+        });
+        let (cells, hot) = (cells.collect(), hot.collect());
+        let latest = &mut core.control.usage.lock().latest;
+        (latest.cells, latest.hot) = (cells, hot);
+    }
+
+    fn publish_reading(&mut self, core: &NodeCore) {
+        let reading = Reading {
+            at: core.now(),
+            wall: core.engine.wall_time(),
+            commands: core.engine.stats.processed.load(Relaxed),
+            times: core.sampled_times.totals(),
+            memory_bytes: core.lanes().memory() as u64,
+            keys: core.lanes().by_database().iter().map(|database| database.keys).sum(),
+            clients: core.clients.count().into(),
+            lag: self.lag.take(),
+            disk_call: core.engine.log.wal().take_longest_call(),
+        };
+        let slow = core.slow.newest(LogKind::Slow, SLOW_COMMANDS_MAX).into_iter().map(slow_command).collect();
+        let memory_max_bytes = core.config().size(Key::Maxmemory);
+        let serving = core.engine.serving.covers(reading.at);
+        let mut usage = core.control.usage.lock();
+        usage.add(reading);
+        let latest = &mut usage.latest;
+        (latest.slow, latest.memory_max_bytes, latest.serving) = (slow, memory_max_bytes, serving);
+    }
+}
+
+/// Returns a function that tells whether this node is the primary of a slot.
+fn own_slots(core: &NodeCore) -> impl Fn(Slot) -> bool {
+    let view = core.engine.view();
+    let led = view.shard().filter(|shard| view.leads(shard)).map(|shard| shard.id);
+    move |slot| led.is_some() && view.topology().owner(slot) == led
+}
+
+/// Returns the keys and the bytes of `slot`, or `None` if its lane is in use.
+fn size_of_slot(core: &NodeCore, slot: Slot) -> Option<(u64, u64)> {
+    let lane = core.lanes().try_lock(core.lanes().of(slot))?;
+    let (_, table) = lane.slots().find(|(other, _)| *other == slot)?;
+    Some((table.len() as u64, table.bytes() as u64))
+}
