@@ -41,11 +41,12 @@ pub(crate) fn run(args: &Args) -> io::Result<bool> {
     if let Scenario::Crowd(members) = args.scenario {
         return thousand::crowd::live(members).map(|()| true);
     }
-    if let Scenario::Thousand(plan) = args.scenario {
-        return many_nodes(args, plan);
-    }
-    if let Scenario::Failovers = args.scenario {
-        return failover_times(args);
+    match args.scenario {
+        Scenario::Thousand(plan) => return many_nodes(args, plan),
+        Scenario::StandIns(plan) => return stand_ins(args, plan),
+        Scenario::Console => return open_console(args),
+        Scenario::Failovers => return failover_times(args),
+        _ => {}
     }
     let redis = match &args.beside {
         Some(binary) => capstan(args, Some(binary))?,
@@ -83,6 +84,8 @@ fn all_scenarios() -> Vec<Scenario> {
         Scenario::Resync { keys: 1_000_000, rate: 20_000.0 },
         Scenario::Held { seconds: 9.0, rate: 20_000.0 },
         Scenario::Thousand(thousand::Plan::FULL),
+        Scenario::StandIns(thousand::large::Plan::FULL),
+        Scenario::Console,
     ]
 }
 
@@ -139,6 +142,8 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         Scenario::Control { part } => control::run(args, part),
         Scenario::Disk(plan) => on_disk(args, kinds, plan),
         Scenario::Thousand(plan) => many_nodes(args, plan),
+        Scenario::StandIns(plan) => stand_ins(args, plan),
+        Scenario::Console => open_console(args),
         Scenario::Moves(_)
         | Scenario::Draw { .. }
         | Scenario::Floor { .. }
@@ -161,9 +166,21 @@ fn capstan(args: &Args, named: Option<&PathBuf>) -> io::Result<Kind> {
     })
 }
 
+fn own_binary(args: &Args) -> io::Result<PathBuf> {
+    std::fs::canonicalize(args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?)
+}
+
 pub(crate) fn many_nodes(args: &Args, plan: thousand::Plan) -> io::Result<bool> {
-    let binary = args.capstan.clone().map_or_else(capstan_testkit::process::capstan_binary, Ok)?;
-    finish(args, "thousand", Vec::new(), thousand::run(&std::fs::canonicalize(binary)?, plan, &mut say)?)
+    finish(args, "thousand", Vec::new(), thousand::run(&own_binary(args)?, plan, &mut say)?)
+}
+
+pub(crate) fn stand_ins(args: &Args, plan: thousand::large::Plan) -> io::Result<bool> {
+    finish(args, "stand-ins", Vec::new(), thousand::large::run(&own_binary(args)?, plan, &mut say)?)
+}
+
+fn open_console(args: &Args) -> io::Result<bool> {
+    let rows = crate::scenarios::console::run(&own_binary(args)?, args.rounds, args.scale, say)?;
+    finish(args, "console", Vec::new(), rows)
 }
 
 fn slot_moves(args: &Args, plan: moves::Plan) -> io::Result<bool> {

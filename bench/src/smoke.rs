@@ -1,7 +1,7 @@
 //! `capstan-bench smoke`: checks that the scenarios run.
 
 use crate::args::Args;
-use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, start_pairs, with_valkey};
+use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, stand_ins, start_pairs, with_valkey};
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{collections, kills, memory, ratios, replica, resync, standalone, tails, thousand};
@@ -29,6 +29,7 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
         rows.extend(smoke_of_pairs(&kinds.map(Kind::clone), &mut servers)?);
     }
     many_nodes(args, thousand::Plan::SMALL)?;
+    stand_ins(args, thousand::large::Plan::SMALL)?;
     finish(args, "smoke", servers, rows)?;
     crate::page::draw(&[args.out.join("smoke.json")], &args.out)
 }

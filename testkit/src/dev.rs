@@ -86,6 +86,15 @@ impl DevCluster {
         Ok(())
     }
 
+    /// Returns the address of the first console and the token that logs in to it, from the printed URL.
+    pub fn console(&self) -> io::Result<(SocketAddr, String)> {
+        let output = self.output();
+        let url = output.lines().find_map(|line| line.strip_prefix("  console: ")?.split_once("://"));
+        let parts = url.and_then(|(_, rest)| rest.split_once("/#token="));
+        let found = parts.and_then(|(address, token)| Some((address.parse().ok()?, token.to_owned())));
+        found.ok_or_else(|| io::Error::other(format!("no console URL in {output}")))
+    }
+
     /// Runs a subcommand against the cluster.
     pub fn verb(&self, args: &[&str]) -> io::Result<Output> {
         self.verb_command(args).output_in_time()

@@ -2,6 +2,7 @@
 
 pub(crate) mod applications;
 pub(crate) mod collections;
+pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod disk;
 pub(crate) mod failovers;

@@ -18,7 +18,7 @@ use std::io;
 /// Number of pairs of changes in each round. A pair opens a slot and closes it again.
 const PAIRS: u32 = 300;
 /// The highest acceptable ratio of Capstan's time to etcd's.
-const BOUND: f64 = 1.2;
+const BOUND: f64 = 1.0;
 
 pub(super) fn run(capstan: &Kind, rounds: usize, scale: f64) -> io::Result<Measured> {
     let (mut etcd, cluster) = (Etcd::start()?, Cluster::start(capstan)?);

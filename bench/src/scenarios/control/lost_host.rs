@@ -68,7 +68,7 @@ pub(super) fn run(binary: &Path, rounds: usize) -> io::Result<Vec<Row>> {
     std::fs::set_permissions(SECRET_FILE, PermissionsExt::from_mode(0o600))?;
     let (mut bed, mut rows) = (TestBed::new()?, Vec::new());
     let cases =
-        [(Lost::Follower, "lost host", 1500.0), (Lost::Leader, "lost host of the meta leader", 2500.0)];
+        [(Lost::Follower, "lost host", 1500.0), (Lost::Leader, "lost host of the meta leader", 2300.0)];
     for (lost, name, bound_ms) in cases {
         let mut silences = Vec::new();
         for round in 1..=rounds {

@@ -6,14 +6,17 @@ use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Env, Random, RealRandom};
 use capstan_proto::ids::{NodeId, SpawnToken};
+use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::admin_client::AdminClient;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::v1::verb::Verb;
 use capstan_proto::rpc::{transport, v1};
 use capstan_proto::topology::{Row, Topology};
+use capstan_testkit::ports::local;
 use capstan_testkit::process::free_port;
 use capstan_testkit::wait::try_until;
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -26,27 +29,34 @@ const SERVERS: usize = 3;
 pub(super) struct Metas {
     /// The servers' addresses, in the format of `--meta`.
     pub(super) list: String,
+    /// The address of each server's console.
+    pub(super) consoles: Vec<SocketAddr>,
     processes: Vec<Process>,
     group: MetaGroup,
     runtime: Runtime,
 }
 
-/// The meta leader's PID, term and topology.
+/// The meta leader's PID, console, term and topology.
 pub(super) struct LeaderInfo {
     pub(super) pid: u32,
+    pub(super) console: SocketAddr,
     pub(super) term: u64,
     pub(super) topology: Topology,
 }
 
 impl Metas {
+    /// Starts the servers, and waits until the group is at the newest feature level.
     pub(super) fn start(binary: &Path, dir: &Path) -> io::Result<Self> {
         let ports = (0..SERVERS).map(|_| free_port()).collect::<io::Result<Vec<u16>>>()?;
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let peers: Vec<String> = (1..).zip(&addresses).map(|(id, at)| format!("{id}@{at}")).collect();
+        let consoles = (0..SERVERS).map(|_| free_port().map(local)).collect::<io::Result<Vec<_>>>()?;
         let start = |(id, port): (u64, u16)| {
             let own = dir.join(format!("meta-{id}"));
             std::fs::create_dir(&own)?;
-            let words = format!("meta --id {id} --port {port} --dir data --peers {}", peers.join(","));
+            let (console, peers) = (consoles[id as usize - 1].port(), peers.join(","));
+            let words =
+                format!("meta --id {id} --port {port} --console-port {console} --dir data --peers {peers}");
             let program = std::iter::once(binary.display().to_string());
             Process::start(program.chain(words.split(' ').map(str::to_owned)).collect(), &own)
         };
@@ -54,7 +64,12 @@ impl Metas {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let list = addresses.join(",");
         let group = runtime.block_on(async { MetaGroup::new(&Env::real(), &Secret::NONE, &list) });
-        Ok(Self { list, processes, group: group.map_err(io::Error::other)?, runtime })
+        let metas = Self { list, consoles, processes, group: group.map_err(io::Error::other)?, runtime };
+        try_until(READY_TIMEOUT, "the meta group was not ready", || {
+            let is_raised = metas.led()?.topology.level == Level::NEWEST;
+            is_raised.then_some(()).ok_or_else(|| io::Error::other("its feature level is not this program's"))
+        })?;
+        Ok(metas)
     }
 
     /// Asks until a leader answers.
@@ -73,9 +88,9 @@ impl Metas {
         let (state, mut topology) = (state.into_inner(), Topology::default());
         state.rows.into_iter().flat_map(Row::try_from).for_each(|row| topology.set(row));
         topology.version.index = state.version.unwrap_or_default().index;
-        let leader = (1..).zip(&self.processes).find(|(id, _)| *id == state.leader);
-        let (_, leader) = leader.ok_or_else(|| io::Error::other("nobody leads"))?;
-        Ok(LeaderInfo { pid: leader.pid(), term: state.term, topology })
+        let leader = (1..).zip(self.processes.iter().zip(&self.consoles)).find(|(id, _)| *id == state.leader);
+        let (_, (leader, console)) = leader.ok_or_else(|| io::Error::other("nobody leads"))?;
+        Ok(LeaderInfo { pid: leader.pid(), console: *console, term: state.term, topology })
     }
 
     /// Has all of them committed, in any order. Says the index of the version that shows them.

@@ -5,22 +5,21 @@
 //! of each half. They share this machine with the meta servers, so all times include waiting for a core.
 
 pub(crate) mod crowd;
+pub(crate) mod large;
 mod metas;
+mod stand_ins;
 
 use crate::proc::Cpu;
 use crate::report::{Row, short};
-use crate::servers::READY_TIMEOUT;
 use crate::stats::median;
 use bytes::Bytes;
 use capstan_proto::env::{BootInstant, Clock, Random, RealClock, RealNet, RealRandom};
 use capstan_proto::ids::NodeId;
-use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, verb::Verb};
 use capstan_proto::settings::RESTART_WAIT;
 use capstan_proto::slot::SLOTS;
 use capstan_proto::timing::LEASE_TTL_DEFAULT_MS;
 use capstan_testkit::process::{free_port, wait_until};
-use capstan_testkit::wait::try_until;
 use crowd::{Crowd, Members, Wanted};
 use metas::Metas;
 use std::io;
@@ -72,10 +71,6 @@ pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io:
     RealNet::raise_descriptors()?;
     let (dir, began) = (tempfile::tempdir()?, RealClock.boot());
     let metas = Metas::start(binary, dir.path())?;
-    try_until(READY_TIMEOUT, "the meta group was not ready", || {
-        let is_raised = metas.led()?.topology.level == Level::NEWEST;
-        is_raised.then_some(()).ok_or_else(|| io::Error::other("its feature level is not this program's"))
-    })?;
     let (list, port, count) = (metas.list.clone(), free_port()?, plan.nodes / 4);
     let net = 1 + (RealRandom.u64() % 250) as u8;
     let crowd = |at: u8| {
@@ -129,17 +124,9 @@ impl Cluster {
     }
 
     fn form(&mut self) -> io::Result<()> {
-        let pairs = self.pairs();
-        let founds = |(node, _): (Bytes, Bytes)| v1::JoinVerb { new_shard: node.clone(), node, shard: None };
-        let owns = |(at, (shard, _))| {
-            let (first, next) = (first_slot(at, pairs.len()), first_slot(at + 1, pairs.len()));
-            v1::AddSlotsVerb { shard, runs: vec![v1::SlotRun { first, last: next - 1, owner: None }] }
-        };
-        let follows = |(shard, node)| v1::JoinVerb { node, shard: Some(shard), new_shard: Bytes::new() };
-        let each = || pairs.iter().cloned();
-        self.until_known(self.metas.commit(each().map(founds).map(Verb::Join))?)?;
-        self.until_known(self.metas.commit(each().enumerate().map(owns).map(Verb::AddSlots))?)?;
-        self.until_known(self.metas.commit(each().map(follows).map(Verb::Join))?)?;
+        for verbs in founding(&self.pairs()) {
+            self.until_known(self.metas.commit(verbs)?)?;
+        }
         for half in &mut self.halves {
             half.replicas.until(Wanted::Whole)?;
             half.primaries.until(Wanted::Serving)?;
@@ -192,6 +179,22 @@ impl Cluster {
         let label = name.replace("replaced", "primaries,").replace("proof", "exit reports");
         Ok(row(&name, "s", seconds(since), bound).captioned(topic, label))
     }
+}
+
+/// Returns the three rounds of changes that make a shard of each pair of a primary and a replica.
+fn founding(pairs: &[(Bytes, Bytes)]) -> [Vec<Verb>; 3] {
+    let founds = |(node, _): (Bytes, Bytes)| v1::JoinVerb { new_shard: node.clone(), node, shard: None };
+    let owns = |(at, (shard, _))| {
+        let (first, next) = (first_slot(at, pairs.len()), first_slot(at + 1, pairs.len()));
+        v1::AddSlotsVerb { shard, runs: vec![v1::SlotRun { first, last: next - 1, owner: None }] }
+    };
+    let follows = |(shard, node)| v1::JoinVerb { node, shard: Some(shard), new_shard: Bytes::new() };
+    let each = || pairs.iter().cloned();
+    [
+        each().map(founds).map(Verb::Join).collect(),
+        each().enumerate().map(owns).map(Verb::AddSlots).collect(),
+        each().map(follows).map(Verb::Join).collect(),
+    ]
 }
 
 fn first_slot(shard: usize, shards: usize) -> u32 {

@@ -1,0 +1,142 @@
+//! A meta group with a thousand [stand-ins](super::stand_ins) (Capstan only). Measures the idle leader's CPU,
+//! and the time until an open console shows a change.
+
+use super::metas::Metas;
+use super::stand_ins::{NODES_PER_HOST, StandIn, follow_state};
+use super::{CHANGE_INTERVAL, LEADER_CORES_MAX, founding, row, seconds};
+use crate::proc::Cpu;
+use crate::report::{Row, short};
+use crate::scenarios::console::OpenPage;
+use crate::servers::READY_TIMEOUT;
+use crate::stats::median;
+use bytes::Bytes;
+use capstan_node::control::client::MetaGroup;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{Clock, Env, RealClock, RealNet};
+use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::topology::Topology;
+use capstan_testkit::process::wait_until;
+use capstan_testkit::wait::try_until;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const ON_SCREEN_MS_MAX: f64 = 1000.0;
+/// How long the cluster is left alone before it counts as idle.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// The options of the `stand-ins` scenario.
+#[derive(clap::Args, Debug, Clone, Copy)]
+pub(crate) struct Plan {
+    /// Number of stand-ins, two per shard and ten per host.
+    #[arg(long, default_value_t = Self::FULL.nodes, value_parser = clap::value_parser!(u32).range(20..=2000))]
+    nodes: u32,
+    /// Number of changes to time.
+    #[arg(long, default_value_t = Self::FULL.changes, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    changes: u32,
+    /// Seconds for which the leader is measured, without and with an open console.
+    #[arg(long, default_value_t = Self::FULL.rest, value_parser = clap::value_parser!(u64).range(1..))]
+    rest: u64,
+    /// Afterwards, keep the cluster for this many seconds to look at its console, and as long with a lost host.
+    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    linger: u64,
+}
+
+impl Plan {
+    pub(crate) const FULL: Self = Self { nodes: 1000, changes: 40, rest: 10, linger: 0 };
+    pub(crate) const SMALL: Self = Self { nodes: 40, changes: 4, rest: 1, linger: 0 };
+}
+
+pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io::Result<Vec<Row>> {
+    RealNet::raise_descriptors()?;
+    let dir = tempfile::tempdir()?;
+    let metas = Metas::start(binary, dir.path())?;
+    let group = metas.led()?.topology.group.ok_or_else(|| io::Error::other("the meta group has no id"))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let (sender, state) = watch::channel(Arc::<Topology>::default());
+    let (mut ids, mut tasks) = (Vec::new(), Vec::new());
+    {
+        let _context = runtime.enter();
+        let client = MetaGroup::new(&Env::real(), &Secret::NONE, &metas.list).map_err(io::Error::other)?;
+        tokio::spawn(follow_state(client, group, sender));
+        for number in 0..plan.nodes {
+            let stand_in = StandIn::new(number, &metas.list, group, state.clone())?;
+            ids.push(Bytes::copy_from_slice(&stand_in.id.0));
+            tasks.push(tokio::spawn(stand_in.run()));
+            if (number + 1).is_multiple_of(NODES_PER_HOST) {
+                until(&state, "the stand-ins have not registered", |state| state.nodes.len() == ids.len())?;
+            }
+        }
+    }
+    until(&state, "the stand-ins have not registered", |state| state.nodes.len() == ids.len())?;
+    let (primaries, replicas) = ids.split_at(ids.len() / 2);
+    let pairs = Vec::from_iter(primaries.iter().cloned().zip(replicas.iter().cloned()));
+    founding(&pairs).into_iter().try_for_each(|verbs| metas.commit(verbs).map(drop))?;
+    until(&state, "some shard has no witness", |state| {
+        state.shards.len() == pairs.len()
+            && state.shards.values().all(|shard| !shard.witness_set.listed().is_empty())
+    })?;
+    wait_until(SETTLE_TIME, || false);
+    let rows = measure(&metas, plan, &pairs[0].1)?;
+    if plan.linger > 0 {
+        say(format!("console: http://{}/", metas.consoles[0]));
+        wait_until(Duration::from_secs(plan.linger), || false);
+        tasks.iter().take(NODES_PER_HOST as usize).for_each(tokio::task::JoinHandle::abort);
+        say("the first host is lost".to_owned());
+        wait_until(Duration::from_secs(plan.linger), || false);
+    }
+    Ok(rows)
+}
+
+fn until(
+    state: &watch::Receiver<Arc<Topology>>,
+    failure: &str,
+    holds: impl Fn(&Topology) -> bool,
+) -> io::Result<()> {
+    try_until(READY_TIMEOUT, failure, || {
+        holds(&state.borrow()).then_some(()).ok_or_else(|| io::Error::other("not yet"))
+    })
+}
+
+/// Fails if anything has changed beside the drains of `replica`, which are the changes that are timed.
+fn measure(metas: &Metas, plan: Plan, replica: &Bytes) -> io::Result<Vec<Row>> {
+    let before = metas.led()?;
+    let leader_cores = || {
+        let (began, earlier) = (RealClock.boot(), Cpu::of(before.pid)?);
+        wait_until(Duration::from_secs(plan.rest), || false);
+        io::Result::Ok(Cpu::of(before.pid)?.since(&earlier) as f64 / 1e9 / seconds(began))
+    };
+    let idle_cores = leader_cores()?;
+    let page = OpenPage::open(before.console, None)?;
+    page.until_version(before.topology.version.index)?;
+    let watched_cores = leader_cores()?;
+    let mut took_ms = Vec::new();
+    for number in 0..plan.changes {
+        let asked = RealClock.boot();
+        page.until_version(
+            metas.commit([Verb::Drain(v1::DrainVerb { node: replica.clone(), end: number % 2 == 1 })])?,
+        )?;
+        took_ms.push(1e3 * seconds(asked));
+        // The pauses differ, so that changes meet the console in every phase of its work.
+        wait_until(CHANGE_INTERVAL * (number % 5) / 2, || false);
+    }
+    let after = metas.led()?;
+    if after.term != before.term || after.topology.shards.values().any(|shard| shard.epoch.0 != 1) {
+        return Err(io::Error::other("the cluster was not idle: there was an election or a failover"));
+    }
+    let slowest_ms = took_ms.iter().copied().fold(0.0, f64::max);
+    let topic = ("idle", "CPU of the meta leader, in cores");
+    let label = format!("{} idle nodes", plan.nodes);
+    let notes = vec![format!("median {}", short(median(&took_ms)))];
+    Ok(vec![
+        row("the leader at rest", "cores", idle_cores, LEADER_CORES_MAX).captioned(topic, label.clone()),
+        Row::single("with its console open".to_owned(), "cores", watched_cores)
+            .captioned(topic, label + ", console open"),
+        Row { notes, ..row("to the console, slowest", "ms", slowest_ms, ON_SCREEN_MS_MAX) }.captioned(
+            ("console", "Time from a change request until the console has sent the new page, in ms"),
+            format!("Slowest of {} changes", plan.changes),
+        ),
+    ])
+}

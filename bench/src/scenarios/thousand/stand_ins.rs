@@ -1,0 +1,267 @@
+//! Stand-ins for data nodes, so that two cores can run a thousand of them beside the meta group.
+//!
+//! To the meta group a stand-in is an idle node: it has its own connections, on which it registers, sends
+//! heartbeats at the real rate, watches and reports usage. It has no keys, log or peers, and all stand-ins
+//! share one copy of the cluster state.
+
+use bytes::Bytes;
+use capstan_node::control::client::MetaGroup;
+use capstan_node::control::watch::apply_event;
+use capstan_proto::auth::Secret;
+use capstan_proto::env::{Clock, Env, Random, RealClock, RealRandom};
+use capstan_proto::ids::{GroupId, NodeId};
+use capstan_proto::level::Level;
+use capstan_proto::rpc::v1;
+use capstan_proto::rpc::v1::nodes_client::NodesClient;
+use capstan_proto::rpc::v1::watch_client::WatchClient;
+use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
+use capstan_proto::topology::{NodeRow, ShardRow, Topology};
+use capstan_proto::usage::CELL_SLOTS;
+use capstan_proto::witness::FenceStage;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::transport::Channel;
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The number of stand-ins that announce the same IP address.
+pub(super) const NODES_PER_HOST: u32 = 10;
+/// The keys, their size and the commands per second that a primary claims for each cell of its slots.
+const CELL_KEYS: u64 = 2000;
+const KEY_BYTES: u64 = 120;
+const CELL_COMMANDS: u64 = 20;
+
+/// One stand-in.
+pub(super) struct StandIn {
+    pub(super) id: NodeId,
+    addresses: v1::Addresses,
+    /// The meta group's id.
+    group: GroupId,
+    /// The connection for heartbeats, and that for the watch and the usage reports.
+    leader: MetaGroup,
+    watched: MetaGroup,
+    state: watch::Receiver<Arc<Topology>>,
+}
+
+/// Calls `attempt` again and again, with the server that `group` chooses after each failure.
+async fn retry<F: Future<Output = Result<(), Status>>>(
+    group: &MetaGroup,
+    attempt: impl Fn(Channel) -> F,
+) -> Infallible {
+    loop {
+        if let Ok((address, channel)) = group.pick() {
+            group.keep_only(&address);
+            if let Err(status) = attempt(channel).await {
+                group.failed(&address, &status);
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn open_watch(
+    channel: Channel,
+    node: NodeId,
+    from: Option<v1::Version>,
+) -> Result<tonic::Streaming<v1::WatchEvent>, Status> {
+    let request =
+        v1::WatchRequest { from, node: node.0.to_vec().into(), level: Level::NEWEST.0, obeys: None };
+    Ok(WatchClient::new(channel).watch(request).await?.into_inner())
+}
+
+/// Keeps the shared copy of the cluster state up to date.
+pub(super) async fn follow_state(
+    metas: MetaGroup,
+    group: GroupId,
+    state: watch::Sender<Arc<Topology>>,
+) -> Infallible {
+    let follow = async |channel| {
+        let mut events = open_watch(channel, NodeId([0; 20]), None).await?;
+        while let Some(event) = events.message().await? {
+            let next = apply_event(&state.borrow(), event, group)
+                .map_err(|why| Status::internal(why.to_string()))?;
+            next.into_iter().for_each(|next| drop(state.send_replace(Arc::new(next))));
+        }
+        Ok(())
+    };
+    retry(&metas, |channel| follow(channel)).await
+}
+
+impl StandIn {
+    /// Creates the stand-in with this `number`. Its address is reserved for benchmarks, and is never dialled.
+    pub(super) fn new(
+        number: u32,
+        metas: &str,
+        group: GroupId,
+        state: watch::Receiver<Arc<Topology>>,
+    ) -> io::Result<Self> {
+        let (mut id, port) = ([0; 20], 7000 + number % NODES_PER_HOST);
+        RealRandom.fill(&mut id);
+        let ip = format!("198.18.0.{}", 1 + number / NODES_PER_HOST);
+        let addresses = v1::Addresses { ip, port, peer_port: port + 10_000, ..Default::default() };
+        let client = || MetaGroup::new(&Env::real(), &Secret::NONE, metas).map_err(io::Error::other);
+        let (leader, watched) = (client()?, client()?);
+        watched.randomize();
+        Ok(Self { id: NodeId(id), addresses, group, leader, watched, state })
+    }
+
+    /// Registers, and then acts as a node until the future is dropped.
+    pub(super) async fn run(self) -> Infallible {
+        let beating = retry(&self.leader, |channel| self.register_and_beat(channel));
+        let watching = retry(&self.watched, |channel| self.watch_and_report(channel));
+        tokio::select! { biased; never = beating => never, never = watching => never }
+    }
+
+    async fn register_and_beat(&self, channel: Channel) -> Result<(), Status> {
+        let mut server = NodesClient::new(channel);
+        let request = v1::RegisterRequest {
+            node: self.id.0.to_vec().into(),
+            token: self.id.0[..16].to_vec().into(),
+            place: Some(v1::ProcessPlace { machine: self.addresses.ip.clone(), ..Default::default() }),
+            addresses: Some(self.addresses.clone()),
+            software: capstan_node::CAPSTAN_VERSION.to_owned(),
+            level: Level::NEWEST.0,
+            ..Default::default()
+        };
+        let reply = server.register(request).await?.into_inner();
+        if reply.incarnation.is_none() {
+            return Err(Status::unavailable(reply.rejected_why + &reply.wait_why));
+        }
+        let (sender, heartbeats) = mpsc::channel(4);
+        let mut replies = server.heartbeat(ReceiverStream::new(heartbeats)).await?.into_inner();
+        let interval = Duration::from_millis(heartbeat_every_ms(LEASE_TTL_DEFAULT_MS));
+        // Real nodes have started at different times, so their heartbeats do not arrive together.
+        let mut due =
+            Box::pin(tokio::time::sleep(interval.mul_f64((RealRandom.u64() % 1000) as f64 / 1000.0)));
+        for sequence in 1.. {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut due => break due = Box::pin(tokio::time::sleep(interval)),
+                    reply = replies.message() => match reply? {
+                        Some(reply) if reply.ask => break,
+                        Some(_) => {}
+                        None => return Ok(()),
+                    },
+                }
+            }
+            let heartbeat = self.heartbeat(sequence);
+            heartbeat.into_iter().for_each(|heartbeat| drop(sender.try_send(heartbeat)));
+        }
+        Ok(())
+    }
+
+    /// Returns the next heartbeat, or `None` if the shared state does not have this node yet.
+    fn heartbeat(&self, sequence: u64) -> Option<v1::HeartbeatRequest> {
+        let state = Arc::clone(&self.state.borrow());
+        let (row, version) = (state.nodes.get(&self.id)?, Some((&state.version).into()));
+        let plain = v1::HeartbeatRequest {
+            sequence,
+            node: self.id.0.to_vec().into(),
+            incarnation: Some((&row.incarnation).into()),
+            version,
+            confirmed: version,
+            in_force: version,
+            users: version,
+            health: Some(v1::Health {
+                wall_ms: RealClock.wall().0,
+                password_tag: Some(0),
+                lag_ms: Some(0),
+                ..Default::default()
+            }),
+            addresses: Some(self.addresses.clone()),
+            level: Level::NEWEST.0,
+            obeys: Some(v1::Obeyed { group: self.group.0.to_vec().into(), adopted: false }),
+            ..Default::default()
+        };
+        let Some(shard) = row.shard.and_then(|id| state.shards.get(&id)) else { return Some(plain) };
+        let (id, epoch) = (Bytes::copy_from_slice(&shard.id.0), shard.epoch.0);
+        let member = v1::HeartbeatRequest {
+            position: Some(v1::Position { epoch, batch: 1 }),
+            disk: Some(v1::DiskLog { shard: id.clone(), intact: true, ..Default::default() }),
+            ..plain
+        };
+        if shard.primary == self.id {
+            return Some(v1::HeartbeatRequest {
+                role: 1,
+                shard: id,
+                epoch,
+                witnesses: proposal(&state, shard),
+                ..member
+            });
+        }
+        let (revision, stopped) = (shard.witness_set.revision, shard.witness_set.stage != FenceStage::Open);
+        let report = v1::WitnessReport { shard: id.clone(), epoch, revision, silent: stopped, stopped };
+        let witnessed = Vec::from_iter(shard.witness_set.lists(self.id, row.incarnation).then_some(report));
+        Some(v1::HeartbeatRequest { role: 2, whole_of: id, whole_epoch: epoch, witnessed, ..member })
+    }
+
+    async fn watch_and_report(&self, channel: Channel) -> Result<(), Status> {
+        let mut state = self.state.clone();
+        let registered = state
+            .wait_for(|state| state.nodes.contains_key(&self.id))
+            .await
+            .map(|state| (&state.version).into());
+        let mut events = open_watch(channel.clone(), self.id, registered.ok()).await?;
+        let reading = async {
+            while events.message().await?.is_some() {}
+            Ok(())
+        };
+        let reporting = async {
+            loop {
+                let receipt =
+                    NodesClient::new(channel.clone()).report_usage(self.usage()).await?.into_inner();
+                tokio::time::sleep(Duration::from_millis(receipt.next_ms)).await;
+            }
+        };
+        tokio::select! { biased; ended = reading => ended, ended = reporting => ended }
+    }
+
+    /// Returns a made-up usage report of the usual size.
+    fn usage(&self) -> v1::NodeUsage {
+        let state = Arc::clone(&self.state.borrow());
+        let runs = state.led_by(self.id).map(|shard| state.runs_of(shard.id)).unwrap_or_default();
+        let slots = runs.iter().flat_map(|run| run.first.index()..=run.last.index());
+        let cell = |first: usize| {
+            let (keys, commands) =
+                (CELL_KEYS + first as u64 % 700, CELL_COMMANDS + RealRandom.u64() % CELL_COMMANDS);
+            v1::SlotUsage { first: first as u32, keys, bytes: keys * KEY_BYTES, commands }
+        };
+        let cells = Vec::from_iter(slots.filter(|slot| slot.is_multiple_of(CELL_SLOTS)).map(cell));
+        let keys = cells.iter().map(|cell| cell.keys).sum();
+        let sample = v1::UsageSample {
+            time_ms: RealClock.wall().0,
+            commands: cells.iter().map(|cell| cell.commands).sum(),
+            keys,
+            memory_bytes: keys * KEY_BYTES,
+            ..Default::default()
+        };
+        v1::NodeUsage {
+            node: self.id.0.to_vec().into(),
+            current: Some(sample),
+            history: vec![sample],
+            cells,
+            ..Default::default()
+        }
+    }
+}
+
+/// Returns the proposal that makes a shard's running replicas its witnesses, unless they are already.
+fn proposal(state: &Topology, shard: &ShardRow) -> Option<v1::WitnessProposal> {
+    let replicas = shard.replicas.iter().filter_map(|id| state.nodes.get(id)).filter(|row| !row.is_failed());
+    let witness = |row: &NodeRow| v1::Witness {
+        node: row.id.0.to_vec().into(),
+        incarnation: Some((&row.incarnation).into()),
+        status: 0,
+    };
+    let is_missing = shard.witness_set.witnesses.is_none() && replicas.clone().next().is_some();
+    is_missing.then(|| v1::WitnessProposal {
+        epoch: shard.epoch.0,
+        revision: shard.witness_set.revision,
+        witnesses: Some(v1::WitnessList { members: replicas.map(witness).collect() }),
+    })
+}
