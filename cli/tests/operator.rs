@@ -7,6 +7,7 @@ mod past;
 mod reshape;
 mod servers;
 mod stored;
+mod watching;
 
 use serde_json::Value;
 use servers::Servers;

@@ -2,9 +2,9 @@
 
 use super::builders::Fixture;
 use crate::state::access::CREDENTIALS_MAX;
-use crate::state::{Operation, Rejection, State};
+use crate::state::{Command, Operation, Outcome, Rejection, State};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role, Token};
-use capstan_proto::env::RealRandom;
+use capstan_proto::env::{RealRandom, UnixMs};
 use capstan_proto::level::Level;
 
 fn grant(name: &str, role: Role, token: Option<&Token>) -> Operation {
@@ -36,4 +36,26 @@ fn credentials_need_level_6_survive_a_snapshot_and_are_limited() {
     (2..CREDENTIALS_MAX).for_each(|n| _ = bench.done(grant(&n.to_string(), Role::Viewer, None)));
     assert!(matches!(bench.refused(grant("more", Role::Viewer, None)), Rejection::Full { .. }));
     bench.done(grant("ci", Role::Viewer, None));
+}
+
+#[test]
+fn token_that_expires_needs_level_8_and_gives_way_to_a_new_one_of_its_name() {
+    let mut bench = Fixture::cluster();
+    bench.done(Operation::Raise { level: Level::EIGHTH, evidence: String::new() });
+    let identity = Identity::new(Kind::Token, "ci").expect("a name");
+    let mut grant_at = |now_ms, expires_ms| {
+        let asked = Credential::asked(identity.clone(), Role::Viewer, Some(Token::draw(&RealRandom).hash()));
+        let grant = AccessChange::Grant(Credential { expires: Some(UnixMs(expires_ms)), ..asked });
+        let command = Command { at: UnixMs(now_ms), ..bench.command(None, Operation::Access(grant)) };
+        assert!(matches!(command.clone().for_log(Level::SEVENTH), Err(Rejection::LevelTooLow { .. })));
+        match bench.apply(&command.for_log(Level::EIGHTH).expect("it has a form")).outcome {
+            Outcome::Done { .. } => "done".to_owned(),
+            Outcome::Rejected(why) => why.code().to_owned(),
+        }
+    };
+    let outcomes =
+        [(100, 100), (100, 200), (199, 300), (200, 300)].map(|(now, expires)| grant_at(now, expires));
+    assert_eq!(outcomes, ["EXPIRED", "done", "TOKENEXISTS", "done"]);
+    let read = State::decode(&bench.state.encode().expect("bytes")).expect("a state");
+    assert_eq!(read.credentials().get(&identity).and_then(|it| it.expires), Some(UnixMs(300)));
 }

@@ -15,6 +15,26 @@ const GAP_MS: u64 = 5 * HISTORY_STEP.as_millis() as u64 / 2;
 /// The number of line styles.
 const STYLES: usize = 4;
 
+/// How a chart turns figures into heights.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scale {
+    /// From 0 to the peak.
+    Linear,
+    /// From half the lowest figure to the peak, for lines that lie orders of magnitude apart.
+    Logarithmic,
+}
+
+impl Scale {
+    /// Returns the height of `figure` from 0 to 1, given the lowest and the highest figure.
+    fn height(self, figure: u64, (lowest, peak): (u64, u64)) -> f64 {
+        let above_floor = |figure: u64| (2.0 * figure.max(1) as f64 / lowest.max(1) as f64).ln();
+        match self {
+            Self::Linear => figure as f64 / peak.max(1) as f64,
+            Self::Logarithmic => above_floor(figure) / above_floor(peak),
+        }
+    }
+}
+
 /// One line of a chart.
 pub(super) struct Series<'a> {
     pub(super) name: String,
@@ -44,13 +64,19 @@ pub(super) fn span_minutes<'a>(reports: impl Iterator<Item = &'a v1::NodeUsage>)
 }
 
 /// Returns a chart of `series`, whose figures `format` writes with their unit.
-pub(super) fn chart(title: &str, series: &[Series<'_>], format: fn(u64) -> String, minutes: u64) -> Markup {
+pub(super) fn chart(
+    title: &str,
+    series: &[Series<'_>],
+    (format, scale): (fn(u64) -> String, Scale),
+    minutes: u64,
+) -> Markup {
     let span_ms = minutes * 60_000;
     let recent = |line: &Series<'_>| {
         Vec::from_iter(line.points().into_iter().filter(|(age_ms, _)| *age_ms <= span_ms))
     };
     let lines = Vec::from_iter(series.iter().map(recent));
     let peak = lines.iter().flatten().map(|(_, figure)| *figure).max();
+    let lowest = lines.iter().flatten().map(|(_, figure)| *figure).min().unwrap_or(0);
     let label = format!("{title}, at most {} in the last {minutes} minutes", format(peak.unwrap_or(0)));
     html! {
         figure.chart.card {
@@ -59,10 +85,10 @@ pub(super) fn chart(title: &str, series: &[Series<'_>], format: fn(u64) -> Strin
                 svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
                     path.grid d={ "M0 0H" (WIDTH) "M0 50H" (WIDTH) "M0 100H" (WIDTH) } {}
                     @for (number, points) in lines.iter().enumerate().rev() {
-                        path.line.{ "line-" (number % STYLES) } d=(path(points, span_ms, peak)) {}
+                        path.line.{ "line-" (number % STYLES) } d=(path(points, span_ms, |figure| scale.height(figure, (lowest, peak)))) {}
                     }
                 }
-                div.axis aria-hidden="true" { span { (minutes) " min ago" } span { "now" } }
+                div.axis aria-hidden="true" { span { (minutes) " min ago" } @if scale == Scale::Logarithmic { span { "log scale" } } span { "now" } }
                 ul.key {
                     @for (number, (line, points)) in series.iter().zip(&lines).enumerate().filter(|(_, it)| !it.1.is_empty()) {
                         li {
@@ -80,11 +106,11 @@ pub(super) fn chart(title: &str, series: &[Series<'_>], format: fn(u64) -> Strin
 }
 
 /// Returns the SVG path through `points`. A point without neighbours becomes a dot.
-fn path(points: &[(u64, u64)], span_ms: u64, peak: u64) -> String {
+fn path(points: &[(u64, u64)], span_ms: u64, height: impl Fn(u64) -> f64) -> String {
     let (mut path, mut previous_age_ms) = (String::new(), u64::MAX);
     for (age_ms, figure) in points {
         let x = WIDTH * (1.0 - *age_ms as f64 / span_ms as f64);
-        let y = HEIGHT * (1.0 - *figure as f64 / peak.max(1) as f64);
+        let y = HEIGHT * (1.0 - height(*figure));
         // Writing to a string cannot fail.
         let _ = match std::mem::replace(&mut previous_age_ms, *age_ms).abs_diff(*age_ms) > GAP_MS {
             true => write!(path, "M{x:.0} {y:.1}h0"),
@@ -110,6 +136,8 @@ mod tests {
         };
         let points = Series { name: String::new(), usage: &usage, figure: |it| Some(it.commands) }.points();
         assert_eq!(span_minutes([&usage].into_iter()), 1);
-        assert_eq!(path(&points, 60_000, 100), "M0 100.0h0L75 50.0M375 0.0h0L450 0.0");
+        let height = |figure| Scale::Linear.height(figure, (0, 100));
+        assert_eq!(path(&points, 60_000, height), "M0 100.0h0L75 50.0M375 0.0h0L450 0.0");
+        assert_eq!([1, 8].map(|figure| Scale::Logarithmic.height(figure, (1, 8))), [0.25, 1.0]);
     }
 }

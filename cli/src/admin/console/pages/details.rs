@@ -1,6 +1,6 @@
 //! The page of a shard and the page of a node: their charts, hot slots, slow commands and events.
 
-use super::chart::{self, Series};
+use super::chart::{self, Scale, Series};
 use super::{Context, Page, history, lists, parts, strip};
 use crate::admin::console::actions::{Action, Verb};
 use crate::admin::console::address::{Address, HistoryQuery};
@@ -38,7 +38,7 @@ pub(in crate::admin::console) fn shard(context: Context<'_>, number: u32, report
                 h1 { "Shard " (number) }
                 p.muted {
                     (parts::state(tone, &words)) " · epoch " (shard.epoch.0) " · " (figures::exact(view::count(&runs) as u64))
-                    " slots " (view::runs(&runs[..runs.len().min(RUNS_SHOWN)])) @if runs.len() > RUNS_SHOWN { " …" }
+                    " slots: " (view::runs(&runs[..runs.len().min(RUNS_SHOWN)])) @if runs.len() > RUNS_SHOWN { " …" }
                 }
             }
             div.tools {
@@ -134,7 +134,7 @@ fn charts(measured: &Measured<'_>) -> Markup {
     let of_each = |title: &str, figure: Figure, format| {
         let series =
             measured.iter().map(|(line, usage)| Series { name: line.address.clone(), usage, figure });
-        chart::chart(title, &Vec::from_iter(series), format, minutes)
+        chart::chart(title, &Vec::from_iter(series), (format, Scale::Linear), minutes)
     };
     let percentiles: [(&str, Figure); 3] = [
         ("p50", |sample| Some(sample.p50_ns).filter(|nanos| *nanos > 0)),
@@ -148,7 +148,7 @@ fn charts(measured: &Measured<'_>) -> Markup {
     html! {
         div.charts {
             (of_each("Commands per second", |sample| Some(sample.commands), figures::count))
-            (chart::chart(latency_title, &Vec::from_iter(latency), figures::nanos, minutes))
+            (chart::chart(latency_title, &Vec::from_iter(latency), (figures::nanos, Scale::Logarithmic), minutes))
             (of_each("Memory", |sample| Some(sample.memory_bytes), figures::bytes))
             (of_each("Replica lag, at most", |sample| sample.lag_ms, figures::millis))
             (of_each("Longest disk write or fsync", |sample| sample.disk_us, figures::micros))

@@ -156,7 +156,7 @@ fn failover(promotion: &v1::HistoryEvent, steps: &[FailoverStep]) -> Markup {
         ol.steps {
             @for (number, step) in steps.iter().enumerate() {
                 li {
-                    span.figure title=(time::date_and_time(step.time_ms)) { "+" (output::duration(step.time_ms - start_ms)) }
+                    span.figure title=(time::date_and_time(step.time_ms)) { (format!("+{:.3} s", (step.time_ms - start_ms) as f64 / 1000.0)) }
                     div { b { (step.title) } p.muted { (parts::capitalised(&step.detail)) } }
                     svg aria-hidden="true" {
                         line.track x2="100%" y1="8" y2="8" {}

@@ -43,7 +43,7 @@ pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
         }
         th.wide { "Lease" }
         @for (column, name, is_wide) in FIGURES { (cell(column, name, (true, is_wide))) }
-        th.wide { "Version" }
+        th.figure.wide { "Version" }
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) fn node_row(line: &NodeLine) -> Markup {
             td { (role(line)) }
             td.wide { (line.lease) }
             @for (column, _, is_wide) in FIGURES { td.figure.wide[is_wide] { (line.cell(column)) } }
-            td.wide { (line.software) }
+            td.figure.wide { (line.software) }
         }
     }
 }
@@ -64,7 +64,10 @@ pub(super) fn node_row(line: &NodeLine) -> Markup {
 pub(super) fn role(line: &NodeLine) -> Markup {
     html! {
         span.primary[line.role == Role::Primary] { (line.role.name()) }
-        @if let Some(number) = line.shard { " of " a href=(Address::Shard(number)) { "shard " (number) } }
+        @if let Some(number) = line.shard {
+            span.wide { " of " } span.narrow { ", " }
+            a.inline href=(Address::Shard(number)) { span.wide { "shard " } span.narrow { "#" } (number) }
+        }
     }
 }
 

@@ -1,0 +1,230 @@
+// Tests of the web console in a real browser, against real clusters.
+import assert from "node:assert/strict";
+import { after, before, describe, test } from "node:test";
+import { DESKTOP, PHONE, assertAccessible, launch, open, pathsOf } from "./browser.mjs";
+import { devCluster, eventually, troubledCluster } from "./servers.mjs";
+
+const HOSTILE = `<img src=x onerror="document.title='broken'">\x1b[2J`;
+const HOSTILE_SHOWN = `<img src=x onerror="document.title='broken'">\\u{1b}[2J`;
+
+let browser;
+before(async () => (browser = await launch()));
+after(() => browser.close());
+
+/** Opens `url` for one test, which fails if the page has a complaint. */
+async function visit(t, url, options) {
+  const page = await open(browser, url, options);
+  t.after(async () => {
+    await page.context().close();
+    assert.deepEqual(page.complaints, []);
+  });
+  return page;
+}
+
+function see(page, text) {
+  return page.getByText(text).first().waitFor();
+}
+
+/** Marks the document, and returns a function that asserts that it has not been loaded again. */
+async function forbidReload(page) {
+  await page.evaluate("window.isFirstLoad = true");
+  return async () => assert.equal(await page.evaluate("window.isFirstLoad"), true);
+}
+
+async function assertAllAccessible(t, url, looks) {
+  for (const options of looks) {
+    const [page, { origin }] = [await visit(t, url, options), new URL(url)];
+    for (const path of Object.values(await pathsOf(page, origin))) {
+      await page.goto(origin + path);
+      await assertAccessible(page);
+    }
+  }
+}
+
+describe("the console of capstan dev", () => {
+  let cluster;
+  const primaryOf = async (shard) => (await cluster.settle()).find((it) => it.shard === shard && it.role === "primary");
+  before(async () => (cluster = await devCluster()));
+  after(() => cluster.stop());
+
+  test("the printed URL logs in, and leaves no token in the address bar or the cookie", async (t) => {
+    const page = await visit(t, cluster.url);
+    await see(page, "Every slot is served, and all is well.");
+    assert.equal(page.url(), `${cluster.origin}/`);
+    const [cookie] = await page.context().cookies();
+    assert.ok(cookie.httpOnly && !cookie.value.includes(cluster.url.split("capstan_")[1]));
+  });
+
+  test("the failover of a killed primary appears without a reload, and has its steps", async (t) => {
+    const { address } = await primaryOf(1);
+    const page = await visit(t, cluster.url);
+    const assertNoReload = await forbidReload(page);
+    process.kill(await cluster.pidOf(address.split(":")[1]), "SIGKILL");
+    await see(page, /to primary of shard 1 in epoch 2/);
+    await page.getByRole("row", { name: new RegExp(`^${address} in sync replica of shard 1`) }).waitFor();
+    await assertNoReload();
+    await page.getByRole("link", { name: /to primary of shard 1 in epoch 2/ }).click();
+    for (const text of ["The primary dies", "A replica is promoted", /may be lost|was lost/, "Slot map after this event"]) {
+      await see(page, text);
+    }
+    await page.getByRole("link", { name: "Earlier" }).click();
+    await page.getByRole("row", { name: new RegExp(`^Shard 1 ${address} `) }).waitFor();
+  });
+
+  test("a migration is shown while it runs", async (t) => {
+    const client = await cluster.client();
+    // The hash tag b is in slot 3300, of shard 1.
+    await Promise.all(Array.from({ length: 200 }, (_, at) => client.set(`{b}${at}`, "x".repeat(50_000))));
+    await cluster.capstan("settings", "set", "migration-rate", "1mb");
+    const page = await visit(t, cluster.url);
+    const assertNoReload = await forbidReload(page);
+    const moved = cluster.capstan("move-slots", 1, 3, "3000-3999", "--yes");
+    await see(page, /1000 slots from shard 1 to shard 3: .* [1-9]\d?% done/);
+    assert.equal(await page.locator(".strip rect.moving").count(), 1);
+    await cluster.capstan("settings", "set", "migration-rate", "1gb");
+    await moved;
+    await page.getByRole("link", { name: "Shard 3: slots 3000-3999" }).waitFor();
+    await page.getByRole("progressbar").waitFor({ state: "detached" });
+    await assertNoReload();
+  });
+
+  test("an operator sees the plan of a failover, runs it, and is its author", async (t) => {
+    const old = await primaryOf(2);
+    const page = await visit(t, `${cluster.origin}/shards/2#token=${await cluster.token("ada", "operator")}`);
+    await page.getByRole("link", { name: "Fail over…" }).click();
+    await see(page, (await cluster.capstan("failover", 2, "--dry-run")).trim());
+    await see(page, "capstan failover 2");
+    assert.equal((await primaryOf(2)).id, old.id);
+    await page.getByRole("button", { name: "Fail over shard 2" }).click();
+    await see(page, /is primary in epoch 2/);
+    await see(page, "Done.");
+    assert.notEqual((await primaryOf(2)).id, old.id);
+    const began = (await cluster.json("history")).findLast((event) => event.what.startsWith("began planned failover"));
+    assert.equal(began.who, "token:ada");
+  });
+
+  test("a plan is not run once the cluster has changed, and a rebalance is", async (t) => {
+    const page = await visit(t, cluster.url);
+    await page.getByRole("link", { name: "Rebalance…" }).click();
+    await see(page, "STEP");
+    await cluster.capstan("failover", 3);
+    await page.getByRole("button", { name: "Rebalance the slots" }).click();
+    await see(page, "The cluster has changed since the plan was shown");
+    await cluster.settle();
+    await page.getByRole("link", { name: "Make a new plan" }).click();
+    // This change does not concern the plan.
+    await cluster.token("unrelated", "viewer");
+    await page.getByRole("button", { name: "Rebalance the slots" }).click();
+    await see(page, "Done.");
+    assert.match(await cluster.capstan("rebalance", "--dry-run"), /nothing to do/);
+  });
+
+  test("a node is drained, and its drain is ended", async (t) => {
+    const { id, address } = await primaryOf(3);
+    const page = await visit(t, cluster.url);
+    for (const [link, button, isDrained] of [["Drain…", "Drain", true], ["End the drain…", "End the drain of", false]]) {
+      await page.goto(`${cluster.origin}/nodes/${id}`);
+      await page.getByRole("link", { name: link }).click();
+      await page.getByRole("button", { name: `${button} ${address}` }).click();
+      await see(page, "Done.");
+      const node = (await cluster.json("nodes")).find((it) => it.id === id);
+      assert.deepEqual([node.drained, node.role], [isDrained, "replica"]);
+    }
+  });
+
+  test("a viewer and a user without a token are refused", async (t) => {
+    const viewer = await visit(t, `${cluster.origin}/shards/1#token=${await cluster.token("vic", "viewer")}`);
+    const stranger = await visit(t, `${cluster.origin}/shards/1`);
+    assert.equal(await viewer.getByRole("link", { name: "Fail over…" }).count(), 0);
+    const { id } = await primaryOf(1);
+    const form = { verb: "failover", shard: 1, index: (await cluster.json("status")).version.split(".")[1] };
+    for (const [page, status] of [[viewer, 403], [stranger, 401]]) {
+      assert.equal((await page.goto(`${cluster.origin}/actions?verb=failover&shard=1`)).status(), status);
+      const sent = await page.request.post(`${cluster.origin}/run`, { form, headers: { origin: cluster.origin } });
+      assert.equal(sent.status(), status);
+    }
+    assert.equal((await stranger.request.get(`${cluster.origin}/updates?page=/`)).status(), 401);
+    await stranger.getByLabel("Admin token").fill(`capstan_${"0".repeat(64)}`);
+    await stranger.keyboard.press("Enter");
+    await see(stranger, "This token is not known");
+    await assertAccessible(stranger);
+    assert.equal((await primaryOf(1)).id, id);
+  });
+
+  test("an open page ends with its token, whether that is revoked or expires", async (t) => {
+    const revoked = await visit(t, `${cluster.origin}/#token=${await cluster.token("rev", "viewer")}`);
+    const expiring = await visit(t, `${cluster.origin}/#token=${await cluster.token("exp", "viewer", "--expires-in", "10s")}`);
+    await cluster.capstan("access", "revoke-token", "rev");
+    for (const page of [revoked, expiring]) await see(page, "Log in to Capstan");
+  });
+
+  test("keys are found from the keyboard, stay text, and are hidden from a viewer", async (t) => {
+    const [client, page] = [await cluster.client(), await visit(t, cluster.url)];
+    const slot = await client.cluster("KEYSLOT", HOSTILE);
+    await page.keyboard.press("/");
+    await page.keyboard.insertText(HOSTILE.split("\x1b")[0]);
+    await page.keyboard.press("Enter");
+    await see(page, /^The key <img src=x .* is in slot \d+$/);
+    await page.goto(`${cluster.origin}/search?q=${encodeURIComponent(HOSTILE)}`);
+    await see(page, `The key ${HOSTILE_SHOWN} is in slot ${slot}`);
+    await see(page, (await cluster.json("why", "--slot", slot)).now);
+
+    await client.eval("local n = 0 for i = 1, 2e7 do n = n + i end", 1, HOSTILE);
+    await page.getByRole("link", { name: "Show the shard" }).click();
+    await see(page, HOSTILE_SHOWN);
+    assert.equal(await page.locator("main img").count(), 0);
+    const viewer = await visit(t, `${page.url()}#token=${await cluster.token("val", "viewer")}`);
+    await viewer.getByRole("cell", { name: /^eval on / }).waitFor();
+    assert.doesNotMatch(await viewer.content(), /onerror|local n/);
+  });
+
+  test("every page is accessible, light on a desktop and dark on a phone", async (t) => {
+    await assertAllAccessible(t, cluster.url, [{ viewport: DESKTOP }, { viewport: PHONE, colorScheme: "dark" }]);
+  });
+
+  test("without a quorum the last state is shown with its age", async (t) => {
+    await cluster.settle();
+    const page = await visit(t, cluster.url);
+    const others = await Promise.all([51, 52].map((at) => cluster.pidOf(cluster.base + at)));
+    others.forEach((pid) => process.kill(pid, "SIGSTOP"));
+    try {
+      await see(page, /The meta group has no quorum\. This is the last known state, .* old/);
+      await see(page, "Every slot is served, but no failover is possible.");
+    } finally {
+      others.forEach((pid) => process.kill(pid, "SIGCONT"));
+    }
+    await see(page, "Every slot is served, and all is well.");
+  });
+
+  test("a page says when its server is gone, and goes on when it is back", async (t) => {
+    const [page, own] = [await visit(t, cluster.url), await cluster.pidOf(cluster.base + 50)];
+    const warning = page.getByText("This page has lost its connection");
+    process.kill(own, "SIGSTOP");
+    await warning.waitFor().finally(() => process.kill(own, "SIGKILL"));
+    await warning.waitFor({ state: "hidden" });
+    await see(page, "Every slot is served, and all is well.");
+  });
+});
+
+test("the console of a cluster with TLS is served over TLS", async (t) => {
+  const cluster = await devCluster("--tls", "--shards", 1, "--replicas", 0);
+  t.after(() => cluster.stop());
+  const page = await visit(t, cluster.url);
+  await see(page, /Every slot is served/);
+  assert.ok(page.url().startsWith("https://") && (await page.context().cookies())[0].secure);
+  await page.getByRole("link", { name: "Rebalance…" }).click();
+  await see(page, "nothing to do");
+});
+
+test("the overview names a slow disk, a lagging replica, a hot slot and a dead host", async (t) => {
+  const cluster = await troubledCluster();
+  t.after(() => cluster.stop());
+  const { slow, lagging, hotSlot, deadHost } = cluster.planted;
+  const url = `${cluster.origin}/#token=${await cluster.token("oncall", "operator")}`;
+  const page = await visit(t, url);
+  const sentences = [`Node ${slow} has a slow disk`, `Replica ${lagging} lags`, `Slot ${hotSlot} is hot`, `Host ${deadHost} is down`];
+  for (const sentence of sentences) {
+    await eventually(sentence, async () => (await page.locator("main").textContent()).includes(sentence));
+  }
+  await assertAllAccessible(t, url, [{ viewport: DESKTOP, colorScheme: "dark" }, { viewport: PHONE }]);
+});
