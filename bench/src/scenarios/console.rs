@@ -17,8 +17,9 @@ use std::sync::mpsc;
 
 const KEYS: u64 = 200_000;
 const PIPELINE: usize = 16;
-/// The SETs of one round.
-const WRITES: f64 = 2_000_000.0;
+/// The turns of each cluster in one round, and the SETs of one turn.
+const TURNS: usize = 30;
+const WRITES: f64 = 100_000.0;
 /// The highest acceptable ratio of the CPU per SET with an open console to that without.
 const BOUND: f64 = 1.02;
 /// The most updates that wait to be looked at.
@@ -64,27 +65,18 @@ impl Drop for OpenPage {
 }
 
 pub(crate) fn run(binary: &Path, rounds: usize, scale: f64, say: fn(String)) -> io::Result<Vec<Row>> {
-    let start =
-        || DevCluster::start_program(binary.to_owned(), Shape { shards: 1, replicas: 1, meta: 3 }, &[]);
-    let (watched, unwatched) = (start()?, start()?);
-    let (console, token) = watched.console()?;
     let writes = ((WRITES * scale) as u64).max(20_000);
     let (mut with_console, mut without) = (Vec::new(), Vec::new());
     for round in 0..rounds {
-        let page = OpenPage::open(console, Some(&token))?;
-        page.until_version(0)?;
-        // The order alternates, so that a drift of the machine's speed favours neither.
-        let mut sides = [(&watched, &mut with_console), (&unwatched, &mut without)];
-        sides.rotate_left(round % 2);
-        for (cluster, results) in sides {
-            results.push(micros_per_set(cluster.nodes()[0], writes, round as u64)?);
-        }
+        let [open, closed] = compare(binary, writes, round % 2)?;
         say(format!(
             "round {}: {} us with the console open, {} without",
             round + 1,
-            short(with_console[round]),
-            short(without[round])
+            short(open),
+            short(closed)
         ));
+        with_console.push(open);
+        without.push(closed);
     }
     let row = Row {
         name: "SET, console open".to_owned(),
@@ -99,10 +91,32 @@ pub(crate) fn run(binary: &Path, rounds: usize, scale: f64, say: fn(String)) -> 
     Ok(vec![row.unlisted()])
 }
 
+/// Starts two clusters, and opens the console of the one at index `watched`. Returns the microseconds per SET
+/// with and without the console. The clusters take short turns, so that a drift of the machine's speed
+/// favours neither.
+fn compare(binary: &Path, writes: u64, watched: usize) -> io::Result<[f64; 2]> {
+    let start =
+        || DevCluster::start_program(binary.to_owned(), Shape { shards: 1, replicas: 1, meta: 3 }, &[]);
+    let mut clusters = [start()?, start()?];
+    clusters.rotate_left(watched);
+    let (console, token) = clusters[0].console()?;
+    let page = OpenPage::open(console, Some(&token))?;
+    page.until_version(0)?;
+    for cluster in &clusters {
+        micros_per_set(cluster.nodes()[0], 4 * KEYS, 0)?;
+    }
+    let mut means = [0.0; 2];
+    for turn in 0..TURNS {
+        for side in [turn % 2, 1 - turn % 2] {
+            means[side] += micros_per_set(clusters[side].nodes()[0], writes, turn as u64)? / TURNS as f64;
+        }
+    }
+    Ok(means)
+}
+
 fn micros_per_set(primary: SocketAddr, writes: u64, seed: u64) -> io::Result<f64> {
     let (pid, mut engine) = (Admin::connect(primary)?.pid()?, Engine::connect(primary, CONNECTIONS)?);
     let mut commands = Commands::like("SET <key> <value>", Keys::random(KEYS, seed), VALUE_BYTES);
-    engine.closed(&mut commands, PIPELINE, KEYS)?;
     let before = Cpu::of(pid)?;
     let tally = engine.closed(&mut commands, PIPELINE, writes)?.tally;
     if tally.statuses != writes {

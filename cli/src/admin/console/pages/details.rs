@@ -5,7 +5,7 @@ use super::{Context, Page, history, lists, parts, strip};
 use crate::admin::console::actions::{Action, Verb};
 use crate::admin::console::address::{Address, HistoryQuery};
 use crate::admin::live::nodes::NodeLine;
-use crate::admin::live::{Picture, figures};
+use crate::admin::live::{Picture, Tone, figures};
 use crate::admin::view::{self, Role};
 use crate::output::printable;
 use crate::time;
@@ -84,7 +84,7 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
             }
             div.tools {
                 a.button href={ "/search?q=" (id) } { "Why this role?" }
-                @if line.role == Role::Replica {
+                @if line.role == Role::Replica && line.tone != Tone::Bad {
                     (parts::action(context, "Promote", Action { shard: line.shard, ..with_node(Verb::Failover) }))
                 }
                 @if picture.view.topology.drained.contains(&id) {

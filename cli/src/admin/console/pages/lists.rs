@@ -120,7 +120,7 @@ pub(super) fn shard_state(picture: &Picture, shard: &ShardRow, members: &[NodeLi
         _ if shard.phase.planned().is_some() => (Tone::Warning, "failing over".to_owned()),
         (Tone::Bad, _) => (Tone::Bad, "not served".to_owned()),
         (Tone::Good, None) => (Tone::Good, "served".to_owned()),
-        (Tone::Good, Some(line)) => (Tone::Warning, format!("served; {}: {}", line.role.name(), line.state)),
+        (Tone::Good, Some(line)) => (Tone::Warning, format!("{}: {}", line.role.name(), line.state)),
         (Tone::Warning | Tone::Unknown, _) => (Tone::Unknown, "may be served".to_owned()),
     }
 }

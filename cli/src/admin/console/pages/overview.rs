@@ -6,7 +6,7 @@ use crate::admin::console::address::{Address, StripQuery};
 use crate::admin::live::nodes::{self, NodeLine, Totals};
 use crate::admin::live::slots::Measure;
 use crate::admin::live::{Picture, Tone, figures};
-use crate::admin::view::{DISK_STALL_MS, Role};
+use crate::admin::view::DISK_STALL_MS;
 use crate::args::monitoring::NodeOrder;
 use crate::output::{counted, printable};
 use capstan_proto::rpc::v1;
@@ -15,7 +15,7 @@ use maud::{Markup, html};
 /// Up to this many nodes are each shown in a row. In a larger cluster each host is one tile.
 const NODE_ROWS_MAX: usize = 24;
 /// The number of hosts that have a tile. Those with problems come first.
-const HOST_TILES_MAX: usize = 48;
+const HOST_TILES_MAX: usize = 24;
 const EVENTS_SHOWN: usize = 6;
 
 /// Returns the overview. `running` are the number and the title of each action that runs.
@@ -109,14 +109,13 @@ fn hosts(context: Context<'_>) -> Markup {
     let tiles = html! {
         ul.hosts {
             @for lines in hosts.iter().take(HOST_TILES_MAX) {
-                @let primaries = lines.iter().filter(|line| line.role == Role::Primary).count();
                 @let troubled = lines.iter().filter(|line| line.tone < Tone::Unknown).count();
                 @let commands = lines.iter().filter_map(|line| line.figure(NodeOrder::Commands)).fold(0, u64::saturating_add);
                 li.(parts::class(worst(lines))) {
                     (parts::symbol(worst(lines))) (host_name(lines[0]))
                     span.muted {
-                        @if troubled > 0 { (troubled) " of " (lines.len()) " nodes have problems" }
-                        @else { (counted(lines.len() as u64, "node")) ", " (primaries) " primary, " (figures::count(commands)) "/s" }
+                        @if troubled > 0 { (troubled) " of " (lines.len()) " nodes in trouble" }
+                        @else { (counted(lines.len() as u64, "node")) " · " (figures::count(commands)) "/s" }
                     }
                 }
             }

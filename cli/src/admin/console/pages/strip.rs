@@ -15,6 +15,8 @@ use maud::{Markup, html};
 const COLOURS: u32 = 8;
 /// With more runs than this, the strip has no links, which would be too narrow and too many to tab through.
 const LINKED_RUNS_MAX: usize = 32;
+/// With more runs than this, all have shades of one colour, because many colours would blur into a pattern.
+const COLOURED_RUNS_MAX: usize = 64;
 /// The fewest slots of a run that has its shard's number on it, and of one that has the word "Shard" too.
 const NUMBERED_SLOTS_MIN: usize = 900;
 const NAMED_SLOTS_MIN: usize = 4000;
@@ -51,7 +53,7 @@ pub(super) fn owners(
     let moving = view.topology.migrations.values().flat_map(|migration| &migration.slots).take(CELLS);
     let label = format!("The owners of the slots, in {} runs", runs.len());
     html! {
-        svg.strip.owners.dense[!has_links] role=(if has_links { "group" } else { "img" }) aria-label=(label) {
+        svg.strip.owners.dense[!has_links].crowded[runs.len() > COLOURED_RUNS_MAX] role=(if has_links { "group" } else { "img" }) aria-label=(label) {
             (patterns())
             @for run in &runs {
                 @let shard = shard_of(run);
@@ -63,6 +65,9 @@ pub(super) fn owners(
                     Some(shard) => a href=(Address::Shard(shard.number)) aria-label=(title) { (drawn) },
                     None => (drawn),
                 }
+            }
+            @if runs.len() > COLOURED_RUNS_MAX && view.topology.shards.values().any(&is_dimmed) {
+                @for run in runs.iter().filter(|run| !shard_of(run).is_none_or(&is_dimmed)) { (mark("chosen", run.first, run.last)) }
             }
             @for run in troubled { (mark("down", run.first, run.last)) }
             @for range in moving { (mark("moving", range.first, range.last)) }
