@@ -266,7 +266,7 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         let has_tls = env.net.tls().is_some() && args.tls.tls_cluster.as_deref() != Some("no");
         console::start(
             &args.console,
-            console::MetaServer { env: &env, config: &config, bind: &args.bind, has_tls },
+            console::ServerContext { env: &env, config: &config, bind: &args.bind, has_tls },
         )?;
         let loading = tokio::spawn(report_loading());
         // The server first polls this future once its store is loaded and its port is open, so readiness is

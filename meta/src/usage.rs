@@ -10,23 +10,23 @@ use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::topology::Topology;
 use capstan_proto::usage::{
-    CELLS, DETAILED_NODES_MAX, HISTORY_SAMPLES, HISTORY_STEP, HOT_SLOTS_MAX, RECENT_SAMPLES, SLOW_ARGS_MAX,
-    SLOW_COMMANDS_MAX, SLOW_TEXT_BYTES_MAX,
+    DETAILED_NODES_MAX, HOT_SLOTS_MAX, RECENT_SAMPLES, SAMPLE_INTERVAL, SAMPLES_MAX, SLOT_RANGES,
+    SLOW_ARGS_MAX, SLOW_COMMANDS_MAX, SLOW_TEXT_BYTES_MAX,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The interval between a node's reports while they are being read. Otherwise it is [`HISTORY_STEP`].
+/// The interval between a node's reports while they are being read. Otherwise it is [`SAMPLE_INTERVAL`].
 const WATCHED_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval for each node of the cluster, which limits the group to 200 reports a second.
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(5);
 /// Reports count as being read for this long after a read.
 const WATCHED_FOR: Duration = Duration::from_secs(30);
 /// A node's last report is dropped at this age.
-const KEPT_FOR: Duration = HISTORY_STEP.saturating_mul(HISTORY_SAMPLES as u32);
+const KEPT_FOR: Duration = SAMPLE_INTERVAL.saturating_mul(SAMPLES_MAX as u32);
 
-/// The last report of each node, with the history of all its reports.
+/// The last report of each node, with the samples of all its reports.
 #[derive(Default)]
 pub(crate) struct UsageStore(Mutex<Reports>);
 
@@ -41,7 +41,7 @@ impl Reports {
     fn drop_old(&mut self, now: BootInstant) {
         if now >= self.next_sweep {
             self.by_node.retain(|_, (_, received)| now.since(*received) < KEPT_FOR);
-            self.next_sweep = now.after(HISTORY_STEP);
+            self.next_sweep = now.after(SAMPLE_INTERVAL);
         }
     }
 }
@@ -59,7 +59,8 @@ impl UsageStore {
             return Err(BadMessage::Field { field: "node", why: "it is not registered".to_owned() });
         }
         if !is_within_limits(&report) {
-            return Err(BadMessage::Field { field: "report", why: "it is too long".to_owned() });
+            let why = "it exceeds a limit on its samples, slots or slow commands".to_owned();
+            return Err(BadMessage::Field { field: "report", why });
         }
         // A decoded field shares the buffer of its connection, and would keep all of it allocated.
         let args = report.slow.iter_mut().flat_map(|command| &mut command.args);
@@ -67,16 +68,16 @@ impl UsageStore {
 
         let mut reports = self.0.lock();
         reports.drop_old(now);
-        let earlier = reports.by_node.remove(&node).map(|(earlier, _)| earlier.history).unwrap_or_default();
-        let end_ms = |history: &[v1::UsageSample]| history.last().map_or(0, |sample| sample.time_ms);
+        let earlier = reports.by_node.remove(&node).map(|(earlier, _)| earlier.samples).unwrap_or_default();
+        let end_ms = |samples: &[v1::UsageSample]| samples.last().map_or(0, |sample| sample.time_ms);
         // The node has reported to another server meanwhile, or this server has restarted.
-        let has_gap = report.continues_ms > end_ms(&earlier);
-        report.history = continued(earlier, &report.history);
-        let history_until_ms = if has_gap { 0 } else { end_ms(&report.history) };
+        let has_gap = report.previous_sample_ms > end_ms(&earlier);
+        report.samples = merge_samples(earlier, &report.samples);
+        let newest_sample_ms = if has_gap { 0 } else { end_ms(&report.samples) };
         reports.by_node.insert(node, (report, now));
-        let interval = if now < reports.watched_until { WATCHED_INTERVAL } else { HISTORY_STEP };
+        let interval = if now < reports.watched_until { WATCHED_INTERVAL } else { SAMPLE_INTERVAL };
         let interval = interval.max(INTERVAL_PER_NODE * topology.nodes.len() as u32);
-        Ok(v1::UsageReceipt { next_ms: interval.as_millis() as u64, history_until_ms })
+        Ok(v1::UsageReceipt { next_ms: interval.as_millis() as u64, newest_sample_ms })
     }
 
     /// Returns the last reports of the `detailed` nodes, or if there are none a short form of all reports.
@@ -92,8 +93,8 @@ impl UsageStore {
             v1::NodeUsage {
                 node: report.node.clone(),
                 age_ms,
-                history: report.history[report.history.len().saturating_sub(RECENT_SAMPLES)..].to_vec(),
-                cells: report.cells.clone(),
+                samples: report.samples[report.samples.len().saturating_sub(RECENT_SAMPLES)..].to_vec(),
+                ranges: report.ranges.clone(),
                 hot: report.hot.clone(),
                 slow: Vec::new(),
                 ..*report
@@ -114,22 +115,22 @@ fn is_within_limits(report: &v1::NodeUsage) -> bool {
             && command.client.len() <= SLOW_TEXT_BYTES_MAX
             && command.args.iter().all(|arg| arg.len() <= SLOW_TEXT_BYTES_MAX)
     };
-    report.history.len() <= HISTORY_SAMPLES
-        && report.cells.len() <= CELLS
+    report.samples.len() <= SAMPLES_MAX
+        && report.ranges.len() <= SLOT_RANGES
         && report.hot.len() <= HOT_SLOTS_MAX
         && report.slow.len() <= SLOW_COMMANDS_MAX
         && report.slow.iter().all(is_short)
 }
 
-/// Appends `newer` to `history`, in place of the samples that are not older, and drops the excess.
-fn continued(mut history: Vec<v1::UsageSample>, newer: &[v1::UsageSample]) -> Vec<v1::UsageSample> {
+/// Appends `newer` to `samples`, in place of the samples that are not older, and drops the excess.
+fn merge_samples(mut samples: Vec<v1::UsageSample>, newer: &[v1::UsageSample]) -> Vec<v1::UsageSample> {
     if let Some(first) = newer.first() {
-        history.retain(|sample| sample.time_ms < first.time_ms);
+        samples.retain(|sample| sample.time_ms < first.time_ms);
     }
-    history.drain(..(history.len() + newer.len()).saturating_sub(HISTORY_SAMPLES));
-    history.reserve_exact(newer.len());
-    history.extend_from_slice(newer);
-    history
+    samples.drain(..(samples.len() + newer.len()).saturating_sub(SAMPLES_MAX));
+    samples.reserve_exact(newer.len());
+    samples.extend_from_slice(newer);
+    samples
 }
 
 /// Returns the nodes whose details `request` asks for.
@@ -142,7 +143,7 @@ pub(crate) fn detailed_nodes(request: &v1::UsageRequest) -> Result<BTreeSet<Node
 }
 
 /// Removes from `usage` what `role` may not see. A viewer sees no keys, other arguments or clients.
-pub fn hide_data(usage: &mut v1::NodeUsage, role: Role) {
+pub fn redact_for_role(usage: &mut v1::NodeUsage, role: Role) {
     for command in usage.slow.iter_mut().filter(|_| role == Role::Viewer) {
         command.args.truncate(1);
         command.client.clear();
@@ -178,14 +179,14 @@ mod tests {
         let args = vec!["GET".into(), "private".into()];
         v1::NodeUsage {
             node: NODE.0.to_vec().into(),
-            history: times_ms.map(|time_ms| v1::UsageSample { time_ms, ..Default::default() }).collect(),
+            samples: times_ms.map(|time_ms| v1::UsageSample { time_ms, ..Default::default() }).collect(),
             slow: vec![v1::SlowCommand { args, client: "10.0.0.1:1".into(), ..Default::default() }],
             ..Default::default()
         }
     }
 
     fn times(usage: &v1::NodeUsage) -> Vec<u64> {
-        usage.history.iter().map(|sample| sample.time_ms).collect()
+        usage.samples.iter().map(|sample| sample.time_ms).collect()
     }
 
     #[test]
@@ -204,7 +205,7 @@ mod tests {
     fn nodes_report_more_often_while_the_reports_are_read() {
         let (store, start) = (UsageStore::default(), BootInstant(0));
         let receipt = |now| store.record(report(5..8), &cluster(), now).expect("valid");
-        assert_eq!(receipt(start), v1::UsageReceipt { next_ms: 5000, history_until_ms: 7 });
+        assert_eq!(receipt(start), v1::UsageReceipt { next_ms: 5000, newest_sample_ms: 7 });
         store.read(&[].into(), start);
         assert_eq!([start, start.after(WATCHED_FOR)].map(|now| receipt(now).next_ms), [1000, 5000]);
     }
@@ -212,9 +213,9 @@ mod tests {
     #[test]
     fn server_that_has_missed_reports_asks_for_the_whole_history() {
         let store = UsageStore::default();
-        let known_after = |continues_ms, times_ms| {
-            let report = v1::NodeUsage { continues_ms, ..report(times_ms) };
-            store.record(report, &cluster(), BootInstant(0)).expect("valid").history_until_ms
+        let known_after = |previous_sample_ms, times_ms| {
+            let report = v1::NodeUsage { previous_sample_ms, ..report(times_ms) };
+            store.record(report, &cluster(), BootInstant(0)).expect("valid").newest_sample_ms
         };
         assert_eq!([known_after(7, 8..9), known_after(0, 1..10), known_after(9, 10..11)], [0, 9, 10]);
     }
@@ -235,7 +236,7 @@ mod tests {
     fn viewer_sees_only_the_name_of_a_slow_command() {
         let seen = Role::ALL.map(|role| {
             let mut usage = report(0..0);
-            hide_data(&mut usage, role);
+            redact_for_role(&mut usage, role);
             (usage.slow[0].args.len(), usage.slow[0].client.is_empty())
         });
         assert_eq!(seen, [(1, true), (2, false), (2, false)]);

@@ -4,14 +4,14 @@
 use crate::slot::SLOTS;
 use std::time::Duration;
 
-/// The number of consecutive slots in a cell, the unit in which usage is reported for all slots.
-pub const CELL_SLOTS: usize = 32;
-/// The number of cells that cover all slots.
-pub const CELLS: usize = SLOTS as usize / CELL_SLOTS;
-/// The time that one sample of the history covers.
-pub const HISTORY_STEP: Duration = Duration::from_secs(5);
-/// The number of samples in a full history, which covers 15 minutes.
-pub const HISTORY_SAMPLES: usize = 180;
+/// The number of consecutive slots in a range, the unit in which usage is reported for all slots.
+pub const RANGE_SLOTS: usize = 32;
+/// The number of ranges that cover all slots.
+pub const SLOT_RANGES: usize = SLOTS as usize / RANGE_SLOTS;
+/// The time that one sample covers.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of samples that are kept of a node, which cover 15 minutes.
+pub const SAMPLES_MAX: usize = 180;
 /// The number of samples that a reply has for a node whose details were not requested.
 pub const RECENT_SAMPLES: usize = 3;
 /// The maximum number of hot slots in a report.

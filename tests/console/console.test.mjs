@@ -137,10 +137,10 @@ describe("the console of capstan dev", () => {
     const stranger = await visit(t, `${cluster.origin}/shards/1`);
     assert.equal(await viewer.getByRole("link", { name: "Fail over…" }).count(), 0);
     const { id } = await primaryOf(1);
-    const form = { verb: "failover", shard: 1, index: (await cluster.json("status")).version.split(".")[1] };
+    const form = { index: (await cluster.json("status")).version.split(".")[1] };
     for (const [page, status] of [[viewer, 403], [stranger, 401]]) {
       assert.equal((await page.goto(`${cluster.origin}/actions?verb=failover&shard=1`)).status(), status);
-      const sent = await page.request.post(`${cluster.origin}/run`, { form, headers: { origin: cluster.origin } });
+      const sent = await page.request.post(`${cluster.origin}/run?verb=failover&shard=1`, { form, headers: { origin: cluster.origin } });
       assert.equal(sent.status(), status);
     }
     assert.equal((await stranger.request.get(`${cluster.origin}/updates?page=/`)).status(), 401);

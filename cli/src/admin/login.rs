@@ -36,9 +36,9 @@ pub(super) enum Login {
 
 /// A gRPC interceptor that adds the header which names the caller, if there is one, to each request.
 #[derive(Clone)]
-pub(super) struct Bearer(Option<(&'static str, AsciiMetadataValue)>);
+pub(super) struct CallerHeader(Option<(&'static str, AsciiMetadataValue)>);
 
-impl Interceptor for Bearer {
+impl Interceptor for CallerHeader {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some((name, value)) = &self.0 {
             request.metadata_mut().insert(*name, value.clone());
@@ -79,16 +79,16 @@ impl Login {
         }
     }
 
-    pub(super) fn bearer(&self) -> Bearer {
+    pub(super) fn caller_header(&self) -> CallerHeader {
         let (name, text) = match self {
             Self::Token(token, _) => ("authorization", format!("Bearer {}", token.reveal())),
             Self::Console(_, Some(identity)) => (ON_BEHALF_HEADER, identity.to_string()),
-            Self::Secret(_) | Self::Certificate(_) | Self::Console(_, None) => return Bearer(None),
+            Self::Secret(_) | Self::Certificate(_) | Self::Console(_, None) => return CallerHeader(None),
         };
         // An empty header is refused, whereas none at all could give the rights of the secret.
         let mut value = text.parse().unwrap_or_else(|_| AsciiMetadataValue::from_static(""));
         value.set_sensitive(true);
-        Bearer(Some((name, value)))
+        CallerHeader(Some((name, value)))
     }
 
     /// Returns the author that a change should claim, given that of the subcommand.

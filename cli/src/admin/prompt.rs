@@ -8,6 +8,11 @@ use capstan_proto::slot::Slot;
 use capstan_proto::topology::Topology;
 use std::io::{IsTerminal, Write};
 
+/// The last line of a dry run, and the start of the line that stands for an empty plan. The console reads
+/// both.
+pub(super) const DRY_RUN_END: &str = "nothing was done";
+pub(super) const NOTHING_TO_DO: &str = "nothing to do";
+
 /// Asks for confirmation on the terminal, unless `--yes` was given. Fails if there is no terminal.
 pub(super) async fn confirm(steps: ConfirmOptions, question: &str) -> Result<(), Ended> {
     if steps.yes {

@@ -34,10 +34,10 @@ pub(crate) struct DevArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) meta: Option<u16>,
     /// First metrics port, laid out like --port; 0 disables metrics [default: 20000 above --port]
-    #[arg(long, env = "CAPSTAN_METRICS_PORT", value_name = "PORT", value_parser = super::servers::metrics_port)]
+    #[arg(long, env = "CAPSTAN_METRICS_PORT", value_name = "PORT", value_parser = super::servers::optional_port)]
     pub(crate) metrics_port: Option<u16>,
     /// Web console port of the first meta server; 0 disables the console [default: 30000 above --port]
-    #[arg(long, env = "CAPSTAN_CONSOLE_PORT", value_name = "PORT", value_parser = super::servers::metrics_port)]
+    #[arg(long, env = "CAPSTAN_CONSOLE_PORT", value_name = "PORT", value_parser = super::servers::optional_port)]
     pub(crate) console_port: Option<u16>,
     /// Use TLS on client, peer and meta ports, with certificates in DIR/tls
     #[arg(long)]

@@ -52,7 +52,7 @@ pub(crate) struct TopArgs {
     pub(crate) once: bool,
     /// Column by which to sort the nodes
     #[arg(long, value_enum, value_name = "COLUMN", default_value = "shard")]
-    pub(crate) sort: NodeOrder,
+    pub(crate) sort: NodeColumn,
     #[command(flatten)]
     pub(crate) options: AdminOptions,
 }
@@ -60,12 +60,13 @@ pub(crate) struct TopArgs {
 /// A column by which a table of nodes is sorted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum NodeOrder {
+pub(crate) enum NodeColumn {
     Address,
     #[default]
     Shard,
     State,
     Commands,
+    #[value(alias = "p99")]
     Latency,
     Memory,
     Lag,

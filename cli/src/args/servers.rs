@@ -26,9 +26,16 @@ pub(crate) struct NodeArgs {
     pub(crate) supervised: bool,
 }
 
-/// Parses a metrics port or a console port, treating `tcp://...` as 0. Kubernetes sets `CAPSTAN_METRICS_PORT` to such a URL in
-/// every pod if a service is named capstan-metrics.
-pub(super) fn metrics_port(text: &str) -> Result<u16, std::num::ParseIntError> {
+fn host_name(text: &str) -> Result<String, &'static str> {
+    match text.contains(['/', '*']) {
+        true => Err("expected a host name such as console.example, without a scheme, a path or a wildcard"),
+        false => Ok(text.to_owned()),
+    }
+}
+
+/// Parses a metrics port or a console port, treating `tcp://...` as 0. Kubernetes sets `CAPSTAN_METRICS_PORT`
+/// to such a URL in every pod if a service is named capstan-metrics.
+pub(super) fn optional_port(text: &str) -> Result<u16, std::num::ParseIntError> {
     if text.starts_with("tcp://") { Ok(0) } else { text.parse() }
 }
 
@@ -52,7 +59,7 @@ pub(crate) struct MetaServer {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) announce: Option<String>,
     /// HTTP port of /metrics, /healthz and /readyz; 0 disables them
-    #[arg(long, env = "CAPSTAN_METRICS_PORT", default_value = "0", value_name = "PORT", value_parser = metrics_port)]
+    #[arg(long, env = "CAPSTAN_METRICS_PORT", default_value = "0", value_name = "PORT", value_parser = optional_port)]
     pub(crate) metrics_port: u16,
     /// Addresses of the metrics port, which asks for no password [default: BIND]
     #[arg(long, env = "CAPSTAN_METRICS_BIND", value_name = "ADDRESSES", allow_hyphen_values = true)]
@@ -85,13 +92,14 @@ pub(crate) struct MetaServer {
 #[derive(Args, Default)]
 pub(crate) struct ConsoleArgs {
     /// Port of the web console; 0 disables it
-    #[arg(long, env = "CAPSTAN_CONSOLE_PORT", default_value = "0", value_name = "PORT", value_parser = metrics_port)]
+    #[arg(long, env = "CAPSTAN_CONSOLE_PORT", default_value = "0", value_name = "PORT", value_parser = optional_port)]
     pub(crate) console_port: u16,
-    /// Address of the console; any but loopback needs a secret and TLS [default: BIND with both, else 127.0.0.1]
+    /// Address of the console; any but loopback needs a secret and TLS [default: --bind if the server has
+    /// those, else 127.0.0.1]
     #[arg(long, env = "CAPSTAN_CONSOLE_BIND", value_name = "ADDRESS", allow_hyphen_values = true)]
     pub(crate) console_bind: Option<String>,
     /// Further host names under which browsers reach the console, such as that of a proxy
-    #[arg(long, env = "CAPSTAN_CONSOLE_HOSTS", value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(long, env = "CAPSTAN_CONSOLE_HOSTS", value_name = "NAME,...", value_delimiter = ',', value_parser = host_name)]
     pub(crate) console_hosts: Vec<String>,
     /// For `capstan dev`: file with a token that logs in to this console alone, as an operator
     #[arg(long, env = "CAPSTAN_CONSOLE_TOKEN_FILE", hide = true, value_name = "FILE")]

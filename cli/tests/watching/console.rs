@@ -61,6 +61,11 @@ fn console_refuses_foreign_large_and_too_many_requests_and_logs_no_token() {
     let mut streams = Vec::from_iter((0..64).map(|_| open()));
     assert!(streams.iter().all(|(head, _)| status(head) == "200"));
     assert_eq!(status(&open().0), "429");
+    let mut silent = Vec::from_iter((0..300).map(|_| TcpStream::connect(console).expect("it listens")));
+    silent[0].set_read_timeout(Some(LIMIT)).expect("a socket");
+    assert_eq!(silent[0].read(&mut [0]).ok(), Some(0), "the oldest silent connection is closed");
+    assert_eq!(status(&open().0), "429", "silent connections evict no stream");
+    drop(silent);
     streams.pop();
     until("the closed stream's place is free", || status(&open().0) == "200");
     assert!(
@@ -69,7 +74,7 @@ fn console_refuses_foreign_large_and_too_many_requests_and_logs_no_token() {
 }
 
 #[test]
-fn console_without_a_secret_needs_no_login_and_like_one_without_tls_stays_on_loopback() {
+fn unprotected_console_binds_only_loopback_and_needs_no_login_without_a_secret() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("secret"), "a secret that is long enough").expect("written");
     let [port, console] = [(); 2].map(|()| free_port().expect("a free port"));
@@ -92,6 +97,47 @@ fn console_without_a_secret_needs_no_login_and_like_one_without_tls_stays_on_loo
         send(local(console), "GET /", &["Host: db.example"], "").1.read_to_string(&mut page).expect("a page");
         page.contains("The cluster has no shard yet.")
     });
+}
+
+/// Disk hangs can be injected only in a debug build.
+#[cfg(debug_assertions)]
+#[test]
+fn revoked_token_is_refused_by_a_meta_server_that_has_not_applied_the_revocation() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "a secret that is long enough").expect("written");
+    let ports = [1, 2, 3].map(|id| (id, free_port().expect("a port"), free_port().expect("a port")));
+    let peers = ports.map(|(id, port, _)| format!("{id}@{}", local(port))).join(",");
+    let _servers = ports.map(|(id, port, console)| {
+        let line =
+            format!("meta --id {id} --dir meta-{id} --port {port} --console-port {console} --peers {peers}");
+        let mut command = capstan(&Vec::from_iter(line.split(' ')));
+        command.arg("--secret-file").arg(&secret).current_dir(dir.path());
+        command.env("CAPSTAN_DISK_HANGS_WHILE", dir.path().join(format!("hang-{id}")));
+        Process::logged(&mut command, dir.path().join(format!("log-{id}"))).expect("it starts")
+    });
+    let meta = ports.map(|(_, port, _)| local(port).to_string()).join(",");
+    let binary = capstan_testkit::process::capstan_binary().expect("it is built");
+    let admin = capstan_testkit::admin::Admin { binary, meta, secret: Some(secret) };
+    let create = |name: &str| admin.run(&["access", "create-token", name, "--role", "operator", "--json"]);
+    let created =
+        eventually("the group accepts tokens", || Some(create("eve")).filter(|(code, ..)| *code == 0));
+    let created: serde_json::Value = serde_json::from_str(&created.1).expect("JSON");
+    let bearer = format!("Authorization: Bearer {}", created["token"].as_str().expect("a token"));
+    let leader = admin.json(&["status"])["meta"]["leader"].as_u64().expect("a leader");
+    let (follower, _, console) = ports[leader as usize % 3];
+    let answer = || status(&send(local(console), "GET /history", &[&bearer], "").0).to_owned();
+    until("the follower knows the token", || answer() == "200");
+
+    std::fs::write(dir.path().join(format!("hang-{follower}")), "").expect("written");
+    // The follower may still apply the first changes, which it has in memory.
+    for name in ["first", "second", "third"] {
+        assert_eq!(create(name).0, 0);
+    }
+    assert_eq!(admin.run(&["access", "revoke-token", "eve"]).0, 0);
+    until("the follower refuses the token", || answer() != "200");
+    std::fs::remove_file(dir.path().join(format!("hang-{follower}"))).expect("removed");
+    until("the follower has applied the revocation", || answer() == "401");
 }
 
 #[tokio::test]

@@ -23,12 +23,17 @@ struct Terminal {
 
 impl Terminal {
     fn open(dev: &DevCluster, no_color: &str) -> Self {
+        Self::open_with(dev, no_color, &[])
+    }
+
+    fn open_with(dev: &DevCluster, no_color: &str, variables: &[(&str, &str)]) -> Self {
         let written = dev.dir().join(format!("terminal{no_color}"));
         let line = format!("stty rows {ROWS} cols {COLUMNS} && exec \"$CAPSTAN\" top");
         let mut command = utility("script");
         command.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]);
         command.envs([("NO_COLOR", no_color), ("SHELL", "/bin/sh"), ("CAPSTAN_META", &dev.admin.meta)]);
         command.env("CAPSTAN", dev.binary()).env("CAPSTAN_SECRET_FILE", dev.secret_file());
+        command.envs(variables.iter().copied());
         command.stdin(Stdio::piped()).stdout(std::fs::File::create(&written).expect("a file"));
         Self { script: Process::spawn(&mut command).expect("script runs"), written }
     }
@@ -103,4 +108,16 @@ fn top_prints_one_frame_into_a_pipe_with_the_keys_and_the_hot_slot() {
     let first_row = frame.lines().skip_while(|line| !line.contains("CMD/S*")).nth(1).expect("a table");
     assert!(first_row.starts_with(&dev.nodes()[0].to_string()) && first_row.contains("hot slot"), "{frame}");
     assert!(!frame.contains('\x1b'), "{frame}");
+}
+
+#[test]
+fn top_exits_when_its_token_is_revoked() {
+    let dev = start();
+    let mut terminal =
+        Terminal::open_with(&dev, "", &[("CAPSTAN_TOKEN", &token(&dev, "vic", &["--role", "viewer"]))]);
+    terminal.expect(&["Every slot is served"]);
+    assert_eq!(dev.admin.run(&["access", "revoke-token", "vic"]).0, 0);
+    assert!(!terminal.expect(&["revoked"]).contents().contains("does not answer"));
+    let exit = eventually("top exits", || terminal.script.child.try_wait().expect("a child"));
+    assert_eq!(exit.code(), Some(1));
 }

@@ -109,7 +109,7 @@ async fn leave_change_to_successor(raft: &MetaRaft, wanted: &BTreeSet<u64>) -> S
     }
     match raft.hand_over(|id| wanted.contains(&id)).await {
         Ok(()) => redirect::not_leader(raft.leader_address().as_deref()),
-        // This is no refusal, because the first steps of the change may be committed.
+        // Report UNAVAILABLE and not a refusal, because part of the change may be committed.
         Err(error @ HandOverError::Behind(_)) => Status::unavailable(format!("{error}: try again")),
         Err(error) => hand_over_status(error),
     }

@@ -1,13 +1,13 @@
 //! Sends this node's usage report to the meta server that it watches.
 //!
 //! The report shares the connection of the watch, never that of the heartbeats. A failure is ignored: the
-//! watch chooses the server, and the next report has all the history that the server lacks.
+//! watch chooses the server, and the next report has all the samples that the server lacks.
 
 use super::incarnation::IncarnationContext;
 use bytes::Bytes;
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
-use capstan_proto::usage::HISTORY_STEP;
+use capstan_proto::usage::SAMPLE_INTERVAL;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ pub(super) async fn run(incarnation: Arc<IncarnationContext>) {
         tokio::time::sleep(interval).await;
         let Some(report) = incarnation.core.usage.lock().report(known_until_ms) else { continue };
         let Some(receipt) = send(&incarnation, report).await else {
-            interval = HISTORY_STEP;
+            interval = SAMPLE_INTERVAL;
             continue;
         };
-        known_until_ms = receipt.history_until_ms;
+        known_until_ms = receipt.newest_sample_ms;
         interval = Duration::from_millis(receipt.next_ms).clamp(INTERVAL_MIN, INTERVAL_MAX);
     }
 }

@@ -5,12 +5,12 @@ use super::sampled::BucketCounts;
 use super::slow::Entry;
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::rpc::v1;
-use capstan_proto::usage::{HISTORY_SAMPLES, HISTORY_STEP, SLOW_ARGS_MAX, SLOW_TEXT_BYTES_MAX};
+use capstan_proto::usage::{SAMPLE_INTERVAL, SAMPLES_MAX, SLOW_ARGS_MAX, SLOW_TEXT_BYTES_MAX};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The number of readings that one sample of the history covers.
-const READINGS_PER_STEP: usize = HISTORY_STEP.as_secs() as usize;
+/// The number of readings that one kept sample covers.
+const READINGS_PER_SAMPLE: usize = SAMPLE_INTERVAL.as_secs() as usize;
 /// The number of readings that the current sample covers.
 const CURRENT_READINGS: usize = 2;
 /// Marks the place where a slow command was shortened.
@@ -21,7 +21,7 @@ const ELLIPSIS: &[u8] = b"...";
 pub(crate) struct Reading {
     pub(crate) at: BootInstant,
     pub(crate) wall: UnixMs,
-    /// The commands so far, and their times.
+    /// The number of commands since the start, and the histogram of their execution times.
     pub(crate) commands: u64,
     pub(crate) times: BucketCounts,
     pub(crate) memory_bytes: u64,
@@ -36,26 +36,26 @@ pub(crate) struct Reading {
 #[derive(Debug, Default)]
 pub(crate) struct UsageLog {
     readings: VecDeque<Reading>,
-    readings_since_step: usize,
-    history: VecDeque<v1::UsageSample>,
+    readings_since_sample: usize,
+    samples: VecDeque<v1::UsageSample>,
     /// The parts of the report that are replaced as a whole.
     pub(crate) latest: v1::NodeUsage,
 }
 
 impl UsageLog {
     pub(crate) fn add(&mut self, reading: Reading) {
-        if self.readings.len() > READINGS_PER_STEP {
+        if self.readings.len() > READINGS_PER_SAMPLE {
             self.readings.pop_front();
         }
         self.readings.push_back(reading);
         self.latest.current = self.sample(CURRENT_READINGS);
-        self.readings_since_step += 1;
-        if self.readings_since_step > READINGS_PER_STEP {
+        self.readings_since_sample += 1;
+        if self.readings_since_sample > READINGS_PER_SAMPLE {
             // If the clock was set back, drop the samples that now lie in the future.
-            self.history.retain(|sample| sample.time_ms < reading.wall.0);
-            self.history.drain(..(self.history.len() + 1).saturating_sub(HISTORY_SAMPLES));
-            self.history.extend(self.sample(READINGS_PER_STEP));
-            self.readings_since_step = 1;
+            self.samples.retain(|sample| sample.time_ms < reading.wall.0);
+            self.samples.drain(..(self.samples.len() + 1).saturating_sub(SAMPLES_MAX));
+            self.samples.extend(self.sample(READINGS_PER_SAMPLE));
+            self.readings_since_sample = 1;
         }
     }
 
@@ -81,13 +81,14 @@ impl UsageLog {
         })
     }
 
-    /// Returns the report for a server whose history of this node ends at `known_until_ms`, or `None` if
+    /// Returns the report for a server whose samples of this node end at `known_until_ms`, or `None` if
     /// nothing has been measured yet.
     pub(crate) fn report(&self, known_until_ms: u64) -> Option<v1::NodeUsage> {
         let now_ms = self.latest.current?.time_ms;
-        let continues_ms = if known_until_ms > now_ms { 0 } else { known_until_ms };
-        let history = self.history.iter().filter(|sample| sample.time_ms > continues_ms).copied().collect();
-        Some(v1::NodeUsage { history, continues_ms, ..self.latest.clone() })
+        let previous_sample_ms = if known_until_ms > now_ms { 0 } else { known_until_ms };
+        let samples =
+            self.samples.iter().filter(|sample| sample.time_ms > previous_sample_ms).copied().collect();
+        Some(v1::NodeUsage { samples, previous_sample_ms, ..self.latest.clone() })
     }
 }
 
@@ -131,13 +132,13 @@ mod tests {
         assert_eq!(log.report(0), None);
         (1..=1005).for_each(|second| log.add(reading(second)));
         let whole = log.report(0).expect("measured");
-        assert_eq!((whole.history.len(), whole.history[0].time_ms), (HISTORY_SAMPLES, 110_000));
+        assert_eq!((whole.samples.len(), whole.samples[0].time_ms), (SAMPLES_MAX, 110_000));
         let news = log.report(1_000_000).expect("measured");
         let figures =
             |sample: v1::UsageSample| (sample.time_ms, sample.commands, sample.disk_us, sample.lag_ms);
         assert_eq!(news.current.map(figures), Some((1_005_000, 300, Some(10), None)));
         assert_eq!(
-            Vec::from_iter(news.history.into_iter().map(figures)),
+            Vec::from_iter(news.samples.into_iter().map(figures)),
             [(1_005_000, 300, Some(900), None)]
         );
     }
@@ -147,8 +148,8 @@ mod tests {
         let mut log = UsageLog::default();
         (0..=20).for_each(|second| log.add(reading(second)));
         (21..=25).for_each(|second| log.add(Reading { wall: UnixMs(12_000), ..reading(second) }));
-        let history = log.report(20_000).expect("measured").history;
-        assert_eq!(Vec::from_iter(history.iter().map(|sample| sample.time_ms)), [5000, 10_000, 12_000]);
+        let samples = log.report(20_000).expect("measured").samples;
+        assert_eq!(Vec::from_iter(samples.iter().map(|sample| sample.time_ms)), [5000, 10_000, 12_000]);
     }
 
     #[test]

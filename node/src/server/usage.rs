@@ -10,7 +10,7 @@ use crate::view::role::Role;
 use capstan_proto::env::BootInstant;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
-use capstan_proto::usage::{CELL_SLOTS, CELLS, HOT_SLOTS_MAX, SLOW_COMMANDS_MAX};
+use capstan_proto::usage::{HOT_SLOTS_MAX, RANGE_SLOTS, SLOT_RANGES, SLOW_COMMANDS_MAX};
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -26,23 +26,23 @@ pub(super) struct Meter {
     /// The lowest lag since the last reading. The bound on the lag grows between two echoes of the primary,
     /// so its lowest value is the closest to the truth.
     lag: Option<Duration>,
-    /// The keys and bytes of each cell, in the lanes before `next_lane`.
-    counting: Vec<(u64, u64)>,
+    /// The keys and bytes of each range, in the lanes before `next_lane`.
+    partial_sizes: Vec<(u64, u64)>,
     next_lane: usize,
     /// The result of the last complete count.
-    counted: Vec<(u64, u64)>,
+    last_sizes: Vec<(u64, u64)>,
     calls_taken_at: BootInstant,
 }
 
 impl Meter {
     pub(super) fn new(now: BootInstant) -> Self {
-        let cells = vec![(0, 0); CELLS];
+        let ranges = vec![(0, 0); SLOT_RANGES];
         Self {
             ticks: 0,
             lag: None,
-            counting: cells.clone(),
+            partial_sizes: ranges.clone(),
             next_lane: 0,
-            counted: cells,
+            last_sizes: ranges,
             calls_taken_at: now,
         }
     }
@@ -69,13 +69,13 @@ impl Meter {
         for _ in 0..lanes.count().div_ceil(COUNT_TICKS) {
             let Some(lane) = lanes.try_lock(self.next_lane) else { return };
             for (slot, table) in lane.slots().filter(|(slot, table)| !table.is_empty() && is_own(*slot)) {
-                let (keys, bytes) = &mut self.counting[slot.index() / CELL_SLOTS];
+                let (keys, bytes) = &mut self.partial_sizes[slot.index() / RANGE_SLOTS];
                 (*keys, *bytes) = (*keys + table.len() as u64, *bytes + table.bytes() as u64);
             }
             self.next_lane = (self.next_lane + 1) % lanes.count();
             if self.next_lane == 0 {
-                std::mem::swap(&mut self.counted, &mut self.counting);
-                self.counting.fill((0, 0));
+                std::mem::swap(&mut self.last_sizes, &mut self.partial_sizes);
+                self.partial_sizes.fill((0, 0));
             }
         }
     }
@@ -84,30 +84,35 @@ impl Meter {
         let now = core.now();
         let elapsed = now.since(std::mem::replace(&mut self.calls_taken_at, now)).max(TICK);
         let per_second = |calls: u64| (calls as f64 / elapsed.as_secs_f64()).ceil() as u64;
-        let (mut cell_calls, mut hottest) = (vec![0; CELLS], Vec::with_capacity(HOT_SLOTS_MAX + 1));
+        let (mut range_calls, mut hottest) = (vec![0; SLOT_RANGES], Vec::with_capacity(HOT_SLOTS_MAX + 1));
         for (slot, calls) in core.sampled_times.take_slot_calls() {
-            cell_calls[slot.index() / CELL_SLOTS] += calls;
+            range_calls[slot.index() / RANGE_SLOTS] += calls;
             let entry = (Reverse(calls), slot);
             if hottest.get(HOT_SLOTS_MAX - 1).is_none_or(|coolest| entry < *coolest) {
                 hottest.insert(hottest.partition_point(|hotter| *hotter < entry), entry);
                 hottest.truncate(HOT_SLOTS_MAX);
             }
         }
-        let cells = self.counted.iter().zip(cell_calls).zip((0..).step_by(CELL_SLOTS));
-        let cells = cells.filter(|(((keys, _), calls), _)| *keys > 0 || *calls > 0);
-        let cells = cells.map(|((&(keys, bytes), calls), first)| v1::SlotUsage {
+        let ranges = self.last_sizes.iter().zip(range_calls).zip((0..).step_by(RANGE_SLOTS));
+        let ranges = ranges.filter(|(((keys, _), calls), _)| *keys > 0 || *calls > 0);
+        let ranges = ranges.map(|((&(keys, bytes), calls), first)| v1::SlotUsage {
             first,
             keys,
             bytes,
             commands: per_second(calls),
         });
+        let hot_before = core.control.usage.lock().latest.hot.clone();
+        let size_before = |slot: Slot| {
+            let usage = hot_before.iter().find(|usage| usage.first == u32::from(slot.number()))?;
+            Some((usage.keys, usage.bytes))
+        };
         let hot = hottest.into_iter().map(|(Reverse(calls), slot)| {
-            let (keys, bytes) = size_of_slot(core, slot).unwrap_or_default();
+            let (keys, bytes) = size_of_slot(core, slot).or_else(|| size_before(slot)).unwrap_or_default();
             v1::SlotUsage { first: slot.number().into(), keys, bytes, commands: per_second(calls) }
         });
-        let (cells, hot) = (cells.collect(), hot.collect());
+        let (ranges, hot) = (ranges.collect(), hot.collect());
         let latest = &mut core.control.usage.lock().latest;
-        (latest.cells, latest.hot) = (cells, hot);
+        (latest.ranges, latest.hot) = (ranges, hot);
     }
 
     fn publish_reading(&mut self, core: &NodeCore) {
@@ -142,6 +147,6 @@ fn own_slots(core: &NodeCore) -> impl Fn(Slot) -> bool {
 /// Returns the keys and the bytes of `slot`, or `None` if its lane is in use.
 fn size_of_slot(core: &NodeCore, slot: Slot) -> Option<(u64, u64)> {
     let lane = core.lanes().try_lock(core.lanes().of(slot))?;
-    let (_, table) = lane.slots().find(|(other, _)| *other == slot)?;
-    Some((table.len() as u64, table.bytes() as u64))
+    let table = lane.slots().find(|(other, _)| *other == slot);
+    Some(table.map_or((0, 0), |(_, table)| (table.len() as u64, table.bytes() as u64)))
 }

@@ -16,7 +16,7 @@ use capstan_proto::rpc::v1::nodes_client::NodesClient;
 use capstan_proto::rpc::v1::watch_client::WatchClient;
 use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
-use capstan_proto::usage::CELL_SLOTS;
+use capstan_proto::usage::RANGE_SLOTS;
 use capstan_proto::witness::FenceStage;
 use std::convert::Infallible;
 use std::io;
@@ -30,10 +30,10 @@ use tonic::transport::Channel;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The number of stand-ins that announce the same IP address.
 pub(super) const NODES_PER_HOST: u32 = 10;
-/// The keys, their size and the commands per second that a primary claims for each cell of its slots.
-const CELL_KEYS: u64 = 2000;
+/// The keys, their size and the commands per second that a primary claims for each range of its slots.
+const RANGE_KEYS: u64 = 2000;
 const KEY_BYTES: u64 = 120;
-const CELL_COMMANDS: u64 = 20;
+const RANGE_COMMANDS: u64 = 20;
 
 /// One stand-in.
 pub(super) struct StandIn {
@@ -226,16 +226,16 @@ impl StandIn {
         let state = Arc::clone(&self.state.borrow());
         let runs = state.led_by(self.id).map(|shard| state.runs_of(shard.id)).unwrap_or_default();
         let slots = runs.iter().flat_map(|run| run.first.index()..=run.last.index());
-        let cell = |first: usize| {
+        let range = |first: usize| {
             let (keys, commands) =
-                (CELL_KEYS + first as u64 % 700, CELL_COMMANDS + RealRandom.u64() % CELL_COMMANDS);
+                (RANGE_KEYS + first as u64 % 700, RANGE_COMMANDS + RealRandom.u64() % RANGE_COMMANDS);
             v1::SlotUsage { first: first as u32, keys, bytes: keys * KEY_BYTES, commands }
         };
-        let cells = Vec::from_iter(slots.filter(|slot| slot.is_multiple_of(CELL_SLOTS)).map(cell));
-        let keys = cells.iter().map(|cell| cell.keys).sum();
+        let ranges = Vec::from_iter(slots.filter(|slot| slot.is_multiple_of(RANGE_SLOTS)).map(range));
+        let keys = ranges.iter().map(|range| range.keys).sum();
         let sample = v1::UsageSample {
             time_ms: RealClock.wall().0,
-            commands: cells.iter().map(|cell| cell.commands).sum(),
+            commands: ranges.iter().map(|range| range.commands).sum(),
             keys,
             memory_bytes: keys * KEY_BYTES,
             ..Default::default()
@@ -243,8 +243,8 @@ impl StandIn {
         v1::NodeUsage {
             node: self.id.0.to_vec().into(),
             current: Some(sample),
-            history: vec![sample],
-            cells,
+            samples: vec![sample],
+            ranges,
             ..Default::default()
         }
     }

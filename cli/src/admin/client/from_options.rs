@@ -35,11 +35,11 @@ pub(in crate::admin) async fn connect_with_secret(options: &AdminOptions) -> Res
     Ok(client)
 }
 
-fn connect_as(options: &AdminOptions, login: (Env, Login)) -> Result<Client, Ended> {
+fn connect_as(options: &AdminOptions, (env, login): (Env, Login)) -> Result<Client, Ended> {
     let given = Vec::from_iter(options.meta.iter().filter(|address| !address.is_empty()).cloned());
     let addresses = if given.is_empty() { dev_addresses() } else { given };
     addresses.iter().try_for_each(|address| host_and_port(address)).map_err(Ended::usage)?;
-    let client = Client::with_login(login, addresses, Duration::from_secs(options.timeout));
+    let client = Client::with_login(env, login, addresses, Duration::from_secs(options.timeout));
     let patience =
         if options.timeout > DEFAULT_TIMEOUT_SECONDS { Patience::Timeout } else { client.patience };
     Ok(Client { warns: true, patience, ..client })

@@ -14,7 +14,7 @@ mod usage;
 pub(super) use from_options::{connect, connect_with_secret};
 pub(crate) use quorum::{NoQuorum, Patience, QUORUM_REMEDY};
 
-use super::login::{Bearer, Login};
+use super::login::{CallerHeader, Login};
 use crate::output::{Code, Ended};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BoxFuture, Env};
@@ -107,14 +107,14 @@ pub(crate) struct Client {
 
 const _: () = assert!(CALL_TIMEOUT_MIN.as_millis() > DIAL_LIMIT.as_millis());
 
-type Admin = AdminClient<InterceptedService<Channel, Bearer>>;
+type Admin = AdminClient<InterceptedService<Channel, CallerHeader>>;
 /// A function that makes one gRPC call. It is invoked again for every retry.
 type Call<T> = dyn Fn(Admin) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync;
 
 impl Client {
     /// Creates a client of the meta group with servers at `addresses`.
     pub(crate) fn new(env: Env, secret: Secret, addresses: Vec<String>, timeout: Duration) -> Self {
-        Self::with_login((env, Login::Secret(secret)), addresses, timeout)
+        Self::with_login(env, Login::Secret(secret), addresses, timeout)
     }
 
     /// Returns whether the client logs in with a cluster secret.
@@ -122,7 +122,7 @@ impl Client {
         self.login.has_secret()
     }
 
-    pub(super) fn with_login((env, login): (Env, Login), addresses: Vec<String>, timeout: Duration) -> Self {
+    pub(super) fn with_login(env: Env, login: Login, addresses: Vec<String>, timeout: Duration) -> Self {
         Self {
             env,
             login,
@@ -139,6 +139,15 @@ impl Client {
     /// Sets how long to wait for a group without a leader, unless the user has asked for a long timeout.
     pub(super) fn with_patience(self, patience: Patience) -> Self {
         if self.patience == Patience::Timeout { self } else { Self { patience, ..self } }
+    }
+
+    /// Adds the servers of `group` to those that are tried, after the known ones.
+    pub(super) fn add_members(&mut self, group: &v1::MembersReply) {
+        for member in &group.members {
+            if !self.addresses.contains(&member.address) {
+                self.addresses.push(member.address.clone());
+            }
+        }
     }
 
     /// Fetches the list of meta servers, after waiting through an election. The group may have no quorum.
@@ -401,7 +410,7 @@ impl Client {
 
     fn server(&mut self, address: &str) -> Server {
         let admin = self.channel(address).map_err(|bad| bad.to_string()).map(|channel| {
-            AdminClient::with_interceptor(channel, self.login.bearer())
+            AdminClient::with_interceptor(channel, self.login.caller_header())
                 .max_decoding_message_size(MESSAGE_MAX)
                 .max_encoding_message_size(MESSAGE_MAX)
         });

@@ -55,12 +55,7 @@ impl Action {
     /// quotes in a shell.
     fn command(&self, view: &View) -> Result<(String, Vec<String>), String> {
         let node = self.node.as_deref().map(|id| node_word(view, id)).transpose()?;
-        let is_host =
-            |host: &&String| is_plain(host) && view.topology.nodes.values().any(|it| it.machine() == **host);
-        let target = node.clone().or_else(|| self.host.as_ref().filter(is_host).cloned());
-        let target = || {
-            target.clone().ok_or("There is no such node or host, or its name cannot be used in a command.")
-        };
+        let target = || node.clone().map_or_else(|| host_word(view, self.host.as_deref()), Ok);
         let (title, line) = match self.verb {
             Verb::Failover => {
                 let shard = self.shard.ok_or("A failover needs a shard.")?;
@@ -82,7 +77,17 @@ fn is_plain(word: &str) -> bool {
         && word.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-_:".contains(letter))
 }
 
-/// Returns the word that names the node with this id: its address if that is plain and unique, or else its id.
+fn host_word(view: &View, host: Option<&str>) -> Result<String, &'static str> {
+    let is_known = |host: &&str| view.topology.nodes.values().any(|node| node.machine() == *host);
+    match host.filter(is_known) {
+        Some(host) if is_plain(host) => Ok(host.to_owned()),
+        Some(_) => Err("The host's name cannot be used in a command. Choose its nodes one by one."),
+        None => Err("There is no such host."),
+    }
+}
+
+/// Returns the word that names the node with this id: its address if that is plain and unique, or else its
+/// id.
 fn node_word(view: &View, id: &str) -> Result<String, &'static str> {
     let id = id
         .parse()
@@ -118,7 +123,7 @@ struct Job {
 }
 
 impl Job {
-    fn new((title, words): (String, Vec<String>)) -> Arc<Self> {
+    fn new(title: String, words: Vec<String>) -> Arc<Self> {
         let transcript = Transcript { title, words, lines: VecDeque::new(), ended: None };
         Arc::new(Self { transcript: Mutex::new(transcript), interrupted: Notify::new() })
     }
@@ -164,7 +169,8 @@ async fn dispatch(client: Client, command: AdminCommand) -> Result<Ended, Ended>
 /// Makes the plan of `action`. Fails with a message if the action is invalid, or the state cannot be read.
 pub(super) async fn plan(mut client: Client, action: &Action) -> Result<Plan, String> {
     let view = View::fetch(&mut client).await.map_err(|why| why.to_string())?;
-    let job = Job::new(action.command(&view)?);
+    let (title, words) = action.command(&view)?;
+    let job = Job::new(title, words);
     // The futures of subcommands are not `Send`, unlike those of requests.
     tokio::task::spawn_local(Arc::clone(&job).run(client, "--dry-run"))
         .await
@@ -173,28 +179,44 @@ pub(super) async fn plan(mut client: Client, action: &Action) -> Result<Plan, St
     Ok(Plan { transcript, index: view.topology.version.index })
 }
 
+/// Returns whether the plan that was made of `action` at `index` also holds in the state `now`.
+async fn is_plan_current(
+    client: &mut Client,
+    action: &Action,
+    index: u64,
+    now: &View,
+) -> Result<bool, String> {
+    if now.topology.version.index == index {
+        return Ok(true);
+    }
+    let request = v1::PastRequest { at: Some(At::Index(index)), linearizable: true };
+    let rows = client.past(request).await.map_err(|why| why.to_string())?.rows;
+    let then = View::read(v1::StateReply { rows, ..Default::default() }).map_err(|why| why.to_string())?;
+    let count_on_host = |view: &View| {
+        view.topology.nodes.values().filter(|node| action.host.as_deref() == Some(node.machine())).count()
+    };
+    Ok(prompt::is_as_planned(&then.topology, &now.topology) && count_on_host(&then) == count_on_host(now))
+}
+
 /// The actions that were last started here, by number.
 #[derive(Default)]
 pub(super) struct Jobs(Mutex<VecDeque<(u64, Arc<Job>)>>);
 
 impl Jobs {
-    /// Starts `action`, unless the cluster has changed since its plan was made at `index`. Returns its number.
+    /// Starts `action`, unless the cluster has changed since its plan was made at `index`. Returns its
+    /// number.
     pub(super) async fn start(&self, mut client: Client, action: &Action, index: u64) -> Result<u64, String> {
         let view = View::fetch(&mut client).await.map_err(|why| why.to_string())?;
-        if view.topology.version.index != index {
-            let request = v1::PastRequest { at: Some(At::Index(index)), linearizable: true };
-            let rows = client.past(request).await.map_err(|why| why.to_string())?.rows;
-            let then =
-                View::read(v1::StateReply { rows, ..Default::default() }).map_err(|why| why.to_string())?;
-            if !prompt::is_as_planned(&then.topology, &view.topology) {
-                return Err("the cluster has changed since the plan was shown".to_owned());
-            }
-        }
-        let (command, mut jobs) = (action.command(&view)?, self.0.lock());
+        let (title, words) = action.command(&view)?;
+        let is_current = is_plan_current(&mut client, action, index, &view).await?;
+        let mut jobs = self.0.lock();
         let running = Vec::from_iter(jobs.iter().filter(|(_, job)| job.transcript.lock().ended.is_none()));
-        // The form may have been sent twice.
-        if let Some((number, _)) = running.iter().find(|(_, job)| job.transcript.lock().words == command.1) {
+        // The form may have been sent twice, and then the first request has changed the cluster.
+        if let Some((number, _)) = running.iter().find(|(_, job)| job.transcript.lock().words == words) {
             return Ok(*number);
+        }
+        if !is_current {
+            return Err("the cluster has changed since the plan was shown".to_owned());
         }
         if running.len() >= JOBS_RUNNING_MAX {
             return Err(format!("{JOBS_RUNNING_MAX} actions are running: wait until one has ended"));
@@ -205,7 +227,7 @@ impl Jobs {
         }
         // Numbers from the clock are not used again after a restart.
         let number = RealClock.wall().0.max(jobs.back().map_or(0, |(last, _)| last + 1));
-        let job = Job::new(command);
+        let job = Job::new(title, words);
         jobs.push_back((number, Arc::clone(&job)));
         tokio::task::spawn_local(job.run(client, "--yes"));
         Ok(number)

@@ -1,7 +1,7 @@
 //! The checks that every request passes, and the headers that every response gets.
 //!
-//! The check of `Host` keeps a web site from reaching the console through a name of its own that it points at
-//! this machine. The check of `Origin` keeps it from submitting a form with the user's session.
+//! The check of `Host` stops DNS rebinding, in which a web site points a name of its own at this machine. The
+//! check of `Origin` stops cross-site request forgery, in which it submits a form with the user's session.
 
 use super::Console;
 use axum::extract::{Request, State};
@@ -71,8 +71,8 @@ fn check(method: &Method, headers: &HeaderMap, names: &[String]) -> Result<(), (
         }
         None => method == Method::GET || method == Method::HEAD,
     };
-    let advice =
-        "The request does not come from the console's own pages. A proxy must pass the Host header on.\n";
+    let advice = "The request does not come from the console's own pages: its Origin and Host headers differ. A proxy \
+                  must pass the Host header on with its port, as `proxy_set_header Host $http_host` does in nginx.\n";
     is_own.then_some(()).ok_or((StatusCode::FORBIDDEN, advice))
 }
 

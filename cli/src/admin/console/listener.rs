@@ -5,17 +5,21 @@ use axum::Router;
 use axum::body::Body;
 use capstan_io::admission::Places;
 use capstan_proto::env::Stream;
+use futures_util::TryFutureExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tower::ServiceExt;
 
-/// The maximum number of connections. One beyond the limit closes the one that has been idle longest.
+/// The maximum number of connections, beside streams. One beyond the limit closes the one that has been idle
+/// longest.
 const CONNECTIONS_MAX: usize = 4 * updates::STREAMS_MAX;
 /// The maximum size of a request line and its headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -34,26 +38,51 @@ pub(super) async fn accept(listener: TcpListener, console: Arc<Console>) -> Infa
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let served = places
-            .reserve()
-            .await
-            .run(CONNECTION_TIMEOUT, serve(socket, Arc::clone(&console), router.clone()));
+        let (place, console, router) = (places.reserve().await, Arc::clone(&console), router.clone());
         tokio::task::spawn_local(async move {
-            if let Err(error) = served.await.unwrap_or_else(|dismissal| Err(io::Error::other(dismissal))) {
+            let has_stream = Notify::new();
+            let serving =
+                tokio::time::timeout(CONNECTION_TIMEOUT, serve(socket, console, router, &has_stream));
+            let mut serving = pin!(async { serving.await? });
+            // A stream of updates has a limit of its own. It gives up its place, so that it is not evicted.
+            let until_stream = async {
+                tokio::select! {
+                    biased;
+                    served = &mut serving => Some(served),
+                    () = has_stream.notified() => None,
+                }
+            };
+            let served = match place.run(CONNECTION_TIMEOUT, until_stream).await {
+                Ok(Some(served)) => served,
+                Ok(None) => serving.await,
+                Err(dismissal) => Err(io::Error::other(dismissal)),
+            };
+            if let Err(error) = served {
                 tracing::debug!(%from, %error, "a connection to the console failed");
             }
         });
     }
 }
 
-async fn serve(socket: TcpStream, console: Arc<Console>, router: Router) -> io::Result<()> {
+/// Answers one request, and notifies `has_stream` if the response is a stream of updates.
+async fn serve(
+    socket: TcpStream,
+    console: Arc<Console>,
+    router: Router,
+    has_stream: &Notify,
+) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let mut stream: Stream = Box::new(socket);
     if let Some(tls) = console.env.net.tls().filter(|_| console.has_tls) {
         stream = tokio::time::timeout(HEAD_TIMEOUT, tls.accept_browser(stream)).await??;
     }
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        router.clone().oneshot(request.map(Body::new))
+        let is_for_updates = request.uri().path() == updates::PATH;
+        router.clone().oneshot(request.map(Body::new)).inspect_ok(move |response| {
+            if is_for_updates && response.status().is_success() {
+                has_stream.notify_one();
+            }
+        })
     });
     let served = http1::Builder::new()
         .keep_alive(false)

@@ -1,13 +1,14 @@
 //! The web console of a meta server (`docs/operations/console.md`).
 //!
 //! It runs on a thread of its own, and is a client of the meta group like any subcommand, so that no page
-//! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`session`] knows the
-//! user, and [`routes`] answers with [`pages`], which do no I/O. [`actions`] runs subcommands.
+//! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`admission`] finds
+//! its user, and [`routes`] answers with [`pages`], which do no I/O. [`actions`] runs subcommands.
 
 mod actions;
-mod address;
+mod admission;
 mod guard;
 mod listener;
+mod page_url;
 mod pages;
 mod routes;
 mod session;
@@ -46,7 +47,7 @@ const EVENTS_MAX: usize = 10_000;
 
 /// The meta server that a console belongs to.
 #[derive(Clone, Copy)]
-pub(crate) struct MetaServer<'a> {
+pub(crate) struct ServerContext<'a> {
     pub(crate) env: &'a Env,
     pub(crate) config: &'a MetaConfig,
     /// The value of `--bind`.
@@ -63,7 +64,7 @@ struct Console {
     /// The address of this console's meta server.
     meta: String,
     has_tls: bool,
-    /// The host names that requests may have, beside `localhost` and IP addresses.
+    /// The accepted names in the `Host` header, beside `localhost` and IP addresses.
     hosts: Vec<String>,
     sessions: Sessions,
     /// The client for reads. Its clones share the connections that it has.
@@ -78,7 +79,7 @@ struct Console {
 }
 
 /// Starts the console, if `args` gives it a port. It runs until the process exits.
-pub(crate) fn start(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(), Ended> {
+pub(crate) fn start(args: &ConsoleArgs, server: ServerContext<'_>) -> Result<(), Ended> {
     if args.console_port == 0 {
         return Ok(());
     }
@@ -112,7 +113,7 @@ pub(crate) fn start(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(), En
 }
 
 /// Returns the address to listen on, and whether the server starts even if it cannot be bound.
-fn listen_address(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(String, bool), Ended> {
+fn listen_address(args: &ConsoleArgs, server: ServerContext<'_>) -> Result<(String, bool), Ended> {
     let is_protected = server.config.secret.is_set() && server.has_tls;
     let given = args.console_bind.as_deref().map(str::trim).filter(|bind| !bind.is_empty());
     let bind = given.unwrap_or(if is_protected { server.bind } else { "127.0.0.1" });
@@ -120,13 +121,13 @@ fn listen_address(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(String,
     let (host, port) = (host.trim_matches(['[', ']']), args.console_port);
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     if !is_protected && !is_loopback(&address) {
-        let lack = match server.config.secret.is_set() {
-            true => "without TLS, where tokens could be read on the way,",
-            false => "without a cluster secret",
+        let (lack, flags) = match server.config.secret.is_set() {
+            true => ("without TLS, where tokens could be read on the way,", "--tls-cert-file"),
+            false => ("without a cluster secret", "--secret-file and --tls-cert-file"),
         };
         return Err(Ended::usage(format!(
-            "{lack} the console listens on loopback only, not on {host}: give the server --secret-file and \
-             --tls-cert-file, or reach the console through a tunnel such as `ssh -L {port}:127.0.0.1:{port}`"
+            "{lack} the console listens on loopback only, not on {host}: give the server {flags}, or reach the \
+             console through a tunnel such as `ssh -L {port}:127.0.0.1:{port}`"
         )));
     }
     Ok((address, is_optional))
@@ -135,7 +136,7 @@ fn listen_address(args: &ConsoleArgs, server: MetaServer<'_>) -> Result<(String,
 impl Console {
     fn new(
         args: &ConsoleArgs,
-        MetaServer { env, config, has_tls, .. }: MetaServer<'_>,
+        ServerContext { env, config, has_tls, .. }: ServerContext<'_>,
     ) -> Result<Self, Ended> {
         let meta = match config.listen.rsplit_once(':') {
             Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
@@ -146,7 +147,7 @@ impl Console {
         let own =
             own_entry.chain(&config.announce).chain([&config.listen]).map(|address| guard::host_of(address));
         let hosts = own.chain(args.console_hosts.iter().map(|name| guard::host_of(name.trim())));
-        let login = (env.clone(), Login::Secret(config.secret.clone()));
+        let login = Login::Secret(config.secret.clone());
         Ok(Self {
             env: env.clone(),
             monitor: config.monitor.clone(),
@@ -154,7 +155,7 @@ impl Console {
             has_tls,
             hosts: hosts.map(str::to_owned).collect(),
             sessions: Sessions::new(env, &config.secret, args.console_token_file.as_deref())?,
-            reader: Mutex::new(Client::with_login(login, vec![meta.clone()], READ_TIMEOUT)),
+            reader: Mutex::new(Client::with_login(env.clone(), login, vec![meta.clone()], READ_TIMEOUT)),
             meta,
             pictures: watch::Sender::new(None),
             wanted_until: Mutex::default(),
@@ -167,7 +168,12 @@ impl Console {
     /// Returns a client that has the role of `user`, and names that user as the author of changes.
     fn client_of(&self, user: &User) -> Client {
         let login = Login::Console(self.secret.clone(), user.identity.clone());
-        Client::with_login((self.env.clone(), login), vec![self.meta.clone()], ACTION_TIMEOUT)
+        Client::with_login(self.env.clone(), login, vec![self.meta.clone()], ACTION_TIMEOUT)
+    }
+
+    /// Returns whether this console's meta server has applied the log up to `index`.
+    fn has_applied(&self, index: u64) -> bool {
+        self.monitor.state().is_some_and(|state| state.version().index >= index)
     }
 
     /// Returns the newest picture of the cluster, after waiting for the first one if the console was idle.

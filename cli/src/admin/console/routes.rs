@@ -1,18 +1,20 @@
 //! The console's routes. They identify the user, fetch what a page needs beside the picture, and leave the
 //! rest to [`pages`].
 
-use super::actions::{self, Action, Verb};
-use super::address::Address;
+use super::actions::{self, Action};
+use super::admission::admit;
+use super::page_url::PageUrl;
 use super::pages::{self, Context, Page};
 use super::session::{Cookie, User};
 use super::{Console, guard, updates};
 use crate::admin::live::Picture;
 use crate::admin::view::View;
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Form, State};
+use axum::extract::{DefaultBodyLimit, Form, Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
+use capstan_proto::access::Role;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1::{self, past_request::At};
 use capstan_proto::usage::DETAILED_NODES_MAX;
@@ -39,7 +41,7 @@ pub(super) fn router(console: Arc<Console>) -> Router {
         router.route(path, get(move || std::future::ready(([(header::CONTENT_TYPE, content_type)], text))))
     });
     with_assets
-        .route("/updates", get(updates::open))
+        .route(updates::PATH, get(updates::open))
         .route("/login", post(log_in).get(|| std::future::ready(Redirect::to("/"))))
         .route("/logout", post(log_out))
         .route("/run", post(run_action))
@@ -50,32 +52,30 @@ pub(super) fn router(console: Arc<Console>) -> Router {
         .with_state(console)
 }
 
-/// Returns the user of a request, according to the credentials that this server has applied.
-pub(super) fn user_of(console: &Console, headers: &HeaderMap) -> Option<User> {
-    let state = console.monitor.state();
-    let known = state.iter().flat_map(|state| state.credentials().iter());
-    console.sessions.user(headers, known, console.env.clock.wall())
-}
-
 async fn show(State(console): State<Arc<Console>>, headers: HeaderMap, uri: Uri) -> Response {
-    let address = uri.path_and_query().and_then(|url| Address::parse(url.as_str()));
-    let Some(user) = user_of(&console, &headers) else { return pages::frame::login(address.as_ref(), None) };
-    let page = match &address {
-        Some(address) => page(&console, &user, address).await,
+    let page_url = uri.path_and_query().and_then(|url| PageUrl::parse(url.as_str()));
+    let (user, picture) = match admit(&console, &headers).await {
+        Ok(admitted) => admitted,
+        Err(refusal) => return refusal.page(page_url.as_ref()),
+    };
+    let page = match &page_url {
+        Some(page_url) => page(&console, Context { picture: &picture, user: &user }, page_url).await,
         None => Page::missing("The console has no such page."),
     };
-    pages::frame::around(page, &user, address.as_ref())
+    pages::document::render(page, &user, page_url.as_ref())
 }
 
-/// Builds the page at `address` for `user`.
-pub(super) async fn page(console: &Console, user: &User, address: &Address) -> Page {
-    let picture = console.picture().await;
-    let context = Context { picture: &picture, user };
-    let mut page = match address {
-        Address::Overview(query) => pages::overview::page(context, *query, &console.jobs.running()),
-        Address::Shards(query) => pages::lists::shards(context, query),
-        Address::Nodes(query) => pages::lists::nodes(context, query),
-        Address::Shard(number) => {
+/// Builds the page at `page_url`.
+pub(super) async fn page(console: &Console, context: Context<'_>, page_url: &PageUrl) -> Page {
+    let Context { picture, user } = context;
+    if let Some(failure) = picture.why_empty() {
+        return Page::without_state(&failure.reason);
+    }
+    let mut page = match page_url {
+        PageUrl::Overview(query) => pages::overview::page(context, *query, &console.jobs.running()),
+        PageUrl::Shards(query) => pages::lists::shards(context, query),
+        PageUrl::Nodes(query) => pages::lists::nodes(context, query),
+        PageUrl::Shard(number) => {
             let members = picture.nodes.iter().filter(|line| line.shard == Some(*number)).map(|line| line.id);
             pages::details::shard(
                 context,
@@ -83,19 +83,17 @@ pub(super) async fn page(console: &Console, user: &User, address: &Address) -> P
                 &details(console, context, &Vec::from_iter(members)).await,
             )
         }
-        Address::Node(id) => pages::details::node(context, *id, &details(console, context, &[*id]).await),
-        Address::History(query) => pages::history::list(context, query),
-        Address::Event(index) => {
-            pages::history::event(context, *index, past(console, &picture, *index).await)
-        }
-        Address::Search(query) => pages::search::page(context, query),
-        Address::Plan(_) | Address::Job(_) if !user.may_act() => pages::actions::forbidden(user),
-        Address::Plan(action) => {
+        PageUrl::Node(id) => pages::details::node(context, *id, &details(console, context, &[*id]).await),
+        PageUrl::History(query) => pages::history::list(context, query),
+        PageUrl::Event(index) => pages::history::event(context, *index, past(console, picture, *index).await),
+        PageUrl::Search(query) => pages::search::page(context, query),
+        PageUrl::Plan(_) | PageUrl::Job(_) if !user.may_act() => pages::actions::forbidden(user),
+        PageUrl::Plan(action) => {
             pages::actions::plan(action, actions::plan(console.client_of(user), action).await)
         }
-        Address::Job(number) => pages::actions::job(context, *number, console.jobs.transcript(*number)),
+        PageUrl::Job(number) => pages::actions::job(context, *number, console.jobs.transcript(*number)),
     };
-    page.sections.insert(0, pages::parts::staleness(&picture));
+    page.sections.insert(0, pages::parts::staleness(picture));
     page
 }
 
@@ -112,7 +110,9 @@ async fn details(
     let mut reports =
         client.usage(&context.picture.group, &nodes[..nodes.len().min(DETAILED_NODES_MAX)]).await;
     *console.reader.lock() = client;
-    reports.values_mut().for_each(|report| capstan_meta::usage::hide_data(report, context.user.role));
+    // Without a current state, the user's token may have been revoked unnoticed.
+    let role = if context.picture.failure.is_some() { Role::Viewer } else { context.user.role };
+    reports.values_mut().for_each(|report| capstan_meta::usage::redact_for_role(report, role));
     reports
 }
 
@@ -120,7 +120,7 @@ async fn details(
 async fn past(console: &Console, picture: &Picture, index: u64) -> Result<View, String> {
     let mut client = console.reader.lock().clone();
     // The console's own server may not have applied an event that the picture has.
-    let is_applied = console.monitor.state().is_some_and(|state| state.version().index >= index);
+    let is_applied = console.has_applied(index);
     let request =
         v1::PastRequest { at: Some(At::Index(index)), linearizable: picture.group.quorum && !is_applied };
     let v1::PastReply { version, rows, .. } = client.past(request).await.map_err(|why| why.to_string())?;
@@ -146,19 +146,19 @@ async fn log_in(
         console.sessions.log_in(&form.token, known, console.env.clock.wall())
     };
     // Parsing keeps the redirect within the console.
-    let (next, mut cookie) = (Address::parse(&form.next), attempt());
+    let (next, mut cookie) = (PageUrl::parse(&form.next), attempt());
     if cookie.is_none() {
         tokio::time::sleep(FAILED_LOGIN_DELAY).await;
         cookie = attempt();
     }
     let Some(cookie) = cookie else {
         tracing::warn!("a login to the console failed");
-        return pages::frame::login(
+        return pages::document::login(
             next.as_ref(),
             Some("This token is not known, or was revoked, or has expired."),
         );
     };
-    let next = next.map_or_else(|| "/".to_owned(), |address| address.to_string());
+    let next = next.map_or_else(|| "/".to_owned(), |page_url| page_url.to_string());
     ([(header::SET_COOKIE, cookie.header(&headers))], Redirect::to(&next)).into_response()
 }
 
@@ -167,20 +167,16 @@ async fn log_out(headers: HeaderMap) -> Response {
 }
 
 /// Returns the user of a request that changes something, or else the response that refuses it.
-fn operator_of(console: &Console, headers: &HeaderMap) -> Result<User, Box<Response>> {
-    match user_of(console, headers) {
-        Some(user) if user.may_act() => Ok(user),
-        Some(user) => Err(pages::frame::around(pages::actions::forbidden(&user), &user, None).into()),
-        None => Err(pages::frame::login(None, None).into()),
+async fn operator_of(console: &Console, headers: &HeaderMap) -> Result<User, Box<Response>> {
+    match admit(console, headers).await {
+        Ok((user, _)) if user.may_act() => Ok(user),
+        Ok((user, _)) => Err(pages::document::render(pages::actions::forbidden(&user), &user, None).into()),
+        Err(refusal) => Err(refusal.page(None).into()),
     }
 }
 
 #[derive(Deserialize)]
 struct RunForm {
-    verb: Verb,
-    shard: Option<u32>,
-    node: Option<String>,
-    host: Option<String>,
     /// The index of the cluster state on which the plan was based.
     index: u64,
 }
@@ -188,18 +184,18 @@ struct RunForm {
 async fn run_action(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
+    Query(action): Query<Action>,
     Form(form): Form<RunForm>,
 ) -> Response {
-    let user = match operator_of(&console, &headers) {
+    let user = match operator_of(&console, &headers).await {
         Ok(user) => user,
         Err(refusal) => return *refusal,
     };
-    let action = Action { verb: form.verb, shard: form.shard, node: form.node, host: form.host };
     match console.jobs.start(console.client_of(&user), &action, form.index).await {
-        Ok(number) => Redirect::to(&Address::Job(number).to_string()).into_response(),
+        Ok(number) => Redirect::to(&PageUrl::Job(number).to_string()).into_response(),
         Err(why) => {
             let page = Page { status: StatusCode::CONFLICT, ..pages::actions::not_started(&action, &why) };
-            pages::frame::around(page, &user, None)
+            pages::document::render(page, &user, None)
         }
     }
 }
@@ -214,9 +210,9 @@ async fn interrupt_action(
     headers: HeaderMap,
     Form(form): Form<InterruptForm>,
 ) -> Response {
-    if let Err(refusal) = operator_of(&console, &headers) {
+    if let Err(refusal) = operator_of(&console, &headers).await {
         return *refusal;
     }
     console.jobs.interrupt(form.number);
-    Redirect::to(&Address::Job(form.number).to_string()).into_response()
+    Redirect::to(&PageUrl::Job(form.number).to_string()).into_response()
 }

@@ -50,7 +50,8 @@ impl Sessions {
                 .map(|(name, token)| Credential::asked(name, Role::Operator, Some(token.hash())));
             found.ok_or_else(|| Ended::refused(format!("{} holds no token for the console", path.display())))
         };
-        // A signature would let a viewer guess a short secret. Sessions then end with the process.
+        // A signed cookie would let its holder guess a short secret offline. So sign with a random key, with
+        // which sessions end at a restart.
         let key = match secret.is_short() {
             true => Secret::from_text(Token::draw(&*env.random).reveal()).map_err(Ended::refused)?,
             false => secret.clone(),
@@ -156,7 +157,8 @@ fn read_cookie(headers: &HeaderMap) -> Option<(u64, Vec<u8>, &str)> {
     Some((ends_ms.parse().ok()?, (0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?, name))
 }
 
-/// Returns what a cookie's signature covers. With the token's hash, it fails for a new token of the same name.
+/// Returns what a cookie's signature covers. With the token's hash, it fails for a new token of the same
+/// name.
 fn signed_text(credential: &Credential, ends_ms: u64) -> Vec<u8> {
     let hash = credential.hash.iter().flat_map(|hash| *hash.as_bytes());
     ends_ms

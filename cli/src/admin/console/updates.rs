@@ -1,7 +1,9 @@
 //! Keeps an open page up to date. Each new picture is rendered as that page, and the sections that differ
 //! are sent as one server-sent event.
 
-use super::address::Address;
+use super::admission::admit;
+use super::page_url::PageUrl;
+use super::pages::Context;
 use super::{Console, routes};
 use crate::admin::live::Picture;
 use axum::extract::{Query, State};
@@ -16,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
+pub(super) const PATH: &str = "/updates";
 /// The maximum number of open streams.
 pub(super) const STREAMS_MAX: usize = 64;
 /// A stream ends after this time, and the browser opens another.
@@ -32,7 +35,7 @@ pub(super) struct UpdatesQuery {
 /// One page's stream of updates.
 struct Updates {
     console: Arc<Console>,
-    address: Address,
+    page_url: PageUrl,
     /// The request's headers, with which the user's session is checked again for each update.
     headers: HeaderMap,
     pictures: watch::Receiver<Option<Arc<Picture>>>,
@@ -47,10 +50,10 @@ pub(super) async fn open(
     headers: HeaderMap,
     Query(query): Query<UpdatesQuery>,
 ) -> Response {
-    if routes::user_of(&console, &headers).is_none() {
-        return (StatusCode::UNAUTHORIZED, "Log in first.\n").into_response();
+    if let Err(refusal) = admit(&console, &headers).await {
+        return refusal.text();
     }
-    let Some(address) = Address::parse(&query.page).filter(Address::is_live) else {
+    let Some(page_url) = PageUrl::parse(&query.page).filter(PageUrl::is_live) else {
         return (StatusCode::NOT_FOUND, "No such page has updates.\n").into_response();
     };
     let Ok(_permit) = Arc::clone(&console.streams).try_acquire_owned() else {
@@ -59,7 +62,7 @@ pub(super) async fn open(
         return (StatusCode::TOO_MANY_REQUESTS, text).into_response();
     };
     let (pictures, ends) = (console.pictures.subscribe(), console.env.clock.boot().after(STREAM_LIFETIME));
-    let updates = Updates { console, address, headers, pictures, sent: Vec::new(), ends, _permit };
+    let updates = Updates { console, page_url, headers, pictures, sent: Vec::new(), ends, _permit };
     let events = futures_util::stream::unfold(updates, |mut updates| async move {
         Some((Ok::<_, Infallible>(updates.next().await?), updates))
     });
@@ -73,9 +76,10 @@ impl Updates {
             let _ = tokio::time::timeout(SILENCE_MAX, self.pictures.changed()).await;
         }
         self.pictures.mark_unchanged();
-        let user = routes::user_of(&self.console, &self.headers)
-            .filter(|_| self.console.env.clock.boot() < self.ends)?;
-        let page = routes::page(&self.console, &user, &self.address).await;
+        let admitted = admit(&self.console, &self.headers).await.ok();
+        let (user, picture) = admitted.filter(|_| self.console.env.clock.boot() < self.ends)?;
+        let page =
+            routes::page(&self.console, Context { picture: &picture, user: &user }, &self.page_url).await;
         let sections = Vec::from_iter(page.sections.into_iter().map(maud::Markup::into_string));
         let changed = sections.iter().enumerate().filter(|(at, html)| self.sent.get(*at) != Some(*html));
         let update = serde_json::json!({ "count": sections.len(), "sections": BTreeMap::from_iter(changed) });

@@ -3,7 +3,7 @@
 //! Each of the three has its own loop, so that a server which is slow to answer one question does not delay
 //! the others. Only the loop of the state publishes.
 
-use super::{Answers, Picture};
+use super::{MetaReplies, Picture, ReadFailure};
 use crate::admin::client::{AskError, Client, Patience};
 use crate::admin::monitoring::status;
 use capstan_proto::env::{Clock, RealClock};
@@ -16,11 +16,11 @@ use tokio::sync::Notify;
 
 /// The interval between two pictures while nothing is known to have changed.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest pause between two reads of the state, and the same for each node of the cluster. A read costs
-/// the meta leader about 600 bytes per node.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_PER_NODE: Duration = Duration::from_micros(250);
-/// How soon the state is read again after a change, to show the heartbeats that answer it.
+/// The minimum time between two reads of the state is the larger of these two. It grows with the cluster,
+/// because a read costs the meta leader about 600 bytes per node.
+const READ_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const READ_INTERVAL_PER_NODE: Duration = Duration::from_micros(250);
+/// The delay of a second read after a change, by which time the nodes have reported that they applied it.
 const FOLLOW_UP: Duration = Duration::from_millis(250);
 /// How many of the newest known events are read again, because the history may merge them with later ones.
 const REREAD_EVENTS: usize = 16;
@@ -37,47 +37,46 @@ pub(in crate::admin) struct Feed<'a> {
 impl Feed<'_> {
     /// Passes a new picture to `publish` about every second, and soon after each change. Never returns.
     pub(in crate::admin) async fn run(&self, publish: impl Fn(Picture)) -> Infallible {
-        let answers = RefCell::new(Answers::default());
+        let replies = RefCell::new(MetaReplies::default());
         let mut members_client = self.client.clone().with_patience(Patience::RestOfElection);
         let mut usage_client = self.client.clone();
-        let began = RealClock.boot();
-        while let Err(why) = read_group(&mut members_client, &answers).await {
-            let failure = Some((why.to_string(), RealClock.boot().since(began).as_millis() as u64));
-            publish(Picture::new(Answers { failure, ..Answers::default() }, RealClock.wall()));
+        while let Err(error) = read_group(&mut members_client, &replies).await {
+            let failure = Some(ReadFailure::new(&error, Duration::ZERO));
+            publish(Picture::new(MetaReplies { failure, ..MetaReplies::default() }, RealClock.wall()));
             tokio::time::sleep(INTERVAL).await;
         }
-        read_usage(&mut usage_client, &answers).await;
+        read_usage(&mut usage_client, &replies).await;
         let following_members = async {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 // A failure also shows in the read of the state.
-                let _ = read_group(&mut members_client, &answers).await;
+                let _ = read_group(&mut members_client, &replies).await;
             }
         };
         let following_usage = async {
             loop {
                 tokio::time::sleep(INTERVAL).await;
-                read_usage(&mut usage_client, &answers).await;
+                read_usage(&mut usage_client, &replies).await;
             }
         };
         tokio::select! {
             biased;
-            never = self.follow_state(&answers, publish) => never,
+            never = self.follow_state(&replies, publish) => never,
             never = following_members => never,
             never = following_usage => never,
         }
     }
 
-    async fn follow_state(&self, answers: &RefCell<Answers>, publish: impl Fn(Picture)) -> Infallible {
+    async fn follow_state(&self, replies: &RefCell<MetaReplies>, publish: impl Fn(Picture)) -> Infallible {
         let (mut client, mut read_at) = (self.client.clone(), RealClock.boot());
         loop {
-            let version_before = answers.borrow().view.topology.version;
-            let failure = self.read_state(&mut client, answers).await.err();
+            let version_before = replies.borrow().view.topology.version;
+            let failure = self.read_state(&mut client, replies).await.err();
             let now = RealClock.boot();
             read_at = if failure.is_none() { now } else { read_at };
-            let failure = failure.map(|why| (why.to_string(), now.since(read_at).as_millis() as u64));
-            let picture = Picture::new(Answers { failure, ..answers.borrow().clone() }, RealClock.wall());
-            let pause = PAUSE_MIN.max(PAUSE_PER_NODE * picture.nodes.len() as u32);
+            let failure = failure.map(|error| ReadFailure::new(&error, now.since(read_at)));
+            let picture = Picture::new(MetaReplies { failure, ..replies.borrow().clone() }, RealClock.wall());
+            let pause = READ_INTERVAL_MIN.max(READ_INTERVAL_PER_NODE * picture.nodes.len() as u32);
             let interval = if picture.view.topology.version == version_before { INTERVAL } else { FOLLOW_UP };
             publish(picture);
             tokio::time::sleep(pause).await;
@@ -85,26 +84,29 @@ impl Feed<'_> {
         }
     }
 
-    async fn read_state(&self, client: &mut Client, answers: &RefCell<Answers>) -> Result<(), AskError> {
-        let has_quorum = answers.borrow().group.quorum;
+    async fn read_state(&self, client: &mut Client, replies: &RefCell<MetaReplies>) -> Result<(), AskError> {
+        let has_quorum = replies.borrow().group.quorum;
+        // The server that was given may be cut off from the leader, while others are not.
+        client.add_members(&replies.borrow().group);
         let mut reply = client.state(has_quorum).await;
         // A leader does not notice at once that it has lost its quorum.
         if let Err(AskError::NoQuorum(outage)) = reply {
-            answers.borrow_mut().group = outage.members;
+            replies.borrow_mut().group = outage.members;
             reply = client.state(false).await;
         }
-        let mut group = answers.borrow().group.clone();
+        let mut group = replies.borrow().group.clone();
         // The group may have regained its quorum during a read that did not need one.
         group.quorum &= has_quorum;
         let view = status::view_of(reply?, &group)?;
-        let (version, known) = (view.topology.version, Arc::clone(&answers.borrow().events));
-        let version_before = answers.borrow().view.topology.version;
+        let (version, known) = (view.topology.version, Arc::clone(&replies.borrow().events));
+        let version_before = replies.borrow().view.topology.version;
         if version != version_before {
             let known = if version.generation == version_before.generation { &known[..] } else { &[] };
             let events = self.read_events(client, known).await?;
-            answers.borrow_mut().events = Arc::new(events);
+            let mut replies = replies.borrow_mut();
+            (replies.events, replies.search_texts) = (Arc::new(events), Arc::default());
         }
-        answers.borrow_mut().view = view;
+        replies.borrow_mut().view = view;
         Ok(())
     }
 
@@ -130,15 +132,16 @@ impl Feed<'_> {
     }
 }
 
-async fn read_group(client: &mut Client, answers: &RefCell<Answers>) -> Result<(), AskError> {
+async fn read_group(client: &mut Client, replies: &RefCell<MetaReplies>) -> Result<(), AskError> {
     let mut group = client.group().await?;
+    client.add_members(&group);
     client.confirm_lag(&mut group).await;
-    answers.borrow_mut().group = group;
+    replies.borrow_mut().group = group;
     Ok(())
 }
 
-async fn read_usage(client: &mut Client, answers: &RefCell<Answers>) {
-    let group = answers.borrow().group.clone();
+async fn read_usage(client: &mut Client, replies: &RefCell<MetaReplies>) {
+    let group = replies.borrow().group.clone();
     let usage = client.usage(&group, &[]).await;
-    answers.borrow_mut().usage = Arc::new(usage);
+    replies.borrow_mut().usage = Arc::new(usage);
 }

@@ -12,6 +12,7 @@ pub(super) mod slots;
 pub(super) mod tests;
 pub(super) mod timeline;
 
+use super::client::AskError;
 use super::finding::Finding;
 use super::health;
 use super::monitoring::check;
@@ -24,16 +25,17 @@ use capstan_proto::slot::SLOTS;
 use capstan_proto::topology::ShardRow;
 use nodes::NodeLine;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// A usage report describes the present for this long, which is more than two of its usual intervals.
-const USAGE_CURRENT_MS: u64 = 12_000;
+const USAGE_AGE_MS_MAX: u64 = 12_000;
 /// A primary's report that it serves counts for this long.
-const SERVING_CURRENT_MS: u64 = 6000;
+const SERVING_AGE_MS_MAX: u64 = 6000;
 
 /// How well something is doing. Front ends show it with a word or a symbol, and not by colour alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tone {
+pub(super) enum Health {
     Bad,
     Warning,
     Unknown,
@@ -42,14 +44,32 @@ pub(super) enum Tone {
 
 /// What the meta group has last answered.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Answers {
+pub(super) struct MetaReplies {
     pub(super) view: View,
     pub(super) group: v1::MembersReply,
     pub(super) usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
     /// The newest events, oldest first.
     pub(super) events: Arc<Vec<v1::HistoryEvent>>,
-    /// Why `view` could not be read again, and its age in milliseconds, if it is out of date.
-    pub(super) failure: Option<(String, u64)>,
+    /// The text by which each of `events` is found. It is made by the first search.
+    pub(super) search_texts: Arc<OnceLock<Vec<String>>>,
+    /// Set if `view` is out of date, or has never been read.
+    pub(super) failure: Option<ReadFailure>,
+}
+
+/// Why the cluster state could not be read.
+#[derive(Debug, Clone)]
+pub(super) struct ReadFailure {
+    pub(super) reason: String,
+    /// Whether the meta group answers, but refuses the login.
+    pub(super) is_refusal: bool,
+    /// The time since the last successful read.
+    state_age: Duration,
+}
+
+impl ReadFailure {
+    fn new(error: &AskError, state_age: Duration) -> Self {
+        Self { reason: error.to_string(), is_refusal: matches!(error, AskError::Refused(_)), state_age }
+    }
 }
 
 /// A cluster at one moment.
@@ -58,79 +78,95 @@ pub(super) struct Picture {
     pub(super) view: View,
     pub(super) group: v1::MembersReply,
     pub(super) events: Arc<Vec<v1::HistoryEvent>>,
+    pub(super) search_texts: Arc<OnceLock<Vec<String>>>,
     /// All nodes, by shard and role.
     pub(super) nodes: Vec<NodeLine>,
     /// The findings of `capstan check`, and what the usage reports show. The most serious come first.
-    pub(super) findings: Vec<(Tone, Finding)>,
+    pub(super) findings: Vec<(Health, Finding)>,
     /// The cluster's health in one sentence.
-    pub(super) verdict: (Tone, String),
+    pub(super) verdict: (Health, String),
     /// A sentence on the age of the state, if it is not the current one.
     pub(super) staleness: Option<String>,
+    pub(super) failure: Option<ReadFailure>,
     usage: Arc<BTreeMap<NodeId, v1::NodeUsage>>,
 }
 
 impl Picture {
-    pub(super) fn new(answers: Answers, now: UnixMs) -> Self {
-        let Answers { mut view, group, usage, events, failure } = answers;
+    pub(super) fn new(replies: MetaReplies, now: UnixMs) -> Self {
+        let MetaReplies { mut view, group, usage, events, search_texts, failure } = replies;
         // The meta group cannot know whether a primary without a grant serves, but its report tells.
         let is_in_doubt = |shard: &&ShardRow| view.stale.is_some() || view.may_be_serving(shard);
         let says = |shard: &ShardRow| {
-            let report = usage.get(&shard.primary).filter(|report| report.age_ms < SERVING_CURRENT_MS)?;
+            let report = usage.get(&shard.primary).filter(|report| report.age_ms < SERVING_AGE_MS_MAX)?;
             Some((shard.primary, report.serving))
         };
         view.says_serving = view.topology.shards.values().filter(is_in_doubt).filter_map(says).collect();
         let staleness = match (&failure, view.stale) {
-            (Some((why, age_ms)), _) => {
-                Some(format!("This state is {} old: {why}.", output::duration(*age_ms)))
-            }
+            (Some(ReadFailure { reason, state_age, .. }), _) => Some(format!(
+                "This state is {} old: {reason}.",
+                output::duration(state_age.as_millis() as u64)
+            )),
             (None, Some(stale)) => {
                 Some(format!("The meta group has no quorum. This is {}.", stale.describe()))
             }
             (None, None) => None,
         };
-        let verdict = (Tone::Unknown, "The meta group does not answer.".to_owned());
+        let verdict = (Health::Unknown, "The meta group does not answer.".to_owned());
+        let (nodes, findings) = (Vec::new(), Vec::new());
         let mut picture =
-            Self { view, group, events, nodes: Vec::new(), findings: Vec::new(), verdict, staleness, usage };
-        if picture.view.topology.group.is_none() && failure.is_some() {
+            Self { view, group, events, search_texts, nodes, findings, verdict, staleness, failure, usage };
+        if picture.why_empty().is_some() {
             return picture;
         }
         picture.nodes = nodes::all(&picture);
         let (errors, warnings) = check::findings(&picture.view, &picture.group, now);
         let errors =
-            notices::lost_hosts(&picture).into_iter().chain(errors).map(|finding| (Tone::Bad, finding));
-        let warnings =
-            notices::of_usage(&picture).into_iter().chain(warnings).map(|finding| (Tone::Warning, finding));
+            notices::lost_hosts(&picture).into_iter().chain(errors).map(|finding| (Health::Bad, finding));
+        let notices = notices::last_copies(&picture).into_iter().chain(notices::of_usage(&picture));
+        let warnings = notices.chain(warnings).map(|finding| (Health::Warning, finding));
         picture.findings = errors.chain(warnings).collect();
-        if failure.is_none() {
+        if picture.failure.is_none() {
             picture.verdict = picture.judge();
         }
         picture
     }
 
-    fn judge(&self) -> (Tone, String) {
+    /// Returns the failure if no state has been read yet. The picture then says nothing about the cluster.
+    pub(super) fn why_empty(&self) -> Option<&ReadFailure> {
+        self.failure.as_ref().filter(|_| self.view.topology.group.is_none())
+    }
+
+    fn judge(&self) -> (Health, String) {
         let served = health::assess(&self.view, &self.group).0;
         let (all, known) = (u64::from(SLOTS), (served.confirmed + served.confirmed_by_primary) as u64);
         let in_doubt = (served.unconfirmed + served.on_promises - served.confirmed_by_primary) as u64;
-        let count = |tone| self.findings.iter().filter(|(other, _)| *other == tone).count() as u64;
+        let count = |health| self.findings.iter().filter(|(other, _)| *other == health).count() as u64;
         let of_all = |slots| format!("{} of {} slots", figures::exact(slots), figures::exact(all));
-        match (all.saturating_sub(known + in_doubt), count(Tone::Bad), count(Tone::Warning)) {
+        match (all.saturating_sub(known + in_doubt), count(Health::Bad), count(Health::Warning)) {
             _ if self.view.topology.shards.is_empty() => {
-                (Tone::Warning, "The cluster has no shard yet.".to_owned())
+                (Health::Warning, "The cluster has no shard yet.".to_owned())
             }
-            (down @ 1.., ..) => (Tone::Bad, format!("{} are not served.", of_all(down))),
+            (down @ 1.., ..) if in_doubt > 0 => {
+                let more = figures::exact(in_doubt);
+                (Health::Bad, format!("{} are not served, and {more} more may not be.", of_all(down)))
+            }
+            (down @ 1.., ..) => (Health::Bad, format!("{} are not served.", of_all(down))),
+            _ if in_doubt == all => {
+                (Health::Unknown, "It is not known whether any slot is served.".to_owned())
+            }
             _ if in_doubt > 0 => {
-                (Tone::Unknown, format!("It is not known whether {} are served.", of_all(in_doubt)))
+                (Health::Unknown, format!("It is not known whether {} are served.", of_all(in_doubt)))
             }
             _ if !self.group.quorum => {
-                (Tone::Warning, "Every slot is served, but no failover is possible.".to_owned())
+                (Health::Warning, "Every slot is served, but no failover is possible.".to_owned())
             }
             (0, errors @ 1.., _) => {
-                (Tone::Warning, format!("Every slot is served, despite {}.", counted(errors, "error")))
+                (Health::Warning, format!("Every slot is served, despite {}.", counted(errors, "error")))
             }
             (0, 0, warnings @ 1..) => {
-                (Tone::Warning, format!("Every slot is served, with {}.", counted(warnings, "warning")))
+                (Health::Warning, format!("Every slot is served, with {}.", counted(warnings, "warning")))
             }
-            (0, 0, 0) => (Tone::Good, "Every slot is served, and all is well.".to_owned()),
+            (0, 0, 0) => (Health::Good, "Every slot is served, and all is well.".to_owned()),
         }
     }
 
@@ -138,7 +174,7 @@ impl Picture {
     pub(super) fn usage(&self, node: NodeId) -> Option<&v1::NodeUsage> {
         let is_gone = self.view.topology.nodes.get(&node)?.dead
             || self.view.stale.is_none() && self.view.unreachable_for(node).is_some();
-        self.usage.get(&node).filter(|report| !is_gone && report.age_ms < USAGE_CURRENT_MS)
+        self.usage.get(&node).filter(|report| !is_gone && report.age_ms < USAGE_AGE_MS_MAX)
     }
 
     /// Returns the usage reports that describe the present.
@@ -147,16 +183,16 @@ impl Picture {
     }
 
     /// Returns whether the primary of `shard` serves: `Good`, `Bad` or `Unknown`.
-    pub(super) fn service(&self, shard: &ShardRow) -> Tone {
+    pub(super) fn serving_status(&self, shard: &ShardRow) -> Health {
         let view = &self.view;
         if view.holds_lease(shard.primary) || view.says_it_serves(shard) {
-            Tone::Good
+            Health::Good
         } else if view.may_be_serving(shard)
             || view.leader_is_new && !view.reports.contains_key(&shard.primary)
         {
-            Tone::Unknown
+            Health::Unknown
         } else {
-            Tone::Bad
+            Health::Bad
         }
     }
 }

@@ -1,9 +1,10 @@
-//! What the console and `capstan top` point out beyond the findings of `capstan check`: a lost host, a slow
-//! disk, a lagging replica and a hot slot. The last three rest on usage reports and on rules of thumb, so
-//! they decide no exit code.
+//! What the console and `capstan top` point out beyond the findings of `capstan check`: a lost host, a shard
+//! that cannot fail over, a slow disk, a lagging replica and a hot slot. The last three rest on usage reports
+//! and on rules of thumb, so they decide no exit code.
 
-use super::{Picture, figures, nodes};
+use super::{Health, Picture, figures, nodes};
 use crate::admin::finding::Finding;
+use crate::admin::view::Role;
 use crate::output::counted;
 use capstan_proto::ids::NodeId;
 use capstan_proto::rpc::v1;
@@ -36,6 +37,21 @@ pub(super) fn lost_hosts(picture: &Picture) -> Vec<Finding> {
     if lost.len() < hosts.len() { lost } else { Vec::new() }
 }
 
+/// Returns a finding for each served shard that has replicas, of which none is up.
+pub(super) fn last_copies(picture: &Picture) -> Vec<Finding> {
+    let of_shard = |members: &[nodes::NodeLine]| {
+        let (primary, replicas) = members.split_first().filter(|(first, _)| first.role == Role::Primary)?;
+        let is_alone = !replicas.is_empty() && replicas.iter().all(|line| line.health == Health::Bad);
+        let number = primary.shard.filter(|_| is_alone && primary.health != Health::Bad)?;
+        let what =
+            format!("shard {number} cannot fail over: {} is its only node that is up", primary.address);
+        let advice =
+            format!("bring a replica back, or add one with `capstan add-node HOST:PORT --shard {number}`");
+        Some(Finding::new("last-copy", number, what).advise(advice))
+    };
+    picture.nodes.chunk_by(|a, b| a.shard == b.shard).filter_map(of_shard).collect()
+}
+
 /// Returns the findings of all usage reports.
 pub(super) fn of_usage(picture: &Picture) -> Vec<Finding> {
     picture.nodes.iter().flat_map(|line| of_node(picture, line.id)).map(|(_, finding)| finding).collect()
@@ -46,7 +62,8 @@ pub(super) fn of_node(picture: &Picture, node: NodeId) -> impl Iterator<Item = (
     let found = picture.usage(node).map(|usage| {
         let address = picture.view.address(node);
         [
-            slow_disk(usage, &address).map(|finding| ("slow disk", finding)),
+            slow_disk(usage, &address, picture.view.topology.led_by(node).is_some())
+                .map(|finding| ("slow disk", finding)),
             lag(picture, node, usage).map(|finding| ("lagging", finding)),
             hot_slot(usage, &address).map(|finding| ("hot slot", finding)),
         ]
@@ -54,17 +71,21 @@ pub(super) fn of_node(picture: &Picture, node: NodeId) -> impl Iterator<Item = (
     found.into_iter().flatten().flatten()
 }
 
-fn slow_disk(usage: &v1::NodeUsage, address: &str) -> Option<Finding> {
+fn slow_disk(usage: &v1::NodeUsage, address: &str, is_primary: bool) -> Option<Finding> {
     let calls_us =
-        Vec::from_iter(usage.history.iter().chain(&usage.current).filter_map(|sample| sample.disk_us));
-    let usual_us = calls_us.iter().copied().min().filter(|us| *us >= SLOW_DISK_US && calls_us.len() >= 3)?;
+        Vec::from_iter(usage.samples.iter().chain(&usage.current).filter_map(|sample| sample.disk_us));
+    let shortest_us =
+        calls_us.iter().copied().min().filter(|us| *us >= SLOW_DISK_US && calls_us.len() >= 3)?;
     let what = format!(
         "node {address} has a slow disk: a write or fsync takes {} or more",
-        figures::micros(usual_us)
+        figures::micros(shortest_us)
     );
-    let advice = format!(
-        "check the disk and what else uses it; `capstan drain {address}` keeps the node from being a primary"
-    );
+    let advice = match is_primary {
+        true => {
+            format!("check the disk and what else uses it; `capstan drain {address}` hands its shard over")
+        }
+        false => "check the disk and what else uses it".to_owned(),
+    };
     Some(Finding::new("slow-disk", address, what).advise(advice))
 }
 
@@ -81,15 +102,15 @@ fn lag(picture: &Picture, node: NodeId, usage: &v1::NodeUsage) -> Option<Finding
     );
     let finding = Finding::new("lagging-replica", address, what)
         .advise("check its link to the primary, its CPU and its disk");
-    (shard.primary != node && picture.service(shard) == super::Tone::Good).then_some(finding)
+    (shard.primary != node && picture.serving_status(shard) == Health::Good).then_some(finding)
 }
 
 fn hot_slot(usage: &v1::NodeUsage, address: &str) -> Option<Finding> {
     let (hottest, all) =
-        (usage.hot.first()?, usage.cells.iter().map(|cell| cell.commands).fold(0, u64::saturating_add));
+        (usage.hot.first()?, usage.ranges.iter().map(|range| range.commands).fold(0, u64::saturating_add));
     let percent = hottest.commands.saturating_mul(100) / all.max(hottest.commands).max(1);
     let what = format!(
-        "slot {} is hot: it gets {} commands a second, {percent}% of those on node {address}",
+        "slot {} is hot: it gets about {} commands a second, {percent}% of those on node {address}",
         hottest.first,
         figures::count(hottest.commands)
     );

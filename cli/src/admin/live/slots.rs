@@ -2,10 +2,10 @@
 
 use super::{Picture, figures};
 use capstan_proto::rpc::v1;
-use capstan_proto::usage::{CELL_SLOTS, CELLS};
+use capstan_proto::usage::{RANGE_SLOTS, SLOT_RANGES};
 use serde::{Deserialize, Serialize};
 
-/// What a strip shows for each cell of slots.
+/// What a strip shows for each range of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(in crate::admin) enum Measure {
@@ -34,22 +34,22 @@ impl Measure {
         }
     }
 
-    /// Returns the amount in each cell, summed over all nodes.
-    pub(in crate::admin) fn cells(self, picture: &Picture) -> Vec<u64> {
-        let mut amounts = vec![0_u64; CELLS];
-        for cell in picture.current_usage().flat_map(|(_, usage)| &usage.cells) {
-            if let Some(amount) = amounts.get_mut(cell.first as usize / CELL_SLOTS) {
-                *amount = amount.saturating_add(self.of(cell));
+    /// Returns the amount in each range, summed over all nodes.
+    pub(in crate::admin) fn ranges(self, picture: &Picture) -> Vec<u64> {
+        let mut amounts = vec![0_u64; SLOT_RANGES];
+        for range in picture.current_usage().flat_map(|(_, usage)| &usage.ranges) {
+            if let Some(amount) = amounts.get_mut(range.first as usize / RANGE_SLOTS) {
+                *amount = amount.saturating_add(self.of(range));
             }
         }
         amounts
     }
 
-    const fn of(self, cell: &v1::SlotUsage) -> u64 {
+    const fn of(self, range: &v1::SlotUsage) -> u64 {
         match self {
-            Self::Keys => cell.keys,
-            Self::Memory => cell.bytes,
-            Self::Load => cell.commands,
+            Self::Keys => range.keys,
+            Self::Memory => range.bytes,
+            Self::Load => range.commands,
         }
     }
 }

@@ -1,28 +1,29 @@
-//! Tests of what is derived from the meta group's answers, and their fixtures.
+//! Tests of what is derived from the meta group's replies, and their fixtures.
 
 use super::timeline::{Topic, failover_steps};
 use super::*;
 use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, well};
-use crate::args::monitoring::NodeOrder;
+use crate::admin::stale::Stale;
+use crate::args::monitoring::NodeColumn;
 use capstan_proto::ids::GroupId;
 use capstan_proto::topology::Row;
 
 /// Returns the answers of a healthy cluster with one shard.
-pub(in crate::admin) fn healthy() -> Answers {
+pub(in crate::admin) fn healthy() -> MetaReplies {
     let member = |id| v1::Member { id, voter: true, reachable: true, level: 99, ..Default::default() };
     let group =
         v1::MembersReply { quorum: true, members: [1, 2, 3].map(member).into(), ..Default::default() };
     let mut view = well();
     view.topology.group = Some(GroupId([1; 16]));
-    Answers { view, group, ..Answers::default() }
+    MetaReplies { view, group, ..MetaReplies::default() }
 }
 
-pub(in crate::admin) fn picture(answers: Answers) -> Picture {
-    Picture::new(answers, UnixMs(0))
+pub(in crate::admin) fn picture(replies: MetaReplies) -> Picture {
+    Picture::new(replies, UnixMs(0))
 }
 
 fn with_usage(node: NodeId, usage: v1::NodeUsage) -> Picture {
-    picture(Answers { usage: Arc::new([(node, usage)].into()), ..healthy() })
+    picture(MetaReplies { usage: Arc::new([(node, usage)].into()), ..healthy() })
 }
 
 fn kinds(picture: &Picture) -> Vec<&'static str> {
@@ -31,26 +32,49 @@ fn kinds(picture: &Picture) -> Vec<&'static str> {
 
 #[test]
 fn verdict_tells_a_healthy_a_degraded_and_a_down_cluster_apart() {
-    assert_eq!(picture(healthy()).verdict, (Tone::Good, "Every slot is served, and all is well.".to_owned()));
-    let mut answers = healthy();
-    node(&mut answers.view, REPLICA).dead = true;
-    assert_eq!(picture(answers.clone()).verdict.1, "Every slot is served, despite 1 error.");
-    answers.view.reports.remove(&PRIMARY);
-    assert_eq!(picture(answers).verdict, (Tone::Bad, "16,384 of 16,384 slots are not served.".to_owned()));
+    assert_eq!(
+        picture(healthy()).verdict,
+        (Health::Good, "Every slot is served, and all is well.".to_owned())
+    );
+    let mut replies = healthy();
+    node(&mut replies.view, REPLICA).dead = true;
+    assert_eq!(picture(replies.clone()).verdict.1, "Every slot is served, despite 1 error.");
+    replies.view.reports.remove(&PRIMARY);
+    assert_eq!(picture(replies).verdict, (Health::Bad, "16,384 of 16,384 slots are not served.".to_owned()));
+}
+
+#[test]
+fn shard_whose_replicas_are_all_down_cannot_fail_over() {
+    let mut replies = healthy();
+    node(&mut replies.view, REPLICA).dead = true;
+    assert_eq!(kinds(&picture(replies)), ["dead", "last-copy"]);
 }
 
 #[test]
 fn state_that_cannot_be_read_again_is_not_called_healthy() {
-    let outdated = picture(Answers { failure: Some(("no answer".to_owned(), 4200)), ..healthy() });
-    assert_eq!(outdated.verdict.0, Tone::Unknown);
-    assert_eq!(outdated.staleness.as_deref(), Some("This state is 4.2 s old: no answer."));
+    let error = AskError::Unreachable { tried: [("meta-1".to_owned(), "too slow".to_owned())].into() };
+    let failure = Some(ReadFailure::new(&error, Duration::from_millis(4200)));
+    let outdated = picture(MetaReplies { failure: failure.clone(), ..healthy() });
+    assert_eq!(outdated.verdict.0, Health::Unknown);
+    assert_eq!(outdated.staleness, Some(format!("This state is 4.2 s old: {error}.")));
+    assert!(outdated.why_empty().is_none());
+    assert!(picture(MetaReplies { failure, ..Default::default() }).why_empty().is_some());
+}
+
+#[test]
+fn nodes_without_reports_are_not_counted_as_up_in_an_outage() {
+    let mut replies = healthy();
+    replies.group.quorum = false;
+    replies.view = replies.view.marked(Stale::of(&replies.group));
+    let totals = nodes::Totals::of(&picture(replies).nodes);
+    assert_eq!((totals.nodes_up, totals.keys), (0, None));
 }
 
 #[test]
 fn disk_is_slow_only_if_every_recent_sample_says_so() {
     let of_disk = |calls_us: &[u64], age_ms| {
-        let history = calls_us.iter().map(|us| v1::UsageSample { disk_us: Some(*us), ..Default::default() });
-        with_usage(PRIMARY, v1::NodeUsage { history: history.collect(), age_ms, ..Default::default() })
+        let samples = calls_us.iter().map(|us| v1::UsageSample { disk_us: Some(*us), ..Default::default() });
+        with_usage(PRIMARY, v1::NodeUsage { samples: samples.collect(), age_ms, ..Default::default() })
     };
     let slow = of_disk(&[50_000, 90_000, 51_000], 0);
     assert_eq!((kinds(&slow), slow.nodes[0].state.as_str()), (vec!["slow-disk"], "slow disk"));
@@ -64,12 +88,12 @@ fn disk_is_slow_only_if_every_recent_sample_says_so() {
 fn lag_counts_only_while_the_primary_serves() {
     let current = Some(v1::UsageSample { lag_ms: Some(4000), ..Default::default() });
     let usage = Arc::new([(REPLICA, v1::NodeUsage { current, ..Default::default() })].into());
-    let mut answers = Answers { usage, ..healthy() };
-    let lagging = picture(answers.clone());
+    let mut replies = MetaReplies { usage, ..healthy() };
+    let lagging = picture(replies.clone());
     assert_eq!(kinds(&lagging), ["lagging-replica"]);
-    assert_eq!(nodes::sorted(&lagging, NodeOrder::Lag)[0].cell(NodeOrder::Lag), "4.0 s");
-    answers.view.reports.remove(&PRIMARY);
-    assert_eq!(kinds(&picture(answers)), ["not-served"]);
+    assert_eq!(nodes::sorted(&lagging, NodeColumn::Lag)[0].cell(NodeColumn::Lag), "4.0 s");
+    replies.view.reports.remove(&PRIMARY);
+    assert_eq!(kinds(&picture(replies)), ["not-served"]);
 }
 
 #[test]
@@ -78,7 +102,7 @@ fn slot_is_hot_only_with_many_commands_and_a_large_share() {
         let slots = |commands| vec![v1::SlotUsage { first: 77, commands, ..Default::default() }];
         kinds(&with_usage(
             PRIMARY,
-            v1::NodeUsage { hot: slots(hottest), cells: slots(all), ..Default::default() },
+            v1::NodeUsage { hot: slots(hottest), ranges: slots(all), ..Default::default() },
         )) == ["hot-slot"]
     };
     assert_eq!([(5000, 6000), (5000, 60_000), (50, 50)].map(is_hot), [true, false, false]);
@@ -86,14 +110,14 @@ fn slot_is_hot_only_with_many_commands_and_a_large_share() {
 
 #[test]
 fn host_is_down_if_none_of_its_nodes_answers() {
-    let mut answers = healthy();
+    let mut replies = healthy();
     for number in [3, 4] {
-        answers.view.topology.set(Row::Node(free(NodeId([number; 20]), "10.0.0.9", number.into())));
+        replies.view.topology.set(Row::Node(free(NodeId([number; 20]), "10.0.0.9", number.into())));
     }
-    let down = picture(answers.clone());
+    let down = picture(replies.clone());
     assert_eq!(down.findings[0].1.what, "host 10.0.0.9 is down or cut off: none of its 2 nodes answers");
-    answers.view.reports.insert(NodeId([3; 20]), Default::default());
-    assert!(!kinds(&picture(answers)).contains(&"host-down"));
+    replies.view.reports.insert(NodeId([3; 20]), Default::default());
+    assert!(!kinds(&picture(replies)).contains(&"host-down"));
 }
 
 #[test]

@@ -41,8 +41,10 @@ pub(in crate::admin) async fn run(mut client: Client, args: DrainArgs) -> Result
     if given.is_some() && nodes.len() > 1 {
         return Err(Ended::usage("--request-id applies to one node, but this host has several"));
     }
-    // Mark all nodes as drained before waiting, so that none fails over to another node on the same host.
-    for node in &nodes {
+    // A drained primary fails over at once. Mark the others first, so that its successor is on another host.
+    let (primaries, others): (Vec<&NodeId>, Vec<_>) =
+        nodes.iter().partition(|node| view.topology.led_by(**node).is_some());
+    for node in others.into_iter().chain(primaries) {
         let drain = v1::DrainVerb { node: node.0.to_vec().into(), end: args.end };
         change::ask(&mut client, given, Verb::Drain(drain)).await?;
     }
@@ -100,7 +102,30 @@ fn print_result(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), js
         (false, true) => format!("would be drained: {list}; now {shards}"),
         (false, false) => format!("would no longer be drained: {list}"),
     });
+    if !done && drained {
+        primaries(view, nodes).for_each(|(_, shard)| output::line(preview(view, shard, nodes)));
+    }
     Ended::Success
+}
+
+/// Returns the replicas of `shard` that could take over from a drained primary.
+fn successors<'v>(view: &'v View, shard: &'v ShardRow) -> impl Iterator<Item = NodeId> {
+    let is_able = |node: &NodeId| {
+        let row = view.topology.nodes.get(node);
+        row.is_some_and(|row| view.is_synced(row) && !row.dead) && !view.topology.drained.contains(node)
+    };
+    shard.replicas.iter().copied().filter(is_able)
+}
+
+/// Describes what would become of `shard` if `nodes`, among them its primary, were drained.
+fn preview(view: &View, shard: &ShardRow, nodes: &[NodeId]) -> String {
+    let others = successors(view, shard).filter(|node| !nodes.contains(node));
+    match Vec::from_iter(others.map(|node| view.address(node))).join(" or ") {
+        none if none.is_empty() => {
+            format!("shard {} would keep its primary: each replica is drained or not in sync", shard.number)
+        }
+        addresses => format!("shard {} would fail over to {addresses}", shard.number),
+    }
 }
 
 /// Describes what the failover of a drained node's shard is waiting for.
@@ -112,18 +137,31 @@ fn waits_for(view: &View, shard: &ShardRow) -> String {
             view.address(candidate)
         );
     }
-    let able = |node: &&NodeId| {
-        let row = view.topology.nodes.get(node);
-        row.is_some_and(|row| view.is_synced(row) && !row.dead) && !view.topology.drained.contains(node)
-    };
-    match shard.replicas.iter().find(able) {
+    match successors(view, shard).next() {
         Some(node) => {
-            let at = view.address(*node);
+            let at = view.address(node);
             format!(
                 "shard {}: the failover starts when {at} has nearly caught up; a failed attempt is retried after a pause",
                 shard.number
             )
         }
+        None if shard.replicas.iter().any(|node| view.topology.drained.contains(node)) => {
+            format!("shard {}: each replica is drained or not in sync", shard.number)
+        }
         None => format!("shard {}: no replica is in sync", shard.number),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, well};
+
+    #[test]
+    fn dry_run_names_the_successor_unless_it_is_drained_too() {
+        let view = well();
+        let preview_of = |nodes: &[NodeId]| preview(&view, &view.topology.shards[&SHARD], nodes);
+        assert_eq!(preview_of(&[PRIMARY]), "shard 1 would fail over to 127.0.0.1:7002");
+        assert!(preview_of(&[PRIMARY, REPLICA]).starts_with("shard 1 would keep its primary"));
     }
 }

@@ -1,5 +1,6 @@
 //! `capstan nodes`: lists every data node with its role and its latest report to the meta leader.
 
+use crate::admin::live::Health;
 use crate::admin::names;
 use crate::admin::stale;
 use crate::admin::view::{self, DISK_STALL_MS, UNREACHABLE_AFTER_MS, View};
@@ -69,8 +70,8 @@ fn rows(view: &View) -> Vec<NodeEntry> {
     nodes.into_iter().map(|node| entry(view, node)).collect()
 }
 
-/// Returns a few words on the state of `node`, such as "serving" or "dead".
-pub(in crate::admin) fn state_of(view: &View, node: &NodeRow) -> String {
+/// Returns the health of `node` and a few words on its state, such as "serving" or "dead".
+pub(in crate::admin) fn state_of(view: &View, node: &NodeRow) -> (Health, String) {
     state(&entry(view, node))
 }
 
@@ -105,34 +106,37 @@ fn entry(view: &View, node: &NodeRow) -> NodeEntry {
     }
 }
 
-/// Returns the text of the STATE column. If several conditions apply, the most severe one is shown.
-fn state(row: &NodeEntry) -> String {
-    match row {
-        NodeEntry { lost: true, .. } => "lost".to_owned(),
-        NodeEntry { dead: true, drained: true, .. } => "dead, drained".to_owned(),
-        NodeEntry { dead: true, .. } => "dead".to_owned(),
-        NodeEntry { is_stale: true, may_be_serving: false, .. } => "unknown".to_owned(),
+/// Returns a node's health and the text of the STATE column. If several conditions apply, the most severe one
+/// is shown.
+fn state(row: &NodeEntry) -> (Health, String) {
+    let (health, text) = match row {
+        NodeEntry { lost: true, .. } => (Health::Bad, "lost"),
+        NodeEntry { dead: true, drained: true, .. } => (Health::Bad, "dead, drained"),
+        NodeEntry { dead: true, .. } => (Health::Bad, "dead"),
+        NodeEntry { is_stale: true, may_be_serving: false, .. } => (Health::Unknown, "unknown"),
         NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), may_be_serving: true, .. } => {
-            "unreachable, may be serving".to_owned()
+            (Health::Bad, "unreachable, may be serving")
         }
-        NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), .. } => "unreachable".to_owned(),
-        NodeEntry { is_silent_and_behind: true, .. } => "unreachable".to_owned(),
+        NodeEntry { heartbeat_age_ms: Some(UNREACHABLE_AFTER_MS..), .. }
+        | NodeEntry { is_silent_and_behind: true, .. } => (Health::Bad, "unreachable"),
         NodeEntry { disk_hangs_ms: DISK_STALL_MS.., .. } => {
-            format!("disk stalled for {}", output::duration(row.disk_hangs_ms))
+            return (Health::Warning, format!("disk stalled for {}", output::duration(row.disk_hangs_ms)));
         }
         NodeEntry { busy_ms: 1.., .. } => {
-            format!("busy in {} for {}", row.busy_command, output::duration(row.busy_ms))
+            let text = format!("busy in {} for {}", row.busy_command, output::duration(row.busy_ms));
+            return (Health::Warning, text);
         }
-        NodeEntry { refused_why, .. } if !refused_why.is_empty() => refused_why.clone(),
-        NodeEntry { shard: Some(_), whole: false, .. } => "syncing".to_owned(),
-        NodeEntry { drained: true, .. } => "drained".to_owned(),
+        NodeEntry { refused_why, .. } if !refused_why.is_empty() => (Health::Warning, refused_why.as_str()),
+        NodeEntry { shard: Some(_), whole: false, .. } => (Health::Warning, "syncing"),
+        NodeEntry { drained: true, .. } => (Health::Warning, "drained"),
         // Match the role too: the meta leader may still count the lease of a former primary.
-        NodeEntry { role: "primary", lease_left_ms: 1.., .. } => "serving".to_owned(),
-        NodeEntry { may_be_serving: true, .. } => "may be serving".to_owned(),
-        NodeEntry { role: "primary", .. } => "no lease".to_owned(),
-        NodeEntry { shard: Some(_), .. } => "in sync".to_owned(),
-        NodeEntry { shard: None, .. } => "unassigned".to_owned(),
-    }
+        NodeEntry { role: "primary", lease_left_ms: 1.., .. } => (Health::Good, "serving"),
+        NodeEntry { may_be_serving: true, .. } => (Health::Unknown, "may be serving"),
+        NodeEntry { role: "primary", .. } => (Health::Bad, "no lease"),
+        NodeEntry { shard: Some(_), .. } => (Health::Good, "in sync"),
+        NodeEntry { shard: None, .. } => (Health::Good, "unassigned"),
+    };
+    (health, text.to_owned())
 }
 
 /// Formats a node's memory use. Anything below 1 MiB is shown as one value, because the node measures
@@ -143,7 +147,7 @@ fn memory(bytes: u64) -> String {
 }
 
 fn cells(row: NodeEntry) -> Vec<String> {
-    let state = state(&row);
+    let (_, state) = state(&row);
     let reported = |text: String| if row.heartbeat_age_ms.is_some() { text } else { "-".to_owned() };
     vec![
         row.address,
@@ -169,7 +173,7 @@ mod tests {
             let mut view = witnessed();
             let report = view.reports.entry(REPLICA).or_default();
             (report.synced_with, report.heartbeat_age_ms) = (None, silent_ms);
-            state(&rows(&view)[1])
+            state(&rows(&view)[1]).1
         };
         assert_eq!([state_after(100), state_after(1200)], ["syncing", "unreachable"]);
     }
@@ -177,7 +181,7 @@ mod tests {
     #[test]
     fn node_stopped_for_maintenance_is_not_shown_as_lost() {
         let stopped = NodeEntry { dead: true, drained: true, ..NodeEntry::default() };
-        assert_eq!(state(&stopped), "dead, drained");
-        assert_eq!(state(&NodeEntry { lost: true, ..stopped }), "lost");
+        assert_eq!(state(&stopped).1, "dead, drained");
+        assert_eq!(state(&NodeEntry { lost: true, ..stopped }).1, "lost");
     }
 }

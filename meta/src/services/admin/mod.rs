@@ -448,7 +448,7 @@ impl v1::admin_server::Admin for AdminService {
         let role = Caller::of(&request)?.role();
         let detailed = usage::detailed_nodes(request.get_ref()).map_err(invalid_argument)?;
         let mut nodes = self.host.usage.read(&detailed, self.host.env.clock.boot());
-        nodes.iter_mut().for_each(|node| usage::hide_data(node, role));
+        nodes.iter_mut().for_each(|node| usage::redact_for_role(node, role));
         Ok(Response::new(v1::UsageReply { nodes }))
     }
 }

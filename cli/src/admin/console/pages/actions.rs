@@ -2,9 +2,10 @@
 
 use super::{Context, Page, parts, strip};
 use crate::admin::console::actions::{Action, Plan, Transcript};
-use crate::admin::console::address::Address;
+use crate::admin::console::page_url::PageUrl;
 use crate::admin::console::session::User;
-use crate::admin::live::Tone;
+use crate::admin::live::Health;
+use crate::admin::prompt::{DRY_RUN_END, NOTHING_TO_DO};
 use crate::output::{Code, Ended, printable};
 use axum::http::StatusCode;
 use maud::{Markup, html};
@@ -20,16 +21,16 @@ pub(in crate::admin::console) fn forbidden(user: &User) -> Page {
 pub(in crate::admin::console) fn not_started(action: &Action, why: &str) -> Page {
     let section = html! {
         h1 { "Nothing was done" }
-        (banner(Tone::Warning, why))
-        p { a.button href=(Address::Plan(action.clone())) { "Make a new plan" } }
+        (banner(Health::Warning, why))
+        p { a.button href=(PageUrl::Plan(action.clone())) { "Make a new plan" } }
     };
     Page::new("Nothing was done", [section])
 }
 
-fn banner(tone: Tone, message: &str) -> Markup {
+fn banner(health: Health, message: &str) -> Markup {
     html! {
-        div.banner.(parts::class(tone)) role="status" {
-            (parts::symbol(tone))
+        div.banner.(parts::class(health)) role="status" {
+            (parts::symbol(health))
             div { @for line in parts::capitalised(message).lines() { p { (parts::prose(line)) } } }
         }
     }
@@ -51,14 +52,12 @@ pub(in crate::admin::console) fn plan(action: &Action, plan: Result<Plan, String
         Err(why) => return not_started(action, &why),
     };
     let is_possible = transcript.ended == Some(Ended::Success);
-    let is_needed = !transcript.lines.iter().any(|line| line.starts_with("nothing to do"));
+    let is_needed = !transcript.lines.iter().any(|line| line.starts_with(NOTHING_TO_DO));
     let query = serde_urlencoded::to_string(action).unwrap_or_default();
-    let fields: Vec<(String, String)> = serde_urlencoded::from_str(&query).unwrap_or_default();
     let content = html! {
-        @if !transcript.lines.is_empty() { (output("Plan", transcript.lines.iter().filter(|line| *line != "nothing was done"))) }
-        @if let Some(ended) = transcript.ended.as_ref().filter(|_| !is_possible) { (banner(Tone::Bad, ended.why())) }
-        form.confirm method="post" action="/run" {
-            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+        @if !transcript.lines.is_empty() { (output("Plan", transcript.lines.iter().filter(|line| *line != DRY_RUN_END))) }
+        @if let Some(ended) = transcript.ended.as_ref().filter(|_| !is_possible) { (banner(Health::Bad, ended.why())) }
+        form.confirm method="post" action={ "/run?" (query) } {
             input type="hidden" name="index" value=(index);
             @if is_possible && is_needed {
                 button.primary { (transcript.title) }
@@ -82,16 +81,17 @@ pub(in crate::admin::console) fn job(
 ) -> Page {
     let Some(transcript) = transcript else {
         return Page::missing(
-            "This console does not remember the action. The history shows what it has changed.",
+            "This meta server does not know the action: another server has run it, or this one has restarted since. \
+             The history shows what it has changed.",
         );
     };
     let state = match &transcript.ended {
-        None => banner(Tone::Unknown, "Running. It goes on if you leave this page."),
-        Some(Ended::Success) => banner(Tone::Good, "Done."),
+        None => banner(Health::Unknown, "Running. It goes on if you leave this page."),
+        Some(Ended::Success) => banner(Health::Good, "Done."),
         Some(Ended::Failure { code: Code::Unknown | Code::Interrupted, message }) => {
-            banner(Tone::Warning, message)
+            banner(Health::Warning, message)
         }
-        Some(failed) => banner(Tone::Bad, failed.why()),
+        Some(failed) => banner(Health::Bad, failed.why()),
     };
     let interrupt = html! {
         @if transcript.ended.is_none() {

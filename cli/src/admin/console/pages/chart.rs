@@ -1,7 +1,7 @@
 //! A line chart of usage samples over up to 15 minutes.
 
 use capstan_proto::rpc::v1;
-use capstan_proto::usage::HISTORY_STEP;
+use capstan_proto::usage::SAMPLE_INTERVAL;
 use maud::{Markup, html};
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ const HEIGHT: f64 = 100.0;
 /// The times that a chart can cover. The shortest one that has all samples is used.
 const SPANS_MINUTES: [u64; 3] = [1, 5, 15];
 /// A line is broken where two samples are further apart than this.
-const GAP_MS: u64 = 5 * HISTORY_STEP.as_millis() as u64 / 2;
+const GAP_MS: u64 = 5 * SAMPLE_INTERVAL.as_millis() as u64 / 2;
 /// The number of line styles.
 const STYLES: usize = 4;
 
@@ -48,7 +48,7 @@ impl Series<'_> {
     fn points(&self) -> Vec<(u64, u64)> {
         let usage = self.usage;
         let now_ms = usage.current.map_or(0, |current| current.time_ms).saturating_add(usage.age_ms);
-        let samples = usage.history.iter().chain(&usage.current);
+        let samples = usage.samples.iter().chain(&usage.current);
         samples
             .filter_map(|sample| Some((now_ms.checked_sub(sample.time_ms)?, (self.figure)(sample)?)))
             .collect()
@@ -67,7 +67,8 @@ pub(super) fn span_minutes<'a>(reports: impl Iterator<Item = &'a v1::NodeUsage>)
 pub(super) fn chart(
     title: &str,
     series: &[Series<'_>],
-    (format, scale): (fn(u64) -> String, Scale),
+    format: fn(u64) -> String,
+    scale: Scale,
     minutes: u64,
 ) -> Markup {
     let span_ms = minutes * 60_000;
@@ -127,9 +128,9 @@ mod tests {
     #[test]
     fn line_is_placed_by_the_age_of_its_report_and_broken_at_a_gap() {
         let sample = |(time_ms, commands)| v1::UsageSample { time_ms, commands, ..Default::default() };
-        let history = [(10_000, 0), (15_000, 50), (35_000, 100)].map(sample).into();
+        let samples = [(10_000, 0), (15_000, 50), (35_000, 100)].map(sample).into();
         let usage = v1::NodeUsage {
-            history,
+            samples,
             current: Some(sample((40_000, 100))),
             age_ms: 30_000,
             ..Default::default()

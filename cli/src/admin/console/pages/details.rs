@@ -3,9 +3,9 @@
 use super::chart::{self, Scale, Series};
 use super::{Context, Page, history, lists, parts, strip};
 use crate::admin::console::actions::{Action, Verb};
-use crate::admin::console::address::{Address, HistoryQuery};
+use crate::admin::console::page_url::{HistoryQuery, PageUrl};
 use crate::admin::live::nodes::NodeLine;
-use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::live::{Health, Picture, figures};
 use crate::admin::view::{self, Role};
 use crate::output::printable;
 use crate::time;
@@ -31,13 +31,13 @@ pub(in crate::admin::console) fn shard(context: Context<'_>, number: u32, report
         return Page::missing("The cluster has no such shard.");
     };
     let members = Vec::from_iter(picture.nodes.iter().filter(|line| line.shard == Some(number)).cloned());
-    let ((tone, words), runs) = (lists::shard_state(picture, shard, &members), topology.runs_of(shard.id));
+    let ((health, words), runs) = (lists::shard_state(picture, shard, &members), topology.runs_of(shard.id));
     let heading = html! {
         div.heading {
             div {
                 h1 { "Shard " (number) }
                 p.muted {
-                    (parts::state(tone, &words)) " · epoch " (shard.epoch.0) " · " (figures::exact(view::count(&runs) as u64))
+                    (parts::state(health, &words)) " · epoch " (shard.epoch.0) " · " (figures::exact(view::count(&runs) as u64))
                     " slots: " (view::runs(&runs[..runs.len().min(RUNS_SHOWN)])) @if runs.len() > RUNS_SHOWN { " …" }
                 }
             }
@@ -57,8 +57,8 @@ pub(in crate::admin::console) fn shard(context: Context<'_>, number: u32, report
         div.thin { (strip::current(picture, None, |other| other.id != shard.id)) }
         (parts::table("Nodes of the shard", &lists::node_head(None), &rows))
     };
-    let findings =
-        parts::findings(picture, picture.findings.iter().filter(|(_, finding)| is_about(&finding.about)));
+    let own = picture.findings.iter().filter(|(_, finding)| is_about(&finding.about));
+    let findings = parts::findings(picture, own, &PageUrl::Shard(number));
     let top = [heading, findings, parts::card("Slots and nodes", &html! {}, &nodes)];
     let rest =
         measurements(context, &members, reports).into_iter().chain([events(picture, &shard.id.to_string())]);
@@ -76,15 +76,15 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
             div {
                 h1 { "Node " (line.address) }
                 p.muted {
-                    (parts::state(line.tone, &line.state)) " · " (lists::role(line)) " · on "
-                    a href=(parts::host_address(&line.host)) { (line.host) }
+                    (parts::state(line.health, &line.state)) " · " (lists::role(line)) " · on "
+                    a href=(parts::host_page(&line.host)) { (line.host) }
                     @if !line.host_name.is_empty() { " (" (line.host_name) ")" }
                     " · version " (line.software) " · id " code { (view::short(id)) }
                 }
             }
             div.tools {
                 a.button href={ "/search?q=" (id) } { "Why this role?" }
-                @if line.role == Role::Replica && line.tone != Tone::Bad {
+                @if line.role == Role::Replica && line.health != Health::Bad {
                     (parts::action(context, "Promote", Action { shard: line.shard, ..with_node(Verb::Failover) }))
                 }
                 @if picture.view.topology.drained.contains(&id) {
@@ -96,11 +96,12 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
         }
     };
     let figure = |of: fn(v1::UsageSample) -> u64, format| figures::or_unknown(line.sample.map(of), format);
-    let limit = reports.get(&id).map(|usage| usage.memory_max_bytes).filter(|bytes| *bytes > 0);
+    let limit = reports.get(&id).map(|usage| usage.memory_max_bytes);
+    let limit_text = |bytes| if bytes == 0 { "none".to_owned() } else { figures::bytes(bytes) };
     let tiles = parts::tiles(&[
         ("Keys", figure(|sample| sample.keys, figures::count)),
         ("Memory", figure(|sample| sample.memory_bytes, figures::bytes)),
-        ("Memory limit", limit.map_or_else(|| "none".to_owned(), figures::bytes)),
+        ("Memory limit", figures::or_unknown(limit, limit_text)),
         ("Clients", figure(|sample| sample.clients, figures::count)),
         ("Lease", line.lease.to_owned()),
     ]);
@@ -108,7 +109,7 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
         .findings
         .iter()
         .filter(|(_, finding)| [&line.address, &line.host].contains(&&printable(&finding.about)));
-    let top = [heading, parts::findings(picture, own), tiles];
+    let top = [heading, parts::findings(picture, own, &PageUrl::Node(id)), tiles];
     let rest = measurements(context, std::slice::from_ref(line), reports)
         .into_iter()
         .chain([events(picture, &id.to_string())]);
@@ -119,7 +120,7 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
 fn measurements(context: Context<'_>, lines: &[NodeLine], reports: &Reports) -> [Markup; 2] {
     let measured = Vec::from_iter(lines.iter().filter_map(|line| Some((line, reports.get(&line.id)?))));
     if measured.is_empty() {
-        let text = "No figures have arrived in the last 15 minutes. Nodes send them from release 0.4.0 on.";
+        let text = "No meta server has returned figures from the last 15 minutes.";
         return [html! { p.card.muted.blank { (text) } }, html! {}];
     }
     [
@@ -134,7 +135,7 @@ fn charts(measured: &Measured<'_>) -> Markup {
     let of_each = |title: &str, figure: Figure, format| {
         let series =
             measured.iter().map(|(line, usage)| Series { name: line.address.clone(), usage, figure });
-        chart::chart(title, &Vec::from_iter(series), (format, Scale::Linear), minutes)
+        chart::chart(title, &Vec::from_iter(series), format, Scale::Linear, minutes)
     };
     let percentiles: [(&str, Figure); 3] = [
         ("p50", |sample| Some(sample.p50_ns).filter(|nanos| *nanos > 0)),
@@ -144,11 +145,14 @@ fn charts(measured: &Measured<'_>) -> Markup {
     let latency = measured.first().into_iter().flat_map(|(_, usage)| {
         percentiles.map(|(name, figure)| Series { name: name.to_owned(), usage, figure })
     });
-    let latency_title = if measured.len() > 1 { "Execution time on the primary" } else { "Execution time" };
+    let latency_title = match measured {
+        [(first, _), _, ..] => format!("Execution time on {}", first.address),
+        _ => "Execution time".to_owned(),
+    };
     html! {
         div.charts {
             (of_each("Commands per second", |sample| Some(sample.commands), figures::count))
-            (chart::chart(latency_title, &Vec::from_iter(latency), (figures::nanos, Scale::Logarithmic), minutes))
+            (chart::chart(&latency_title, &Vec::from_iter(latency), figures::nanos, Scale::Logarithmic, minutes))
             (of_each("Memory", |sample| Some(sample.memory_bytes), figures::bytes))
             (of_each("Replica lag, at most", |sample| sample.lag_ms, figures::millis))
             (of_each("Longest disk write or fsync", |sample| sample.disk_us, figures::micros))
@@ -226,6 +230,6 @@ fn printable_bytes(bytes: &[u8]) -> String {
 /// Returns the latest events about the shard or node with this id.
 fn events(picture: &Picture, id: &str) -> Markup {
     let own = picture.events.iter().rev().filter(|event| event.subject.contains(id)).take(EVENTS_SHOWN);
-    let all = Address::History(HistoryQuery { about: Some(id.to_owned()), ..HistoryQuery::default() });
+    let all = PageUrl::History(HistoryQuery { about: Some(id.to_owned()), ..HistoryQuery::default() });
     parts::card("Latest events", &html! { a href=(all) { "All its events" } }, &history::events(picture, own))
 }

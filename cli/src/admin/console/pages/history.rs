@@ -1,9 +1,9 @@
 //! The timeline of events, and the page of one event with the slot map at its version.
 
 use super::{Context, Page, parts, strip};
-use crate::admin::console::address::{Address, HistoryQuery};
+use crate::admin::console::page_url::{HistoryQuery, PageUrl};
 use crate::admin::live::timeline::{self, FailoverStep, Topic};
-use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::live::{Health, Picture, figures};
 use crate::admin::monitoring::history::who_in_text;
 use crate::admin::view::{self, View};
 use crate::admin::{history_text, names};
@@ -30,12 +30,13 @@ pub(super) fn events<'a>(picture: &Picture, events: impl Iterator<Item = &'a v1:
             ol.events {
                 @for ((_, clock), event) in of_day {
                     @let topic = Topic::of(event).name();
+                    @let (sentence, author) = (sentence(&picture.view, event), author(&picture.view, event));
                     li.key-event[timeline::is_promotion(event)] {
                         time { (clock) }
                         span.topic.(topic) { (topic) }
                         div {
-                            a href=(Address::Event(timeline::index(event))) { (sentence(&picture.view, event)) }
-                            span.muted.author { " by " (author(&picture.view, event)) }
+                            a href=(PageUrl::Event(timeline::index(event))) { (sentence) }
+                            @if !sentence.ends_with(&format!("by {author}")) { span.muted.author { " · by " (author) } }
                             (loss(event))
                         }
                     }
@@ -56,30 +57,30 @@ fn author(view: &View, event: &v1::HistoryEvent) -> String {
 /// Returns what a promotion means for acknowledged writes, or nothing for any other event.
 fn loss(event: &v1::HistoryEvent) -> Markup {
     let Some((loss, text)) = Loss::of(event).zip(history_text::loss(event)) else { return html! {} };
-    let tone = match loss {
-        Loss::None => Tone::Good,
-        Loss::Possible { .. } => Tone::Warning,
-        Loss::All { .. } => Tone::Bad,
+    let health = match loss {
+        Loss::None => Health::Good,
+        Loss::Possible { .. } => Health::Warning,
+        Loss::All { .. } => Health::Bad,
     };
-    html! { p.loss { (parts::state(tone, &parts::capitalised(&text))) } }
+    html! { p.loss { (parts::state(health, &parts::capitalised(&text))) } }
 }
 
 pub(in crate::admin::console) fn list(context: Context<'_>, query: &HistoryQuery) -> Page {
     let (picture, view) = (context.picture, &context.picture.view);
     let wanted = query.q.as_deref().unwrap_or_default().trim().to_lowercase();
-    let is_wanted = |event: &&v1::HistoryEvent| {
+    let text_of = |event| format!("{} {}", sentence(view, event), author(view, event)).to_lowercase();
+    let texts = || picture.search_texts.get_or_init(|| picture.events.iter().map(text_of).collect());
+    let is_wanted = |(at, event): &(usize, &v1::HistoryEvent)| {
         query.before.is_none_or(|before| timeline::index(event) < before)
-            && query.topic.is_none_or(|topic| topic == Topic::of(event))
             && query.about.as_ref().is_none_or(|id| event.subject.contains(id))
-            && (wanted.is_empty()
-                || format!("{} {}", sentence(view, event), author(view, event))
-                    .to_lowercase()
-                    .contains(&wanted))
+            && (wanted.is_empty() || texts().get(*at).is_some_and(|text| text.contains(&wanted)))
+            && query.topic.is_none_or(|topic| topic == Topic::of(event))
     };
-    let mut found = Vec::from_iter(picture.events.iter().rev().filter(is_wanted).take(EVENTS_PER_PAGE + 1));
+    let found = picture.events.iter().enumerate().rev().filter(is_wanted).map(|(_, event)| event);
+    let mut found = Vec::from_iter(found.take(EVENTS_PER_PAGE + 1));
     let next_index = found.get(EVENTS_PER_PAGE).map(|event| timeline::index(event));
     found.truncate(EVENTS_PER_PAGE);
-    let with = |topic, before| Address::History(HistoryQuery { topic, before, ..query.clone() });
+    let with = |topic, before| PageUrl::History(HistoryQuery { topic, before, ..query.clone() });
     let subject = query.about.as_deref().map(|id| printable(&names::replace_ids(view, id)));
     let heading = html! {
         div.heading {
@@ -122,7 +123,7 @@ pub(in crate::admin::console) fn event(context: Context<'_>, index: u64, past: R
     let event = &picture.events[at];
     let neighbour = |at: Option<usize>, text: &str| {
         let found = at.and_then(|at| picture.events.get(at));
-        html! { @if let Some(event) = found { a.button href=(Address::Event(timeline::index(event))) { (text) } } }
+        html! { @if let Some(event) = found { a.button href=(PageUrl::Event(timeline::index(event))) { (text) } } }
     };
     let heading = html! {
         div.heading {
@@ -192,7 +193,7 @@ fn slot_map(event: &v1::HistoryEvent, past: Result<View, String>) -> Markup {
     let rows = html! {
         @for shard in shards.iter().take(PAST_SHARDS_MAX) {
             tr {
-                td { a href=(Address::Shard(shard.number)) { "Shard " (shard.number) } }
+                td { a href=(PageUrl::Shard(shard.number)) { "Shard " (shard.number) } }
                 td { (parts::node_link(&view, shard.primary)) }
                 td.wide { @for replica in &shard.replicas { (parts::node_link(&view, *replica)) " " } }
                 td.figure { (figures::exact(view::count(&view.topology.runs_of(shard.id)) as u64)) }
@@ -202,13 +203,13 @@ fn slot_map(event: &v1::HistoryEvent, past: Result<View, String>) -> Markup {
     };
     let command = format!("capstan topology --at {}", view.topology.version);
     let content = html! {
-        (strip::owners(&view, |_| false, |_| false)) (strip::axis())
+        (strip::owners(&view, |_| Health::Good, |_| false)) (strip::axis())
         @if !shards.is_empty() { (parts::table("Shards at that version", &head, &rows)) }
         @if shards.len() > PAST_SHARDS_MAX { p.muted { code { (command) } " lists all " (shards.len()) " shards." } }
     };
     parts::card(
         "Slot map after this event",
-        &html! { span.muted { "cluster state " (view.topology.version) } },
+        &html! { span.muted { "state version " (view.topology.version) } },
         &content,
     )
 }

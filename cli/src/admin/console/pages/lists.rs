@@ -2,11 +2,11 @@
 
 use super::{Context, Page, parts};
 use crate::admin::console::actions::{Action, Verb};
-use crate::admin::console::address::{Address, ListQuery};
+use crate::admin::console::page_url::{ListQuery, PageUrl};
 use crate::admin::live::nodes::{self, NodeLine, Totals};
-use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::live::{Health, Picture, figures};
 use crate::admin::view::{self, Role};
-use crate::args::monitoring::NodeOrder;
+use crate::args::monitoring::NodeColumn;
 use crate::output::printable;
 use capstan_proto::topology::ShardRow;
 use maud::{Markup, html};
@@ -15,34 +15,37 @@ use maud::{Markup, html};
 const ROWS_PER_PAGE: usize = 50;
 
 /// The columns of figures, with their headers, and whether a narrow screen leaves them out.
-const FIGURES: [(NodeOrder, &str, bool); 5] = [
-    (NodeOrder::Commands, "Commands/s", false),
-    (NodeOrder::Latency, "p99", true),
-    (NodeOrder::Memory, "Memory", true),
-    (NodeOrder::Lag, "Lag", false),
-    (NodeOrder::Disk, "Disk", true),
+const FIGURES: [(NodeColumn, &str, bool); 5] = [
+    (NodeColumn::Commands, "Commands/s", false),
+    (NodeColumn::Latency, "p99", true),
+    (NodeColumn::Memory, "Memory", true),
+    (NodeColumn::Lag, "Lag", false),
+    (NodeColumn::Disk, "Disk", true),
 ];
+
+/// The number of columns in a table of nodes: the figures, and node, state, role, lease and version.
+pub(super) const NODE_COLUMNS: usize = FIGURES.len() + 5;
 
 /// Returns the header of a table of nodes. With a `query`, its cells are links that sort.
 pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
-    let cell = |column: NodeOrder, name: &str, (is_figure, is_wide): (bool, bool)| {
+    let cell = |column: NodeColumn, name: &str, (is_figure, is_hidden_when_narrow): (bool, bool)| {
         let is_sorted = query.is_some_and(|query| query.sort.unwrap_or_default() == column);
         let direction = if is_figure { "descending" } else { "ascending" };
         html! {
-            th.figure[is_figure].wide[is_wide] aria-sort=[is_sorted.then_some(direction)] {
+            th.figure[is_figure].wide[is_hidden_when_narrow] aria-sort=[is_sorted.then_some(direction)] {
                 @match query {
-                    Some(query) => a href=(Address::Nodes(ListQuery { sort: Some(column), from: None, ..query.clone() })) { (name) },
+                    Some(query) => a href=(PageUrl::Nodes(ListQuery { sort: Some(column), from: None, ..query.clone() })) { (name) },
                     None => (name),
                 }
             }
         }
     };
     html! {
-        @for (column, name) in [(NodeOrder::Address, "Node"), (NodeOrder::State, "State"), (NodeOrder::Shard, "Role")] {
+        @for (column, name) in [(NodeColumn::Address, "Node"), (NodeColumn::State, "State"), (NodeColumn::Shard, "Role")] {
             (cell(column, name, (false, false)))
         }
         th.wide { "Lease" }
-        @for (column, name, is_wide) in FIGURES { (cell(column, name, (true, is_wide))) }
+        @for (column, name, is_hidden_when_narrow) in FIGURES { (cell(column, name, (true, is_hidden_when_narrow))) }
         th.figure.wide { "Version" }
     }
 }
@@ -50,11 +53,11 @@ pub(super) fn node_head(query: Option<&ListQuery>) -> Markup {
 pub(super) fn node_row(line: &NodeLine) -> Markup {
     html! {
         tr {
-            td { a href=(Address::Node(line.id)) { (line.address) } }
-            td { (parts::state(line.tone, &line.state)) }
+            td { a href=(PageUrl::Node(line.id)) { (line.address) } }
+            td { (parts::state(line.health, &line.state)) }
             td { (role(line)) }
             td.wide { (line.lease) }
-            @for (column, _, is_wide) in FIGURES { td.figure.wide[is_wide] { (line.cell(column)) } }
+            @for (column, _, is_hidden_when_narrow) in FIGURES { td.figure.wide[is_hidden_when_narrow] { (line.cell(column)) } }
             td.figure.wide { (line.software) }
         }
     }
@@ -66,7 +69,7 @@ pub(super) fn role(line: &NodeLine) -> Markup {
         span.primary[line.role == Role::Primary] { (line.role.name()) }
         @if let Some(number) = line.shard {
             span.wide { " of " } span.narrow { ", " }
-            a.inline href=(Address::Shard(number)) { span.wide { "shard " } span.narrow { "#" } (number) }
+            a.inline href=(PageUrl::Shard(number)) { span.wide { "shard " } span.narrow { "#" } (number) }
         }
     }
 }
@@ -108,20 +111,20 @@ pub(in crate::admin::console) fn nodes(context: Context<'_>, query: &ListQuery) 
     };
     let rows = html! { @for line in page_of(&lines, query) { (node_row(line)) } };
     let table = html! {
-        section.card { (parts::table("Nodes", &node_head(Some(query)), &rows)) (pager(lines.len(), query, Address::Nodes)) }
+        section.card { (parts::table("Nodes", &node_head(Some(query)), &rows)) (pager(lines.len(), query, PageUrl::Nodes)) }
     };
     Page::new(title, [heading, table])
 }
 
 /// Returns the state of a shard whose nodes are `members`.
-pub(super) fn shard_state(picture: &Picture, shard: &ShardRow, members: &[NodeLine]) -> (Tone, String) {
-    let worst = members.iter().filter(|line| line.tone < Tone::Unknown).min_by_key(|line| line.tone);
-    match (picture.service(shard), worst) {
-        _ if shard.phase.planned().is_some() => (Tone::Warning, "failing over".to_owned()),
-        (Tone::Bad, _) => (Tone::Bad, "not served".to_owned()),
-        (Tone::Good, None) => (Tone::Good, "served".to_owned()),
-        (Tone::Good, Some(line)) => (Tone::Warning, format!("{}: {}", line.role.name(), line.state)),
-        (Tone::Warning | Tone::Unknown, _) => (Tone::Unknown, "may be served".to_owned()),
+pub(super) fn shard_state(picture: &Picture, shard: &ShardRow, members: &[NodeLine]) -> (Health, String) {
+    let worst = members.iter().filter(|line| line.health < Health::Unknown).min_by_key(|line| line.health);
+    match (picture.serving_status(shard), worst) {
+        _ if shard.phase.planned().is_some() => (Health::Warning, "failing over".to_owned()),
+        (Health::Bad, _) => (Health::Bad, "not served".to_owned()),
+        (Health::Good, None) => (Health::Good, "served".to_owned()),
+        (Health::Good, Some(line)) => (Health::Warning, format!("{}: {}", line.role.name(), line.state)),
+        (Health::Warning | Health::Unknown, _) => (Health::Unknown, "may be served".to_owned()),
     }
 }
 
@@ -135,25 +138,25 @@ pub(in crate::admin::console) fn shards(context: Context<'_>, query: &ListQuery)
     let mut shards = Vec::from_iter(picture.nodes.chunk_by(|a, b| a.shard == b.shard).filter_map(with_state));
     let is_paged = shards.len() > ROWS_PER_PAGE;
     if is_paged {
-        shards.sort_by_key(|((tone, _), ..)| *tone);
+        shards.sort_by_key(|((health, _), ..)| *health);
     }
     let head = html! {
-        th { "Shard" } th { "State" } th { "Primary" } th.figure.wide { "Replicas" } th.figure { "Slots" }
+        th { "Shard" } th { "State" } th { "Primary" } th.figure.wide { "Replicas up" } th.figure { "Slots" }
         th.figure { "Commands/s" } th.figure.wide { "Keys" } th.figure.wide { "Memory" } th.figure.wide { "Epoch" }
     };
     let rows = html! {
-        @for ((tone, words), shard, members) in page_of(&shards, query) {
+        @for ((health, words), shard, members) in page_of(&shards, query) {
             @let totals = Totals::of(members);
-            @let known = |figure| Some(figure).filter(|_| members[0].sample.is_some());
+            @let up = members.iter().filter(|line| line.role != Role::Primary && line.is_up()).count();
             tr {
-                td { a href=(Address::Shard(shard.number)) { "Shard " (shard.number) } }
-                td { (parts::state(*tone, words)) }
+                td { a href=(PageUrl::Shard(shard.number)) { "Shard " (shard.number) } }
+                td { (parts::state(*health, words)) }
                 td { (parts::node_link(&picture.view, shard.primary)) }
-                td.figure.wide { (shard.replicas.len()) }
+                td.figure.wide { @if up < shard.replicas.len() { (up) " of " } (shard.replicas.len()) }
                 td.figure { (figures::exact(view::count(&topology.runs_of(shard.id)) as u64)) }
-                td.figure { (figures::or_unknown(known(totals.commands), figures::count)) }
-                td.figure.wide { (figures::or_unknown(known(totals.keys), figures::count)) }
-                td.figure.wide { (figures::or_unknown(known(totals.memory_bytes), figures::bytes)) }
+                td.figure { (figures::or_unknown(totals.commands, figures::count)) }
+                td.figure.wide { (figures::or_unknown(totals.keys, figures::count)) }
+                td.figure.wide { (figures::or_unknown(totals.memory_bytes, figures::bytes)) }
                 td.figure.wide { (shard.epoch.0) }
             }
         }
@@ -164,7 +167,7 @@ pub(in crate::admin::console) fn shards(context: Context<'_>, query: &ListQuery)
             div.tools { (parts::action(context, "Rebalance", Action::new(Verb::Rebalance))) }
         }
     };
-    let table = html! { section.card { (parts::table("Shards", &head, &rows)) (pager(shards.len(), query, Address::Shards)) } };
+    let table = html! { section.card { (parts::table("Shards", &head, &rows)) (pager(shards.len(), query, PageUrl::Shards)) } };
     Page::new("Shards", [heading, table])
 }
 
@@ -178,7 +181,7 @@ fn page_of<'a, T>(rows: &'a [T], query: &ListQuery) -> impl Iterator<Item = &'a 
 }
 
 /// Returns the links to the other pages of a list with `count` rows.
-fn pager(count: usize, query: &ListQuery, address: fn(ListQuery) -> Address) -> Markup {
+fn pager(count: usize, query: &ListQuery, address: fn(ListQuery) -> PageUrl) -> Markup {
     let first = first_row(count, query);
     let link = |from: usize, text: &str| html! { a.button href=(address(ListQuery { from: Some(from), ..query.clone() })) { (text) } };
     html! {

@@ -6,7 +6,7 @@
 pub(super) mod actions;
 mod chart;
 pub(super) mod details;
-pub(super) mod frame;
+pub(super) mod document;
 pub(super) mod history;
 pub(super) mod lists;
 pub(super) mod overview;
@@ -38,6 +38,12 @@ pub(super) struct Page {
 impl Page {
     fn new(title: impl Into<String>, sections: impl Into<Vec<Markup>>) -> Self {
         Self { status: StatusCode::OK, title: title.into(), sections: sections.into() }
+    }
+
+    /// Returns the page that stands for any other until the cluster state has been read.
+    pub(super) fn without_state(reason: &str) -> Self {
+        let section = html! { h1 { "The cluster state cannot be read" } p { (parts::prose(&parts::capitalised(reason))) } };
+        Self::new("No cluster state", [section])
     }
 
     /// Returns the page for something that does not exist.

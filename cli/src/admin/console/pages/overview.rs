@@ -2,12 +2,12 @@
 
 use super::{Context, Page, history, lists, parts, strip};
 use crate::admin::console::actions::{Action, Verb};
-use crate::admin::console::address::{Address, StripQuery};
+use crate::admin::console::page_url::{PageUrl, StripQuery};
 use crate::admin::live::nodes::{self, NodeLine, Totals};
 use crate::admin::live::slots::Measure;
-use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::live::{Health, Picture, figures};
 use crate::admin::view::DISK_STALL_MS;
-use crate::args::monitoring::NodeOrder;
+use crate::args::monitoring::NodeColumn;
 use crate::output::{counted, printable};
 use capstan_proto::rpc::v1;
 use maud::{Markup, html};
@@ -27,14 +27,14 @@ pub(in crate::admin::console) fn page(
     let picture = context.picture;
     let running = html! {
         @for (number, title) in running.iter().filter(|_| context.user.may_act()) {
-            p.banner { span { "This console is running an action: " a href=(Address::Job(*number)) { (title) } } }
+            p.banner { span { "This console is running an action: " a href=(PageUrl::Job(*number)) { (title) } } }
         }
     };
     let latest = history::events(picture, picture.events.iter().rev().take(EVENTS_SHOWN));
     let sections = [
         verdict(picture),
         running,
-        parts::findings(picture, picture.findings.iter()),
+        parts::findings(picture, picture.findings.iter(), &PageUrl::Overview(query)),
         totals(picture),
         slots(context, query.by),
         hosts(context),
@@ -45,17 +45,17 @@ pub(in crate::admin::console) fn page(
 }
 
 fn verdict(picture: &Picture) -> Markup {
-    let (tone, sentence) = &picture.verdict;
+    let (health, sentence) = &picture.verdict;
     let topology = &picture.view.topology;
     html! {
-        div.verdict.(parts::class(*tone)) {
-            (parts::symbol(*tone))
+        div.verdict.(parts::class(*health)) {
+            (parts::symbol(*health))
             div {
                 h1 aria-live="polite" { (sentence) }
                 p.muted {
                     (counted(topology.shards.len() as u64, "shard")) " · "
                     (counted(topology.nodes.len() as u64, "node")) " on "
-                    (counted(nodes::by_host(picture).len() as u64, "host")) " · cluster state "
+                    (counted(nodes::by_host(picture).len() as u64, "host")) " · state version "
                     span data-version=(topology.version.index) { (topology.version) }
                 }
             }
@@ -66,10 +66,10 @@ fn verdict(picture: &Picture) -> Markup {
 fn totals(picture: &Picture) -> Markup {
     let totals = Totals::of(&picture.nodes);
     parts::tiles(&[
-        ("Commands per second", figures::count(totals.commands)),
+        ("Commands per second", figures::or_unknown(totals.commands, figures::count)),
         ("Highest p99", figures::or_unknown(totals.p99_ns, figures::nanos)),
-        ("Keys", figures::count(totals.keys)),
-        ("Memory of primaries", figures::bytes(totals.memory_bytes)),
+        ("Keys", figures::or_unknown(totals.keys, figures::count)),
+        ("Memory of primaries", figures::or_unknown(totals.memory_bytes, figures::bytes)),
         ("Nodes up", format!("{} of {}", totals.nodes_up, picture.nodes.len())),
     ])
 }
@@ -78,7 +78,7 @@ fn slots(context: Context<'_>, chosen: Option<Measure>) -> Markup {
     let tools = html! {
         nav.switch aria-label="What the strip shows" {
             @for by in [None].into_iter().chain(Measure::ALL.map(Some)) {
-                a href={ (Address::Overview(StripQuery { by })) "#slots" } aria-current=[(by == chosen).then_some("true")] {
+                a href={ (PageUrl::Overview(StripQuery { by })) "#slots" } aria-current=[(by == chosen).then_some("true")] {
                     (parts::capitalised(by.map_or("shards", Measure::name)))
                 }
             }
@@ -94,7 +94,7 @@ fn hosts(context: Context<'_>) -> Markup {
     if context.picture.nodes.len() <= NODE_ROWS_MAX {
         let rows = html! {
             @for lines in &hosts {
-                tr.group { th colspan="10" scope="colgroup" { (host_name(lines[0])) } }
+                tr.group { th colspan=(lists::NODE_COLUMNS) scope="colgroup" { (host_name(lines[0])) } }
                 @for line in lines { (lists::node_row(line)) }
             }
         };
@@ -104,13 +104,13 @@ fn hosts(context: Context<'_>) -> Markup {
             &parts::table("Nodes by host", &lists::node_head(None), &rows),
         );
     }
-    let worst = |lines: &[&NodeLine]| lines.iter().map(|line| line.tone).min().unwrap_or(Tone::Good);
+    let worst = |lines: &[&NodeLine]| lines.iter().map(|line| line.health).min().unwrap_or(Health::Good);
     hosts.sort_by_key(|lines| worst(lines));
     let tiles = html! {
         ul.hosts {
             @for lines in hosts.iter().take(HOST_TILES_MAX) {
-                @let troubled = lines.iter().filter(|line| line.tone < Tone::Unknown).count();
-                @let commands = lines.iter().filter_map(|line| line.figure(NodeOrder::Commands)).fold(0, u64::saturating_add);
+                @let troubled = lines.iter().filter(|line| line.health < Health::Unknown).count();
+                @let commands = lines.iter().filter_map(|line| line.figure(NodeColumn::Commands)).fold(0, u64::saturating_add);
                 li.(parts::class(worst(lines))) {
                     (parts::symbol(worst(lines))) (host_name(lines[0]))
                     span.muted {
@@ -128,17 +128,17 @@ fn hosts(context: Context<'_>) -> Markup {
 }
 
 fn host_name(line: &NodeLine) -> Markup {
-    html! { a href=(parts::host_address(&line.host)) { (line.host) @if !line.host_name.is_empty() { " (" (line.host_name) ")" } } }
+    html! { a href=(parts::host_page(&line.host)) { (line.host) @if !line.host_name.is_empty() { " (" (line.host_name) ")" } } }
 }
 
 fn meta_group(picture: &Picture) -> Markup {
     let group = &picture.group;
     let state = |member: &v1::Member| match member {
-        v1::Member { reachable: false, .. } => (Tone::Bad, "unreachable".to_owned()),
-        v1::Member { disk_hangs_ms: DISK_STALL_MS.., .. } => (Tone::Bad, "disk stalled".to_owned()),
-        _ if !group.quorum => (Tone::Warning, "no quorum".to_owned()),
-        v1::Member { lag: lag @ 1.., .. } => (Tone::Warning, format!("{lag} behind")),
-        _ => (Tone::Good, "up to date".to_owned()),
+        v1::Member { reachable: false, .. } => (Health::Bad, "unreachable".to_owned()),
+        v1::Member { disk_hangs_ms: DISK_STALL_MS.., .. } => (Health::Bad, "disk stalled".to_owned()),
+        _ if !group.quorum => (Health::Warning, "no quorum".to_owned()),
+        v1::Member { lag: lag @ 1.., .. } => (Health::Warning, format!("{lag} behind")),
+        _ => (Health::Good, "up to date".to_owned()),
     };
     let role = |member: &v1::Member| match (member.leader && group.quorum, member.voter) {
         (true, _) => "leader",
@@ -148,10 +148,10 @@ fn meta_group(picture: &Picture) -> Markup {
     let head = html! { th { "Server" } th { "Address" } th { "Role" } th { "State" } th.wide { "Version" } };
     let rows = html! {
         @for member in &group.members {
-            @let (tone, words) = state(member);
+            @let (health, words) = state(member);
             tr {
                 td { (member.id) } td { (printable(&member.address)) } td { (role(member)) }
-                td { (parts::state(tone, &words)) } td.wide { (printable(&member.software)) }
+                td { (parts::state(health, &words)) } td.wide { (printable(&member.software)) }
             }
         }
     };

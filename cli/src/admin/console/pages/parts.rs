@@ -2,9 +2,9 @@
 
 use super::Context;
 use crate::admin::console::actions::Action;
-use crate::admin::console::address::{Address, ListQuery};
+use crate::admin::console::page_url::{ListQuery, PageUrl};
 use crate::admin::finding::Finding;
-use crate::admin::live::{Picture, Tone};
+use crate::admin::live::{Health, Picture};
 use crate::admin::view::View;
 use crate::output::printable;
 use capstan_proto::ids::NodeId;
@@ -15,30 +15,30 @@ const FINDINGS_OPEN_MAX: usize = 2;
 /// The number of findings of one kind that are listed at all.
 const FINDINGS_LISTED_MAX: usize = 50;
 
-/// Returns the style class of a tone.
-pub(super) const fn class(tone: Tone) -> &'static str {
-    match tone {
-        Tone::Bad => "bad",
-        Tone::Warning => "warning",
-        Tone::Unknown => "unknown",
-        Tone::Good => "good",
+/// Returns the style class for `health`.
+pub(super) const fn class(health: Health) -> &'static str {
+    match health {
+        Health::Bad => "bad",
+        Health::Warning => "warning",
+        Health::Unknown => "unknown",
+        Health::Good => "good",
     }
 }
 
-/// Returns the symbol of a tone. Each has its own shape.
-pub(super) fn symbol(tone: Tone) -> Markup {
-    let (outline, mark) = match tone {
-        Tone::Bad => ("M5 1h6l4 4v6l-4 4H5l-4-4V5z", "M5.5 5.5l5 5m0-5l-5 5"),
-        Tone::Warning => ("M8 1l7.5 13.5H.5z", "M8 6v3.5M8 12v.1"),
-        Tone::Unknown => ("M3 2h10l1 1v10l-1 1H3l-1-1V3z", "M5.5 8h5"),
-        Tone::Good => ("M8 1a7 7 0 100 14A7 7 0 008 1z", "M5 8.2l2.1 2.1L11 6"),
+/// Returns the symbol for `health`. Each has its own shape.
+pub(super) fn symbol(health: Health) -> Markup {
+    let (outline, mark) = match health {
+        Health::Bad => ("M5 1h6l4 4v6l-4 4H5l-4-4V5z", "M5.5 5.5l5 5m0-5l-5 5"),
+        Health::Warning => ("M8 1l7.5 13.5H.5z", "M8 6v3.5M8 12v.1"),
+        Health::Unknown => ("M3 2h10l1 1v10l-1 1H3l-1-1V3z", "M5.5 8h5"),
+        Health::Good => ("M8 1a7 7 0 100 14A7 7 0 008 1z", "M5 8.2l2.1 2.1L11 6"),
     };
-    html! { svg.symbol.(class(tone)) viewBox="0 0 16 16" aria-hidden="true" { path d=(outline) {} path.mark d=(mark) {} } }
+    html! { svg.symbol.(class(health)) viewBox="0 0 16 16" aria-hidden="true" { path d=(outline) {} path.mark d=(mark) {} } }
 }
 
-/// Returns a state in words, after the symbol of its tone.
-pub(super) fn state(tone: Tone, words: &str) -> Markup {
-    html! { span.state.(class(tone)) { (symbol(tone)) (words) } }
+/// Returns a state in words, after the symbol for `health`.
+pub(super) fn state(health: Health, words: &str) -> Markup {
+    html! { span.state.(class(health)) { (symbol(health)) (words) } }
 }
 
 /// Returns a message of the subcommands, with what it has in backticks as code.
@@ -74,26 +74,30 @@ pub(super) fn tiles(figures: &[(&str, String)]) -> Markup {
 }
 
 pub(super) fn node_link(view: &View, node: NodeId) -> Markup {
-    html! { a href=(Address::Node(node)) { (printable(&view.address(node))) } }
+    html! { a href=(PageUrl::Node(node)) { (printable(&view.address(node))) } }
 }
 
-pub(super) fn host_address(host: &str) -> Address {
-    Address::Nodes(ListQuery { host: Some(host.to_owned()), ..ListQuery::default() })
+pub(super) fn host_page(host: &str) -> PageUrl {
+    PageUrl::Nodes(ListQuery { host: Some(host.to_owned()), ..ListQuery::default() })
 }
 
 /// Returns the button that leads to the plan of `action`, or nothing for a viewer.
 pub(super) fn action(context: Context<'_>, label: &str, action: Action) -> Markup {
-    html! { @if context.user.may_act() { a.button href=(Address::Plan(action)) { (label) "…" } } }
+    html! { @if context.user.may_act() { a.button href=(PageUrl::Plan(action)) { (label) "…" } } }
 }
 
 /// Returns the banner on the age of the state, or nothing if the state is current.
 pub(in crate::admin::console) fn staleness(picture: &Picture) -> Markup {
-    html! { @if let Some(text) = &picture.staleness { p.banner.warning { (symbol(Tone::Warning)) span { (prose(text)) } } } }
+    html! { @if let Some(text) = &picture.staleness { p.banner.warning { (symbol(Health::Warning)) span { (prose(text)) } } } }
 }
 
-/// Returns a card with `findings` and their remedies, or nothing if there are none.
-pub(super) fn findings<'a>(picture: &Picture, findings: impl Iterator<Item = &'a (Tone, Finding)>) -> Markup {
-    let mut kinds: Vec<Vec<&(Tone, Finding)>> = Vec::new();
+/// Returns a card with `findings` and their remedies, or nothing if there are none. It is shown on `page`.
+pub(super) fn findings<'a>(
+    picture: &Picture,
+    findings: impl Iterator<Item = &'a (Health, Finding)>,
+    page: &PageUrl,
+) -> Markup {
+    let mut kinds: Vec<Vec<&(Health, Finding)>> = Vec::new();
     for found in findings {
         match kinds.iter_mut().find(|kind| kind[0].1.kind == found.1.kind) {
             Some(kind) => kind.push(found),
@@ -103,11 +107,11 @@ pub(super) fn findings<'a>(picture: &Picture, findings: impl Iterator<Item = &'a
     let list = html! {
         @for kind in &kinds {
             @let open = if kind.len() == FINDINGS_OPEN_MAX + 1 { kind.len() } else { kind.len().min(FINDINGS_OPEN_MAX) };
-            @for found in &kind[..open] { (finding(picture, found)) }
+            @for found in &kind[..open] { (finding(picture, found, page)) }
             @if kind.len() > open {
                 details.more {
                     summary { (kind.len() - open) " more of this kind" }
-                    @for found in kind[open..].iter().take(FINDINGS_LISTED_MAX) { (finding(picture, found)) }
+                    @for found in kind[open..].iter().take(FINDINGS_LISTED_MAX) { (finding(picture, found, page)) }
                     @if kind.len() > open + FINDINGS_LISTED_MAX { p.muted { code { "capstan top --once" } " lists them all." } }
                 }
             }
@@ -116,14 +120,15 @@ pub(super) fn findings<'a>(picture: &Picture, findings: impl Iterator<Item = &'a
     html! { @if !kinds.is_empty() { (card("Needs attention", &html! {}, &list)) } }
 }
 
-fn finding(picture: &Picture, (tone, finding): &(Tone, Finding)) -> Markup {
+fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &PageUrl) -> Markup {
     let about = printable(&finding.about);
-    let node = || picture.nodes.iter().find(|line| line.address == about).map(|line| Address::Node(line.id));
-    let host = || picture.nodes.iter().any(|line| line.host == about).then(|| host_address(&about));
-    let subject = about.parse().ok().map(Address::Shard).or_else(node).or_else(host);
+    let node = || picture.nodes.iter().find(|line| line.address == about).map(|line| PageUrl::Node(line.id));
+    let host = || picture.nodes.iter().any(|line| line.host == about).then(|| host_page(&about));
+    let subject =
+        about.parse().ok().map(PageUrl::Shard).or_else(node).or_else(host).filter(|url| url != page);
     html! {
         div.finding {
-            (state(*tone, if *tone == Tone::Bad { "Error" } else { "Warning" }))
+            (state(*health, if *health == Health::Bad { "Error" } else { "Warning" }))
             div {
                 p { (prose(&capitalised(&finding.what))) }
                 @if !finding.advice.is_empty() { p.muted { (prose(&capitalised(&finding.advice))) } }

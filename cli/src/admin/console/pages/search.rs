@@ -1,7 +1,7 @@
 //! The answer to the search box, which is that of `capstan why`.
 
 use super::{Context, Page, parts};
-use crate::admin::console::address::{Address, SearchQuery};
+use crate::admin::console::page_url::{PageUrl, SearchQuery};
 use crate::admin::live::timeline;
 use crate::admin::monitoring::why::{self, Subject};
 use crate::admin::names;
@@ -36,7 +36,7 @@ pub(in crate::admin::console) fn page(context: Context<'_>, query: &SearchQuery)
     };
     let (named, key_slot) =
         (subject_of(view, text.trim()).filter(|_| query.key.is_none()), Slot::of_key(text.as_bytes()));
-    let as_key = Address::Search(SearchQuery { q: None, key: Some(text.to_owned()) });
+    let as_key = PageUrl::Search(SearchQuery { q: None, key: Some(text.to_owned()) });
     let slot =
         text.trim().parse().ok().and_then(Slot::new).filter(|slot| named != Some(Ok(Subject::Slot(*slot))));
     let heading = html! {
@@ -46,9 +46,9 @@ pub(in crate::admin::console) fn page(context: Context<'_>, query: &SearchQuery)
             h1.sentence { "Search for " code { (printable(text)) } }
         }
         p.muted {
-            @if named.is_some() { a href=(as_key) { "Take it as a key" } ". " }
-            @if let Some(slot) = slot { a href={ "/search?q=slot+" (slot) } { "Take it as a slot" } ". " }
-            @if picture.nodes.iter().any(|line| line.host == text) { a href=(parts::host_address(text)) { "Show the nodes on this host" } "." }
+            @if named.is_some() { a href=(as_key) { "Search for it as a key" } ". " }
+            @if let Some(slot) = slot { a href={ "/search?q=slot+" (slot) } { "Search for it as a slot" } ". " }
+            @if picture.nodes.iter().any(|line| line.host == text) { a href=(parts::host_page(text)) { "Show the nodes on this host" } "." }
         }
     };
     let answer = match named.unwrap_or(Ok(Subject::Slot(key_slot))) {
@@ -62,16 +62,17 @@ fn answer(context: Context<'_>, subject: Subject) -> Markup {
     let view = &context.picture.view;
     let explanation = why::answer(view, subject, &context.picture.events);
     let of_shard =
-        |id| view.topology.shards.get(&id).map(|shard| (Address::Shard(shard.number), "Show the shard"));
+        |id| view.topology.shards.get(&id).map(|shard| (PageUrl::Shard(shard.number), "Show the shard"));
     let link = match subject {
-        Subject::Node(id) => Some((Address::Node(id), "Show the node")),
+        Subject::Node(id) => Some((PageUrl::Node(id), "Show the node")),
         Subject::Shard(id) => of_shard(id),
         Subject::Slot(slot) => view.topology.owner(slot).and_then(of_shard),
     };
     let now = html! { p.lead { (parts::prose(&parts::capitalised(&explanation.now))) } };
     html! {
         (parts::card("Now", &html! { @if let Some((address, text)) = link { a href=(address) { (text) } } }, &now))
-        @for cause in &explanation.because {
+        @for (number, cause) in explanation.because.iter().enumerate() {
+            @let title = if number == 0 { "Because" } else { "And because" };
             @let rows = html! {
                 dl.rows {
                     @for (name, text) in cause.rows(view) {
@@ -80,7 +81,7 @@ fn answer(context: Context<'_>, subject: Subject) -> Markup {
                     }
                 }
             };
-            (parts::card("Because", &html! { a href=(Address::Event(timeline::index(&cause.event))) { "Show the event" } }, &rows))
+            (parts::card(title, &html! { a href=(PageUrl::Event(timeline::index(&cause.event))) { "Show the event" } }, &rows))
         }
         @if explanation.forgotten > 0 { p.muted { "Earlier decisions are no longer in the history." } }
     }

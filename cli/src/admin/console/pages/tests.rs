@@ -1,7 +1,7 @@
 //! Tests that hold for all pages.
 
 use super::*;
-use crate::admin::console::address::{HistoryQuery, ListQuery, SearchQuery, StripQuery};
+use crate::admin::console::page_url::{HistoryQuery, ListQuery, SearchQuery, StripQuery};
 use crate::admin::fixtures::{PRIMARY, SHARD, node};
 use crate::admin::live::tests::{healthy, picture};
 use capstan_proto::access::Role;

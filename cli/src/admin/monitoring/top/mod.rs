@@ -7,7 +7,7 @@ mod strip;
 use crate::admin::live::feed::Feed;
 use crate::admin::live::{Picture, slots::Measure};
 use crate::admin::stale;
-use crate::args::monitoring::{NodeOrder, TopArgs};
+use crate::args::monitoring::{NodeColumn, TopArgs};
 use crate::output::{self, Ended};
 use clap::ValueEnum;
 use ratatui::DefaultTerminal;
@@ -34,13 +34,15 @@ pub(super) async fn run(args: TopArgs) -> Result<Ended, Ended> {
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let screen = Screen::new(args.sort, if has_colours { Colours::On } else { Colours::Off });
     let showing = async {
-        if !args.once && output::on_a_terminal() && io::stdin().is_terminal() {
-            return interact(screen, pictures)
-                .await
-                .map_err(|why| Ended::refused(format!("the terminal: {why}")));
-        }
         let first = pictures.wait_for(Option::is_some).await.map_err(Ended::refused)?;
-        first.iter().flat_map(|picture| screen.as_text(picture)).try_for_each(output::try_line)
+        if let Some(failure) = first.as_ref().and_then(Picture::why_empty) {
+            return Err(Ended::refused(&failure.reason));
+        }
+        if args.once || !output::on_a_terminal() || !io::stdin().is_terminal() {
+            return first.iter().flat_map(|picture| screen.as_text(picture)).try_for_each(output::try_line);
+        }
+        drop(first);
+        interact(screen, pictures).await
     };
     tokio::select! {
         biased;
@@ -59,21 +61,30 @@ impl Drop for FullScreen {
     }
 }
 
-/// Draws each picture, and handles keys until the user quits.
-async fn interact(mut screen: Screen, mut pictures: watch::Receiver<Option<Picture>>) -> io::Result<()> {
-    let mut terminated = signal(SignalKind::terminate())?;
-    let mut terminal = FullScreen(ratatui::try_init()?);
+/// Draws each picture, and handles keys until the user quits or the meta group refuses the login.
+async fn interact(mut screen: Screen, mut pictures: watch::Receiver<Option<Picture>>) -> Result<(), Ended> {
+    let of_terminal = |error: io::Error| Ended::refused(format!("the terminal: {error}"));
+    let mut terminated = signal(SignalKind::terminate()).map_err(of_terminal)?;
+    let mut terminal = FullScreen(ratatui::try_init().map_err(of_terminal)?);
     let (sender, mut input) = mpsc::channel(16);
     // The thread ends with the process.
-    std::thread::Builder::new().spawn(move || while sender.blocking_send(event::read()).is_ok() {})?;
+    std::thread::Builder::new()
+        .spawn(move || while sender.blocking_send(event::read()).is_ok() {})
+        .map_err(of_terminal)?;
     loop {
         if let Some(picture) = &*pictures.borrow_and_update() {
-            terminal.0.draw(|frame| screen.draw(picture, frame.area(), frame.buffer_mut()))?;
+            if let Some(refusal) = picture.failure.as_ref().filter(|failure| failure.is_refusal) {
+                return Err(Ended::refused(&refusal.reason));
+            }
+            terminal
+                .0
+                .draw(|frame| screen.draw(picture, frame.area(), frame.buffer_mut()))
+                .map_err(of_terminal)?;
         }
         tokio::select! {
             biased;
             _ = terminated.recv() => return Ok(()),
-            Some(read) = input.recv() => match read? {
+            Some(read) = input.recv() => match read.map_err(of_terminal)? {
                 Event::Key(key) if is_quit(key) => return Ok(()),
                 Event::Key(key) => handle_key(&mut screen, key.code),
                 // Any other event, such as a new size, only needs a redraw.
@@ -90,7 +101,7 @@ fn is_quit(key: KeyEvent) -> bool {
 }
 
 fn handle_key(screen: &mut Screen, key: KeyCode) {
-    let orders = NodeOrder::value_variants();
+    let orders = NodeColumn::value_variants();
     match key {
         KeyCode::Right | KeyCode::Char('s') => screen.sort_by(after(orders, screen.order, 1)),
         KeyCode::Left => screen.sort_by(after(orders, screen.order, orders.len() - 1)),

@@ -4,12 +4,12 @@ use super::strip;
 use crate::admin::history_text;
 use crate::admin::live::nodes::{self, NodeLine, Totals};
 use crate::admin::live::slots::Measure;
-use crate::admin::live::{Picture, Tone, figures};
+use crate::admin::live::{Health, Picture, figures};
 use crate::admin::migration::MigrationProgress;
-use crate::args::monitoring::NodeOrder;
+use crate::args::monitoring::NodeColumn;
 use crate::output::{self, printable};
 use crate::time;
-use capstan_proto::usage::CELL_SLOTS;
+use capstan_proto::usage::RANGE_SLOTS;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
@@ -17,12 +17,12 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Table, Widget};
 
 /// The columns of figures, with their headers and widths.
-const FIGURES: [(NodeOrder, &str, u16); 5] = [
-    (NodeOrder::Commands, "CMD/S", 6),
-    (NodeOrder::Latency, "P99", 7),
-    (NodeOrder::Memory, "MEMORY", 8),
-    (NodeOrder::Lag, "LAG", 7),
-    (NodeOrder::Disk, "DISK", 7),
+const FIGURES: [(NodeColumn, &str, u16); 5] = [
+    (NodeColumn::Commands, "CMD/S", 6),
+    (NodeColumn::Latency, "P99", 7),
+    (NodeColumn::Memory, "MEMORY", 8),
+    (NodeColumn::Lag, "LAG", 7),
+    (NodeColumn::Disk, "DISK", 7),
 ];
 /// The most findings and migrations on a screen, and the fewest events.
 const NOTES_MAX: usize = 3;
@@ -43,19 +43,19 @@ impl Colours {
         if self == Self::On { Style::new().fg(colour) } else { Style::new() }
     }
 
-    fn of_tone(self, tone: Tone) -> Style {
-        match tone {
-            Tone::Bad => self.of(Color::Red).bold(),
-            Tone::Warning => self.of(Color::Yellow),
-            Tone::Unknown => Style::new(),
-            Tone::Good => self.of(Color::Green),
+    fn of_health(self, health: Health) -> Style {
+        match health {
+            Health::Bad => self.of(Color::Red).bold(),
+            Health::Warning => self.of(Color::Yellow),
+            Health::Unknown => Style::new(),
+            Health::Good => self.of(Color::Green),
         }
     }
 }
 
 /// The user's choices.
 pub(super) struct Screen {
-    pub(super) order: NodeOrder,
+    pub(super) order: NodeColumn,
     pub(super) is_reversed: bool,
     pub(super) measure: Measure,
     /// The number of nodes that have been scrolled past.
@@ -64,11 +64,11 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    pub(super) const fn new(order: NodeOrder, colours: Colours) -> Self {
+    pub(super) const fn new(order: NodeColumn, colours: Colours) -> Self {
         Self { order, is_reversed: false, measure: Measure::Load, first_row: 0, colours }
     }
 
-    pub(super) const fn sort_by(&mut self, order: NodeOrder) {
+    pub(super) const fn sort_by(&mut self, order: NodeColumn) {
         (self.order, self.is_reversed, self.first_row) = (order, false, 0);
     }
 
@@ -125,30 +125,30 @@ impl Screen {
 
     /// Returns the verdict, the totals and the strip.
     fn head(&self, picture: &Picture, width: usize) -> Vec<Line<'static>> {
-        let (totals, (tone, verdict)) = (Totals::of(&picture.nodes), &picture.verdict);
+        let (totals, (health, verdict)) = (Totals::of(&picture.nodes), &picture.verdict);
         let summary = format!(
             "{} of {} nodes up   {} commands/s   {} keys   {}   meta {} of {}",
             totals.nodes_up,
             picture.nodes.len(),
-            figures::count(totals.commands),
-            figures::count(totals.keys),
-            figures::bytes(totals.memory_bytes),
+            figures::or_unknown(totals.commands, figures::count),
+            figures::or_unknown(totals.keys, figures::count),
+            figures::or_unknown(totals.memory_bytes, figures::bytes),
             picture.group.members.iter().filter(|member| member.reachable).count(),
             picture.group.members.len(),
         );
         let (bars, peak) = strip::bars(picture, width, self.measure);
         let scale = format!(
-            "slots 0-16383; bars: {}, up to {} in {CELL_SLOTS} slots",
+            "slots 0-16383; bars: {}, up to {} in {RANGE_SLOTS} slots",
             self.measure.name(),
             self.measure.format(peak)
         );
         let mut lines =
-            vec![Line::styled(verdict.clone(), self.colours.of_tone(*tone).bold()), Line::from(summary)];
+            vec![Line::styled(verdict.clone(), self.colours.of_health(*health).bold()), Line::from(summary)];
         lines.extend(
             picture
                 .staleness
                 .iter()
-                .map(|text| Line::styled(printable(text), self.colours.of_tone(Tone::Bad))),
+                .map(|text| Line::styled(printable(text), self.colours.of_health(Health::Bad))),
         );
         lines.extend([
             Line::from(bars),
@@ -160,15 +160,15 @@ impl Screen {
 
     /// Returns one line for each finding and each migration.
     fn notes(&self, picture: &Picture) -> Vec<Line<'static>> {
-        let note = |label: &'static str, tone, text: &str| {
-            Line::from_iter([Span::styled(label, self.colours.of_tone(tone)), Span::raw(printable(text))])
+        let note = |label: &'static str, health, text: &str| {
+            Line::from_iter([Span::styled(label, self.colours.of_health(health)), Span::raw(printable(text))])
         };
-        let label = |tone| if tone == Tone::Bad { "error    " } else { "warning  " };
+        let label = |health| if health == Health::Bad { "error    " } else { "warning  " };
         let findings =
-            picture.findings.iter().map(|(tone, finding)| note(label(*tone), *tone, &finding.what));
+            picture.findings.iter().map(|(health, finding)| note(label(*health), *health, &finding.what));
         let progress =
             picture.view.topology.migrations.values().map(|it| MigrationProgress::of(&picture.view, it));
-        findings.chain(progress.map(|it| note("moving   ", Tone::Unknown, &it.sentence()))).collect()
+        findings.chain(progress.map(|it| note("moving   ", Health::Unknown, &it.sentence()))).collect()
     }
 
     /// Returns the table with `rows` nodes.
@@ -177,11 +177,12 @@ impl Screen {
         if self.is_reversed {
             lines.reverse();
         }
-        let heading = |column: NodeOrder, text: &str| match column == self.order {
+        let heading = |column: NodeColumn, text: &str| match column == self.order {
             true => Line::from(format!("{text}{}", if self.is_reversed { '^' } else { '*' })).underlined(),
             false => Line::from(text.to_owned()),
         };
-        let named = [(NodeOrder::Address, "NODE"), (NodeOrder::Shard, "SHARD"), (NodeOrder::State, "STATE")];
+        let named =
+            [(NodeColumn::Address, "NODE"), (NodeColumn::Shard, "SHARD"), (NodeColumn::State, "STATE")];
         let header = named.into_iter().map(|(column, text)| heading(column, text));
         let header = header.chain(FIGURES.map(|(column, text, _)| heading(column, text).right_aligned()));
         let address_width =
@@ -196,7 +197,7 @@ impl Screen {
         let part = line
             .shard
             .map_or_else(|| figures::UNKNOWN.to_owned(), |shard| format!("{shard} {}", line.role.name()));
-        let state = Line::styled(line.state.clone(), self.colours.of_tone(line.tone));
+        let state = Line::styled(line.state.clone(), self.colours.of_health(line.health));
         let figures = FIGURES.map(|(column, ..)| Line::from(line.cell(column)).right_aligned());
         Row::new([Line::from(line.address.clone()), Line::from(part), state].into_iter().chain(figures))
     }
@@ -224,7 +225,7 @@ mod tests {
         let mut answers = healthy();
         (10..200)
             .for_each(|n| answers.view.topology.set(Row::Node(free(NodeId([n; 20]), "10.0.0.1", n.into()))));
-        let (picture, mut screen) = (picture(answers), Screen::new(NodeOrder::State, Colours::Off));
+        let (picture, mut screen) = (picture(answers), Screen::new(NodeColumn::State, Colours::Off));
         let mut draw = |width, height| {
             let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
             screen.first_row = usize::MAX;
@@ -249,7 +250,7 @@ mod tests {
         (row.addresses.ip, row.addresses.hostname, row.dead) = (String::new(), hostile.to_owned(), true);
         answers.view.reports.remove(&PRIMARY);
         answers.events = vec![v1::HistoryEvent { why: hostile.to_owned(), ..Default::default() }].into();
-        let text = Screen::new(NodeOrder::Shard, Colours::On).as_text(&picture(answers)).concat();
+        let text = Screen::new(NodeColumn::Shard, Colours::On).as_text(&picture(answers)).concat();
         assert_eq!(text.matches("a\\u{1b}[2J\\n\\u{202e}").count(), 3, "{text}");
         assert!(!text.contains(char::is_control));
     }

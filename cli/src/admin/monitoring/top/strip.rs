@@ -2,10 +2,9 @@
 
 use super::screen::Colours;
 use crate::admin::live::slots::Measure;
-use crate::admin::live::{Picture, Tone};
+use crate::admin::live::{Health, Picture};
 use capstan_proto::slot::{SLOTS, Slot};
-use capstan_proto::topology::ShardRow;
-use capstan_proto::usage::CELL_SLOTS;
+use capstan_proto::usage::RANGE_SLOTS;
 use ratatui::style::Color;
 use ratatui::text::{Line, Span};
 use std::ops::Range;
@@ -21,8 +20,8 @@ fn slots_of(column: usize, width: usize) -> Range<usize> {
     first(column)..first(column + 1).max(first(column) + 1)
 }
 
-/// Returns the line of owners. `!` marks slots that are not served, `>` those that move, and `.` those
-/// without an owner.
+/// Returns the line of owners. `!` marks slots that are not served, `?` those that may not be, `>` those that
+/// move, and `.` those without an owner.
 pub(super) fn owners(picture: &Picture, width: usize, colours: Colours) -> Line<'static> {
     let topology = &picture.view.topology;
     let owner = |index: usize| topology.shards.get(&topology.owner(Slot::new(index as u16)?)?);
@@ -36,7 +35,6 @@ pub(super) fn owners(picture: &Picture, width: usize, colours: Colours) -> Line<
         let colour = SHARD_COLOURS[number % SHARD_COLOURS.len()];
         cells.extend((0..run.len()).map(|at| (letter(at).unwrap_or(FILLS[number % FILLS.len()]), colour)));
     }
-    let is_down = |shard: &ShardRow| picture.service(shard) == Tone::Bad;
     let moving = topology
         .migrations
         .values()
@@ -45,7 +43,11 @@ pub(super) fn owners(picture: &Picture, width: usize, colours: Colours) -> Line<
     let troubled = topology.runs().into_iter().filter_map(|run| {
         match run.owner.and_then(|id| topology.shards.get(&id)) {
             None => Some((run.first, run.last, ('.', Color::Red))),
-            Some(shard) => is_down(shard).then_some((run.first, run.last, ('!', Color::Red))),
+            Some(shard) => match picture.serving_status(shard) {
+                Health::Bad => Some((run.first, run.last, ('!', Color::Red))),
+                Health::Unknown => Some((run.first, run.last, ('?', Color::Yellow))),
+                Health::Warning | Health::Good => None,
+            },
         }
     });
     let column_of = |slot: Slot| slot.index() * width / usize::from(SLOTS);
@@ -57,13 +59,14 @@ pub(super) fn owners(picture: &Picture, width: usize, colours: Colours) -> Line<
     )
 }
 
-/// Returns the line of bars, each as high as the highest cell in its column, and the highest cell of all.
+/// Returns the line of bars, each as high as the highest range in its column, and the highest range of all.
 pub(super) fn bars(picture: &Picture, width: usize, measure: Measure) -> (String, u64) {
-    let cells = measure.cells(picture);
-    let peak = cells.iter().copied().max().unwrap_or(0);
+    let ranges = measure.ranges(picture);
+    let peak = ranges.iter().copied().max().unwrap_or(0);
     let bar = |column| {
         let slots = slots_of(column, width);
-        let highest = cells.iter().take(slots.end.div_ceil(CELL_SLOTS)).skip(slots.start / CELL_SLOTS).max();
+        let highest =
+            ranges.iter().take(slots.end.div_ceil(RANGE_SLOTS)).skip(slots.start / RANGE_SLOTS).max();
         let share = highest.copied().unwrap_or(0) as f64 / peak.max(1) as f64;
         BARS[(share * (BARS.len() - 1) as f64).ceil() as usize]
     };

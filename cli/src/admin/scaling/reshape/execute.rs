@@ -66,9 +66,9 @@ pub(super) async fn run(
         shown.print();
     }
     let end = if plan.steps.is_empty() {
-        format!("nothing to do: {idle}")
+        format!("{}: {idle}", prompt::NOTHING_TO_DO)
     } else if args.steps.dry_run {
-        "nothing was done".to_owned()
+        prompt::DRY_RUN_END.to_owned()
     } else {
         prompt::confirm_on(client, plan.view, args.steps, &format!("Run {all}?")).await?;
         let began = clock.boot();

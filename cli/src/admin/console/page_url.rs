@@ -1,9 +1,9 @@
-//! The addresses of the console's pages: how they are read from a request, and written into a link.
+//! The URLs of the console's pages: how they are read from a request, and written into a link.
 
 use super::actions::Action;
 use crate::admin::live::slots::Measure;
 use crate::admin::live::timeline::Topic;
-use crate::args::monitoring::NodeOrder;
+use crate::args::monitoring::NodeColumn;
 use capstan_proto::ids::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use std::fmt;
 
 /// A page, with the choices that its query has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Address {
+pub(super) enum PageUrl {
     Overview(StripQuery),
     Shards(ListQuery),
     Shard(u32),
@@ -39,7 +39,7 @@ pub(super) struct ListQuery {
     pub(super) q: Option<String>,
     /// The only host whose nodes are listed.
     pub(super) host: Option<String>,
-    pub(super) sort: Option<NodeOrder>,
+    pub(super) sort: Option<NodeColumn>,
     /// The number of rows to skip.
     pub(super) from: Option<usize>,
 }
@@ -63,7 +63,7 @@ pub(super) struct SearchQuery {
     pub(super) key: Option<String>,
 }
 
-impl Address {
+impl PageUrl {
     /// Parses the path and the query of a URL. Returns `None` if there is no such page.
     pub(super) fn parse(url: &str) -> Option<Self> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
@@ -101,7 +101,7 @@ fn write(f: &mut fmt::Formatter<'_>, path: &str, query: &impl Serialize) -> fmt:
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for PageUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Overview(query) => write(f, "/", query),
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_reads_back_as_it_is_written() {
+    fn url_reads_back_as_it_is_written() {
         let node = NodeId([0xab; 20]);
         for url in [
             "/",
@@ -135,11 +135,11 @@ mod tests {
             "/search?key=12",
             &format!("/actions?verb=failover&shard=2&node={node}"),
         ] {
-            assert_eq!(Address::parse(url).map(|address| address.to_string()).as_deref(), Some(url));
+            assert_eq!(PageUrl::parse(url).map(|parsed| parsed.to_string()).as_deref(), Some(url));
         }
-        assert_eq!(Address::parse("/history?q=&topic="), Some(Address::History(HistoryQuery::default())));
+        assert_eq!(PageUrl::parse("/history?q=&topic="), Some(PageUrl::History(HistoryQuery::default())));
         for url in ["", "//other.example", "/shards/x", "/nodes/1/2", "/?by=colour", "/actions?verb=lost"] {
-            assert_eq!(Address::parse(url), None, "{url}");
+            assert_eq!(PageUrl::parse(url), None, "{url}");
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The document around a page: its head, the navigation and the search box. Also the login page.
 
 use super::Page;
-use crate::admin::console::address::Address;
+use crate::admin::console::page_url::PageUrl;
 use crate::admin::console::session::User;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use capstan_proto::rpc::v1;
 use maud::{DOCTYPE, Markup, html};
 
-fn document(title: &str, body: &Markup) -> Markup {
+fn html_document(title: &str, body: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -25,37 +25,37 @@ fn document(title: &str, body: &Markup) -> Markup {
     }
 }
 
-/// Returns `page` as a response. `address` is `None` for a page that is the result of a form.
-pub(in crate::admin::console) fn around(page: Page, user: &User, address: Option<&Address>) -> Response {
-    let live_address = address.filter(|address| address.is_live() && page.status.is_success());
+/// Returns `page` as a response. `page_url` is `None` for a page that is the result of a form.
+pub(in crate::admin::console) fn render(page: Page, user: &User, page_url: Option<&PageUrl>) -> Response {
+    let live_url = page_url.filter(|page_url| page_url.is_live() && page.status.is_success());
     let body = html! {
         a.skip href="#content" { "Skip to the content" }
         header.top {
             a.brand href="/" { img src="/assets/icon.svg" alt="" width="26" height="26"; "Capstan" }
-            (navigation(address))
+            (navigation(page_url))
             form.search role="search" action="/search" {
                 input #search type="search" name="q" required maxlength="1024" aria-label="Key, slot, shard or node"
                     placeholder="Key, slot, shard or node" autocomplete="off" autocapitalize="off" spellcheck="false";
             }
             (account(user))
         }
-        main #content data-updates=[live_address] {
+        main #content data-updates=[live_url] {
             p #disconnected .banner.bad role="alert" hidden {
                 "This page has lost its connection to the console, and may be out of date. It keeps trying."
             }
             div #sections { @for section in &page.sections { div.section { (section) } } }
         }
     };
-    (page.status, document(&page.title, &body)).into_response()
+    (page.status, html_document(&page.title, &body)).into_response()
 }
 
-fn navigation(address: Option<&Address>) -> Markup {
-    let current = address.and_then(|address| match address {
-        Address::Overview(_) => Some("/"),
-        Address::Shards(_) | Address::Shard(_) => Some("/shards"),
-        Address::Nodes(_) | Address::Node(_) => Some("/nodes"),
-        Address::History(_) | Address::Event(_) => Some("/history"),
-        Address::Search(_) | Address::Plan(_) | Address::Job(_) => None,
+fn navigation(page_url: Option<&PageUrl>) -> Markup {
+    let current = page_url.and_then(|page_url| match page_url {
+        PageUrl::Overview(_) => Some("/"),
+        PageUrl::Shards(_) | PageUrl::Shard(_) => Some("/shards"),
+        PageUrl::Nodes(_) | PageUrl::Node(_) => Some("/nodes"),
+        PageUrl::History(_) | PageUrl::Event(_) => Some("/history"),
+        PageUrl::Search(_) | PageUrl::Plan(_) | PageUrl::Job(_) => None,
     });
     let entries = [("/", "Overview"), ("/shards", "Shards"), ("/nodes", "Nodes"), ("/history", "History")];
     html! {
@@ -80,7 +80,7 @@ fn account(user: &User) -> Markup {
 }
 
 /// Returns the login page, which leads on to `next`.
-pub(in crate::admin::console) fn login(next: Option<&Address>, failure: Option<&str>) -> Response {
+pub(in crate::admin::console) fn login(next: Option<&PageUrl>, failure: Option<&str>) -> Response {
     let body = html! {
         main.login {
             form.card method="post" action="/login" {
@@ -99,5 +99,5 @@ pub(in crate::admin::console) fn login(next: Option<&Address>, failure: Option<&
             }
         }
     };
-    (StatusCode::UNAUTHORIZED, document("Log in", &body)).into_response()
+    (StatusCode::UNAUTHORIZED, html_document("Log in", &body)).into_response()
 }
