@@ -4,6 +4,8 @@ use super::host::Host;
 use clap::Args;
 use std::path::PathBuf;
 
+/// The distance from the first data node's port to the first meta server's port.
+pub(crate) const META_OFFSET: u16 = 50;
 /// The node settings that `capstan machine` chooses itself, and so does not offer as flags for its nodes.
 pub(super) const MANAGED_SETTINGS: &[&str] = &[
     "port",

@@ -8,7 +8,7 @@ mod amounts;
 mod from_file;
 mod help;
 mod host;
-mod keepers;
+pub(crate) mod keepers;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
 pub(crate) mod node_settings;

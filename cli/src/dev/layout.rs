@@ -5,7 +5,8 @@
 //! by sending the same requests, each of which is applied once.
 
 use crate::admin::plan;
-use crate::keeper::{META_OFFSET, PEER_OFFSET};
+use crate::args::keepers::META_OFFSET;
+use crate::keeper::PEER_OFFSET;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{BadId, RequestId, ShardId};
 use capstan_proto::topology::SlotRun;

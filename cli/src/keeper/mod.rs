@@ -26,8 +26,6 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, LocalSet};
 
-/// The distance from the first data node's port to the first meta server's port.
-pub(crate) const META_OFFSET: u16 = 50;
 /// The distance from a data node's client port to its peer port.
 pub(crate) const PEER_OFFSET: u16 = 10_000;
 
@@ -163,12 +161,7 @@ impl Keeper {
                 () = family.meta_reexecuted.notified(), if self.extent == Extent::Machine => return Ok(Ended::Reexec),
             }
         };
-        let (first, order) = match (self.extent, told) {
-            (Extent::Machine, StopRequest::HandOver) => (Phase::HandOver, "data nodes hand over first"),
-            (Extent::Cluster, _) | (_, StopRequest::Stop) => (Phase::StopNodes, "data nodes first"),
-        };
-        notify::stopping();
-        output::line(format!("stopping: {order}, then meta servers (a second signal kills them)"));
+        let first = self.announce_stop(told);
         let killing = phase.clone();
         tokio::task::spawn_local(async move {
             signals.next().await;
@@ -186,6 +179,17 @@ impl Keeper {
             true => Err(Ended::refused(failed_stops.concat())),
             false => Ok(ended),
         }
+    }
+
+    /// Reports in which order the servers stop, and returns the first phase of the stop.
+    fn announce_stop(&self, request: StopRequest) -> Phase {
+        let (first, order) = match (self.extent, request) {
+            (Extent::Machine, StopRequest::HandOver) => (Phase::HandOver, "data nodes hand over first"),
+            (Extent::Cluster, _) | (_, StopRequest::Stop) => (Phase::StopNodes, "data nodes first"),
+        };
+        notify::stopping();
+        output::line(format!("stopping: {order}, then meta servers (a second signal kills them)"));
+        first
     }
 }
 

@@ -3,8 +3,8 @@
 use super::server::{CallResult, NEEDS_LOGIN};
 use super::{Admin, Client, Patience};
 use crate::admin::login::{self, Login};
+use crate::args::keepers::META_OFFSET;
 use crate::args::options::{AdminOptions, DEFAULT_TIMEOUT_SECONDS, host_and_port};
-use crate::keeper::META_OFFSET;
 use crate::output::Ended;
 use capstan_proto::env::{BoxFuture, Env};
 use capstan_proto::rpc::v1;

@@ -6,6 +6,7 @@ use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, well};
 use crate::admin::stale::Stale;
 use crate::args::monitoring::NodeColumn;
 use capstan_proto::ids::GroupId;
+use capstan_proto::level::Level;
 use capstan_proto::topology::Row;
 
 /// Returns the answers of a healthy cluster with one shard.
@@ -14,7 +15,7 @@ pub(in crate::admin) fn healthy() -> MetaReplies {
     let group =
         v1::MembersReply { quorum: true, members: [1, 2, 3].map(member).into(), ..Default::default() };
     let mut view = well();
-    view.topology.group = Some(GroupId([1; 16]));
+    (view.topology.group, view.topology.level) = (Some(GroupId([1; 16])), Level::NEWEST);
     MetaReplies { view, group, ..MetaReplies::default() }
 }
 
