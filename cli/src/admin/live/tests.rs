@@ -2,7 +2,7 @@
 
 use super::timeline::{Topic, failover_steps};
 use super::*;
-use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, well};
+use crate::admin::fixtures::{PRIMARY, REPLICA, SHARD, free, node, well, witnessed};
 use crate::admin::stale::Stale;
 use crate::args::monitoring::NodeColumn;
 use capstan_proto::ids::GroupId;
@@ -14,7 +14,7 @@ pub(in crate::admin) fn healthy() -> MetaReplies {
     let member = |id| v1::Member { id, voter: true, reachable: true, level: 99, ..Default::default() };
     let group =
         v1::MembersReply { quorum: true, members: [1, 2, 3].map(member).into(), ..Default::default() };
-    let mut view = well();
+    let mut view = witnessed();
     (view.topology.group, view.topology.level) = (Some(GroupId([1; 16])), Level::NEWEST);
     MetaReplies { view, group, ..MetaReplies::default() }
 }
@@ -41,6 +41,7 @@ fn verdict_tells_a_healthy_a_degraded_and_a_down_cluster_apart() {
     node(&mut replies.view, REPLICA).dead = true;
     assert_eq!(picture(replies.clone()).verdict.1, "Every slot is served, despite 1 error.");
     replies.view.reports.remove(&PRIMARY);
+    node(&mut replies.view, PRIMARY).dead = true;
     assert_eq!(picture(replies).verdict, (Health::Bad, "16,384 of 16,384 slots are not served.".to_owned()));
 }
 
@@ -94,6 +95,7 @@ fn lag_counts_only_while_the_primary_serves() {
     assert_eq!(kinds(&lagging), ["lagging-replica"]);
     assert_eq!(nodes::sorted(&lagging, NodeColumn::Lag)[0].cell(NodeColumn::Lag), "4.0 s");
     replies.view.reports.remove(&PRIMARY);
+    node(&mut replies.view, PRIMARY).dead = true;
     assert_eq!(kinds(&picture(replies)), ["not-served"]);
 }
 

@@ -146,6 +146,7 @@ fn charts(measured: &Measured<'_>) -> Markup {
         percentiles.map(|(name, figure)| Series { name: name.to_owned(), usage, figure })
     });
     let latency_title = match measured {
+        [(first, _), _, ..] if first.role == Role::Primary => "Execution time on the primary".to_owned(),
         [(first, _), _, ..] => format!("Execution time on {}", first.address),
         _ => "Execution time".to_owned(),
     };
