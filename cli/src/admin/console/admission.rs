@@ -47,11 +47,11 @@ pub(super) async fn admit(console: &Console, headers: &HeaderMap) -> Result<(Use
     // The first check keeps strangers from making the console follow the cluster.
     let user = user_of(console, headers)?;
     let picture = console.picture().await;
-    if user.identity.is_none() {
+    if user.identity.is_none() || picture.why_empty().is_some() {
         return Ok((user, picture));
     }
     let catching_up = async {
-        while !console.has_applied(picture.view.topology.version.index) {
+        while !console.has_applied(picture.view.topology.version) {
             tokio::time::sleep(VERSION_POLL_INTERVAL).await;
         }
     };
@@ -59,8 +59,11 @@ pub(super) async fn admit(console: &Console, headers: &HeaderMap) -> Result<(Use
     Ok((user_of(console, headers)?, picture))
 }
 
-fn user_of(console: &Console, headers: &HeaderMap) -> Result<User, Refusal> {
+/// Returns the user of a request, according to the credentials that this server has applied so far.
+pub(super) fn user_of(console: &Console, headers: &HeaderMap) -> Result<User, Refusal> {
     let state = console.monitor.state();
     let known = state.iter().flat_map(|state| state.credentials().iter());
-    console.sessions.user(headers, known, console.env.clock.wall()).ok_or(Refusal::NotLoggedIn)
+    // A server that is still loading its store knows no token yet.
+    let refusal = if state.is_some() { Refusal::NotLoggedIn } else { Refusal::ServerIsBehind };
+    console.sessions.user(headers, known, console.env.clock.wall()).ok_or(refusal)
 }

@@ -24,6 +24,7 @@ use capstan_meta::monitor::Monitor;
 use capstan_meta::server::MetaConfig;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BootInstant, Env};
+use capstan_proto::ids::Version;
 use capstan_proto::rpc::transport::is_loopback;
 use parking_lot::Mutex;
 use session::{Sessions, User};
@@ -171,9 +172,11 @@ impl Console {
         Client::with_login(self.env.clone(), login, vec![self.meta.clone()], ACTION_TIMEOUT)
     }
 
-    /// Returns whether this console's meta server has applied the log up to `index`.
-    fn has_applied(&self, index: u64) -> bool {
-        self.monitor.state().is_some_and(|state| state.version().index >= index)
+    /// Returns whether this console's meta server has applied `version`.
+    fn has_applied(&self, version: Version) -> bool {
+        let applied = self.monitor.state().map(|state| state.version());
+        applied
+            .is_some_and(|applied| applied.generation == version.generation && applied.index >= version.index)
     }
 
     /// Returns the newest picture of the cluster, after waiting for the first one if the console was idle.

@@ -2,7 +2,7 @@
 //! rest to [`pages`].
 
 use super::actions::{self, Action};
-use super::admission::admit;
+use super::admission::{Refusal, admit, user_of};
 use super::page_url::PageUrl;
 use super::pages::{self, Context, Page};
 use super::session::{Cookie, User};
@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use capstan_proto::access::Role;
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, Version};
 use capstan_proto::rpc::v1::{self, past_request::At};
 use capstan_proto::usage::DETAILED_NODES_MAX;
 use serde::Deserialize;
@@ -111,7 +111,7 @@ async fn details(
         client.usage(&context.picture.group, &nodes[..nodes.len().min(DETAILED_NODES_MAX)]).await;
     *console.reader.lock() = client;
     // Without a current state, the user's token may have been revoked unnoticed.
-    let role = if context.picture.failure.is_some() { Role::Viewer } else { context.user.role };
+    let role = if context.picture.staleness.is_some() { Role::Viewer } else { context.user.role };
     reports.values_mut().for_each(|report| capstan_meta::usage::redact_for_role(report, role));
     reports
 }
@@ -120,7 +120,7 @@ async fn details(
 async fn past(console: &Console, picture: &Picture, index: u64) -> Result<View, String> {
     let mut client = console.reader.lock().clone();
     // The console's own server may not have applied an event that the picture has.
-    let is_applied = console.has_applied(index);
+    let is_applied = console.has_applied(Version { index, ..picture.view.topology.version });
     let request =
         v1::PastRequest { at: Some(At::Index(index)), linearizable: picture.group.quorum && !is_applied };
     let v1::PastReply { version, rows, .. } = client.past(request).await.map_err(|why| why.to_string())?;
@@ -166,11 +166,11 @@ async fn log_out(headers: HeaderMap) -> Response {
     ([(header::SET_COOKIE, Cookie::ended().header(&headers))], Redirect::to("/")).into_response()
 }
 
-/// Returns the user of a request that changes something, or else the response that refuses it.
-async fn operator_of(console: &Console, headers: &HeaderMap) -> Result<User, Box<Response>> {
-    match admit(console, headers).await {
-        Ok((user, _)) if user.may_act() => Ok(user),
-        Ok((user, _)) => Err(pages::document::render(pages::actions::forbidden(&user), &user, None).into()),
+/// Returns `user` if that user may change something, or else the response that refuses the request.
+fn as_operator(user: Result<User, Refusal>) -> Result<User, Box<Response>> {
+    match user {
+        Ok(user) if user.may_act() => Ok(user),
+        Ok(user) => Err(pages::document::render(pages::actions::forbidden(&user), &user, None).into()),
         Err(refusal) => Err(refusal.page(None).into()),
     }
 }
@@ -187,7 +187,7 @@ async fn run_action(
     Query(action): Query<Action>,
     Form(form): Form<RunForm>,
 ) -> Response {
-    let user = match operator_of(&console, &headers).await {
+    let user = match as_operator(admit(&console, &headers).await.map(|(user, _)| user)) {
         Ok(user) => user,
         Err(refusal) => return *refusal,
     };
@@ -210,7 +210,8 @@ async fn interrupt_action(
     headers: HeaderMap,
     Form(form): Form<InterruptForm>,
 ) -> Response {
-    if let Err(refusal) = operator_of(&console, &headers).await {
+    // No other server can stop the action, so this one does not have to catch up first.
+    if let Err(refusal) = as_operator(user_of(&console, &headers)) {
         return *refusal;
     }
     console.jobs.interrupt(form.number);

@@ -112,7 +112,9 @@ fn print_result(view: &View, nodes: &[NodeId], (done, drained): (bool, bool), js
 fn successors<'v>(view: &'v View, shard: &'v ShardRow) -> impl Iterator<Item = NodeId> {
     let is_able = |node: &NodeId| {
         let row = view.topology.nodes.get(node);
-        row.is_some_and(|row| view.is_synced(row) && !row.dead) && !view.topology.drained.contains(node)
+        row.is_some_and(|row| view.is_synced(row) && !row.dead)
+            && view.unreachable_for(*node).is_none()
+            && !view.topology.drained.contains(node)
     };
     shard.replicas.iter().copied().filter(is_able)
 }
@@ -122,7 +124,10 @@ fn preview(view: &View, shard: &ShardRow, nodes: &[NodeId]) -> String {
     let others = successors(view, shard).filter(|node| !nodes.contains(node));
     match Vec::from_iter(others.map(|node| view.address(node))).join(" or ") {
         none if none.is_empty() => {
-            format!("shard {} would keep its primary: each replica is drained or not in sync", shard.number)
+            format!(
+                "shard {} would keep its primary: each replica is drained, down or not in sync",
+                shard.number
+            )
         }
         addresses => format!("shard {} would fail over to {addresses}", shard.number),
     }
@@ -146,7 +151,7 @@ fn waits_for(view: &View, shard: &ShardRow) -> String {
             )
         }
         None if shard.replicas.iter().any(|node| view.topology.drained.contains(node)) => {
-            format!("shard {}: each replica is drained or not in sync", shard.number)
+            format!("shard {}: each replica is drained, down or not in sync", shard.number)
         }
         None => format!("shard {}: no replica is in sync", shard.number),
     }

@@ -216,7 +216,10 @@ fn slow_commands(context: Context<'_>, measured: &Measured<'_>) -> Markup {
         true => html! { p.muted.blank { "The slow log is empty." } },
         false => parts::table("Slow log", &head, &rows),
     };
-    let note = html! { @if !context.user.may_act() { span.muted { "viewers see no arguments" } } };
+    let note = html! {
+        @if !context.user.may_act() { span.muted { "viewers see no arguments" } }
+        @else if context.picture.staleness.is_some() { span.muted { "arguments need a current state" } }
+    };
     parts::card("Slow log", &note, &content)
 }
 
