@@ -88,7 +88,7 @@ pub(super) async fn follow_state(
         }
         Ok(())
     };
-    retry(&metas, |channel| follow(channel)).await
+    retry(&metas, follow).await
 }
 
 impl StandIn {
