@@ -83,6 +83,7 @@ fn copies_of_a_crashed_shard_serve_after_the_advised_statement_and_lose_nothing(
 #[test]
 fn statement_about_a_shard_says_nothing_about_the_shard_of_its_borrowed_witness() {
     let (mut cluster, shards) = start(&[0, 0], Links::Direct);
+    let clients = connect(&shards);
     crash_and_start_copies(&mut cluster);
     wait_until_fenced(&cluster);
     cluster.done(&["confirm-stopped", "1"]);
@@ -92,7 +93,9 @@ fn statement_about_a_shard_says_nothing_about_the_shard_of_its_borrowed_witness(
     assert_eq!((other.stage, other.listed()[0].status), (FenceStage::Fenced, WitnessStatus::Running));
 
     cluster.done(&["confirm-stopped", "2"]);
-    cluster.wait_for_another_epoch(&shards[1]);
+    for client in &clients {
+        client.assert_nothing_lost_at(cluster.wait_for_another_epoch(&client.shard).primary);
+    }
     cluster.nobody_served_twice();
 }
 
