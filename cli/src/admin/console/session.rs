@@ -1,4 +1,4 @@
-//! Who the user of a request is.
+//! Identifies the user of a request.
 //!
 //! A browser presents its token once, and gets a cookie that names the token and is signed with the cluster
 //! secret. So the cookie does not reveal the token, and outlasts a restart of the server. The token is looked
