@@ -11,7 +11,7 @@ use crate::membership::{newcomer, replace};
 use crate::servers::{Server, unstarted_group};
 use crate::stream::Stream;
 use crate::trap::{Trap, Trigger};
-use crate::waits::{LIMIT, commit_on, eventually};
+use crate::waits::{LIMIT, commit_on, eventually, until_ok};
 use capstan_proto::env::Env;
 use capstan_proto::rpc::v1::change_members_request::Change;
 use rand::rngs::SmallRng;
@@ -96,7 +96,7 @@ impl Run {
         }
         let _ = changing.await.expect("no panic");
         let mut client = TestClient::of(&self.members);
-        eventually("the change succeeds", async || client.change(change.clone()).await.is_ok()).await;
+        until_ok(&format!("{change:?} succeeds"), async || client.change(change.clone()).await).await;
     }
 
     async fn replace_member(&mut self, minority: usize) {

@@ -1,10 +1,13 @@
 //! Adding, removing and replacing meta servers while the group keeps working.
 
 use crate::asker::{Answer, TestClient};
-use crate::servers::{Server, free_address, group};
+use crate::cut::{before_dialing, links_of, relay_between};
+use crate::servers::{Server, free_address, group, unstarted_group};
+use crate::waits::{commit_on, eventually, until_ok};
 use capstan_meta::server::MetaError;
 use capstan_proto::rpc::v1::change_members_request::Change;
 use capstan_proto::rpc::v1::{Member, ReplaceMember};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -142,4 +145,50 @@ async fn changes_that_would_leave_no_quorum_or_name_no_member_are_refused() {
     }
     asker.change(Change::Remove(followers[0])).await.expect("the dead one can go");
     done(&mut asker).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_can_be_added_after_the_leader_that_began_to_add_it_was_lost() {
+    let (mut servers, mut joining) = (unstarted_group(3), newcomer(4));
+    let (cuts, only_once) = (relay_between(&mut servers), Arc::new(Once::new()));
+    for index in 0..servers.len() {
+        let links = links_of(&servers, servers[index].config.id);
+        let (cuts, only_once) = (Arc::clone(&cuts), Arc::clone(&only_once));
+        let isolate_leader = move || only_once.call_once(|| cuts.cut_only(&links));
+        before_dialing(&mut servers[index], joining.address(), isolate_leader);
+    }
+    servers.iter_mut().for_each(Server::start);
+    joining.start();
+    joining.listens().await;
+    commit_on(&mut TestClient::of(&servers), &servers).await;
+    let leader = TestClient::of(&servers).leader().await;
+    let mut lost = servers.remove(leader as usize - 1);
+
+    let (mut client, change) = (TestClient::of(std::slice::from_ref(&lost)), add(4, &joining));
+    let first_attempt = tokio::spawn(async move { client.change(change).await });
+    let mut at_newcomer = TestClient::of(std::slice::from_ref(&joining));
+    eventually("the isolated leader has replicated to the new server", async || {
+        at_newcomer.members_within(Duration::ZERO).await.is_ok_and(|reply| reply.members.len() == 4)
+    })
+    .await;
+    first_attempt.abort();
+    lost.kill();
+
+    let mut client = TestClient::of(&servers);
+    let change = replace(leader, 4, &joining);
+    until_ok("the new server replaces the lost one", async || client.change(change.clone()).await).await;
+    servers.push(joining);
+    commit_on(&mut client, &servers).await;
+    assert!(voters(&mut client).await.contains(&4));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_of_another_group_is_not_added() {
+    let (servers, address) = (group(1), free_address());
+    let mut stranger = [Server::in_memory(7, &address, &[])];
+    stranger[0].start();
+    commit_on(&mut TestClient::of(&stranger), &stranger).await;
+    let refusal =
+        TestClient::of(&servers).change(add(7, &stranger[0])).await.expect_err("it has another log");
+    assert!(refusal.message().contains("start it with an empty --dir"), "{refusal}");
 }

@@ -2,6 +2,7 @@
 
 use crate::asker::{Answer, Consistency, TestClient};
 use crate::servers::Server;
+use capstan_proto::env::Env;
 use std::time::Duration;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
@@ -13,6 +14,23 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool)
         }
     };
     tokio::time::timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+}
+
+/// Repeats `attempt` until it succeeds. After [`LIMIT`], it panics with the last error.
+pub(crate) async fn until_ok<T, E: std::fmt::Display>(
+    what: &str,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
+    let deadline = Env::real().clock.boot().after(LIMIT);
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => {
+                assert!(Env::real().clock.boot() < deadline, "timed out waiting until {what}: {error}")
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Commits a change, and waits until every one of `servers` has applied it.
