@@ -20,6 +20,7 @@ use capstan_node::server::{NodeConfig, Server};
 use capstan_node::store::huge_pages;
 use capstan_node::store::raw::Heap;
 use capstan_proto::env::Env;
+use capstan_proto::topology::Location;
 use rustix::io::Errno;
 use rustix::process::{getpid, getppid, getsid, set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
@@ -250,6 +251,11 @@ pub(crate) fn meta(args: MetaServer, announce: Announce) -> Ended {
         monitor: Monitor::default(),
         dir: args.dir,
         peers,
+        founders: args.founders.map(usize::from),
+        location: Location {
+            zone: args.zone.unwrap_or_default(),
+            host: args.physical_host.unwrap_or_default(),
+        },
         joins: args.join,
         secret,
     };

@@ -4,9 +4,12 @@
 //! does so only when every peer answers, has neither a log nor a vote, and was started with the same list. A
 //! server that has lost its directory is therefore never mistaken for a new one, and cannot found a second
 //! group. Nothing is decided while any peer is unreachable.
+//!
+//! With `--founders`, the peers with the highest ids are not invited. They wait as spares for autopilot.
 
 use crate::host::Host;
 use crate::raft::{MetaNode, StoreToken};
+use crate::server::MetaConfig;
 use capstan_proto::rpc::{redirect, v1};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -81,7 +84,8 @@ enum FounderPoll {
 }
 
 /// Waits until this server has an id in a group, as its founder or by invitation.
-pub(crate) async fn wait_for_admission(host: &Host, me: u64, peers: &[Peer]) -> std::io::Result<Admission> {
+pub(crate) async fn wait_for_admission(host: &Host, config: &MetaConfig) -> std::io::Result<Admission> {
+    let (me, peers) = (config.id, &config.peers[..]);
     let mut taken = host.watch_member_id();
     let founds = peers.iter().min().is_some_and(|first| first.id == me);
     let mut last_logged = String::new();
@@ -90,13 +94,16 @@ pub(crate) async fn wait_for_admission(host: &Host, me: u64, peers: &[Peer]) -> 
             return Ok(Admission { id, founders: None });
         }
         let why = match poll_founders(host, me, peers).await {
-            FounderPoll::Ready(founders) if founds => match invite(host, me, &founders).await {
-                Ok(()) => {
-                    host.accept_member_id(me).await?;
-                    return Ok(Admission { id: me, founders: Some(founders) });
+            FounderPoll::Ready(all) if founds => {
+                let founders = all.into_iter().take(config.founders.unwrap_or(usize::MAX).max(1)).collect();
+                match invite(host, me, &founders).await {
+                    Ok(()) => {
+                        host.accept_member_id(me).await?;
+                        return Ok(Admission { id: me, founders: Some(founders) });
+                    }
+                    Err(why) => why,
                 }
-                Err(why) => why,
-            },
+            }
             FounderPoll::Ready(_) => "all initial members are reachable".to_owned(),
             FounderPoll::NotYet(why) => why,
         };

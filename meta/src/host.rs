@@ -13,6 +13,7 @@ use crate::usage::UsageStore;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1;
+use capstan_proto::topology::Location;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Mutex, watch};
@@ -34,6 +35,7 @@ pub(crate) struct Host {
     pub(crate) address: String,
     /// The founders from `--peers`, as sorted `ID@HOST:PORT` strings.
     pub(crate) peers: Vec<String>,
+    location: Location,
     pub(crate) log: LogStore,
     pub(crate) machine: Arc<Machine>,
     pub(crate) links: Links,
@@ -55,7 +57,7 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(
         env: Env,
-        (address, peers): (String, Vec<String>),
+        (address, location, peers): (String, Location, Vec<String>),
         directory: Directory,
         Loaded { log, machine, identity }: Loaded,
         links: Links,
@@ -67,6 +69,7 @@ impl Host {
             env,
             address,
             peers,
+            location,
             log,
             machine,
             links,
@@ -194,6 +197,7 @@ impl Host {
             level: Level::NEWEST.0,
             lives_ms: self.env.clock.boot().since(self.started).as_millis().max(1) as u64,
             certificate_expires_ms: self.env.net.tls().and_then(|tls| tls.expires()).map_or(0, |at| at.0),
+            location: self.location.to_wire(),
             calling_nodes: self.callers.count(),
             ..v1::ServerStatus::default()
         };

@@ -22,6 +22,7 @@ use capstan_proto::ids::{GroupId, RequestId};
 use capstan_proto::rpc::authenticator::Authenticator;
 use capstan_proto::rpc::transport::{MESSAGE_MAX, PING_EVERY, PING_TIMEOUT, incoming, is_loopback};
 use capstan_proto::rpc::{DESCRIPTORS, v1};
+use capstan_proto::topology::Location;
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -61,6 +62,11 @@ pub struct MetaConfig {
     pub dir: PathBuf,
     /// The founding members of a new group, including this server. Empty for a group of one.
     pub peers: Vec<Peer>,
+    /// How many of `peers`, those with the lowest ids, found the group. The others wait as spares. With `None`,
+    /// all do.
+    pub founders: Option<usize>,
+    /// The server's zone and physical host.
+    pub location: Location,
     /// Whether to wait to be added to an existing group, instead of founding one.
     pub joins: bool,
     /// The cluster secret. Without one, the server may listen only on loopback.
@@ -191,14 +197,18 @@ async fn serve(
     let links = Links::new(env.clone(), config.secret.clone());
     let address = config.announce.clone().unwrap_or_else(|| config.listen.clone());
     let peers = config.peers.iter().map(ToString::to_string).collect();
-    let host = Arc::new(Host::new(env.clone(), (address, peers), directory, loaded, links));
+    let host =
+        Arc::new(Host::new(env.clone(), (address, config.location.clone(), peers), directory, loaded, links));
     config.monitor.attach(&host);
     let (end_port, port_ends) = tokio::sync::oneshot::channel::<()>();
     let authenticator = Authenticator::new(env, &config.secret, Service::Meta);
     let port = tokio::spawn(serve_grpc(authenticator, Arc::clone(&host), listener, async {
         let _ = port_ends.await;
     }));
+    let mut offering = JoinSet::new();
+    offering.spawn(members::survey::offer_this_server(Arc::clone(&host), config.peers.clone()));
     let ended = run_member(&host, config, stop).await;
+    offering.shutdown().await;
     host.stop();
     let _ = end_port.send(());
     let abort = port.abort_handle();
@@ -279,7 +289,7 @@ async fn run_member(
         Some(id) if !host.log.is_pristine() => Admission { id, founders: None },
         _ => tokio::select! {
             biased;
-            admitted = bootstrap::wait_for_admission(host, config.id, &config.peers) => admitted.map_err(dir)?,
+            admitted = bootstrap::wait_for_admission(host, config) => admitted.map_err(dir)?,
             () = &mut stop => return Ok(()),
         },
     };

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod autopilot;
 pub mod codec;
 pub mod holding;
 pub mod in_sync;

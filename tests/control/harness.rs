@@ -87,6 +87,8 @@ impl Metas {
                 monitor: Default::default(),
                 dir: self.dirs.path().join(id.to_string()),
                 peers: self.peers.clone(),
+                founders: None,
+                location: Default::default(),
                 joins: false,
                 secret: Secret::NONE,
             };

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout)] // prints counts, and the trace of a failed seed
 
+mod autopilot;
 mod checks;
 mod clients;
 mod contents;

@@ -153,6 +153,8 @@ pub(crate) fn add_meta(
             monitor: Default::default(),
             dir: PathBuf::from(format!("/meta-{meta}")),
             peers: peers.clone(),
+            founders: None,
+            location: Default::default(),
             joins: false,
             secret: secret(),
         };

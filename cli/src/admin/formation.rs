@@ -10,6 +10,7 @@ use super::plan::{self, PlannedShard, Step};
 use super::view::{self, Role, View};
 use crate::args::options::WithKeys;
 use crate::output::counted;
+use capstan_meta::planner::balance::equal_share;
 use capstan_proto::ids::{AttemptId, NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId, MigrationKind};
 use capstan_proto::rpc::v1;
@@ -141,7 +142,7 @@ fn with_first<'v>(rows: &[&'v NodeRow], first: Option<NodeId>) -> Vec<&'v NodeRo
 /// Returns a copy of `parts` in which the first shard has all slots.
 fn widened(parts: &[PlannedShard]) -> Vec<PlannedShard> {
     let mut parts = parts.to_vec();
-    if let (Some(first), Some(all)) = (parts.first_mut(), plan::slots(0, 1)) {
+    if let (Some(first), Some(all)) = (parts.first_mut(), equal_share(0, 1)) {
         first.slots = all;
     }
     parts

@@ -27,6 +27,9 @@ pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ende
         AdminCommand::Scaling(Scaling::Create(_)) | AdminCommand::Recovery(Recovery::Adopt(_)) => {
             "run the same command again to resume"
         }
+        AdminCommand::Scaling(Scaling::Autopilot(_)) => {
+            "a change that was sent stays in force; `capstan autopilot` shows it"
+        }
         AdminCommand::Scaling(Scaling::AddNode(_) | Scaling::Replicate(_)) => {
             "a node that has joined continues its full sync; `capstan nodes` shows it"
         }

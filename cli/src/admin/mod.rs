@@ -18,6 +18,7 @@ mod health;
 pub(crate) mod history_text;
 mod in_sync;
 mod interrupt;
+mod labels;
 mod levels;
 mod live;
 mod login;

@@ -61,7 +61,8 @@ pub(crate) fn nodes(view: &View, text: &str) -> Result<Vec<NodeId>, String> {
     let local = ["127.0.0.1", "::1"];
     let there = |node: &&NodeRow| {
         let addresses = &node.addresses;
-        let named = addresses.ip == text || addresses.hostname == text;
+        let named =
+            [&addresses.ip, &addresses.hostname, &addresses.location.host].iter().any(|name| *name == text);
         !node.dead && !text.is_empty() && (named || text == "localhost" && local.contains(&&*addresses.ip))
     };
     let all: Vec<NodeId> = view.topology.nodes.values().filter(there).map(|node| node.id).collect();

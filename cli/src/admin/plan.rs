@@ -6,16 +6,14 @@
 //! the plan is refused before anything changes.
 
 use super::view::{self, View, address};
+use capstan_meta::planner::balance::equal_share;
+use capstan_meta::planner::placement;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
 use capstan_proto::rpc::v1::verb::Verb;
-use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::slot::Slot;
 use capstan_proto::topology::{NodeRow, ShardRow, SlotRun};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// Maximum rounds of swapping replicas between shards to move them off their primary's machine. Swapping
-/// stops earlier if a round improves nothing.
-const SWAP_ROUNDS_MAX: usize = 16;
+use std::collections::BTreeSet;
 
 /// A shard to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,15 +36,6 @@ pub(crate) enum Step {
     Formed,
 }
 
-/// Returns the slot range at `index` when all slots are split into `parts` equal ranges, as by
-/// `redis-cli --cluster create`.
-pub(crate) fn slots(index: usize, parts: usize) -> Option<SlotRun> {
-    let bound = |place: usize| (usize::from(SLOTS) * place + parts / 2) / parts.max(1);
-    let slot = |number: usize| u16::try_from(number).ok().and_then(Slot::new);
-    let last = slot(bound(index + 1).checked_sub(1)?)?;
-    Some(SlotRun { first: slot(bound(index))?, last, owner: None })
-}
-
 /// Divides `nodes` into as many shards as can have `replicas` replicas each. Leftover nodes become extra
 /// replicas.
 pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<PlannedShard>, String> {
@@ -58,77 +47,13 @@ pub(crate) fn plan(nodes: &[&NodeRow], replicas: usize) -> Result<Vec<PlannedSha
             nodes.len()
         ));
     }
-    let machines: Vec<&str> = nodes.iter().map(|node| machine(node)).collect();
-    let parts = spread(&machines, shards).into_iter().enumerate().map(|(place, members)| {
-        let slots = slots(place, shards).ok_or("there are more shards than slots")?;
+    let domains = Vec::from_iter(nodes.iter().map(|node| node.domain()));
+    let parts = placement::spread(&domains, shards).into_iter().enumerate().map(|(place, members)| {
+        let slots = equal_share(place, shards).ok_or("there are more shards than slots")?;
         let nodes = members.into_iter().filter_map(|at| nodes.get(at)).map(|node| node.id).collect();
         Ok(PlannedShard { nodes, slots })
     });
     parts.collect()
-}
-
-/// Returns the node's machine, which is its failure domain.
-pub(super) fn machine(node: &NodeRow) -> &str {
-    node.machine()
-}
-
-/// Assigns nodes to `shards` shards. `machines` has each node's machine, and the result lists each shard's
-/// nodes as indexes into it, primary first. Where possible, primaries are spread over the machines and no two
-/// nodes of a shard share one.
-pub(super) fn spread(machines: &[&str], shards: usize) -> Vec<Vec<usize>> {
-    let mut by_machine: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-    machines.iter().enumerate().for_each(|(at, machine)| by_machine.entry(machine).or_default().push(at));
-    // Order the nodes: the first of each machine in the order given, then the second of each, and so on.
-    let mut order: Vec<(usize, usize)> = Vec::new();
-    for members in by_machine.values() {
-        order.extend(members.iter().copied().enumerate());
-    }
-    order.sort_unstable();
-    // Deal them round-robin, starting each round one shard later. If all machines have equally many nodes, no
-    // swap is needed afterwards.
-    let mut parts: Vec<Vec<usize>> = vec![Vec::new(); shards];
-    order.iter().enumerate().for_each(|(turn, (_, at))| parts[(turn + turn / shards) % shards].push(*at));
-    for _ in 0..SWAP_ROUNDS_MAX {
-        if !swap_replicas(&mut parts, machines) {
-            break;
-        }
-    }
-    parts
-}
-
-/// Swaps replicas between shards wherever that leaves fewer copies on the same machine. Returns whether any
-/// were swapped.
-fn swap_replicas(parts: &mut [Vec<usize>], machines: &[&str]) -> bool {
-    let mut changed = false;
-    for one in 0..parts.len() {
-        for other in one + 1..parts.len() {
-            for (here, there) in pairs(parts[one].len(), parts[other].len()) {
-                let before =
-                    colocation_cost(&parts[one], machines) + colocation_cost(&parts[other], machines);
-                let mut swapped = (parts[one].clone(), parts[other].clone());
-                std::mem::swap(&mut swapped.0[here], &mut swapped.1[there]);
-                if colocation_cost(&swapped.0, machines) + colocation_cost(&swapped.1, machines) < before {
-                    (parts[one], parts[other]) = swapped;
-                    changed = true;
-                }
-            }
-        }
-    }
-    changed
-}
-
-/// Returns every pair of indexes of one replica from each of two shards, which have `here` and `there` nodes.
-/// Index 0 is the primary, and is skipped.
-fn pairs(here: usize, there: usize) -> impl Iterator<Item = (usize, usize)> {
-    (1..here).flat_map(move |one| (1..there).map(move |other| (one, other)))
-}
-
-/// Returns a penalty for the nodes of the shard `part` that share a machine. A replica on the primary's
-/// machine costs more than any number of replicas that share one with each other.
-fn colocation_cost(part: &[usize], machines: &[&str]) -> usize {
-    let same = |one: usize, other: usize| usize::from(machines[part[one]] == machines[part[other]]);
-    let pairs = (0..part.len()).flat_map(|one| (one + 1..part.len()).map(move |other| (one, other)));
-    pairs.map(|(one, other)| same(one, other) * if one == 0 { part.len() * part.len() } else { 1 }).sum()
 }
 
 /// Returns the next step of `plan`, or an error if the cluster has a conflicting layout. `fresh` generates
@@ -259,6 +184,7 @@ pub(super) mod tests {
     use crate::admin::fixtures::{free, incarnation};
     use crate::admin::view::Report;
     use capstan_proto::ids::{AttemptId, ConfigEpoch, ShardEpoch};
+    use capstan_proto::slot::SLOTS;
     use capstan_proto::topology::{Row, ShardPhase};
 
     /// Returns a view with one registered node for each entry of `machines`, each on its own port, and the
@@ -317,23 +243,6 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn replicas_avoid_their_primarys_machine_where_possible() {
-        for (machines, shards) in [
-            (&["a", "a", "b", "b", "c", "c"][..], 3),
-            (&["a", "b", "c", "a", "b", "c", "a", "b", "c"], 3),
-            (&["a", "b", "a", "b"], 2),
-            (&["a", "a", "a", "b", "b", "b", "c", "c"], 4),
-        ] {
-            for part in spread(machines, shards) {
-                assert_eq!(colocation_cost(&part, machines), 0, "{machines:?}: {part:?}");
-            }
-        }
-        let mut alone: Vec<usize> = spread(&["a"; 7], 3).iter().map(Vec::len).collect();
-        alone.sort_unstable();
-        assert_eq!(alone, [2, 2, 3], "a node that is left over helps");
-    }
-
-    #[test]
     fn interrupted_formation_resumes_with_the_same_plan() {
         let (mut view, ids) = registered(&["a", "a", "b", "b", "c", "c"]);
         let (mut sent, plan) = (0, planned(&view, &ids, 1));
@@ -376,7 +285,7 @@ pub(super) mod tests {
     #[test]
     fn equal_ranges_cover_every_slot_once() {
         for parts in [1, 2, 3, 7, 1000] {
-            let runs: Vec<SlotRun> = (0..parts).filter_map(|place| slots(place, parts)).collect();
+            let runs: Vec<SlotRun> = (0..parts).filter_map(|place| equal_share(place, parts)).collect();
             assert_eq!(view::count(&runs), usize::from(SLOTS), "{parts}");
             assert!(runs.windows(2).all(|pair| pair[0].last.index() + 1 == pair[1].first.index()));
         }

@@ -6,13 +6,14 @@ use super::stale::Stale;
 use crate::output;
 use capstan_meta::monitor::promises;
 use capstan_meta::planner::witnesses::WaitingProcess;
+use capstan_proto::autopilot::Mode;
 use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::Slot;
 pub(crate) use capstan_proto::timing::UNREACHABLE_AFTER_MS;
-use capstan_proto::topology::{Addresses, NodeRow, Row, ShardRow, SlotRun, Topology};
+use capstan_proto::topology::{Addresses, Location, NodeRow, Row, ShardRow, SlotRun, Topology};
 use capstan_proto::witness::Witness;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,6 +63,8 @@ pub(crate) struct View {
     pub(crate) stale: Option<Stale>,
     /// Whether each primary without a grant says that it serves. Only `status` and `check` ask.
     pub(crate) says_serving: BTreeMap<NodeId, bool>,
+    /// The meta leader's plan for what autopilot now aims at, if it has one.
+    pub(crate) autopilot: Option<v1::AutopilotStatus>,
 }
 
 /// A meta leader counts as new for this long. Healthy nodes find it within this time.
@@ -118,13 +121,19 @@ impl View {
         }
         view.topology.version = reply.version.map(Version::try_from).transpose()?.unwrap_or_default();
         view.leader_is_new = reply.leader != 0 && reply.leader_since_ms < LEADER_NEW_MS;
+        view.autopilot = reply.autopilot.filter(|status| status.revision == view.topology.autopilot.revision);
         for process in reply.waiting {
             let process = WaitingProcess::try_from(process)?;
             view.waiting.insert(process.node, process);
         }
+        let level = view.topology.level;
         for report in reply.reports {
             let id = NodeId::from_slice(&report.node)?;
             let last = report.last.unwrap_or_default();
+            // A new cluster stores no zones in its first moments, when it is most likely to be formed.
+            if let Some(row) = view.topology.nodes.get_mut(&id).filter(|_| level < Level::EIGHTH) {
+                row.addresses.location = Location::from_wire(last.addresses.and_then(|it| it.location));
+            }
             let version = last.version.map(Version::try_from).transpose()?.unwrap_or_default();
             let whole_of = ShardId::from_slice(&last.whole_of).ok();
             let report = Report {
@@ -158,6 +167,11 @@ impl View {
     /// bytes per node, so this limits polling to about 1 MB/s.
     pub(crate) fn poll_delay(&self, at_least: Duration) -> Duration {
         at_least.max(Duration::from_micros(600 * self.topology.nodes.len() as u64))
+    }
+
+    /// Returns whether autopilot is on or paused.
+    pub(crate) fn has_autopilot(&self) -> bool {
+        self.topology.autopilot.mode != Mode::Off
     }
 
     pub(crate) fn role(&self, node: &NodeRow) -> Role {

@@ -51,7 +51,7 @@ pub(crate) struct DevArgs {
 
 #[derive(Args)]
 pub(crate) struct MachineArgs {
-    /// The three or five machines by host name or IP address, including this one; give each the same list
+    /// The machines by host name or IP address, including this one; give each the same list
     #[arg(required = true, value_name = "HOST", value_delimiter = ',')]
     pub(crate) machines: Vec<Host>,
     /// Which of them this is, or the IP address to listen on [default: found by host name or address]
@@ -66,8 +66,8 @@ pub(crate) struct MachineArgs {
     /// File with the cluster secret; required for any address but loopback
     #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Replace a lost machine: form no cluster, and wait for `capstan meta members replace` and
-    /// `capstan add-node`
+    /// Without autopilot, replace a lost machine: form no cluster, and wait for `capstan meta members replace`
+    /// and `capstan add-node`
     #[arg(long)]
     pub(crate) join: bool,
     #[command(flatten)]

@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 mod amounts;
+pub(crate) mod autopilot;
 mod from_file;
 mod help;
 mod host;
@@ -64,7 +65,7 @@ pub(crate) enum LogFormat {
 pub(crate) enum Command {
     /// Run a whole cluster on this machine, for development
     Dev(DevArgs),
-    /// Run a meta server and two data nodes; three such machines form a cluster
+    /// Run a meta server and two data nodes; several such machines form a cluster
     Machine(MachineArgs),
     /// Run one data node: in a cluster with --meta, else standalone
     #[command(

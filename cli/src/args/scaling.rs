@@ -14,6 +14,8 @@ pub(crate) const WEIGHT_ONE: u32 = 1000;
 pub(crate) enum ScalingCommand {
     /// Form a cluster from running data nodes; run it again to resume
     Create(CreateArgs),
+    /// Show or set the shape that the cluster keeps by itself, or pause that
+    Autopilot(super::autopilot::AutopilotArgs),
     /// Add a running data node, by default as a replica of the shard that has fewest
     AddNode(AddNodeArgs),
     /// Remove nodes, after failing over their primaries or migrating their slots
@@ -41,7 +43,7 @@ pub(crate) struct CreateArgs {
     /// Client addresses of the nodes. One node may have keys: they are kept, and spread over the shards
     #[arg(required = true, value_name = "HOST:PORT")]
     pub(crate) nodes: Vec<String>,
-    /// Replicas per shard (0-32), placed on other hosts than their primary if possible
+    /// Replicas per shard (0-32), placed in other zones and on other hosts than their primary if possible
     #[arg(long, default_value = "0", value_parser = clap::value_parser!(u16).range(0..=32))]
     pub(crate) replicas: u16,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! Arguments of `node` and `meta`.
 
 use super::maintenance::MetaCommand;
+use capstan_proto::topology::Location;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -76,6 +77,15 @@ pub(crate) struct MetaServer {
     /// Initial members of a new group, including this server; give each the same list
     #[arg(long, value_name = "ID@HOST:PORT,...", value_delimiter = ',', conflicts_with = "join")]
     pub(crate) peers: Vec<String>,
+    /// Let only this many of --peers, those with the lowest ids, found the group; the others wait as spares
+    #[arg(long, value_name = "N", requires = "peers", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) founders: Option<u16>,
+    /// Zone of this server
+    #[arg(long, visible_alias = "availability-zone", env = "CAPSTAN_ZONE", value_name = "NAME", value_parser = Location::check_label)]
+    pub(crate) zone: Option<String>,
+    /// Host on which this server runs, if its address does not tell, as in a container
+    #[arg(long, env = "CAPSTAN_PHYSICAL_HOST", value_name = "NAME", value_parser = Location::check_label)]
+    pub(crate) physical_host: Option<String>,
     /// Wait to be added to an existing group by `capstan meta members add`
     #[arg(long)]
     pub(crate) join: bool,

@@ -4,9 +4,9 @@
 //! The ids are generated once and saved before any server starts. An interrupted formation therefore resumes
 //! by sending the same requests, each of which is applied once.
 
-use crate::admin::plan;
 use crate::args::keepers::META_OFFSET;
 use crate::keeper::PEER_OFFSET;
+use capstan_meta::planner::balance::equal_share;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{BadId, RequestId, ShardId};
 use capstan_proto::topology::SlotRun;
@@ -179,7 +179,7 @@ impl Layout {
 
     /// Returns the initial slots of the shard at `index`.
     pub(crate) fn slots(&self, index: usize) -> Option<SlotRun> {
-        plan::slots(index, self.shards.len())
+        equal_share(index, self.shards.len())
     }
 
     /// Parses the ids of each shard and of the requests that form it.

@@ -10,12 +10,17 @@ use crate::admin::view::View;
 use crate::args::Host;
 use crate::args::keepers::META_OFFSET;
 use crate::args::options::WithKeys;
+use capstan_proto::autopilot::{SHARDS, Shape};
 use capstan_proto::ids::ShardId;
+use capstan_proto::rpc::v1::{self, autopilot_change::Switch, verb::Verb};
 use capstan_proto::topology::NodeRow;
 use std::time::Duration;
 
 /// Number of data nodes per machine, which is also the number of copies of each shard.
 const COPIES: usize = 2;
+/// The meta servers of this many machines can become members. Every data node has their addresses, and may call
+/// all of them at once.
+const META_CANDIDATES_MAX: usize = 9;
 
 /// The machines of a cluster, seen from one of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,10 +36,11 @@ pub(super) fn sorted(named: &[Host]) -> Result<Vec<Host>, String> {
     let mut machines = named.to_vec();
     machines.sort_unstable();
     machines.dedup();
-    if ![3, 5].contains(&named.len()) || machines.len() < named.len() {
-        return Err("name three or five different machines: two of three go on without the third. \
-                    `capstan dev` is a cluster on one"
-            .to_owned());
+    if machines.len() < named.len() {
+        return Err("the list names a machine twice: name different machines".to_owned());
+    }
+    if machines.len() > *SHARDS.end() as usize {
+        return Err(format!("the list has {} machines, and the limit is {}", machines.len(), SHARDS.end()));
     }
     let some_far = machines.iter().any(|host| !host.is_loopback());
     match machines.iter().find(|host| host.is_wildcard() || host.is_loopback() && some_far) {
@@ -56,9 +62,49 @@ impl Layout {
         self.port + META_OFFSET
     }
 
-    /// Returns the addresses of the meta servers, in the order of the machines.
+    /// Returns the addresses of the meta servers that can become members, in the order of the machines.
     pub(super) fn meta_addresses(&self) -> Vec<String> {
-        self.machines.iter().map(|host| host.at(self.meta_port())).collect()
+        self.machines.iter().take(META_CANDIDATES_MAX).map(|host| host.at(self.meta_port())).collect()
+    }
+
+    /// Returns how many meta servers found the group. Those of the other machines wait as spares.
+    pub(super) const fn founders(&self) -> usize {
+        match self.machines.len() {
+            0..3 => 1,
+            3..5 => 3,
+            5.. => 5,
+        }
+    }
+
+    /// Returns the request that autopilot needs at this point of forming the cluster, if any.
+    ///
+    /// The shape is stored before the first shard is created, and autopilot is turned on after the last step. So
+    /// it is turned on after any interruption, and never for a cluster that an older release has formed.
+    fn autopilot_step(&self, view: &View, next: &Step) -> Option<Step> {
+        let (topology, autopilot) = (&view.topology, &view.topology.autopilot);
+        let shape = Shape {
+            shards: self.machines.len() as u32,
+            replicas: COPIES as u32 - 1,
+            meta_servers: self.founders() as u32,
+        };
+        let is_new = autopilot.revision == 0
+            && topology.shards.is_empty()
+            && !view.levels.is_upgrading(topology.level);
+        let (switch, summary) = match next {
+            Step::Propose { .. } if is_new => (Switch::Keep, format!("the cluster gets {shape}")),
+            Step::Formed if autopilot.revision == 1 && autopilot.shape == shape => {
+                (Switch::TurnOn, "autopilot is on".to_owned())
+            }
+            Step::Propose { .. } | Step::Await(_) | Step::Formed => return None,
+        };
+        let change = v1::AutopilotChange {
+            switch: switch.into(),
+            shards: Some(shape.shards),
+            replicas: Some(shape.replicas),
+            meta_servers: Some(shape.meta_servers),
+            ..v1::AutopilotChange::default()
+        };
+        Some(Step::Propose { verb: Verb::Autopilot(change), summary })
     }
 
     /// Returns the ports of the data nodes, which are the same on every machine.
@@ -69,6 +115,10 @@ impl Layout {
     /// Returns this machine's next step in forming the cluster. Only the first machine proposes changes, so
     /// that requests cannot conflict.
     pub(super) fn next(&self, view: &View, fresh: impl FnOnce() -> ShardId) -> Step {
+        // This machine has lost its directory, or is new. Autopilot gives its nodes their roles.
+        if view.has_autopilot() {
+            return Step::Formed;
+        }
         let all = self.machines.iter().flat_map(|host| self.node_ports().map(move |port| (host, port)));
         let found = all.map(|(host, port)| {
             rows_at(view, host, port)
@@ -84,7 +134,7 @@ impl Layout {
             Err(Refusal::Count(why)) => Err(why),
             Err(Refusal::Keys(why)) => return Step::Await(format!("`capstan create` would refuse: {why}")),
         };
-        match step {
+        match step.map(|step| self.autopilot_step(view, &step).unwrap_or(step)) {
             Ok(Step::Propose { .. }) if self.number() > 1 => {
                 Step::Await(format!("machine {} forms the cluster", self.machines[0]))
             }
@@ -142,9 +192,21 @@ mod tests {
     }
 
     #[test]
+    fn any_number_of_machines_gets_an_odd_meta_group() {
+        let sizes = |count: u8| {
+            let list = Vec::from_iter((1..=count).map(|number| format!("10.0.0.{number}"))).join(",");
+            let layout = layout(&list, "10.0.0.1").expect("possible");
+            (layout.founders(), layout.meta_addresses().len())
+        };
+        assert_eq!(
+            [1, 2, 3, 4, 5, 6, 20].map(sizes),
+            [(1, 1), (1, 2), (3, 3), (3, 4), (5, 5), (5, 6), (5, 9)]
+        );
+    }
+
+    #[test]
     fn a_list_that_cannot_be_a_cluster_is_refused_with_the_reason() {
         for (list, why) in [
-            ("10.0.0.1,10.0.0.2", "three or five"),
             ("10.0.0.1,10.0.0.2,10.0.0.1", "different"),
             ("one,two,ONE", "different"),
             ("127.0.0.1,10.0.0.2,10.0.0.3", "cannot reach 127.0.0.1"),

@@ -1,5 +1,5 @@
 //! `capstan machine`: runs one machine's part of a cluster, a meta server and two data nodes. Running it on
-//! three machines gives a cluster that survives the loss of any one
+//! three or more machines gives a cluster that survives the loss of any one
 //! (`docs/internals/decisions/0020-one-command-a-machine.md`).
 //!
 //! [`local_address`] finds this machine in the list, [`layout`] decides what runs where and the next step,
@@ -20,6 +20,7 @@ use crate::secret;
 use capstan_node::config::{self, Key, load, rows};
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{BootInstant, Env};
+use capstan_proto::topology::Location;
 use layout::Layout;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -35,7 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between "still waiting" messages.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// A reason for waiting that only an operator can resolve, so it is printed immediately and only once.
+/// Reasons for waiting that may last until an operator acts, so they are printed immediately and only once.
+const SPARES: &str = "this machine's nodes are spares; `capstan autopilot` shows whether they are needed";
 const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node HOST:PORT` adds each one";
 
 /// Runs this machine's servers until a stop signal arrives.
@@ -76,6 +78,8 @@ struct Machine {
     args: MachineArgs,
     /// The settings of both data nodes.
     settings: Settings,
+    /// The zone and physical host among those settings, which the meta server shares.
+    location: Location,
     metrics: MetricsPorts,
     /// The admin port of the first data node. The second node uses the next port.
     admin_port: Option<u16>,
@@ -129,8 +133,20 @@ impl Machine {
         settings.retain(|(name, _)| name != Key::AdminPort.row().name);
         let env = crate::tls::with_settings(Env::real(), &config)?;
         let keeper = Keeper::open(env, &args.dir, Extent::Machine)?;
-        let machine =
-            Self { keeper, layout, listen, args, settings, metrics, admin_port, secret, tls, tls_port };
+        let location = Location { zone: config.shown(Key::Zone), host: config.shown(Key::PhysicalHost) };
+        let machine = Self {
+            keeper,
+            layout,
+            listen,
+            args,
+            settings,
+            location,
+            metrics,
+            admin_port,
+            secret,
+            tls,
+            tls_port,
+        };
         machine.record_address().map_err(Ended::refused)?;
         Ok(machine)
     }
@@ -163,14 +179,7 @@ impl Machine {
 
     fn servers(&self) -> Vec<Server> {
         let Self { keeper, layout, .. } = self;
-        let peers: Vec<String> =
-            (1..).zip(layout.meta_addresses()).map(|(id, at)| format!("{id}@{at}")).collect();
-        // For an existing member, `--peers` does not create a group. It only gives the current addresses of
-        // the other servers.
-        let mut flags = match self.args.join && !keeper.dir.join(FORMED_FILE).exists() {
-            true => vec!["--join".to_owned()],
-            false => vec![format!("--id={}", layout.number()), format!("--peers={}", peers.join(","))],
-        };
+        let mut flags = self.group_flags();
         flags.push(format!("--bind={}", self.listen));
         flags.push(format!("--announce={}", layout.own.at(layout.meta_port())));
         flags.extend(self.secret_flag());
@@ -178,7 +187,12 @@ impl Machine {
         let metrics_tls = self.settings.iter().filter(|(name, _)| name == Key::MetricsTls.row().name);
         flags.extend(metrics_tls.map(|(name, value)| format!("--{name}={}", value.to_ascii_lowercase())));
         let meta = keeper.server(Kind::Meta, "meta".to_owned(), layout.meta_port(), flags);
-        let meta = Server { variables: self.args.console.variables(), ..meta };
+        // A release without zones ignores variables, but would refuse flags.
+        let labels = [("CAPSTAN_ZONE", &self.location.zone), ("CAPSTAN_PHYSICAL_HOST", &self.location.host)];
+        let labels = labels.into_iter().filter(|(_, label)| !label.is_empty());
+        let labels = labels.map(|(name, label)| (name.to_owned(), label.clone()));
+        let meta =
+            Server { variables: self.args.console.variables().into_iter().chain(labels).collect(), ..meta };
         let is_secret =
             |name: &str| rows::find(name).is_some_and(|row| matches!(row.kind, config::Kind::Secret));
         let (hidden, shown): (Vec<_>, Vec<_>) = self.settings.iter().partition(|it| is_secret(&it.0));
@@ -192,6 +206,20 @@ impl Machine {
         });
         let nodes = nodes.map(|node| self.with_tls_port(node));
         [meta].into_iter().chain(nodes).map(|server| self.metrics.assign(server)).collect()
+    }
+
+    /// Returns the flags with which the meta server founds the group, or waits to be added to it.
+    fn group_flags(&self) -> Vec<String> {
+        let Self { keeper, layout, .. } = self;
+        let peers = Vec::from_iter((1..).zip(layout.meta_addresses()).map(|(id, at)| format!("{id}@{at}")));
+        if self.args.join && !keeper.dir.join(FORMED_FILE).exists() || layout.number() > peers.len() {
+            return vec!["--join".to_owned()];
+        }
+        // For an existing member, `--peers` does not create a group. It only gives the current addresses of
+        // the other servers.
+        let mut flags = vec![format!("--id={}", layout.number()), format!("--peers={}", peers.join(","))];
+        flags.extend((layout.founders() < peers.len()).then(|| format!("--founders={}", layout.founders())));
+        flags
     }
 
     fn with_tls_port(&self, mut node: Server) -> Server {
@@ -216,7 +244,7 @@ impl Machine {
         output::line(format!(
             "machine {} of {}: data nodes {}, a meta server on port {}, directory {}",
             layout.number(),
-            meta.len(),
+            layout.machines.len(),
             nodes.join(" and "),
             layout.meta_port(),
             dir.display(),
@@ -228,7 +256,7 @@ impl Machine {
         let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), REQUEST_TIMEOUT);
         let (mut said, mut is_idle) = (begin, false);
         while let Err(missing) = self.step(&mut client, begin).await {
-            let was_idle = std::mem::replace(&mut is_idle, missing == NO_SHARD);
+            let was_idle = std::mem::replace(&mut is_idle, [NO_SHARD, SPARES].contains(&missing.as_str()));
             let is_due = if is_idle { !was_idle } else { env.clock.boot().since(said) > REPORT_INTERVAL };
             if is_due {
                 said = env.clock.boot();
@@ -267,7 +295,7 @@ impl Machine {
         }
         let members = self.layout.members(&view, since)?;
         if members.is_empty() {
-            return Err(NO_SHARD.to_owned());
+            return Err(if view.has_autopilot() { SPARES } else { NO_SHARD }.to_owned());
         }
         let ip = if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };
         let nodes: Vec<_> = members.into_iter().map(|port| SocketAddr::new(ip, port)).collect();

@@ -240,7 +240,7 @@ fn all_empty(
 
 /// Returns the key count of a node that has no shard, or is the primary of a shard without slots. The error
 /// explains why the count is unknown.
-fn own_keys(state: &State, leader: &LeaderState, row: &NodeRow) -> Result<u64, &'static str> {
+pub(super) fn own_keys(state: &State, leader: &LeaderState, row: &NodeRow) -> Result<u64, &'static str> {
     let last = leader.reports.get(&row.id).map(|report| &report.last);
     let last = last.filter(|last| last.incarnation == Some((&row.incarnation).into()));
     let last = last.ok_or("has sent no heartbeat yet: send the configuration again")?;

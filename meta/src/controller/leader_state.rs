@@ -109,6 +109,8 @@ pub(super) struct LeaderState {
     pub(super) marks: super::loss::PositionHistory,
     pub(super) restarts: Restarts,
     pub(super) backoffs: Backoffs,
+    /// What autopilot has last seen and planned, unless it is off.
+    pub(super) autopilot: Option<super::autopilot::LastRound>,
     pub(super) users: super::users::UserLeases,
     /// For each node, the commands derived from its heartbeats that the state machine has rejected or already
     /// applied. They are not proposed again.
@@ -140,6 +142,7 @@ impl LeaderState {
             marks: Default::default(),
             restarts: Restarts::default(),
             backoffs: Backoffs::default(),
+            autopilot: None,
             users: Default::default(),
             handled: BTreeMap::new(),
         }

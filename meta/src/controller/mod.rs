@@ -13,6 +13,7 @@
 //! * `manual_failover`, `importing`, `leaving` and `restarts` check requests against what the nodes have
 //!   reported.
 //! * `layout` works towards a declared layout, and `orphans` finds replicas for primaries without one.
+//! * `autopilot` works towards the wanted shape.
 //! * `announcements` stops the source of a slot before its migration is proposed.
 //! * `drains` and `backoffs` delay retries.
 //! * `lowered` tracks a lowered TTL, `loss` estimates the writes that a promotion may lose, and `offsets`
@@ -21,6 +22,7 @@
 //!   lack it.
 
 mod announcements;
+mod autopilot;
 mod backoffs;
 mod drains;
 mod fencing;
@@ -83,6 +85,8 @@ pub struct Controller {
     lowered: Mutex<Lowered>,
     /// When this server has known a leader. It is kept on followers too.
     pub(crate) leader_contact: Mutex<crate::maintenance::outages::LeaderContact>,
+    /// The servers that have offered to join the group. They are kept on followers too.
+    pub(crate) offers: crate::members::survey::Offers,
     me: Weak<Controller>,
 }
 
@@ -107,6 +111,7 @@ impl Controller {
             announcement_reported: tokio::sync::watch::Sender::new(()),
             lowered: Mutex::default(),
             leader_contact: Mutex::default(),
+            offers: Default::default(),
         })
     }
 
@@ -123,6 +128,7 @@ impl Controller {
                     () = self.reconcile(leader_id) => {}
                     () = self.migrate_replicas(leader_id) => {}
                     () = self.follow_layout(leader_id) => {}
+                    () = self.run_autopilot(leader_id) => {}
                     () = leadership_lost(&self.raft, &mut leader, leader_id) => {}
                 }
                 tracing::info!(term = leader_id.term, "this server is no longer the meta leader");

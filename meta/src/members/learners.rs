@@ -45,6 +45,13 @@ pub(super) async fn add_caught_up_learner(
     Ok(id)
 }
 
+/// Returns whether a server that is not a member could be added under the next free id, or the one that it has
+/// accepted.
+pub(super) fn can_join(raft: &MetaRaft, status: &v1::ServerStatus) -> bool {
+    let is_new = status.pristine && !raft.machine().used_ids().contains(&status.seat);
+    (is_new || is_forgotten_learner(raft, status)) && raft.level() <= Level::announced(status.level)
+}
+
 /// Returns whether an earlier leader of this group began to replicate to the server, and was lost before the
 /// entry that adds the server was committed. The server then has a vote and perhaps entries, which Raft
 /// reconciles like those of any other follower.

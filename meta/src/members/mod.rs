@@ -11,6 +11,7 @@ pub(crate) mod discovery;
 mod learners;
 pub(crate) mod reachability;
 pub(crate) mod relocation;
+pub(crate) mod survey;
 
 use crate::raft::{HandOverError, Links, MemberRow, MetaNode, MetaRaft};
 use capstan_proto::rpc::{redirect, v1};
@@ -351,6 +352,7 @@ pub(crate) async fn show(raft: &MetaRaft) -> v1::MembersReply {
             level: status.level,
             lives_ms: status.lives_ms,
             certificate_expires_ms: status.certificate_expires_ms,
+            location: status.location,
         }
     };
     v1::MembersReply {

@@ -16,7 +16,11 @@
 //! * [`disks`] selects the members that a promotion must wait for.
 //! * [`lag`] tells whether a replica is known to lack acknowledged writes.
 //! * [`in_sync`] adds the rules of strict mode.
+//!
+//! [`autopilot`] has its own loop. It shares [`placement`] and [`balance`] with the CLI.
 
+pub mod autopilot;
+pub mod balance;
 pub mod candidates;
 pub mod disks;
 pub mod failover;
@@ -27,6 +31,7 @@ pub(crate) mod layout;
 pub mod loss;
 pub mod migrations;
 pub(crate) mod orphans;
+pub mod placement;
 pub mod planned;
 pub mod replica_validity;
 pub mod reports;

@@ -9,7 +9,7 @@ use super::{Decision, LastHeartbeat, View};
 use crate::state::{NodeEvent, NodeUpdate, Operation, replicas};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
-use capstan_proto::topology::NodeRow;
+use capstan_proto::topology::{Location, NodeRow};
 
 /// Returns the updates to propose from the nodes' last heartbeats.
 pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
@@ -20,7 +20,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Decision> {
             continue;
         }
         let operations = [
-            address_update(row, heartbeat),
+            address_update(view, row, heartbeat),
             birth_update(view, row, heartbeat),
             wal_update(view, row, heartbeat),
             sync_update(view, row, heartbeat),
@@ -40,9 +40,15 @@ fn update(row: &NodeRow, what: NodeUpdate) -> Operation {
     Operation::Update { node: row.id, incarnation: row.incarnation, what }
 }
 
-fn address_update(row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
-    (row.addresses != heartbeat.addresses)
-        .then(|| update(row, NodeUpdate::Addresses(heartbeat.addresses.clone())))
+fn address_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
+    if row.addresses == heartbeat.addresses {
+        return None;
+    }
+    let mut addresses = heartbeat.addresses.clone();
+    if view.topology.level < Level::EIGHTH {
+        addresses.location = Location::default();
+    }
+    (row.addresses != addresses).then(|| update(row, NodeUpdate::Addresses(addresses)))
 }
 
 /// Returns the update that adds the birth time of the data directory to a row that was stored without it.

@@ -60,7 +60,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use types::Metrics;
 use wire::{Addressing, MemberIdentity};
 
@@ -132,6 +132,8 @@ struct Shared {
     proposals: Proposals,
     /// Serializes raising the feature level with joins; see [`MetaRaft::lock_level`].
     level_lock: tokio::sync::Mutex<()>,
+    /// Has one permit, which is held during a change of the members.
+    member_change: Arc<Semaphore>,
     /// How long the disk has been stalled, in milliseconds.
     stall_ms: AtomicU64,
 }
@@ -165,6 +167,7 @@ impl MetaRaft {
             incoming_snapshot: Mutex::default(),
             proposals,
             level_lock: tokio::sync::Mutex::default(),
+            member_change: Arc::new(Semaphore::new(1)),
             stall_ms: AtomicU64::new(0),
         };
         let this = Self { shared: Arc::new(shared) };
@@ -235,6 +238,13 @@ impl MetaRaft {
     /// request to join. Each of the two decisions depends on the result of the other.
     pub(crate) async fn lock_level(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.shared.level_lock.lock().await
+    }
+
+    /// Takes the permit to change the members, so that only one change runs at a time.
+    pub(crate) fn try_lock_members(&self) -> Result<OwnedSemaphorePermit, tonic::Status> {
+        let busy =
+            |_| tonic::Status::unavailable("another change of the meta servers is under way: try again");
+        Arc::clone(&self.shared.member_change).try_acquire_owned().map_err(busy)
     }
 
     /// Returns the changes after version `from` (or the full state), and a subscription to all later changes.

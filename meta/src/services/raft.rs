@@ -40,6 +40,7 @@ impl v1::raft_server::Raft for RaftService {
             Kind::HandOver => self.hand_over(&message).await?,
             Kind::Campaign => self.campaign(&message).await?,
             Kind::Renew => self.renew(&message).await?,
+            Kind::Offer => self.offer(&message.envelope)?,
             Kind::Detours => wire::pack(kind, &self.0.links.routes().learned)?,
         };
         Ok(Response::new(answer))
@@ -81,6 +82,11 @@ impl RaftService {
             .await
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(self.status().await)
+    }
+
+    fn offer(&self, envelope: &v1::Envelope) -> Result<v1::Envelope, Status> {
+        self.0.member()?.controller.offers.note(wire::unpack(envelope)?, self.0.env.clock.boot());
+        Ok(wire::envelope(Kind::Offer, bytes::Bytes::new()))
     }
 
     /// Decodes a message, checks that it is addressed to this server, and records where it came from. Returns

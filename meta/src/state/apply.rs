@@ -12,8 +12,9 @@ use super::outcome::{Applied, Done, Outcome};
 use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
-    State, access, announcements, cluster_commands, failover, key_moves, layout, levels, libraries, members,
-    migrations, notes, past, planned, replicas, restore, settings, shard_versions, slots, users, witnesses,
+    State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
+    libraries, members, migrations, notes, past, planned, replicas, restore, settings, shard_versions, slots,
+    users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -97,12 +98,16 @@ impl State {
         if self.topology.group.is_none() && !matches!(command.operation, Operation::Found { .. }) {
             return Err(Rejection::NotFounded);
         }
-        match &command.operation {
+        let change = match &command.operation {
             Operation::Message(message) => {
                 self.judge_operation(entry, command, &message.read().map_err(levels::unreadable)?)
             }
             operation => self.judge_operation(entry, command, operation),
-        }
+        }?;
+        Ok(match command.leader {
+            None => autopilot::overrides::pause_if_overridden(&self.topology, change),
+            Some(_) => change,
+        })
     }
 
     /// Judges `operation`, which is that of `command` after it has been decoded.
@@ -162,6 +167,8 @@ impl State {
             Operation::Users(change) => users::judge(self, change),
             Operation::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
             Operation::Outage(outage) => Ok(outage.record(self)),
+            Operation::Autopilot(change) => autopilot::judge(self, change),
+            Operation::AutopilotStep(step) => autopilot::steps::judge(self, step, command, rules),
             Operation::PoweredOff { node, incarnation } => witnesses::powered_off(self, *node, *incarnation),
             Operation::Lost { node, incarnation, powered_off } => {
                 members::lost(self, (*node, *incarnation), *powered_off, command.leader, rules)

@@ -246,6 +246,12 @@ pub enum Operation {
     /// Records in the history that the meta group had no leader. Changes no rows.
     #[serde(skip)]
     Outage(super::Outage),
+    /// Changes what autopilot aims at, or switches it.
+    #[serde(skip)]
+    Autopilot(super::AutopilotChange),
+    /// Takes one step towards the shape that autopilot aims at.
+    #[serde(skip)]
+    AutopilotStep(super::AutopilotStep),
 }
 
 /// Whether a drain begins or ends.

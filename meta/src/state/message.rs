@@ -11,7 +11,7 @@ use capstan_proto::ids::{Incarnation, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::{self, deed::Deed};
-use capstan_proto::topology::Predecessor;
+use capstan_proto::topology::{Addresses, Location, Predecessor};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
@@ -63,15 +63,8 @@ impl Message {
                 incarnation: read_incarnation(new.incarnation)?,
                 what: NodeUpdate::Addresses(new.addresses.unwrap_or_default().try_into()?),
             },
-            Deed::KeptLog(v1::KeptLog { node, incarnation, shard, kept }) => read_update(
-                &node,
-                incarnation,
-                NodeUpdate::KeptLog { shard: ShardId::from_slice(&shard)?, kept },
-            )?,
-            Deed::MissedWrites(v1::MissedWrites { node, incarnation, shard, epoch, missed }) => {
-                let (shard, epoch) = (ShardId::from_slice(&shard)?, ShardEpoch(epoch));
-                read_update(&node, incarnation, NodeUpdate::MissedWrites { shard, epoch, missed })?
-            }
+            Deed::KeptLog(report) => kept_log(report)?,
+            Deed::MissedWrites(report) => missed_writes(report)?,
             Deed::ReplicaLag(report) => replica_lag(report)?,
             Deed::DirBirth(report) => dir_birth(report)?,
             Deed::InSync(change) => in_sync(change)?,
@@ -102,6 +95,8 @@ impl Message {
             Deed::Users(change) => Operation::Users(change.try_into()?),
             Deed::Witnesses(change) => Operation::Witnesses(change.try_into()?),
             Deed::Outage(outage) => Operation::Outage(outage.into()),
+            Deed::AutopilotChange(change) => Operation::Autopilot(change.try_into()?),
+            Deed::AutopilotStep(step) => Operation::AutopilotStep(step.try_into()?),
             Deed::PoweredOff(statement) => powered_off(statement)?,
             Deed::Lost(declaration) => lost(declaration)?,
             Deed::EndAnnouncement(end) => Operation::EndAnnouncement(end.try_into()?),
@@ -119,6 +114,16 @@ impl Message {
             }
         })
     }
+}
+
+fn kept_log(v1::KeptLog { node, incarnation, shard, kept }: v1::KeptLog) -> Result<Operation, BadMessage> {
+    read_update(&node, incarnation, NodeUpdate::KeptLog { shard: ShardId::from_slice(&shard)?, kept })
+}
+
+fn missed_writes(report: v1::MissedWrites) -> Result<Operation, BadMessage> {
+    let (shard, epoch) = (ShardId::from_slice(&report.shard)?, ShardEpoch(report.epoch));
+    let what = NodeUpdate::MissedWrites { shard, epoch, missed: report.missed };
+    read_update(&report.node, report.incarnation, what)
 }
 
 fn dir_birth(v1::DirBirth { node, incarnation, birth_ns }: v1::DirBirth) -> Result<Operation, BadMessage> {
@@ -198,6 +203,8 @@ fn to_protobuf(operation: &Operation) -> Option<(Level, Deed)> {
         Operation::Users(change) => (Level::SIXTH, Deed::Users(change.into())),
         Operation::Witnesses(change) => (Level::SEVENTH, Deed::Witnesses(change.into())),
         Operation::Outage(outage) => (Level::EIGHTH, Deed::Outage((*outage).into())),
+        Operation::Autopilot(change) => (Level::EIGHTH, Deed::AutopilotChange(change.into())),
+        Operation::AutopilotStep(step) => (Level::EIGHTH, Deed::AutopilotStep(step.into())),
         Operation::PoweredOff { node, incarnation } => {
             let (node, incarnation) = (id(node), Some(incarnation.into()));
             (Level::SEVENTH, Deed::PoweredOff(v1::PoweredOff { node, incarnation }))
@@ -239,7 +246,7 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
     Some(match what {
         NodeUpdate::Addresses(addresses) => {
             let new = v1::NewAddresses { node, incarnation, addresses: Some(addresses.into()) };
-            (Level::SECOND, Deed::Addresses(new))
+            (level_of(addresses), Deed::Addresses(new))
         }
         NodeUpdate::KeptLog { shard, kept } => {
             (Level::SIXTH, Deed::KeptLog(v1::KeptLog { node, incarnation, shard: id(shard), kept: *kept }))
@@ -275,12 +282,17 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
     })
 }
 
+/// Returns the feature level that is needed to read `addresses`.
+fn level_of(addresses: &Addresses) -> Level {
+    if addresses.location == Location::default() { Level::SECOND } else { Level::EIGHTH }
+}
+
 impl Register {
     /// Returns the feature level that is needed to read this registration as a message.
     fn level(&self) -> Level {
         match self.place.birth_ns.is_some() || self.predecessor != Predecessor::Unknown {
             true => Level::EIGHTH,
-            false => Level::SECOND,
+            false => level_of(&self.addresses),
         }
     }
 
@@ -288,6 +300,7 @@ impl Register {
     pub(crate) fn limit_to(&mut self, level: Level) {
         if level < Level::EIGHTH {
             (self.place.birth_ns, self.predecessor) = (None, Predecessor::Unknown);
+            self.addresses.location = Location::default();
         }
     }
 }

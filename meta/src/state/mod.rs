@@ -7,12 +7,13 @@
 //! Each kind of command is validated in its own module: [`members`], [`slots`], [`failover`], [`holders`],
 //! [`in_sync`], [`witnesses`], [`planned`], [`migrations`], [`announcements`], [`replicas`],
 //! [`cluster_commands`], [`layout`], [`notes`], [`settings`], [`libraries`], [`users`], [`access`],
-//! [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states what must hold after
-//! each command. [`levels`] also defines what two releases that read the same log must agree on.
+//! [`autopilot`], [`levels`] and [`restore`]. [`apply`] orders the steps, and [`invariants`] states what must
+//! hold after each command. [`levels`] also defines what two releases that read the same log must agree on.
 
 mod access;
 mod announcements;
 mod apply;
+mod autopilot;
 mod change;
 mod cluster_commands;
 mod codes;
@@ -54,6 +55,7 @@ mod tests;
 pub use access::Credentials;
 pub use announcements::AnnouncementEnd;
 pub use apply::BATCH_MAX;
+pub use autopilot::{Action, AutopilotChange, AutopilotStep};
 pub use change::LoweredTtl;
 pub(crate) use cluster_commands::read as read_asked;
 pub use cluster_commands::{ClusterRequest, OpenDirection};

@@ -203,6 +203,7 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Open { slot, shard, .. } => vec![open((*slot, *shard))],
         Row::Staged { node, .. } => vec![staged(*node)],
         Row::Layout(_) => vec![Row::Layout(before.layout.clone())],
+        Row::Autopilot(_) => vec![Row::Autopilot(before.autopilot.clone())],
         Row::SlotVersion { shard, slots, .. } => {
             before.slot_versions.of(*shard).within(*slots).into_iter().map(versioned(*shard)).collect()
         }

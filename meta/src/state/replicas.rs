@@ -14,8 +14,8 @@ use capstan_proto::ids::{LeaderId, NodeId, ShardEpoch, ShardId, SpawnToken};
 use capstan_proto::migration::Migration;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1;
-use capstan_proto::settings::{MIGRATION_BARRIER, MIN_REPLICAS_TO_WRITE, REPLICA_MIGRATION};
-use capstan_proto::topology::{NodeRow, ShardPhase, ShardRow, Topology};
+use capstan_proto::settings::{MIGRATION_BARRIER, REPLICA_MIGRATION};
+use capstan_proto::topology::{Distance, NodeRow, ShardPhase, ShardRow, Topology};
 
 /// A command that moves a replica to another shard. The lists of replicas identify each one by the
 /// `SpawnToken` of its incarnation.
@@ -112,19 +112,22 @@ pub(crate) fn is_stable(topology: &Topology, shard: &ShardRow) -> bool {
 
 /// Returns whether `shard` can do without `node`, one of its promotable replicas `candidates`.
 ///
-/// Enough replicas must remain, and `node` must not be the only one on a different machine than the primary.
-/// A shard whose primary is drained spares none, because it is about to need them.
+/// Enough replicas must remain, and `node` must not be the only one in another zone than the primary, or
+/// on another host. A shard whose primary is drained spares none, because it is about to need them.
 pub(crate) fn can_spare(
     topology: &Topology,
     shard: &ShardRow,
     candidates: &[&NodeRow],
     node: NodeId,
 ) -> bool {
-    let home = topology.nodes.get(&shard.primary).map(NodeRow::machine);
-    let elsewhere = candidates.iter().filter(|row| Some(row.machine()) != home).map(|row| row.id);
+    let home = topology.nodes.get(&shard.primary).map(NodeRow::domain);
+    let is_only_one_beyond = |distance: Distance| {
+        let is_beyond = |row: &&&NodeRow| home.is_none_or(|home| home.distance(row.domain()) > distance);
+        candidates.iter().filter(is_beyond).map(|row| row.id).eq([node])
+    };
     candidates.iter().any(|row| row.id == node)
         && candidates.len() as u64 > replicas_to_keep(topology, shard)
-        && !elsewhere.eq([node])
+        && ![Distance::SameHost, Distance::SameZone].into_iter().any(is_only_one_beyond)
         && !topology.drained.contains(&shard.primary)
 }
 
@@ -132,7 +135,7 @@ pub(crate) fn can_spare(
 /// number that writes need, whichever is higher. Always at least one, since a shard that gave away its last
 /// replica would be the next to need one.
 fn replicas_to_keep(topology: &Topology, shard: &ShardRow) -> u64 {
-    let for_writes = topology.setting_number(MIN_REPLICAS_TO_WRITE).max(topology.min_in_sync(shard));
+    let for_writes = topology.replicas_for_writes(shard) as u64;
     topology.setting_number(MIGRATION_BARRIER).max(for_writes).max(1)
 }
 

@@ -74,6 +74,8 @@ fn rows(last: &Topology, group: GroupId, leap: u64) -> Vec<Row> {
     let beyond = |number: u64| number.saturating_add(leap);
     let mut next = last.clone();
     next.migrations.clear();
+    // An operator decides when the cluster is whole enough for autopilot again.
+    super::autopilot::pausing_row(&last.autopilot).into_iter().for_each(|row| next.set(row));
     next.set(Row::Cluster { group, config_epoch: ConfigEpoch(beyond(last.config_epoch.0)) });
     for shard in last.shards.values() {
         next.set(Row::Shard(ShardRow {

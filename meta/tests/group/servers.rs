@@ -47,6 +47,8 @@ impl Server {
             monitor: Default::default(),
             dir,
             peers: peers.to_vec(),
+            founders: None,
+            location: Default::default(),
             joins: false,
             secret: Secret::from_text("a secret of the tests").expect("not empty"),
         };

@@ -214,6 +214,7 @@ impl<'a> Stream<'a> {
             busy_command: command.to_owned(),
             busy_ms: lasting.as_millis() as u64,
             memory_bytes: core.engine.lanes.memory() as u64,
+            room_bytes: core.engine.memory.room_bytes(),
             operations: core.engine.stats.processed.load(Ordering::Relaxed),
             keys: core.engine.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),

@@ -43,8 +43,8 @@ impl Level {
     pub const SEVENTH: Self = Self(7);
     /// Adds the birth time of a data directory, registrations that carry the record of an orderly stop, one
     /// command that declares a node lost, and the record that a primary's replicas lag.
-    /// Also adds the history's record of an outage of the meta group, announced migrations, and tokens
-    /// that expire.
+    /// Also adds the history's record of an outage of the meta group, announced migrations, tokens that
+    /// expire, the zones of nodes, and autopilot.
     pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::EIGHTH;

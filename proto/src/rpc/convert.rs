@@ -12,9 +12,10 @@ use crate::migration::{Mark, Migration, MigrationId, MigrationKind, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
 use crate::topology::{
-    Addresses, EndpointType, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion,
+    Addresses, EndpointType, Location, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion,
 };
 use bytes::Bytes;
+use std::sync::Arc;
 
 /// A message that is malformed, or was sent by an incompatible version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,6 +86,7 @@ both_ways!(
         peer_port: d.peer_port.into(),
         tls_port: d.tls_port.into(),
         hostname: d.hostname.clone(),
+        location: d.location.to_wire(),
         preferred: match d.preferred {
             EndpointType::Ip => 0,
             EndpointType::Hostname => 1,
@@ -97,6 +99,7 @@ both_ways!(
         peer_port: narrow("peer port", w.peer_port)?,
         tls_port: narrow("TLS port", w.tls_port)?,
         hostname: w.hostname,
+        location: Location::from_wire(w.location),
         preferred: match w.preferred {
             1 => EndpointType::Hostname,
             2 => EndpointType::UnknownEndpoint,
@@ -317,6 +320,7 @@ both_ways!(
                 Row::Library(library) => W::Library(library.into()),
                 Row::LibraryGone(name) => W::LibraryGone(name.clone()),
                 Row::User(row) => W::User(row.into()),
+                Row::Autopilot(row) => W::Autopilot(row.as_ref().into()),
                 Row::Migration(migration) => W::Migration(migration.into()),
                 Row::MigrationGone(id) => W::MigrationGone(id.into()),
                 Row::Layout(plan) => W::Layout(LayoutPlan::to_row(plan.as_deref())),
@@ -353,6 +357,7 @@ both_ways!(
             W::Library(library) => Self::Library(library.try_into()?),
             W::LibraryGone(name) => Self::LibraryGone(name),
             W::User(row) => Self::User(row.try_into()?),
+            W::Autopilot(row) => Self::Autopilot(Arc::new(row.try_into()?)),
             W::Migration(migration) => Self::Migration(migration.try_into()?),
             W::MigrationGone(id) => Self::MigrationGone(id.try_into()?),
             W::Open(open) => open_row(open)?,
@@ -395,6 +400,7 @@ mod tests {
                 tls_port: 7443,
                 hostname: "a.example".into(),
                 preferred: EndpointType::Hostname,
+                location: Location { zone: "z".into(), host: "h".into() },
             },
             shard: Some(ShardId([1; 20])),
             dead: true,

@@ -1,5 +1,6 @@
 //! The addresses that a node announces.
 
+use super::Location;
 use serde::{Deserialize, Serialize};
 
 /// Where a node can be reached, as it announces itself.
@@ -18,6 +19,9 @@ pub struct Addresses {
     /// The client port for TLS, from feature level 6 on; 0 if there is none.
     #[serde(skip)]
     pub tls_port: u16,
+    /// The node's zone and physical host. The cluster state has them from feature level 8 on.
+    #[serde(skip)]
+    pub location: Location,
 }
 
 impl Addresses {

@@ -9,6 +9,7 @@
 //! only format written from [`Level::SECOND`] on.
 
 mod addresses;
+mod location;
 mod owners;
 mod place;
 mod row_key;
@@ -17,12 +18,14 @@ mod versions;
 
 pub use addresses::{Addresses, EndpointType};
 pub use capstan_base::slot_version::{ShardVersions, SlotVersion};
+pub use location::{Distance, FailureDomain, Location};
 pub use owners::SlotRun;
 pub use place::{Predecessor, ProcessPlace};
 pub use row_key::RowKey;
 pub use table::{Key, Table};
 pub use versions::SlotVersions;
 
+use crate::autopilot::Autopilot;
 use crate::holding::Holding;
 use crate::ids::{
     AttemptId, ConfigEpoch, GroupId, Incarnation, NodeId, Position, ShardEpoch, ShardId, Version,
@@ -75,7 +78,7 @@ impl NodeRow {
         self.dead || self.reach.unreachable
     }
 
-    /// Returns the host that the node announces. Nodes on the same host are assumed to fail together.
+    /// Returns the host in the address that the node announces. For placement, use [`Self::domain`].
     #[must_use]
     pub fn machine(&self) -> &str {
         if self.addresses.ip.is_empty() { &self.addresses.hostname } else { &self.addresses.ip }
@@ -221,6 +224,9 @@ pub enum Row {
     /// An ACL user, or how far the cluster has switched from per-node to cluster-wide ACL users.
     #[serde(skip)]
     User(UserRow),
+    /// What autopilot aims at.
+    #[serde(skip)]
+    Autopilot(Arc<Autopilot>),
 }
 
 /// One version of the cluster as data nodes, clients and tools see it. Clones share the nodes, shards and
@@ -256,6 +262,7 @@ pub struct Topology {
     pub libraries: Libraries,
     /// The ACL users.
     pub users: Users,
+    pub autopilot: Arc<Autopilot>,
     owners: Owners,
 }
 
@@ -277,6 +284,7 @@ impl Default for Topology {
             slot_versions: SlotVersions::default(),
             libraries: Libraries::default(),
             users: Users::default(),
+            autopilot: Arc::default(),
             owners: Owners::default(),
         }
     }
@@ -325,6 +333,7 @@ impl Topology {
             Row::Library(library) => self.libraries.put(library),
             Row::LibraryGone(name) => self.libraries.remove(&name),
             Row::User(row) => self.users.change(row),
+            Row::Autopilot(row) => std::mem::replace(&mut self.autopilot, row) != self.autopilot,
         }
     }
 
@@ -359,6 +368,9 @@ impl Topology {
         rows.extend(settings.map(|(name, value)| Row::Setting { name: name.clone(), value: value.clone() }));
         rows.extend(self.libraries.iter().cloned().map(Row::Library));
         rows.extend(self.users.rows().map(Row::User));
+        if *self.autopilot != Autopilot::default() {
+            rows.push(Row::Autopilot(Arc::clone(&self.autopilot)));
+        }
         rows
     }
 

@@ -32,6 +32,7 @@ pub enum RowKey {
     /// An ACL user or its deletion. `None` is the row that records how far the cluster has switched to
     /// cluster-wide ACL users.
     User(Option<String>),
+    Autopilot,
 }
 
 impl Row {
@@ -56,6 +57,7 @@ impl Row {
             Self::Library(library) => RowKey::Library(library.name.clone()),
             Self::LibraryGone(name) => RowKey::Library(name.clone()),
             Self::User(row) => RowKey::User(row.name().map(str::to_owned)),
+            Self::Autopilot(_) => RowKey::Autopilot,
         })
     }
 }

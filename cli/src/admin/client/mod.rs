@@ -5,6 +5,7 @@
 //! three cases: the request was not sent, it was refused, or its outcome is unknown. [`quorum`] ends the
 //! wait early if the group is not merely electing a leader.
 
+mod autopilot;
 mod from_options;
 mod lag;
 mod quorum;

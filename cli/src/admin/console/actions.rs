@@ -3,7 +3,7 @@
 
 use crate::admin::client::Client;
 use crate::admin::maintenance::{drain, failover};
-use crate::admin::scaling::rebalance;
+use crate::admin::scaling::{autopilot, rebalance};
 use crate::admin::view::View;
 use crate::admin::{interrupt, names, prompt};
 use crate::args::maintenance::MaintenanceCommand;
@@ -33,6 +33,8 @@ pub(super) enum Verb {
     Drain,
     EndDrain,
     Rebalance,
+    PauseAutopilot,
+    ResumeAutopilot,
 }
 
 /// An action as a link or a form names it.
@@ -67,6 +69,8 @@ impl Action {
                 (format!("End the drain of {}", target()?), format!("drain {} --end", target()?))
             }
             Verb::Rebalance => ("Rebalance the slots".to_owned(), "rebalance".to_owned()),
+            Verb::PauseAutopilot => ("Pause autopilot".to_owned(), "autopilot pause".to_owned()),
+            Verb::ResumeAutopilot => ("Resume autopilot".to_owned(), "autopilot resume".to_owned()),
         };
         Ok((title, ["capstan"].into_iter().chain(line.split(' ')).map(str::to_owned).collect()))
     }
@@ -78,7 +82,7 @@ fn is_plain(word: &str) -> bool {
 }
 
 fn host_word(view: &View, host: Option<&str>) -> Result<String, &'static str> {
-    let is_known = |host: &&str| view.topology.nodes.values().any(|node| node.machine() == *host);
+    let is_known = |host: &&str| view.topology.nodes.values().any(|node| node.domain().host == *host);
     match host.filter(is_known) {
         Some(host) if is_plain(host) => Ok(host.to_owned()),
         Some(_) => Err("The host's name cannot be used in a command. Choose its nodes one by one."),
@@ -159,6 +163,7 @@ async fn dispatch(client: Client, command: AdminCommand) -> Result<Ended, Ended>
         AdminCommand::Maintenance(MaintenanceCommand::Failover(args)) => failover::run(client, args).await,
         AdminCommand::Maintenance(MaintenanceCommand::Drain(args)) => drain::run(client, args).await,
         AdminCommand::Scaling(ScalingCommand::Rebalance(args)) => rebalance::run(client, args).await,
+        AdminCommand::Scaling(ScalingCommand::Autopilot(args)) => autopilot::run(client, args).await,
         AdminCommand::Monitoring(_)
         | AdminCommand::Maintenance(_)
         | AdminCommand::Scaling(_)
@@ -186,16 +191,20 @@ async fn is_plan_current(
     index: u64,
     now: &View,
 ) -> Result<bool, String> {
-    if now.topology.version.index == index {
+    // A pause is most needed while autopilot keeps changing the cluster.
+    if now.topology.version.index == index || action.verb == Verb::PauseAutopilot {
         return Ok(true);
     }
     let request = v1::PastRequest { at: Some(At::Index(index)), linearizable: true };
     let rows = client.past(request).await.map_err(|why| why.to_string())?.rows;
     let then = View::read(v1::StateReply { rows, ..Default::default() }).map_err(|why| why.to_string())?;
     let count_on_host = |view: &View| {
-        view.topology.nodes.values().filter(|node| action.host.as_deref() == Some(node.machine())).count()
+        view.topology.nodes.values().filter(|node| action.host.as_deref() == Some(node.domain().host)).count()
     };
-    Ok(prompt::is_as_planned(&then.topology, &now.topology) && count_on_host(&then) == count_on_host(now))
+    let has_same_aim = then.topology.autopilot.revision == now.topology.autopilot.revision;
+    Ok(prompt::is_as_planned(&then.topology, &now.topology)
+        && has_same_aim
+        && count_on_host(&then) == count_on_host(now))
 }
 
 /// The actions that were last started here, by number.

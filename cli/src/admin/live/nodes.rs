@@ -20,6 +20,8 @@ pub(in crate::admin) struct NodeLine {
     /// The node's host, which is its failure domain, and the name that it announces beside its IP address.
     pub(in crate::admin) host: String,
     pub(in crate::admin) host_name: String,
+    /// Empty if the node has no zone.
+    pub(in crate::admin) zone: String,
     pub(in crate::admin) role: Role,
     pub(in crate::admin) shard: Option<u32>,
     pub(in crate::admin) state: String,
@@ -61,12 +63,15 @@ impl NodeLine {
             Some(Health::Warning | Health::Unknown) => "unknown",
             None => figures::UNKNOWN,
         };
-        let (host, host_name) = (printable(node.machine()), printable(&node.addresses.hostname));
+        let (host, host_name) = (printable(node.domain().host), printable(&node.addresses.hostname));
+        // In a container, the announced name is not that of the host.
+        let names_host = host_name != host && node.addresses.location.host.is_empty();
         Self {
             id: node.id,
             address: printable(&view::address(&node.addresses)),
             sort_key: (host.parse().ok(), host.clone(), node.addresses.port),
-            host_name: if host_name == host { String::new() } else { host_name },
+            host_name: if names_host { host_name } else { String::new() },
+            zone: printable(node.domain().zone),
             host,
             role: view.role(node),
             shard: view.shard_number(node),
@@ -142,11 +147,11 @@ pub(in crate::admin) fn sorted(picture: &Picture, order: NodeColumn) -> Vec<&Nod
     lines
 }
 
-/// Returns the nodes of each host, in the order of their addresses.
+/// Returns the nodes of each host, by zone and then in the order of their addresses.
 pub(in crate::admin) fn by_host(picture: &Picture) -> Vec<Vec<&NodeLine>> {
     let mut hosts: BTreeMap<_, Vec<&NodeLine>> = BTreeMap::new();
     for line in sorted(picture, NodeColumn::Address) {
-        hosts.entry((line.sort_key.0, &line.host)).or_default().push(line);
+        hosts.entry((&line.zone, line.sort_key.0, &line.host)).or_default().push(line);
     }
     hosts.into_values().collect()
 }

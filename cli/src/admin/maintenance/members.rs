@@ -2,6 +2,7 @@
 
 use crate::admin::change::{author, begin_request, print_dry_run, request_id};
 use crate::admin::client::{QUORUM_REMEDY, connect};
+use crate::admin::labels;
 use crate::admin::stale::{self, Stale};
 use crate::admin::view::DISK_STALL_MS;
 use crate::args::maintenance::{MembersArgs, MembersChange, MoveArgs, TransferArgs};
@@ -33,6 +34,8 @@ struct MemberEntry {
     /// How long its disk has been stalled.
     disk_hangs_ms: u64,
     software: String,
+    zone: String,
+    physical_host: String,
 }
 
 #[derive(Serialize)]
@@ -203,6 +206,8 @@ fn print(reply: v1::MembersReply, json: bool) {
         lag: member.lag,
         disk_hangs_ms: member.disk_hangs_ms,
         software: member.software,
+        zone: member.location.as_ref().map(|it| it.zone.clone()).unwrap_or_default(),
+        physical_host: member.location.map(|it| it.host).unwrap_or_default(),
     };
     let stale = Stale::of(&reply);
     let members = Members {
@@ -231,7 +236,9 @@ fn print(reply: v1::MembersReply, json: bool) {
         vec![row.id.to_string(), row.address, part.to_owned(), answers.to_owned(), applied, lag, row.software]
     };
     let header = ["ID", "ADDRESS", "ROLE", "REACHABLE", "APPLIED", "LAG", "SOFTWARE"];
-    output::table(&header, members.members.into_iter().map(cells));
+    let labels =
+        Vec::from_iter(members.members.iter().map(|row| [row.zone.clone(), row.physical_host.clone()]));
+    labels::table(&header, 2, members.members.into_iter().map(cells).zip(labels).collect());
     if let Some(stale) = stale {
         output::line(format!("no quorum: this is {}. To go on, {QUORUM_REMEDY}", stale.describe()));
     }

@@ -1,9 +1,9 @@
 //! `capstan nodes`: lists every data node with its role and its latest report to the meta leader.
 
 use crate::admin::live::Health;
-use crate::admin::names;
 use crate::admin::stale;
 use crate::admin::view::{self, DISK_STALL_MS, UNREACHABLE_AFTER_MS, View};
+use crate::admin::{labels, names};
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use capstan_proto::topology::NodeRow;
@@ -14,6 +14,8 @@ struct NodeEntry {
     id: String,
     address: String,
     hostname: String,
+    zone: String,
+    physical_host: String,
     role: &'static str,
     shard: Option<u32>,
     incarnation: u64,
@@ -60,7 +62,8 @@ pub(super) async fn run(options: AdminOptions) -> Result<Ended, Ended> {
         return Ok(Ended::Success);
     }
     let header = ["ADDRESS", "ID", "ROLE", "SHARD", "HEARTBEAT", "KEYS", "MEMORY", "CLIENTS", "STATE"];
-    output::table(&header, rows.into_iter().map(cells));
+    let labels = Vec::from_iter(rows.iter().map(|row| [row.zone.clone(), row.physical_host.clone()]));
+    labels::table(&header, 2, rows.into_iter().map(cells).zip(labels).collect());
     Ok(Ended::Success)
 }
 
@@ -82,6 +85,8 @@ fn entry(view: &View, node: &NodeRow) -> NodeEntry {
         id: node.id.to_string(),
         address: view::address(&node.addresses),
         hostname: node.addresses.hostname.clone(),
+        zone: node.addresses.location.zone.clone(),
+        physical_host: node.addresses.location.host.clone(),
         role: view.role(node).name(),
         shard: view.shard_number(node),
         incarnation: node.incarnation.counter,

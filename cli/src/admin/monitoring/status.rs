@@ -13,6 +13,7 @@ use crate::admin::{in_sync, levels, names, witnesses};
 use crate::args::monitoring::{DataNodeOptions, StatusArgs};
 use crate::output::{self, Ended};
 use capstan_meta::maintenance::outages::OUTAGE_AFTER;
+use capstan_proto::autopilot::Mode;
 use capstan_proto::rpc::v1;
 use capstan_proto::slot::SLOTS;
 use capstan_proto::topology::ShardRow;
@@ -104,6 +105,8 @@ pub(super) struct StatusReport {
     slots: Slots,
     migrations: Vec<MigrationProgress>,
     feature_level: levels::FeatureLevel,
+    /// `on`, `paused` or `off`.
+    autopilot: &'static str,
     /// The strict-mode summary for text output. JSON omits it, because `shards --json` has the same facts.
     #[serde(skip)]
     safety: Option<String>,
@@ -240,6 +243,7 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         },
         migrations: view.topology.migrations.values().map(|it| MigrationProgress::of(view, it)).collect(),
         feature_level: levels::FeatureLevel::of(view, members),
+        autopilot: view.topology.autopilot.mode.name(),
         safety: in_sync::summary(view),
         shards_without_witnesses: witnesses::shards_without(view),
         primaries: Vec::new(),
@@ -274,6 +278,7 @@ impl StatusReport {
             ("slots", format!("{} of {SLOTS} served{more}, {} owned", slots.served, slots.owned)),
             ("level", self.feature_level.line()),
         ];
+        rows.extend((self.autopilot != Mode::Off.name()).then(|| ("autopilot", self.autopilot.to_owned())));
         rows.extend(self.safety.clone().map(|line| ("writes", line)));
         rows.extend(self.witnesses_line().map(|line| ("witnesses", line)));
         rows.extend(self.primaries.iter().map(PrimaryLease::row));

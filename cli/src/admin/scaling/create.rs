@@ -3,7 +3,7 @@
 
 use crate::admin::client::{Client, connect};
 use crate::admin::formation::{Formation, Refusal};
-use crate::admin::plan::{self, PlannedShard, Step};
+use crate::admin::plan::{PlannedShard, Step};
 use crate::admin::view::{View, address};
 use crate::admin::{admission, change, in_sync, migration, names, prompt};
 use crate::args::scaling::CreateArgs;
@@ -34,6 +34,8 @@ struct Shard {
     replicas: Vec<String>,
     /// Whether some of its nodes share a machine, and so would be lost together.
     same_machine: bool,
+    #[serde(skip)]
+    in_one_zone: bool,
 }
 
 #[derive(Serialize)]
@@ -163,7 +165,8 @@ async fn registered(client: &mut Client, args: &CreateArgs) -> Result<(View, Vec
 fn shards(view: &View, plan: &[PlannedShard]) -> Vec<Shard> {
     let one = |part: &PlannedShard| {
         let rows: Vec<&NodeRow> = part.nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
-        let machines: BTreeSet<&str> = rows.iter().map(|row| plan::machine(row)).collect();
+        let machines: BTreeSet<&str> = rows.iter().map(|row| row.domain().host).collect();
+        let zones: BTreeSet<&str> = rows.iter().map(|row| row.domain().zone).collect();
         let of_first = rows.first().and_then(|row| row.shard);
         let shard: Option<&ShardRow> = of_first.and_then(|id| view.topology.shards.get(&id));
         // The primary may have changed since the shard was created.
@@ -177,6 +180,7 @@ fn shards(view: &View, plan: &[PlannedShard]) -> Vec<Shard> {
             primary: at(primary).concat(),
             replicas: at(replicas),
             same_machine: machines.len() < rows.len(),
+            in_one_zone: rows.len() > 1 && zones.len() == 1,
         }
     };
     plan.iter().map(one).collect()
@@ -184,7 +188,9 @@ fn shards(view: &View, plan: &[PlannedShard]) -> Vec<Shard> {
 
 fn show(view: &View, plan: &[PlannedShard]) {
     let shards = shards(view, plan);
-    let all: BTreeSet<&str> = view.topology.nodes.values().map(plan::machine).collect();
+    let all: BTreeSet<&str> = view.topology.nodes.values().map(|row| row.domain().host).collect();
+    let zones: BTreeSet<&str> = view.topology.nodes.values().map(|row| row.domain().zone).collect();
+    let in_one_zone = shards.iter().filter(|shard| shard.in_one_zone && zones.len() > 1).count();
     let alone = shards.iter().all(|shard| shard.replicas.is_empty());
     let crowded = shards.iter().any(|shard| shard.same_machine) && all.len() > 1;
     let fewest = shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0);
@@ -197,6 +203,9 @@ fn show(view: &View, plan: &[PlannedShard]) {
     output::table(&["SLOTS", "PRIMARY", "REPLICAS"], shards.into_iter().map(cells));
     if crowded {
         output::line("(*) some copies share a host: losing it loses them together");
+    }
+    if in_one_zone > 0 {
+        output::line(format!("shards with all their copies in one zone: {in_one_zone}"));
     }
     if alone {
         output::line("no replicas: a node's data is lost if it fails (`--replicas 1` gives each shard one)");

@@ -1,5 +1,6 @@
 //! Subcommands that form a cluster and change its shards, nodes and slots.
 
+pub(super) mod autopilot;
 mod create;
 mod join;
 mod migrations;
@@ -16,6 +17,10 @@ use crate::output::Ended;
 pub(super) async fn run(command: ScalingCommand) -> Result<Ended, Ended> {
     match command {
         ScalingCommand::Create(args) => create::run(args).await,
+        ScalingCommand::Autopilot(args) if args.command.is_none() && args.wait.is_none() => {
+            autopilot::run(super::stale::connect(&args.options)?, args).await
+        }
+        ScalingCommand::Autopilot(args) => autopilot::run(connect(&args.options)?, args).await,
         ScalingCommand::AddNode(args) => replicas::add(args).await,
         ScalingCommand::RemoveNode(args) => reshape::remove::run(args).await,
         ScalingCommand::Replicate(args) => replicas::replicate(args).await,

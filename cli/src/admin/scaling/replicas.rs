@@ -2,12 +2,12 @@
 //! for its full sync.
 
 use crate::admin::client::{Client, connect};
-use crate::admin::plan::machine;
 use crate::admin::view::{Role, View};
 use crate::admin::{admission, change, health, in_sync, names, prompt};
 use crate::args::scaling::{AddNodeArgs, ReplicateArgs};
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;
+use capstan_meta::planner::placement::Overlap;
 use capstan_proto::env::Env;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::rpc::v1;
@@ -140,15 +140,15 @@ async fn finish_when_synced(
 }
 
 /// Picks the shard that most needs another replica. It prefers shards that still have a copy, then those with
-/// the fewest running replicas, then those with no member on the machine of `node`.
+/// the fewest running replicas, then those with the fewest members in the zone and on the host of `node`.
 fn neediest(view: &View, node: &NodeRow) -> Option<ShardId> {
     let need = |shard: &&&ShardRow| {
         let members = [&shard.primary].into_iter().chain(&shard.replicas);
         let living: Vec<&NodeRow> =
             members.filter_map(|id| view.topology.nodes.get(id)).filter(|row| !row.dead).collect();
         let replicas = living.iter().filter(|row| view.role(row) == Role::Replica).count();
-        let beside = living.iter().any(|row| machine(row) == machine(node));
-        (health::has_no_copy(view, shard), replicas, beside, shard.number)
+        let overlap = Overlap::of(node.domain(), &Vec::from_iter(living.iter().map(|row| row.domain())));
+        (health::has_no_copy(view, shard), replicas, overlap, shard.number)
     };
     view.shards().iter().min_by_key(need).map(|shard| shard.id)
 }

@@ -14,7 +14,7 @@ use capstan_proto::ids::{NodeId, Position, ShardId};
 use capstan_proto::level::Level;
 use capstan_proto::settings::REPLICA_MIGRATION;
 use capstan_proto::timing::HEARTBEAT_MAX_MS;
-use capstan_proto::topology::{NodeRow, ShardRow, Topology};
+use capstan_proto::topology::{Distance, NodeRow, ShardRow, Topology};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -115,9 +115,9 @@ impl Orphans {
 /// The criteria for ranking the replicas that could move to a primary that has none, most important first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MoveScore {
-    apart_from_orphan: bool,
+    distance_to_orphan: Option<Distance>,
     donor_replicas: usize,
-    shares_primary_host: bool,
+    closeness_to_own_primary: Reverse<Option<Distance>>,
     lowest_id: Reverse<NodeId>,
 }
 
@@ -137,11 +137,13 @@ fn offer(
     let successors: Vec<&NodeRow> = replicas::promotable(topology, from)
         .filter(|row| sight.staying(row.id).is_some_and(keeps_up))
         .collect();
-    let home = |shard: &ShardRow| topology.nodes.get(&shard.primary).map(NodeRow::machine);
+    let distance = |row: &NodeRow, shard: &ShardRow| {
+        topology.nodes.get(&shard.primary).map(|primary| primary.domain().distance(row.domain()))
+    };
     let merit = |row: &&NodeRow| MoveScore {
-        apart_from_orphan: home(to) != Some(row.machine()),
+        distance_to_orphan: distance(row, to),
         donor_replicas: successors.len(),
-        shares_primary_host: home(from) == Some(row.machine()),
+        closeness_to_own_primary: Reverse(distance(row, from)),
         lowest_id: Reverse(row.id),
     };
     let best = successors

@@ -151,6 +151,11 @@ impl Links {
         read_status(self.call(address, asked, REQUEST_TIMEOUT).await?)
     }
 
+    /// Tells the server at `address` that the one at `spare` could join its group.
+    pub(crate) async fn offer(&self, address: &str, spare: &str) -> Result<(), Status> {
+        self.call(address, wire::pack(Kind::Offer, &spare)?, REQUEST_TIMEOUT).await.map(drop)
+    }
+
     /// Asks the server at `address` which addresses it has learned for other members.
     pub(crate) async fn detours(&self, address: &str) -> Result<Detours, Status> {
         let asked = wire::envelope(Kind::Detours, bytes::Bytes::new());

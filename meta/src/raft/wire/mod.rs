@@ -55,6 +55,9 @@ pub(crate) enum Kind {
     /// Requests the addresses at which the receiver reaches members in place of their recorded ones. From
     /// release 0.4.0.
     Detours = 11,
+    /// Tells the receiver that the sender could join its group. The body has the sender's address. From
+    /// release 0.4.0.
+    Offer = 12,
 }
 
 impl Kind {
@@ -76,6 +79,7 @@ impl Kind {
             9 => Ok(Self::HandOver),
             10 => Ok(Self::SuccessorVote),
             11 => Ok(Self::Detours),
+            12 => Ok(Self::Offer),
             other => Err(Status::unimplemented(format!("unknown message kind {other}"))),
         }
     }
@@ -125,6 +129,7 @@ mod tests {
             Kind::HandOver,
             Kind::SuccessorVote,
             Kind::Detours,
+            Kind::Offer,
         ]) {
             assert_eq!(Kind::of(&envelope(kind, Bytes::new())).expect("known"), kind);
         }

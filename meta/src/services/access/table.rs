@@ -3,7 +3,9 @@
 
 use capstan_proto::access::Role::{self, Operator, Owner, Viewer};
 use capstan_proto::migration::{Migration, MigrationKind};
-use capstan_proto::rpc::v1::{self, asked::Ask, change_members_request::Change, verb::Verb};
+use capstan_proto::rpc::v1::{
+    self, asked::Ask, autopilot_change::Switch, change_members_request::Change, verb::Verb,
+};
 use capstan_proto::settings;
 
 /// The minimum authorization that a caller must have.
@@ -28,6 +30,7 @@ const ROUTES: &[(&str, Requirement)] = &[
     ("/capstan.v1.Admin/Members", Requirement::Role(Viewer)),
     ("/capstan.v1.Admin/Outcome", Requirement::Role(Viewer)),
     ("/capstan.v1.Admin/Usage", Requirement::Role(Viewer)),
+    ("/capstan.v1.Admin/PreviewAutopilot", Requirement::Role(Viewer)),
     ("/capstan.v1.Watch/Watch", Requirement::Role(Viewer)),
     // Individual requests on these routes may require a higher role: see `ChangeRequest`.
     ("/capstan.v1.Admin/Propose", Requirement::Role(Operator)),
@@ -88,6 +91,7 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
         Migration::try_from(asked.clone())
             .is_ok_and(|it| it.way == MigrationKind::Copied && it.target.is_some())
     };
+    let switch_only = |switch: Switch| v1::AutopilotChange { switch: switch.into(), ..Default::default() };
     match verb {
         Verb::Failover(v1::FailoverVerb { kind: 0, .. }) | Verb::EndAttempt(_) => {
             (Operator, "a planned failover")
@@ -106,6 +110,10 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
             (Operator, "changing this setting")
         }
         Verb::SetSetting(_) => (Owner, "changing this setting"),
+        Verb::Autopilot(change) if [Switch::Pause, Switch::Resume].map(switch_only).contains(change) => {
+            (Operator, "pausing or resuming autopilot")
+        }
+        Verb::Autopilot(_) => (Owner, "changing what autopilot aims at"),
         Verb::Lost(_) => (Owner, "declaring a node lost"),
         Verb::Stopped(_) => (Owner, "stating that a shard's processes are gone"),
         Verb::Layout(_) => (Owner, "declaring a layout"),
@@ -188,6 +196,21 @@ mod tests {
             command_role(&Verb::BeginMigration(v1::Migration { id, target, slots, way })).0
         };
         assert_eq!([(0, true), (0, false), (1, true), (2, true)].map(moved), [Operator, Owner, Owner, Owner]);
+        let autopilot = |(switch, shards): (Switch, Option<u32>)| {
+            command_role(&Verb::Autopilot(v1::AutopilotChange {
+                switch: switch.into(),
+                shards,
+                ..Default::default()
+            }))
+            .0
+        };
+        let changes = [
+            (Switch::Pause, None),
+            (Switch::Resume, None),
+            (Switch::Resume, Some(1)),
+            (Switch::TurnOn, None),
+        ];
+        assert_eq!(changes.map(autopilot), [Operator, Operator, Owner, Owner]);
         let set = |name: &str| {
             command_role(&Verb::SetSetting(v1::Setting { name: name.into(), value: String::new() })).0
         };

@@ -35,21 +35,14 @@ const EVENTS_MAX: usize = 10_000;
 
 pub(crate) struct AdminService {
     host: Arc<Host>,
-    /// Held during a membership change, so that only one runs at a time.
-    membership_lock: Mutex<()>,
-    /// Held during a query for a past state, so that only one runs at a time.
-    past_query_lock: Mutex<()>,
+    /// Held during a query for a past state or a preview of autopilot, so that only one runs at a time.
+    slow_query_lock: Mutex<()>,
     old_lease_wait: parking_lot::Mutex<RestoreWait>,
 }
 
 impl AdminService {
     pub(crate) fn new(host: Arc<Host>) -> Self {
-        Self {
-            host,
-            membership_lock: Mutex::default(),
-            past_query_lock: Mutex::default(),
-            old_lease_wait: Default::default(),
-        }
+        Self { host, slow_query_lock: Mutex::default(), old_lease_wait: Default::default() }
     }
 
     fn fresh_request_id(&self) -> RequestId {
@@ -103,13 +96,8 @@ async fn prepare_proposal(
             // raised to the older floor, and the reply says so.
             let _ = crate::maintenance::await_level(&member.raft, Level::SEVENTH).await;
         }
-        if let Operation::Access(change) = &operation
-            && let Err(rejection) = crate::maintenance::await_level(&member.raft, change.level()).await
-        {
-            return Ok(Err(rejection));
-        }
-        if let Operation::Libraries(_) | Operation::Users(_) = &operation
-            && let Err(rejection) = crate::maintenance::await_level(&member.raft, Level::SIXTH).await
+        if let Some(level) = awaited_level(&operation)
+            && let Err(rejection) = crate::maintenance::await_level(&member.raft, level).await
         {
             return Ok(Err(rejection));
         }
@@ -131,6 +119,15 @@ async fn prepare_proposal(
         Some(judged) => Ok(judged.map(|(leader, begun)| (Some(leader), begun))),
         None => Err(redirect::not_leader(member.raft.leader_address().as_deref())),
     }
+}
+
+/// Returns the feature level that `operation` waits for, because a new cluster reaches it within moments.
+fn awaited_level(operation: &Operation) -> Option<Level> {
+    if let Operation::Access(change) = operation {
+        return Some(change.level());
+    }
+    let is_sixth = matches!(operation, Operation::Libraries(_) | Operation::Users(_));
+    is_sixth.then_some(Level::SIXTH).or(matches!(operation, Operation::Autopilot(_)).then_some(Level::EIGHTH))
 }
 
 /// Returns whether a setting asks for a lease that is shorter than feature level 6 allows.
@@ -261,6 +258,7 @@ fn state(member: &GroupMember) -> v1::StateReply {
         rows: state.topology().rows().iter().map(Into::into).collect(),
         reports: member.controller.reports(),
         waiting: member.controller.waiting_processes(),
+        autopilot: member.controller.autopilot_status(),
         leader: leader.map_or(0, |leader| leader.node.0),
         term: leader.map_or(0, |leader| leader.term),
         leader_since_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
@@ -382,7 +380,7 @@ impl v1::admin_server::Admin for AdminService {
             raft.read_index().await.map_err(read_status)?;
         }
         // Rebuilding a past state may process megabytes, which must not delay heartbeats.
-        let _alone = self.past_query_lock.lock().await;
+        let _alone = self.slow_query_lock.lock().await;
         let state = raft.state();
         let answer = tokio::task::spawn_blocking(move || past::answer(&state, asked.at)).await;
         let mut reply =
@@ -409,14 +407,26 @@ impl v1::admin_server::Admin for AdminService {
         let request = access::authorize(request).await?;
         request_id(&request.request_id)?;
         let wanted = change(request.change)?;
-        let raft = &self.host.in_group()?.raft;
+        let GroupMember { raft, controller } = self.host.in_group()?;
         raft.read_index().await.map_err(read_status)?;
-        let busy = |_| Status::unavailable("another change of the meta servers is under way: try again");
-        let _changing = self.membership_lock.try_lock().map_err(busy)?;
+        let (_changing, voters_before) = (raft.try_lock_members()?, raft.voters().wanted.len());
         tracing::info!(author = request.author, change = %wanted, "changing the meta servers");
         members::change(raft, &wanted).await?;
+        controller.yield_to_member_change(&request.author, voters_before).await;
         tracing::info!(author = request.author, change = %wanted, "the meta servers are changed");
         Ok(Response::new(members::show(raft).await))
+    }
+
+    async fn preview_autopilot(
+        &self,
+        request: Request<v1::AutopilotChange>,
+    ) -> Result<Response<v1::AutopilotStatus>, Status> {
+        Caller::of(&request)?;
+        let change = request.into_inner().try_into().map_err(invalid_argument)?;
+        let GroupMember { raft, controller } = self.host.in_group()?;
+        let _alone = self.slow_query_lock.lock().await;
+        raft.read_index().await.map_err(read_status)?;
+        controller.preview_autopilot(change).await.map(Response::new)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {

@@ -74,7 +74,7 @@ impl Interest {
             Row::Setting { .. } | Row::Level(_) | Row::Library(_) | Row::LibraryGone(_) | Row::User(_) => {
                 true
             }
-            Row::Cluster { .. } | Row::Layout(_) => false,
+            Row::Cluster { .. } | Row::Layout(_) | Row::Autopilot(_) => false,
         }
     }
 }

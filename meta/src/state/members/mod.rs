@@ -19,7 +19,7 @@ use capstan_proto::level::Level;
 use capstan_proto::reach::Reach;
 use capstan_proto::rpc::v1::Exit;
 use capstan_proto::rules::{Rule, Rules};
-use capstan_proto::topology::{Addresses, NodeRow, Predecessor, ProcessPlace, Row, ShardRow};
+use capstan_proto::topology::{Addresses, Location, NodeRow, Predecessor, ProcessPlace, Row, ShardRow};
 use capstan_proto::witness::{Witness, WitnessStatus};
 
 const HOST_MAX: usize = 255;
@@ -344,8 +344,7 @@ pub(super) fn update(
     let (fresh, told) = match what {
         NodeUpdate::Addresses(addresses) => {
             check_addresses(addresses)?;
-            let told = format!("node {node} is at {}:{} now", addresses.ip, addresses.port);
-            (NodeRow { addresses: addresses.clone(), ..row.clone() }, told)
+            (NodeRow { addresses: addresses.clone(), ..row.clone() }, describe_move(row, addresses))
         }
         NodeUpdate::Whole { shard, epoch } => {
             if row.shard != Some(*shard) {
@@ -390,6 +389,16 @@ pub(super) fn update(
     Ok(Change::with_event(Done::Updated, vec![Row::Node(fresh)], EventText::plain(told, subject)))
 }
 
+/// Describes the new `addresses` of a node, for the history.
+fn describe_move(row: &NodeRow, addresses: &Addresses) -> String {
+    let Location { zone, host } = &addresses.location;
+    let labels = match addresses.location == row.addresses.location {
+        true => String::new(),
+        false => format!(", with zone '{zone}' and physical-host '{host}'"),
+    };
+    format!("node {} is at {}:{} now{labels}", row.id, addresses.ip, addresses.port)
+}
+
 /// Returns the change that adds the birth time of the data directory to `row`, if the row has none.
 fn add_birth_time(row: &NodeRow, birth_ns: u64) -> Change {
     let mut fresh = row.clone();
@@ -405,6 +414,11 @@ fn check_place(place: &ProcessPlace) -> Result<(), Rejection> {
 fn check_addresses(addresses: &Addresses) -> Result<(), Rejection> {
     check_host("ip", &addresses.ip)?;
     check_host("host name", &addresses.hostname)?;
+    for (field, label) in [("zone", &addresses.location.zone), ("physical host", &addresses.location.host)] {
+        check_length(field, label, Location::LABEL_MAX)?;
+        Location::check_label(label)
+            .map_err(|_| bad_text(field, label, "text without control characters"))?;
+    }
     match addresses.port {
         0 => Err(Rejection::BadField {
             field: "port".to_owned(),

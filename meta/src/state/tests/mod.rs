@@ -3,6 +3,7 @@
 
 mod access;
 mod announcements;
+mod autopilot;
 mod builders;
 mod generator;
 mod golden;

@@ -110,7 +110,7 @@ const INTERNALS: &str = "\
 /// Redis releases, of Redis up to 8.8 and of Valkey up to 9.1.
 const OTHER_VERSIONS: &str = "\
     active-defrag-cycle-us, aof-load-corrupt-tail-max-size, aof-rewrite-cpulist, array-slice-size, array-sparse-kmax, \
-    array-sparse-kmin, availability-zone, bgsave-cpulist, bio-cpulist, cluster-blacklist-ttl, \
+    array-sparse-kmin, bgsave-cpulist, bio-cpulist, cluster-blacklist-ttl, \
     cluster-compatibility-sample-ratio, cluster-config-save-behavior, cluster-manual-failover-timeout, \
     cluster-ping-interval, cluster-slot-migration-handoff-max-lag-bytes, cluster-slot-migration-log-max-len, \
     cluster-slot-migration-write-pause-timeout, cluster-slot-stats-enabled, dual-channel-replication-enabled, \

@@ -24,6 +24,11 @@ impl Config {
         }
     }
 
+    /// Returns how many bytes of memory the process may use, if that is known.
+    pub(crate) fn available_memory(&self) -> Option<u64> {
+        Some(self.available_memory.load(Relaxed)).filter(|bytes| *bytes != 0)
+    }
+
     /// Returns whether `maxmemory` was set as a percentage.
     pub(super) fn is_maxmemory_a_percentage(&self) -> bool {
         !self.text(Key::Maxmemory).is_empty()

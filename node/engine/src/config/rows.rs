@@ -11,6 +11,7 @@ use super::kind::{Kind, hostname};
 use super::memory::{POLICY_NAMES, bytes_or_percent};
 use crate::store::lanes::LANES_MAX;
 use capstan_proto::settings::{CLUSTER_SETTINGS, ClusterSetting};
+use capstan_proto::topology::Location;
 
 /// Whether a setting is per node or cluster-wide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,6 +174,8 @@ rows! {
         ClusterAnnounceTlsPort "cluster-announce-tls-port": PORT, "0", Node, Running, "TLS port announced to others; 0 means the real one";
         ClusterAnnounceBusPort "cluster-announce-bus-port": PORT, "0", Node, Running, "Peer port announced to others; 0 means the real one";
         ClusterAnnounceHostname "cluster-announce-hostname": Kind::Checked(hostname), "", Node, Running, "Host name announced to clients";
+        Zone "zone" | "availability-zone": Kind::Checked(Location::check_label), "", Node, Running, "Zone of this node; the copies of a shard are spread over zones";
+        PhysicalHost "physical-host": Kind::Checked(Location::check_label), "", Node, Running, "Host on which this node runs, if its address does not tell, as in a container";
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
         ReplicaMaxLag "replica-max-lag": Kind::Int { min: 0, max: INT_MAX }, "0" in "ms", Node, Running, "Lag above which a replica redirects reads to its primary; 0 means no limit";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never accept writes";

@@ -8,7 +8,7 @@ use crate::config::Key;
 use crate::config::PEER_PORT_OFFSET;
 use crate::engine::Engine;
 use capstan_proto::level::Level;
-use capstan_proto::topology::{Addresses, EndpointType};
+use capstan_proto::topology::{Addresses, EndpointType, Location};
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::OnceLock;
@@ -69,6 +69,10 @@ pub fn announced(core: &Engine) -> Addresses {
         tls_port: tls_port.filter(|_| can_be_stored).unwrap_or(0),
         hostname: config.text(Key::ClusterAnnounceHostname).as_ref().clone(),
         preferred,
+        location: Location {
+            zone: config.text(Key::Zone).as_ref().clone(),
+            host: config.text(Key::PhysicalHost).as_ref().clone(),
+        },
     }
 }
 

@@ -313,7 +313,11 @@ impl Import<'_> {
         for slot in self.slots.slots() {
             staged_bytes += with_lane(lanes, lanes.of(slot), |lane| lane.slot(slot).occupied()).await;
         }
-        let Some(room) = memory.room_for(Incoming::Slots { staged_bytes }) else { return Ok(()) };
+        let incoming = match self.core.engine.topology().autopilot.migration == Some(self.migration.id) {
+            true => Incoming::SlotsWithoutEviction { staged_bytes },
+            false => Incoming::Slots { staged_bytes },
+        };
+        let Some(room) = memory.room_for(incoming) else { return Ok(()) };
         turn.reserve(bytes, room.free_bytes as u64).map_err(|left| TargetError::Memory { bytes, left })
     }
 

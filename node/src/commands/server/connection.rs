@@ -226,7 +226,8 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let version = if ctx.session.resp == Resp::Three { 3 } else { 2 };
     let announced = ctx.core.config().shown(Key::AnnouncedRedisVersion);
-    ctx.out.map(7);
+    let zone = ctx.core.config().shown(Key::Zone);
+    ctx.out.map(7 + usize::from(!zone.is_empty()));
     let mut text = |name: &str, value: &str| {
         ctx.out.bulk(name.as_bytes());
         ctx.out.bulk(value.as_bytes());
@@ -243,5 +244,9 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.bulk(ctx.core.engine.role().text().as_bytes());
     ctx.out.bulk(b"modules");
     ctx.out.array(0);
+    if !zone.is_empty() {
+        ctx.out.bulk(b"availability_zone");
+        ctx.out.bulk(zone.as_bytes());
+    }
     Ok(())
 }

@@ -79,6 +79,7 @@ pub(in crate::admin::console) fn node(context: Context<'_>, id: NodeId, reports:
                     (parts::state(line.health, &line.state)) " · " (lists::role(line)) " · on "
                     a href=(parts::host_page(&line.host)) { (line.host) }
                     @if !line.host_name.is_empty() { " (" (line.host_name) ")" }
+                    @if !line.zone.is_empty() { " in zone " (line.zone) }
                     " · version " (line.software) " · id " code { (view::short(id)) }
                 }
             }

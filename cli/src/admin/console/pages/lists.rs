@@ -77,7 +77,8 @@ pub(super) fn role(line: &NodeLine) -> Markup {
 pub(in crate::admin::console) fn nodes(context: Context<'_>, query: &ListQuery) -> Page {
     let wanted = query.q.as_deref().unwrap_or_default().trim().to_lowercase();
     let is_wanted = |line: &&NodeLine| {
-        let texts = [&line.address, &line.host_name, &line.state, &line.software, &line.id.to_string()];
+        let texts =
+            [&line.address, &line.host_name, &line.zone, &line.state, &line.software, &line.id.to_string()];
         query.host.as_ref().is_none_or(|host| *host == line.host)
             && texts
                 .into_iter()
@@ -97,7 +98,7 @@ pub(in crate::admin::console) fn nodes(context: Context<'_>, query: &ListQuery) 
             h1 { (title) }
             div.tools {
                 form.filter role="search" aria-label="Filter the nodes" action="/nodes" {
-                    input type="search" name="q" value=[&query.q] aria-label="Address, state or role" placeholder="Address, state or role";
+                    input type="search" name="q" value=[&query.q] aria-label="Address, zone, state or role" placeholder="Address, zone, state or role";
                     input type="hidden" name="host" value=[&query.host];
                     button { "Filter" }
                 }

@@ -1,4 +1,4 @@
-//! The overview: the cluster's health, its slots, its hosts, the latest events and the meta group.
+//! The overview: the cluster's health, its slots, its hosts, autopilot, the latest events and the meta group.
 
 use super::{Context, Page, history, lists, parts, strip};
 use crate::admin::console::actions::{Action, Verb};
@@ -6,9 +6,11 @@ use crate::admin::console::page_url::{PageUrl, StripQuery};
 use crate::admin::live::nodes::{self, NodeLine, Totals};
 use crate::admin::live::slots::Measure;
 use crate::admin::live::{Health, Picture, figures};
+use crate::admin::scaling::autopilot::report::Report;
 use crate::admin::view::DISK_STALL_MS;
 use crate::args::monitoring::NodeColumn;
 use crate::output::{counted, printable};
+use capstan_proto::autopilot::Mode;
 use capstan_proto::rpc::v1;
 use maud::{Markup, html};
 
@@ -38,6 +40,7 @@ pub(in crate::admin::console) fn page(
         totals(picture),
         slots(context, query.by),
         hosts(context),
+        autopilot(context),
         parts::card("Latest events", &html! { a href="/history" { "All events" } }, &latest),
         meta_group(picture),
     ];
@@ -128,7 +131,22 @@ fn hosts(context: Context<'_>) -> Markup {
 }
 
 fn host_name(line: &NodeLine) -> Markup {
-    html! { a href=(parts::host_page(&line.host)) { (line.host) @if !line.host_name.is_empty() { " (" (line.host_name) ")" } } }
+    html! { a href=(parts::host_page(&line.host)) { (line.host) @if !line.host_name.is_empty() { " (" (line.host_name) ")" } } @if !line.zone.is_empty() { " in zone " (line.zone) } }
+}
+
+fn autopilot(context: Context<'_>) -> Markup {
+    let view = &context.picture.view;
+    let report = Report::of(view, &view.topology.autopilot, view.autopilot.as_ref());
+    let (health, label, verb) = match view.topology.autopilot.mode {
+        Mode::Off => return html! {},
+        Mode::On => (Health::Good, "Pause", Verb::PauseAutopilot),
+        Mode::Paused => (Health::Warning, "Resume", Verb::ResumeAutopilot),
+    };
+    let content = html! {
+        p { (parts::state(health, report.mode)) " · for " (report.shape()) }
+        p.muted { (parts::prose(&parts::capitalised(&report.activity()))) "." }
+    };
+    parts::card("Autopilot", &parts::action(context, label, Action::new(verb)), &content)
 }
 
 fn meta_group(picture: &Picture) -> Markup {
@@ -149,8 +167,9 @@ fn meta_group(picture: &Picture) -> Markup {
     let rows = html! {
         @for member in &group.members {
             @let (health, words) = state(member);
+            @let zone = member.location.as_ref().map_or("", |location| &location.zone);
             tr {
-                td { (member.id) } td { (printable(&member.address)) } td { (role(member)) }
+                td { (member.id) } td { (printable(&member.address)) @if !zone.is_empty() { " in zone " (printable(zone)) } } td { (role(member)) }
                 td { (parts::state(health, &words)) } td.wide { (printable(&member.software)) }
             }
         }

@@ -6,16 +6,17 @@
 mod aside;
 mod certificates;
 mod passwords;
+mod placement;
 mod settings;
 
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::status::{self, Patience};
 use crate::admin::finding::Finding;
 use crate::admin::health;
-use crate::admin::plan::machine;
+use crate::admin::scaling::autopilot;
 use crate::admin::stale;
 use crate::admin::unexplained::{self, Unexplained};
-use crate::admin::view::{self, Role, View, address};
+use crate::admin::view::{Role, View, address};
 use crate::admin::{admission, levels, witnesses};
 use crate::args::monitoring::CheckArgs;
 use crate::output::{self, Ended, counted};
@@ -24,7 +25,7 @@ use capstan_proto::rpc::v1;
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 #[derive(Serialize)]
 struct CheckReport {
@@ -102,10 +103,9 @@ fn open_slots(view: &View) -> Option<Finding> {
 /// Returns the warnings: conditions that are harmless now but need attention, such as missing redundancy.
 fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     let mut findings = meta_warnings(view, members);
-    let machines: BTreeSet<&str> = view.topology.nodes.values().map(machine).collect();
-    for shard in view.shards() {
-        findings.extend(shard_warnings(view, shard, machines.len() > 1));
-    }
+    findings.extend(placement::warnings(view, members));
+    findings.extend(view.shards().into_iter().filter_map(|shard| shard_warning(view, shard)));
+    findings.extend(autopilot::report::warnings(view));
     findings.extend(view.topology.nodes.values().filter_map(|node| node_warning(view, node)));
     if members.quorum {
         findings.extend(witnesses::warnings(view));
@@ -138,45 +138,23 @@ fn meta_warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
         let what = format!("{all} meta servers tolerate no more failures than {}", all - 1);
         findings.push(Finding::new("even-meta-servers", "", what).advise("add or remove one"));
     }
-    let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
-    voters.iter().for_each(|member| *hosts.entry(host(member)).or_default() += 1);
-    let most = hosts.iter().find(|(_, count)| hosts.len() > 1 && **count > all / 2);
-    if let Some((host, count)) = most {
-        let what = format!("{count} of {all} meta servers are on {host}: {effect} if it fails");
-        findings.push(Finding::new("meta-on-one-machine", host, what).advise("move one to another machine"));
-    }
     findings
 }
 
-fn host(member: &v1::Member) -> &str {
-    member.address.rsplit_once(':').map_or("", |(host, _)| host)
-}
-
-fn shard_warnings(view: &View, shard: &ShardRow, many_machines: bool) -> Vec<Finding> {
-    let (number, mut findings) = (shard.number, Vec::new());
-    let slots = view::count(&view.topology.runs_of(shard.id));
-    if slots == 0 {
+fn shard_warning(view: &View, shard: &ShardRow) -> Option<Finding> {
+    let number = shard.number;
+    let advice =
+        |by_hand: String| if view.has_autopilot() { "see `capstan autopilot`".to_owned() } else { by_hand };
+    if view.topology.runs_of(shard.id).is_empty() {
         let found = Finding::new("no-slots", number, format!("shard {number} has no slots"));
-        findings.push(found.advise("`capstan rebalance` gives it its share"));
+        return Some(found.advise(advice("`capstan rebalance` gives it its share".to_owned())));
     }
-    let primary = view.topology.nodes.get(&shard.primary);
-    let replicas: Vec<&NodeRow> =
-        shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).filter(|row| !row.dead).collect();
-    if shard.replicas.is_empty() && slots > 0 {
-        let what = format!("shard {number} has no replica: its data is lost if its node fails");
-        let advice = format!("`capstan add-node HOST:PORT --shard {number}`");
-        findings.push(Finding::new("no-replica", number, what).advise(advice));
-    } else if let Some(primary) = primary.filter(|_| many_machines && !replicas.is_empty())
-        && replicas.iter().all(|row| machine(row) == machine(primary))
-    {
-        let what = format!(
-            "every copy of shard {number} is on {}: losing that host loses them all",
-            machine(primary)
-        );
-        let advice = format!("`capstan add-node HOST:PORT --shard {number}` with a node elsewhere");
-        findings.push(Finding::new("copies-on-one-machine", number, what).advise(advice));
-    }
-    findings
+    let what = format!("shard {number} has no replica: its data is lost if its node fails");
+    let found = Finding::new("no-replica", number, what);
+    shard
+        .replicas
+        .is_empty()
+        .then(|| found.advise(advice(format!("`capstan add-node HOST:PORT --shard {number}`"))))
 }
 
 fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
@@ -190,6 +168,10 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
     if free && view.unreachable_for(node.id).is_none() {
         let found = Finding::new("free", &at, format!("node {at} belongs to no shard"));
         let refusal = admission::must_be_empty(view, &[node.id]).err();
+        // For autopilot, an empty node is a spare.
+        if refusal.is_none() && view.has_autopilot() {
+            return None;
+        }
         return Some(
             found.advise(refusal.unwrap_or_else(|| format!("`capstan add-node {at}` makes it a replica"))),
         );
@@ -250,17 +232,11 @@ mod tests {
         assert_eq!(kinds(meta_warnings(&meta(&[a]))), ["one-meta-server"]);
         assert_eq!(kinds(meta_warnings(&meta(&[a, b, ("c", false)]))), ["last-quorum"]);
         assert_eq!(kinds(meta_warnings(&meta(&[a, b]))), ["even-meta-servers"]);
-        assert_eq!(kinds(meta_warnings(&meta(&[a, a, b]))), ["meta-on-one-machine"]);
+        let kind = |view: &View| shard_warning(view, &view.topology.shards[&SHARD]).map(|found| found.kind);
         let mut view = well();
-        assert!(shard_warnings(&view, &view.topology.shards[&SHARD], false).is_empty());
-        assert_eq!(
-            kinds(shard_warnings(&view, &view.topology.shards[&SHARD], true)),
-            ["copies-on-one-machine"]
-        );
-        node(&mut view, REPLICA).addresses.ip = "10.0.0.2".into();
-        assert!(shard_warnings(&view, &view.topology.shards[&SHARD], true).is_empty());
+        assert_eq!(kind(&view), None);
         view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();
-        assert_eq!(kinds(shard_warnings(&view, &view.topology.shards[&SHARD], true)), ["no-replica"]);
+        assert_eq!(kind(&view), Some("no-replica"));
     }
 
     #[test]

@@ -6,7 +6,8 @@
 
 use super::manifest::Manifest;
 use crate::admin::view::{View, address};
-use crate::admin::{admission, in_sync, plan};
+use crate::admin::{admission, in_sync};
+use capstan_meta::planner::placement;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::rpc::v1;
@@ -24,7 +25,7 @@ pub(super) fn is_formed(manifest: &Manifest, view: &View) -> bool {
 }
 
 /// Returns the members of each shard, primary first. They are the nodes at the backup's addresses if all of
-/// those are running. Otherwise all running nodes are spread over the shards by machine.
+/// those are running. Otherwise all running nodes are spread over the shards by zone and host.
 pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId>>, String> {
     let living = view.topology.nodes.values().filter(|row| !row.dead);
     let living: BTreeMap<String, &NodeRow> = living.map(|row| (address(&row.addresses), row)).collect();
@@ -41,7 +42,7 @@ pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId
             nodes.len()
         ));
     }
-    let parts = plan::spread(&Vec::from_iter(nodes.iter().map(|row| row.machine())), shards);
+    let parts = placement::spread(&Vec::from_iter(nodes.iter().map(|row| row.domain())), shards);
     Ok(parts.iter().map(|part| part.iter().map(|at| nodes[*at].id).collect()).collect())
 }
 

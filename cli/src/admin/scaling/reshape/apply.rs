@@ -11,7 +11,6 @@ use super::step::{Step, is_running};
 use super::{dragonfly, execute, recheck, remove};
 use crate::admin::client::connect;
 use crate::admin::client_port::NodeCredentials;
-use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::admin::{admission, change, stale};
 use crate::args::scaling::{ApplyArgs, Format};
@@ -19,6 +18,7 @@ use crate::output::{self, Ended};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::layout::json;
 use capstan_proto::slot::Slot;
+use capstan_proto::topology::Distance;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,15 +92,18 @@ pub(super) fn plan<'v>(
     Ok(planner.plan)
 }
 
-/// Returns a note if all nodes of `shard` are on one machine although the cluster has others.
+/// Returns a note if all nodes of `shard` are on one host or in one zone, although the cluster has others.
 fn colocation_note(view: &View, shard: &Shard) -> Option<String> {
     let nodes = &view.topology.nodes;
-    let host = machine(nodes.get(shard.nodes.get(1)?)?);
-    let mut elsewhere = nodes.values().filter(|row| machine(row) != host).peekable();
-    (elsewhere.peek().is_some() && !elsewhere.any(|row| shard.nodes.contains(&row.id))).then(|| {
-        let all: Vec<String> = shard.nodes.iter().map(|node| view.address(*node)).collect();
-        format!("{} are on one host: losing it loses every copy of their shard", all.join(" and "))
-    })
+    let home = nodes.get(shard.nodes.get(1)?)?.domain();
+    let is_within = |distance: Distance| {
+        let mut elsewhere = nodes.values().filter(|row| row.domain().distance(home) > distance).peekable();
+        elsewhere.peek().is_some() && !elsewhere.any(|row| shard.nodes.contains(&row.id))
+    };
+    let places = [(Distance::SameHost, "on one host"), (Distance::SameZone, "in one zone")];
+    let (_, place) = places.into_iter().find(|(distance, _)| is_within(*distance))?;
+    let all: Vec<String> = shard.nodes.iter().map(|node| view.address(*node)).collect();
+    Some(format!("{} are {place}: losing it loses every copy of their shard", all.join(" and ")))
 }
 
 /// Matches each declared shard to the existing shard with the most nodes in common, or to `None` if it is

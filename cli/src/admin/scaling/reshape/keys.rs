@@ -4,7 +4,6 @@
 use super::plan::Loads;
 use super::step::Duplicates;
 use crate::admin::client_port::{MIGRATE_TIMEOUT_MS, NodeConnection, NodeCredentials, NodeError, number};
-use crate::admin::plan::machine;
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
 use capstan_proto::ids::{NodeId, ShardId};
@@ -68,7 +67,7 @@ impl NodeCredentials {
         let to = view.topology.nodes.get(&to).ok_or_else(|| connection.failed("the other node is gone"))?;
         let is_tls = view.topology.nodes.get(&from).is_some_and(|from| from.addresses.tls_port != 0);
         let (port, limit) = (to.addresses.port_for(is_tls).to_string(), MIGRATE_TIMEOUT_MS.to_string());
-        let mut migrate = vec!["MIGRATE", machine(to), &port, "", "0", &limit];
+        let mut migrate = vec!["MIGRATE", to.machine(), &port, "", "0", &limit];
         migrate.extend((duplicates == Duplicates::Replace).then_some("REPLACE"));
         migrate.extend(self.password.iter().flat_map(|password| ["AUTH", password]));
         migrate.push("KEYS");

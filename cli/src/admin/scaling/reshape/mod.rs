@@ -5,7 +5,6 @@
 //! done follows from the cluster state alone, so an interrupted subcommand resumes by planning again.
 
 pub(super) mod apply;
-mod balance;
 mod declared;
 mod dragonfly;
 mod execute;

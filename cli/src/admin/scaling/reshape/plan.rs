@@ -1,10 +1,10 @@
 //! A plan under construction: its steps so far, and the owner of each slot after them. It does no I/O.
 
-use super::balance::{self, ShardLoad};
 use super::step::{Step, is_running};
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::scaling::Measure;
+use capstan_meta::planner::balance::{self, ShardLoad};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::MigrationKind;
 use capstan_proto::rpc::v1::verb::Verb;

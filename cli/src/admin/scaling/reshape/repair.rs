@@ -12,12 +12,12 @@ use super::plan::{Plan, members};
 use super::step::{Duplicates, Step, has_no_copy, has_running_primary, is_lost, is_running, is_same_primary};
 use crate::admin::client::connect;
 use crate::admin::client_port::{NodeCredentials, NodeError};
-use crate::admin::plan::machine;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::View;
 use crate::admin::{admission, health};
 use crate::args::scaling::RepairArgs;
 use crate::output::Ended;
+use capstan_meta::planner::placement::Overlap;
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::Mark;
 use capstan_proto::slot::{Slot, SlotRange};
@@ -201,7 +201,7 @@ fn revive_shards(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
     }
 }
 
-/// Gives each shard without a replica an unassigned node, on another machine if possible, and then removes
+/// Gives each shard without a replica an unassigned node, in another zone or on another host if possible, and then removes
 /// the shard's lost nodes.
 fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (plan.view, &plan.view.topology);
@@ -223,8 +223,8 @@ fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
         let (lost, kept): (Vec<NodeId>, Vec<NodeId>) =
             members(shard).filter(|node| *node != primary).partition(|node| is_lost(view, *node));
         if kept.is_empty() && !topology.runs_of(shard.id).is_empty() {
-            let here = topology.nodes.get(&primary).map(machine);
-            let Some(at) = (0..free.len()).min_by_key(|at| Some(machine(free[*at])) == here) else {
+            let home = Vec::from_iter(topology.nodes.get(&primary).map(NodeRow::domain));
+            let Some(at) = (0..free.len()).min_by_key(|at| Overlap::of(free[*at].domain(), &home)) else {
                 plan.notes.push(format!(
                     "not repaired: shard {} has no replica; {START_NODE_ADVICE}",
                     shard.number

@@ -6,8 +6,8 @@ use super::step::{Duplicates, Next, Step};
 use super::{apply, declared, keys, rebalance, remove, repair};
 use crate::admin::admission::tests::loaded;
 use crate::admin::fixtures::{SHARD, free, node, well};
-use crate::admin::plan;
 use crate::admin::view::{Report, View};
+use capstan_meta::planner::balance::equal_share;
 use capstan_proto::ids::{AttemptId, NodeId, ShardEpoch, ShardId};
 use capstan_proto::migration::{Mark, Migration, MigrationId, MigrationKind};
 use capstan_proto::slot::{Slot, SlotRange};
@@ -39,7 +39,7 @@ fn cluster() -> View {
         let (primary, replicas) = (id(n * 2 - 1), vec![id(n * 2)]);
         let like = well().topology.shards[&SHARD].clone();
         view.topology.set(Row::Shard(ShardRow { id: shard(n), number: n.into(), primary, replicas, ..like }));
-        let half = plan::slots(usize::from(n) - 1, 2).expect("slots");
+        let half = equal_share(usize::from(n) - 1, 2).expect("slots");
         view.topology.set(Row::Slots(SlotRun { owner: Some(shard(n)), ..half }));
     }
     view

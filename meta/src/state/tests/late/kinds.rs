@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 32] = [
+pub(super) const KINDS: [&str; 34] = [
     "Found",
     "Register",
     "Dead",
@@ -35,6 +35,8 @@ pub(super) const KINDS: [&str; 32] = [
     "PoweredOff",
     "Lost",
     "Outage",
+    "Autopilot",
+    "AutopilotStep",
 ];
 
 /// Returns the name of the command's kind. A new kind needs a name here and a test case.
@@ -72,6 +74,8 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::PoweredOff { .. } => "PoweredOff",
         Operation::Lost { .. } => "Lost",
         Operation::Outage(_) => "Outage",
+        Operation::Autopilot(_) => "Autopilot",
+        Operation::AutopilotStep(_) => "AutopilotStep",
         // Another encoding of one of the other kinds.
         Operation::Message(_) => "Message",
     }

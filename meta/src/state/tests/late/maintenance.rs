@@ -1,14 +1,15 @@
 //! Late duplicates of the meta leader's maintenance commands.
 
 use super::{Case, Expected, next_incarnation};
-use crate::state::tests::builders::{node, register, shard};
+use crate::state::tests::builders::{Fixture, node, register, shard};
 use crate::state::tests::layouts::moves_a_range;
 use crate::state::tests::replicas::migrates;
 use crate::state::tests::restores::loses_its_group;
-use crate::state::{Done, Operation, WitnessChange, WitnessStep};
+use crate::state::{Action, AutopilotChange, AutopilotStep, Done, Operation, WitnessChange, WitnessStep};
 use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
+use capstan_proto::rpc::v1::autopilot_change::Switch;
 use capstan_proto::users::{RuleText, UserChange};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -53,6 +54,8 @@ pub(super) fn cases() -> Vec<Case> {
         ),
         loss(),
         outage(),
+        autopilot_change(),
+        autopilot_step(),
         case(
             "a migration of a replica, after it has its new copy",
             migrates,
@@ -148,6 +151,38 @@ fn loss() -> Case {
         },
         moves_on: |bench| next_incarnation(bench, 2),
         then: Expected::Refused("STALEINCARNATION"),
+    }
+}
+
+fn turn_autopilot_on(bench: &mut Fixture) -> Operation {
+    bench.done(Operation::Raise { level: Level::EIGHTH, evidence: String::new() });
+    let (switch, shards, meta_servers) = (Switch::TurnOn, Some(2), Some(3));
+    Operation::Autopilot(AutopilotChange { switch, shards, meta_servers, ..AutopilotChange::default() })
+}
+
+fn autopilot_change() -> Case {
+    Case {
+        what: "turning autopilot on, after it has been paused",
+        command: turn_autopilot_on,
+        moves_on: |bench| {
+            _ = bench
+                .done(Operation::Autopilot(AutopilotChange { switch: Switch::Pause, ..Default::default() }))
+        },
+        then: Expected::NoChange(Done::Updated),
+    }
+}
+
+fn autopilot_step() -> Case {
+    Case {
+        what: "a step of autopilot, after it has been paused",
+        command: |bench| {
+            let turn_on = turn_autopilot_on(bench);
+            bench.done(turn_on);
+            let action = Action::AddReplica { node: node(5), shard: shard(2) };
+            Operation::AutopilotStep(AutopilotStep { revision: 1, action, why: String::new() })
+        },
+        moves_on: autopilot_change().moves_on,
+        then: Expected::Refused("AUTOPILOT"),
     }
 }
 

@@ -39,6 +39,11 @@ pub enum Incoming {
         /// data.
         staged_bytes: usize,
     },
+    /// The slots of a migration that autopilot has begun, for which no key may be evicted.
+    SlotsWithoutEviction {
+        /// As in [`Self::Slots`].
+        staged_bytes: usize,
+    },
     /// This node's part of a backup.
     Backup {
         /// The size of the backup's largest string or element. The backed-up node may have exceeded
@@ -166,6 +171,14 @@ impl MemoryBudget {
         self.restored_bytes.store(0, Relaxed);
     }
 
+    /// Returns the bytes that more keys may take before any is evicted, or without `maxmemory` before the
+    /// process runs out of memory. Returns `None` if neither limit is known.
+    #[must_use]
+    pub fn room_bytes(&self) -> Option<u64> {
+        let limit = self.limit().map(|limit| self.usual_threshold(limit) as u64);
+        Some(limit.or(self.config.available_memory())?.saturating_sub(self.lanes.memory() as u64))
+    }
+
     /// Returns the memory that `incoming` may take, or `None` if there is no limit.
     ///
     /// Incoming data must fit beside the existing keys. The exception is a migration to a node with an
@@ -179,6 +192,9 @@ impl MemoryBudget {
         let (total, kept_bytes) = match incoming {
             Incoming::Slots { .. } if evicts_any_key => (limit, 0),
             Incoming::Slots { staged_bytes } => (limit, self.lanes.memory().saturating_sub(staged_bytes)),
+            Incoming::SlotsWithoutEviction { staged_bytes } => {
+                (self.usual_threshold(limit), self.lanes.memory().saturating_sub(staged_bytes))
+            }
             // Allow a backup to exceed the limit by as much as a node with the same `maxmemory` could have
             // exceeded it.
             Incoming::Backup { largest_write_bytes } => {

@@ -24,7 +24,7 @@ pub(crate) fn slots(view: &View, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     }
 }
 
-/// Writes one node of a CLUSTER SLOTS entry: `[endpoint, port, id, {the other forms of the address}]`.
+/// Writes one node of a CLUSTER SLOTS entry: `[endpoint, port, id, {other forms of the address, zone}]`.
 fn slots_node(view: &View, node: &NodeRow, reached: &LocalEndpoint<'_>, out: &mut Reply) {
     let own_ip = &*reached.ip;
     out.array(4);
@@ -35,12 +35,18 @@ fn slots_node(view: &View, node: &NodeRow, reached: &LocalEndpoint<'_>, out: &mu
     let ip = (view.preferred() != EndpointType::Ip).then(|| ("ip", view.ip(node, own_ip)));
     let hostname = (view.preferred() != EndpointType::Hostname && !hostname.is_empty())
         .then_some(("hostname", hostname.as_str()));
-    let others: Vec<_> = ip.into_iter().chain(hostname).collect();
+    let others: Vec<_> = ip.into_iter().chain(hostname).chain(zone_field(node)).collect();
     out.map(others.len());
     for (name, value) in others {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
     }
+}
+
+/// Returns the field with the node's zone, under the name that Valkey uses, if the node has a zone.
+fn zone_field(node: &NodeRow) -> Option<(&'static str, &str)> {
+    let zone = node.addresses.location.zone.as_str();
+    (!zone.is_empty()).then_some(("availability-zone", zone))
 }
 
 /// Writes `CLUSTER SHARDS`: one map per shard, with its nodes and its slots as a flat list of range bounds.
@@ -96,7 +102,8 @@ fn shards_node(view: &View, node: &NodeRow, (own_ip, own_offset): (&str, u64), o
     let (port, tls_port) = (node.addresses.port, node.addresses.tls_port);
     let plain = (tls_port == 0 || port != tls_port).then_some(("port", port));
     let ports = [plain, (tls_port != 0).then_some(("tls-port", tls_port))];
-    out.map(6 + ports.iter().flatten().count() + usize::from(!hostname.is_empty()));
+    let zone = zone_field(node);
+    out.map(6 + ports.iter().flatten().count() + usize::from(!hostname.is_empty()) + zone.iter().len());
     let mut text = |name: &str, value: &str| {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
@@ -121,4 +128,8 @@ fn shards_node(view: &View, node: &NodeRow, (own_ip, own_offset): (&str, u64), o
     out.int(offset.try_into().unwrap_or(i64::MAX));
     out.bulk(b"health");
     out.bulk(health.as_bytes());
+    if let Some((name, zone)) = zone {
+        out.bulk(name.as_bytes());
+        out.bulk(zone.as_bytes());
+    }
 }

@@ -62,12 +62,14 @@ impl Scene<'_> {
         Some(Member { node, incarnation: row.incarnation })
     }
 
-    /// Returns the drawbacks of borrowing `node`, most serious first. A witness on the primary's host would
-    /// be lost together with the primary, and a drained or spare node may soon be shut down.
-    fn drawbacks(&self, node: &NodeRow) -> [bool; 4] {
-        let own = self.topology.nodes.get(&self.shard.primary);
-        let shares_host = own.is_some_and(|own| own.machine() == node.machine());
-        [node.is_failed(), shares_host, self.topology.drained.contains(&node.id), node.shard.is_none()]
+    /// Returns the drawbacks of borrowing `node`, most serious first. A witness on the primary's host or in
+    /// its zone would be lost together with the primary, and a drained or spare node may soon be shut down.
+    fn drawbacks(&self, node: &NodeRow) -> [bool; 5] {
+        let (own, other) = (self.topology.nodes.get(&self.shard.primary).map(NodeRow::domain), node.domain());
+        let shares_host = own.is_some_and(|own| own.host == other.host);
+        let shares_zone = own.is_some_and(|own| !own.zone.is_empty() && own.zone == other.zone);
+        let is_drained = self.topology.drained.contains(&node.id);
+        [node.is_failed(), shares_host, is_drained, node.shard.is_none(), shares_zone]
     }
 }
 
@@ -178,7 +180,7 @@ impl WitnessChoice {
     fn search(&mut self, scene: &Scene<'_>, current: Option<Member>) -> Option<Member> {
         let (nodes, shard) = (&scene.topology.nodes, scene.shard);
         let to_beat = current.and_then(|current| nodes.get(&current.node)).map(|row| scene.drawbacks(row));
-        if to_beat == Some([false; 4]) {
+        if to_beat == Some([false; 5]) {
             self.passed_over.clear();
             return None;
         }

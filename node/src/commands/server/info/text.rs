@@ -78,6 +78,7 @@ fn server(text: &mut Text, facts: &Facts) {
     );
     text.field("config_file", &facts.config_file);
     text.field("io_threads_active", u8::from(facts.worker_threads > 1));
+    text.field("availability_zone", &facts.zone);
     text.field("capstan_feature_level", facts.feature_level);
     text.field("capstan_worker_threads", facts.worker_threads);
 }

@@ -6,7 +6,8 @@
 //! two shards closer to their shares. A slot moves at most once, however often it is reassigned during the
 //! computation.
 
-use capstan_proto::slot::Slot;
+use capstan_proto::slot::{SLOTS, Slot};
+use capstan_proto::topology::SlotRun;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +17,15 @@ const REASSIGNMENTS_MAX: usize = 65_536;
 
 /// A shard's weight and slots, as input to balancing.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ShardLoad {
+pub struct ShardLoad {
     /// The shard's weight relative to the others. With 0 it must end up with no slots.
-    pub(super) weight: u32,
+    pub weight: u32,
     /// The shard's slots in ascending order, each with its load.
-    pub(super) slots: Vec<(Slot, u64)>,
+    pub slots: Vec<(Slot, u64)>,
 }
 
 /// The slots to move, keyed by the `(from, to)` indexes of the shards in the input.
-pub(super) type Moves = BTreeMap<(usize, usize), BTreeSet<Slot>>;
+pub type Moves = BTreeMap<(usize, usize), BTreeSet<Slot>>;
 
 /// A shard's working state while slots are reassigned.
 #[derive(Default)]
@@ -50,9 +51,20 @@ impl Bucket {
     }
 }
 
+/// Returns the slot range at `index` when all slots are split into `parts` equal ranges, as by
+/// `redis-cli --cluster create`.
+#[must_use]
+pub fn equal_share(index: usize, parts: usize) -> Option<SlotRun> {
+    let bound = |place: usize| (usize::from(SLOTS) * place + parts / 2) / parts.max(1);
+    let slot = |number: usize| u16::try_from(number).ok().and_then(Slot::new);
+    let last = slot(bound(index + 1).checked_sub(1)?)?;
+    Some(SlotRun { first: slot(bound(index))?, last, owner: None })
+}
+
 /// Returns the moves that balance `shards`. There are none if every shard is within `percent` percent of its
 /// share, or if all weights are 0.
-pub(super) fn moves(shards: &[ShardLoad], percent: f64) -> Moves {
+#[must_use]
+pub fn moves(shards: &[ShardLoad], percent: f64) -> Moves {
     let mut buckets = initial_buckets(shards);
     let near = |hands: &[Bucket]| hands.iter().all(|hand| hand.is_near(percent));
     if near(&buckets) {

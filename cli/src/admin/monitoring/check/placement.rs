@@ -1,0 +1,140 @@
+//! Finds each host and each zone whose loss alone would take every copy of a shard, or the meta quorum.
+//!
+//! A cluster that has only one host or one zone gets no such warning, because nothing can be placed better.
+
+use crate::admin::finding::Finding;
+use crate::admin::view::View;
+use crate::admin::witnesses;
+use capstan_proto::rpc::v1;
+use capstan_proto::topology::{FailureDomain, Location, NodeRow, ShardRow};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of different zones and hosts among some servers.
+#[derive(Clone, Copy)]
+struct Variety {
+    zones: usize,
+    hosts: usize,
+}
+
+impl Variety {
+    fn of<'a>(domains: impl Iterator<Item = FailureDomain<'a>>) -> Self {
+        let (zones, hosts): (BTreeSet<_>, BTreeSet<_>) =
+            domains.map(|domain| (domain.zone, domain.host)).unzip();
+        Self { zones: zones.len(), hosts: hosts.len() }
+    }
+}
+
+pub(super) fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
+    let cluster = Variety::of(view.topology.nodes.values().map(NodeRow::domain));
+    let shards = view.shards().into_iter().filter_map(|shard| shard_warning(view, shard, cluster));
+    quorum_warnings(view, members, cluster).into_iter().chain(shards).collect()
+}
+
+fn shard_warning(view: &View, shard: &ShardRow, cluster: Variety) -> Option<Finding> {
+    let row = |id| view.topology.nodes.get(id);
+    let (number, FailureDomain { zone, host }) = (shard.number, row(&shard.primary)?.domain());
+    let replicas =
+        Vec::from_iter(shard.replicas.iter().filter_map(row).filter(|row| !row.dead).map(NodeRow::domain));
+    let (kind, what) = if replicas.is_empty() {
+        return None;
+    } else if cluster.hosts > 1 && replicas.iter().all(|replica| replica.host == host) {
+        (
+            "copies-on-one-machine",
+            format!("every copy of shard {number} is on {host}: losing that host loses them all"),
+        )
+    } else if cluster.zones > 1 && !zone.is_empty() && replicas.iter().all(|replica| replica.zone == zone) {
+        (
+            "copies-in-one-zone",
+            format!("every copy of shard {number} is in zone {zone}: losing that zone loses them all"),
+        )
+    } else {
+        return None;
+    };
+    let advice = match view.has_autopilot() {
+        true => "start a node elsewhere, and autopilot moves a copy to it".to_owned(),
+        false => format!("`capstan add-node HOST:PORT --shard {number}` with a node elsewhere"),
+    };
+    Some(Finding::new(kind, number, what).advise(advice))
+}
+
+fn quorum_warnings(view: &View, members: &v1::MembersReply, cluster: Variety) -> Vec<Finding> {
+    let voters = members.members.iter().filter(|member| member.voter);
+    let voters =
+        Vec::from_iter(voters.map(|member| (Location::from_wire(member.location.clone()), &member.address)));
+    let domains = Vec::from_iter(voters.iter().map(|(location, address)| location.domain_at(address)));
+    let (all, group, effect) =
+        (domains.len(), Variety::of(domains.iter().copied()), witnesses::outage_effect(view));
+    let (mut zones, mut hosts) = (BTreeMap::<&str, usize>::new(), BTreeMap::<&str, usize>::new());
+    for FailureDomain { zone, host } in domains {
+        *zones.entry(zone).or_default() += 1;
+        *hosts.entry(host).or_default() += 1;
+    }
+    // The loss of a single server has its own warnings.
+    let takes_quorum = |(name, count): &(&str, usize)| !name.is_empty() && *count > 1 && 2 * count >= all;
+    let on_host = hosts.into_iter().filter(takes_quorum).filter(|_| group.hosts > 1).map(|(host, count)| {
+        let what = format!("{count} of {all} meta servers are on {host}: {effect} if it fails");
+        Finding::new("meta-on-one-machine", host, what).advise("move one to another machine")
+    });
+    // The zone of an unreachable server is not known, and does not count as another one.
+    let has_other_zone = cluster.zones > 1 || zones.keys().filter(|zone| !zone.is_empty()).count() > 1;
+    let in_zone = zones.into_iter().filter(takes_quorum).filter(|_| has_other_zone).map(|(zone, count)| {
+        let what = format!("{count} of {all} meta servers are in zone {zone}: {effect} if it fails");
+        Finding::new("meta-in-one-zone", format!("zone {zone}"), what)
+            .advise("spread the meta servers over three zones")
+    });
+    on_host.chain(in_zone).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::fixtures::{PRIMARY, REPLICA, free, node, well};
+    use capstan_proto::ids::NodeId;
+    use capstan_proto::topology::Row;
+
+    /// Returns the warnings for meta servers that are written as `HOST` or `ZONE/HOST`.
+    fn kinds(view: &View, servers: &str) -> Vec<&'static str> {
+        let member = |server: &str| {
+            let (zone, host) = server.split_once('/').unwrap_or(("", server));
+            let location = Location { zone: zone.to_owned(), host: String::new() }.to_wire();
+            v1::Member { address: format!("{host}:7050"), voter: true, location, ..Default::default() }
+        };
+        let members =
+            v1::MembersReply { members: servers.split(' ').map(member).collect(), ..Default::default() };
+        warnings(view, &members).into_iter().map(|finding| finding.kind).collect()
+    }
+
+    #[test]
+    fn host_or_zone_that_holds_the_quorum_is_named() {
+        for (servers, expected) in [
+            ("a b c", &[][..]),
+            ("a a a", &[]),
+            ("a a b", &["meta-on-one-machine"]),
+            ("a a b c", &["meta-on-one-machine"]),
+            ("x/a x/b x/c", &[]),
+            ("x/a x/b c", &[]),
+            ("x/a x/b y/c", &["meta-in-one-zone"]),
+            ("x/a x/b y/c y/d z/e", &[]),
+        ] {
+            assert_eq!(kinds(&well(), servers), expected, "{servers}");
+        }
+    }
+
+    #[test]
+    fn shard_is_reported_if_one_host_or_zone_of_several_has_all_its_copies() {
+        let mut view = well();
+        assert!(kinds(&view, "a").is_empty());
+        view.topology.set(Row::Node(free(NodeId([7; 20]), "10.0.0.3", 7000)));
+        assert_eq!(kinds(&view, "a"), ["copies-on-one-machine"]);
+        node(&mut view, REPLICA).addresses.ip = "10.0.0.2".into();
+        assert!(kinds(&view, "a").is_empty());
+        [PRIMARY, REPLICA]
+            .into_iter()
+            .for_each(|id| node(&mut view, id).addresses.location.zone = "x".into());
+        assert_eq!(kinds(&view, "a"), ["copies-in-one-zone"]);
+        [PRIMARY, REPLICA]
+            .into_iter()
+            .for_each(|id| node(&mut view, id).addresses.location.host = "one".into());
+        assert_eq!(kinds(&view, "a"), ["copies-on-one-machine"], "two containers on one host");
+    }
+}

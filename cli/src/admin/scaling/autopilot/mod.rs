@@ -1,0 +1,182 @@
+//! `capstan autopilot`: shows, sets, pauses and previews the meta leader's work towards the wanted shape.
+
+pub(in crate::admin) mod report;
+
+use crate::admin::change::{self, Change};
+use crate::admin::client::{AskError, Client};
+use crate::admin::view::View;
+use crate::admin::{names, prompt, stale};
+use crate::args::autopilot::{AutopilotArgs, AutopilotCommand, ShapeArgs};
+use crate::output::{self, Code, Ended};
+use crate::progress::StatusLines;
+use capstan_meta::state::AutopilotChange;
+use capstan_proto::autopilot::{Mode, REPLICAS, Shape};
+use capstan_proto::env::Env;
+use capstan_proto::rpc::v1::autopilot_change::Switch;
+use capstan_proto::rpc::v1::{self, verb::Verb};
+use report::Report;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For how many polls the subcommand waits for the leader's first plan after a change or an election.
+const PLAN_POLLS_MAX: usize = 8;
+
+pub(in crate::admin) async fn run(mut client: Client, args: AutopilotArgs) -> Result<Ended, Ended> {
+    let json = args.options.json;
+    let switch = match &args.command {
+        None if args.wait.is_some() => return wait(&mut client, &args).await,
+        None => return show(&mut client, json).await,
+        Some(AutopilotCommand::Preview(shape)) => return preview(&mut client, shape, json).await,
+        Some(AutopilotCommand::Set(shape)) if args.steps().dry_run => {
+            return preview(&mut client, shape, json).await;
+        }
+        Some(AutopilotCommand::Set(shape)) => return set(&mut client, shape, &args).await,
+        Some(AutopilotCommand::Pause) => Switch::Pause,
+        Some(AutopilotCommand::Resume) => Switch::Resume,
+        Some(AutopilotCommand::Off) => Switch::TurnOff,
+    };
+    let change = AutopilotChange { switch, ..AutopilotChange::default() };
+    let view = View::fetch(&mut client).await?;
+    let after = change.applied_to(&view.topology).map_err(Ended::refused)?;
+    let description = match after.mode {
+        Mode::On => format!("autopilot is on, for {}", after.shape),
+        Mode::Off | Mode::Paused => {
+            format!(
+                "autopilot is {}; a sync, failover or migration that it has begun continues",
+                after.mode.name()
+            )
+        }
+    };
+    if args.steps().dry_run {
+        return Ok(change::print_dry_run(&description, json));
+    }
+    send(&mut client, &change, description, &args).await
+}
+
+async fn show(client: &mut Client, json: bool) -> Result<Ended, Ended> {
+    let mut view = stale::view(client).await?;
+    for _ in 0..PLAN_POLLS_MAX {
+        if view.stale.is_some() || view.topology.autopilot.mode == Mode::Off || view.autopilot.is_some() {
+            break;
+        }
+        tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await;
+        view = stale::view(client).await?;
+    }
+    Report::of(&view, &view.topology.autopilot, view.autopilot.as_ref()).print(json);
+    Ok(Ended::Success)
+}
+
+/// Returns the shape that the cluster has. Its number of replicas is the highest of any shard, so that turning
+/// autopilot on removes no copy.
+fn present_shape(view: &View, members: &v1::MembersReply) -> Shape {
+    let running = |replicas: &[_]| {
+        replicas.iter().filter_map(|id| view.topology.nodes.get(id)).filter(|row| !view.is_lost(row)).count()
+    };
+    let replicas = view.topology.shards.values().map(|shard| running(&shard.replicas)).max();
+    Shape {
+        shards: view.topology.shards.len() as u32,
+        replicas: (replicas.unwrap_or(1) as u32).min(*REPLICAS.end()),
+        meta_servers: members.members.iter().filter(|member| member.voter).count() as u32,
+    }
+}
+
+/// Returns the change that `flags` ask for, and the view and the shape on which it is based.
+async fn requested(client: &mut Client, flags: &ShapeArgs) -> Result<(AutopilotChange, View, Shape), Ended> {
+    let view = View::fetch(client).await?;
+    let is_off = view.topology.autopilot.mode == Mode::Off;
+    let before =
+        if is_off { present_shape(&view, &client.members().await?) } else { view.topology.autopilot.shape };
+    if before.shards == 0 && flags.shards.is_none() {
+        return Err(Ended::usage("the cluster has no shard yet: give the wanted number with --shards"));
+    }
+    let mut retiring = BTreeSet::new();
+    for name in &flags.retire {
+        retiring.extend(names::nodes(&view, name).map_err(Ended::refused)?);
+    }
+    let sets_retiring = is_off || !flags.retire.is_empty() || flags.shards.or(flags.replicas).is_some();
+    let change = AutopilotChange {
+        switch: Switch::TurnOn,
+        shards: flags.shards.or(is_off.then_some(before.shards)),
+        replicas: flags.replicas.or(is_off.then_some(before.replicas)),
+        meta_servers: flags.meta_servers.or(is_off.then_some(before.meta_servers)),
+        replace_after: flags.replace_after.map(Duration::from_secs),
+        retiring: sets_retiring.then_some(retiring),
+    };
+    Ok((change, view, before))
+}
+
+async fn preview(client: &mut Client, flags: &ShapeArgs, json: bool) -> Result<Ended, Ended> {
+    let (change, view, _) = requested(client, flags).await?;
+    let after = change.applied_to(&view.topology).map_err(Ended::refused)?;
+    let status = client.preview_autopilot((&change).into()).await?;
+    Report::of(&view, &after, Some(&status)).print_preview(json);
+    Ok(Ended::Success)
+}
+
+async fn set(client: &mut Client, flags: &ShapeArgs, args: &AutopilotArgs) -> Result<Ended, Ended> {
+    let (change, view, before) = requested(client, flags).await?;
+    let after = change.applied_to(&view.topology).map_err(Ended::refused)?;
+    let Shape { shards, replicas, meta_servers } = after.shape;
+    let is_lower = shards < before.shards || replicas < before.replicas || meta_servers < before.meta_servers;
+    if is_lower && !view.topology.shards.is_empty() {
+        prompt::confirm(args.steps(), &format!("Reduce the cluster from {before} to {}?", after.shape))
+            .await?;
+    }
+    let description = match after.mode {
+        Mode::On | Mode::Off => format!("autopilot is on, for {}", after.shape),
+        Mode::Paused => {
+            format!("autopilot aims at {}, and stays paused until `capstan autopilot resume`", after.shape)
+        }
+    };
+    send(client, &change, description, args).await
+}
+
+/// Proposes `change`, and then waits for the wanted shape if `args` ask for that.
+async fn send(
+    client: &mut Client,
+    change: &AutopilotChange,
+    description: String,
+    args: &AutopilotArgs,
+) -> Result<Ended, Ended> {
+    let (verb, json) = (Verb::Autopilot(change.into()), args.options.json);
+    if args.wait.is_none() {
+        return change::propose(client, Change { verb, request_id: None, description, json }).await;
+    }
+    change::ask(client, None, verb).await?;
+    StatusLines::new(json).print(&description);
+    wait(client, args).await
+}
+
+/// Waits until the cluster has the wanted shape, also through elections and outages of the meta group.
+async fn wait(client: &mut Client, args: &AutopilotArgs) -> Result<Ended, Ended> {
+    let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.options.json));
+    let deadline = clock.boot().after(Duration::from_secs(args.wait.unwrap_or_default()));
+    loop {
+        let (activity, pause) = match View::fetch(client).await {
+            Err(refusal @ AskError::Refused(_)) => return Err(refusal.into()),
+            Err(error) => (error.to_string(), POLL_INTERVAL),
+            Ok(view) => {
+                let report = Report::of(&view, &view.topology.autopilot, view.autopilot.as_ref());
+                if report.has_shape {
+                    report.print(args.options.json);
+                    return Ok(Ended::Success);
+                }
+                if view.topology.autopilot.mode != Mode::On {
+                    return Err(Ended::refused(format!(
+                        "autopilot is {}: see `capstan autopilot`",
+                        report.mode
+                    )));
+                }
+                (report.activity(), view.poll_delay(POLL_INTERVAL))
+            }
+        };
+        if clock.boot() >= deadline {
+            let message =
+                format!("the cluster does not have the wanted shape yet, and autopilot goes on: {activity}");
+            return Err(Ended::Failure { code: Code::Unknown, message });
+        }
+        progress.print(&output::printable(&activity));
+        tokio::time::sleep(pause).await;
+    }
+}

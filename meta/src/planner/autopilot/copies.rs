@@ -1,0 +1,219 @@
+//! Gives each shard its wanted number of replicas.
+//!
+//! Only a shard that is served is changed. A new copy is built first, and the one that it replaces leaves the
+//! shard only after the wanted number of other replicas is in sync.
+
+use super::round::{Round, natural_order};
+use crate::planner::placement::Overlap;
+use crate::state::{Action, replicas};
+use capstan_proto::topology::{FailureDomain, NodeRow, ShardRow};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// No replica is added while this many are syncing in the whole cluster.
+const SYNCS_MAX: usize = 4;
+
+pub(super) fn plan(round: &mut Round<'_>) {
+    let served = round.topology.shards.values().filter(|shard| round.is_served(shard));
+    let mut syncs =
+        served.flat_map(|shard| round.replicas(shard)).filter(|row| round.is_syncing(row)).count();
+    let mut shards = round.staying.clone();
+    shards.sort_by_cached_key(|shard| round.replicas(shard).filter(|row| round.is_ready(row)).count());
+    let mut unfilled = Vec::new();
+    for shard in shards {
+        let missing = missing_replicas(round, shard);
+        round.replicas_owed += missing;
+        if !check_served(round, shard) {
+            continue;
+        }
+        note_absences(round, shard);
+        if missing > 0 && !round.spares.has_one_for(shard.id) {
+            unfilled.push((shard, missing));
+        } else if missing > 0 {
+            add_replica(round, shard, &mut syncs);
+        }
+        match round.members(shard).next().filter(|primary| round.is_retiring(primary)) {
+            Some(primary) if missing == 0 => retire_primary(round, shard, primary),
+            Some(_) => {}
+            None => remove_surplus(round, shard),
+        }
+    }
+    report_shortage(round, &unfilled);
+    for shard in round.ending.clone() {
+        // Its drain may take long or be blocked, so it must not stay with one copy.
+        let is_alone = round.replicas(shard).all(|row| round.gone(row).is_some());
+        let needs_replica = is_alone && round.topology.wanted_replicas(shard) > 0;
+        if round.slot_count(shard) > 0 && check_served(round, shard) && needs_replica {
+            add_replica(round, shard, &mut syncs);
+        }
+    }
+}
+
+/// Returns the members of `shard` that are expected to stay, even if they are down at the moment.
+fn kept<'a>(round: &Round<'a>, shard: &'a ShardRow) -> Vec<&'a NodeRow> {
+    let is_kept =
+        |row: &&NodeRow| !round.is_retiring(row) && (row.id == shard.primary || round.gone(row).is_none());
+    round.members(shard).filter(is_kept).collect()
+}
+
+fn missing_replicas<'a>(round: &Round<'a>, shard: &'a ShardRow) -> usize {
+    (1 + round.topology.wanted_replicas(shard)).saturating_sub(kept(round, shard).len())
+}
+
+fn domains<'a>(rows: impl IntoIterator<Item = &'a NodeRow>) -> Vec<FailureDomain<'a>> {
+    rows.into_iter().map(NodeRow::domain).collect()
+}
+
+/// Returns whether `shard` is served. If it is not, adds that to the plan.
+fn check_served(round: &mut Round<'_>, shard: &ShardRow) -> bool {
+    if round.is_served(shard) {
+        return true;
+    }
+    let (number, primary) = (shard.number, round.topology.node_name(shard.primary));
+    // A failover may wait for the failure timeout, and then needs a moment itself.
+    let patience = 2 * Duration::from_millis(round.topology.failure_timeout_ms());
+    match round.facts.node(shard.primary).down_for {
+        Some(down_for) if down_for >= patience => round.obstacle(
+            format!("shard {number} is not served, and its primary {primary} may have the newest copy"),
+            format!(
+                "start that node with its data; if it is gone for good, `capstan lost {primary}` gives its copy up, \
+                 and `capstan check` shows what else the shard waits for"
+            ),
+        ),
+        Some(_) | None => round.wait(format!("shard {number} is not served at the moment")),
+    }
+    false
+}
+
+/// Adds to the plan the replicas of `shard` that are syncing, or are down but may return.
+fn note_absences<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
+    for row in round.replicas(shard) {
+        if round.is_syncing(row) {
+            round.wait(format!("{} is syncing with shard {}", round.address(row), shard.number));
+        } else if round.is_down(row) && round.gone(row).is_none() {
+            let seconds = round.autopilot.replace_after.as_secs();
+            round.wait(format!("{} is down, and is replaced after {seconds} s", round.address(row)));
+        }
+    }
+}
+
+/// Adds the step that gives `shard` another replica, unless too many are syncing or there is no spare.
+fn add_replica<'a>(round: &mut Round<'a>, shard: &'a ShardRow, syncs: &mut usize) {
+    if *syncs >= SYNCS_MAX || round.replicas(shard).any(|row| round.is_syncing(row)) {
+        // The wait for those replicas is in the plan, or else the steps that add them.
+        return;
+    }
+    let Some(spare) = round.spares.take_for(shard.id, &domains(kept(round, shard))) else { return };
+    *syncs += 1;
+    let gone = round.replicas(shard).find_map(|row| Some(round.describe_gone(row, round.gone(row)?)));
+    let retiring = round.members(shard).find(|row| round.is_retiring(row));
+    let retiring = retiring.map(|row| format!("{} is retiring", round.address(row)));
+    let wanted = round.topology.wanted_replicas(shard);
+    let why = gone
+        .or(retiring)
+        .unwrap_or_else(|| format!("the shard has {} of {wanted} replicas", shard.replicas.len()));
+    push_addition(round, spare, shard, why);
+}
+
+fn push_addition(round: &mut Round<'_>, spare: &NodeRow, shard: &ShardRow, why: String) {
+    let what = format!("add {} to shard {} as a replica", round.address(spare), shard.number);
+    round.step(Action::AddReplica { node: spare.id, shard: shard.id }, what, why);
+}
+
+/// Reports the shards that have found no spare. `unfilled` has each of them, and how many replicas it lacks.
+fn report_shortage<'a>(round: &mut Round<'a>, unfilled: &[(&'a ShardRow, usize)]) {
+    let what = match unfilled {
+        [] => return,
+        [(shard, _)] => format!("shard {} lacks a replica", shard.number),
+        [(shard, _), others @ ..] => {
+            format!("shard {} and {} more lack a replica", shard.number, others.len())
+        }
+    };
+    // No slots move to a shard while one of its replicas is down, so a drain would not finish.
+    let can_drain =
+        unfilled.iter().flat_map(|(shard, _)| round.replicas(shard)).all(|row| !round.is_down(row));
+    let is_freed = |row: &NodeRow| !round.is_retiring(row) && !round.is_down(row);
+    let has_surplus =
+        |shard: &&'a ShardRow| kept(round, shard).len() > 1 + round.topology.wanted_replicas(shard);
+    if can_drain && round.ending.iter().flat_map(|shard| round.members(shard)).any(is_freed)
+        || round.staying.iter().any(has_surplus)
+    {
+        return round.wait(format!("{what}, until another shard frees a node"));
+    }
+    let remedy = round.spares.remedy(unfilled.iter().map(|(_, missing)| missing).sum());
+    round.obstacle(format!("{what}, and there is no spare node"), remedy);
+}
+
+fn retire_primary<'a>(round: &mut Round<'a>, shard: &'a ShardRow, primary: &NodeRow) {
+    let why = format!("{} is retiring", round.address(primary));
+    let is_stable = replicas::is_stable(round.topology, shard);
+    match round.replicas(shard).find(|row| is_stable && round.can_lead(row)) {
+        Some(successor) => round.hand_over(shard, successor, why),
+        None => round.wait(format!("{why}, and no replica of shard {} can take over yet", shard.number)),
+    }
+}
+
+/// Adds the step that removes a replica which `shard` does not need.
+fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
+    let wanted = round.topology.wanted_replicas(shard);
+    let counts = |row: &&NodeRow| {
+        round.is_ready(row) && !round.is_retiring(row) && !round.facts.node(row.id).is_unsteady
+    };
+    if shard.replicas.len() <= wanted {
+        return;
+    }
+    if round.replicas(shard).filter(counts).count() < wanted {
+        return round
+            .wait(format!("shard {} keeps its old replicas until the new ones are in sync", shard.number));
+    }
+    if let Some((row, gone)) = round.replicas(shard).find_map(|row| Some((row, round.gone(row)?))) {
+        return round.remove_node(row, shard, round.describe_gone(row, gone));
+    }
+    // The replica that is syncing may be the one that is placed best.
+    if round.replicas(shard).any(|row| round.is_syncing(row) && !round.is_retiring(row)) {
+        return;
+    }
+    let rank = |row: &&'a NodeRow| {
+        let others = domains(round.members(shard).filter(|other| other.id != row.id));
+        let is_drained = round.topology.drained.contains(&row.id);
+        (
+            round.is_retiring(row),
+            !counts(row),
+            Overlap::of(row.domain(), &others),
+            is_drained,
+            natural_order(row),
+        )
+    };
+    let Some(row) = round.replicas(shard).max_by_key(rank) else { return };
+    let why = match round.is_retiring(row) {
+        true => "the node is retiring, and may stop now".to_owned(),
+        false => format!("the shard has {} replicas, and needs {wanted}", shard.replicas.len()),
+    };
+    round.remove_node(row, shard, why);
+}
+
+/// Adds a spare to one shard if that can then drop a replica which shares a zone or a host with another copy.
+/// Each such exchange lowers the shard's overlap, so they come to an end.
+pub(super) fn improve_placement(round: &mut Round<'_>) {
+    if round.facts.quiet_for < round.autopilot.settle_time() {
+        return;
+    }
+    let choices = BTreeSet::from_iter(round.spares.free().iter().map(|row| row.domain()));
+    let zones = BTreeSet::from_iter(choices.iter().map(|domain| domain.zone));
+    for shard in round.staying.clone() {
+        for replica in round.replicas(shard) {
+            let others = domains(round.members(shard).filter(|other| other.id != replica.id));
+            let now = Overlap::of(replica.domain(), &others);
+            let may_improve =
+                now.on_host > 0 || now.in_zone > 0 && zones.iter().any(|zone| *zone != replica.domain().zone);
+            if may_improve
+                && choices.iter().any(|choice| Overlap::of(*choice, &others) < now)
+                && let Some(spare) = round.spares.take_best(|row| Overlap::of(row.domain(), &others), |_| 0)
+            {
+                let shared = if now.on_host > 0 { "host" } else { "zone" };
+                let why = format!("{} shares its {shared} with another copy", round.address(replica));
+                return push_addition(round, spare, shard, why);
+            }
+        }
+    }
+}

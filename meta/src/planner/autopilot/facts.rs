@@ -1,0 +1,73 @@
+//! What the meta leader knows beyond the cluster state, as the input of autopilot's planner.
+
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::topology::Location;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The leader's observations. No duration is longer than the time for which this leader has been watching.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// A node without an entry counts as just having gone down.
+    pub nodes: BTreeMap<NodeId, NodeFacts>,
+    /// The members of the meta group. Empty until they have been asked, and while the voters change.
+    pub servers: Vec<ServerFacts>,
+    pub spare_servers: Vec<SpareServer>,
+    /// The time since a node last came up, went down or restarted.
+    pub quiet_for: Duration,
+    /// The shards whose primary has changed within the settle time.
+    pub newly_promoted: BTreeSet<ShardId>,
+    /// Why autopilot's migration has made no progress, and for how long.
+    pub stalled_migration: Option<(String, Duration)>,
+    /// What else is changing the cluster, such as a rolling restart.
+    pub busy_with: Option<&'static str>,
+}
+
+impl Facts {
+    /// Takes the length of each absence from `earlier`, for the servers that were already down then.
+    pub fn continue_absences(&mut self, earlier: &Self) {
+        for (id, node) in self.nodes.iter_mut().filter(|(_, node)| node.down_for.is_some()) {
+            node.down_for = node.down_for.max(earlier.nodes.get(id).and_then(|node| node.down_for));
+        }
+        for server in self.servers.iter_mut().filter(|server| server.down_for.is_some()) {
+            let before = earlier.servers.iter().find(|other| other.id == server.id);
+            server.down_for = server.down_for.max(before.and_then(|server| server.down_for));
+        }
+    }
+}
+
+/// The state of a data node, from its heartbeats.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NodeFacts {
+    /// How long the node has been unreachable, dead, or without a working disk. `None` while it runs.
+    pub down_for: Option<Duration>,
+    /// For a primary, whether it holds a grant. For a replica, whether it is in sync and could take over.
+    pub is_ready: bool,
+    /// Whether the node is about to stop, or its disk has failed or recently stalled.
+    pub is_unsteady: bool,
+    /// The number of keys, if the node has no shard or is a primary, and has seen its latest role.
+    pub keys: Option<u64>,
+    pub memory_bytes: u64,
+    /// The bytes that more keys may take without eviction, if there is a limit.
+    pub room_bytes: Option<u64>,
+}
+
+/// A member of the meta group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerFacts {
+    pub id: u64,
+    pub address: String,
+    pub is_voter: bool,
+    /// How long it has not answered with its own data directory. `None` while it does.
+    pub down_for: Option<Duration>,
+    pub location: Location,
+}
+
+/// A running meta server that is no member, and can be added.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SpareServer {
+    pub address: String,
+    pub location: Location,
+    /// Whether it has accepted an id already. Such a server can only be added while that id is unused.
+    pub is_invited: bool,
+}

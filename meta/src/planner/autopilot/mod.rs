@@ -1,0 +1,99 @@
+//! Autopilot's planner: compares the cluster with its wanted shape, and returns the steps that are safe now.
+//!
+//! It does no I/O, and works from the cluster state and the leader's [`Facts`] alone, so a new leader
+//! continues where the previous one stopped. Each step is safe by itself, whichever of the others is taken.
+//! No step declares a server lost or stopped: whatever needs that is reported as an [`Obstacle`].
+//!
+//! * `servers` replaces, adds and removes meta servers.
+//! * `copies` gives each shard its replicas, from the nodes in `spares`.
+//! * `shards` creates and removes shards, and `slots` moves their slots.
+//! * `primaries` evens out the primaries over the hosts.
+//! * [`preview`] runs the planner ahead.
+
+mod copies;
+mod facts;
+pub mod preview;
+mod primaries;
+mod round;
+mod servers;
+mod shards;
+mod slots;
+mod spares;
+#[cfg(test)]
+mod tests;
+
+pub use facts::{Facts, NodeFacts, ServerFacts, SpareServer};
+
+use crate::state::Action;
+use capstan_proto::ids::NodeId;
+use capstan_proto::topology::Topology;
+use round::Round;
+
+/// One step towards the wanted shape.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    pub task: Task,
+    /// A description of the step, which is the same for every retry.
+    pub what: String,
+    pub why: String,
+}
+
+/// What a step changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Task {
+    Cluster(Action),
+    /// Makes the meta server at `address` a voter, in place of the member `old` if that is given.
+    AddServer {
+        address: String,
+        old: Option<u64>,
+    },
+    RemoveServer {
+        id: u64,
+    },
+}
+
+/// A problem that autopilot leaves to an operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    pub what: String,
+    pub remedy: String,
+}
+
+/// The result of one planning round.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Plan {
+    /// The steps that are possible now, the most urgent first.
+    pub steps: Vec<Step>,
+    /// What autopilot waits for, and expects to happen without an operator.
+    pub waits: Vec<String>,
+    pub obstacles: Vec<Obstacle>,
+    /// Whether the cluster has the wanted shape. Steps that only improve it may remain.
+    pub has_shape: bool,
+    /// The running nodes that the wanted shape does not need, and that may therefore stop.
+    pub unused: Vec<NodeId>,
+}
+
+/// Plans the next steps towards the shape in `topology`, whether or not autopilot is on.
+#[must_use]
+pub fn plan(topology: &Topology, facts: &Facts) -> Plan {
+    let mut round = Round::new(topology, facts);
+    if round.must_stand_still() {
+        return round.plan;
+    }
+    servers::plan(&mut round);
+    copies::plan(&mut round);
+    let is_growing = shards::create(&mut round);
+    shards::remove(&mut round);
+    slots::plan(&mut round, is_growing);
+    let Plan { steps, waits, obstacles, .. } = &round.plan;
+    round.plan.has_shape = steps.is_empty() && waits.is_empty() && obstacles.is_empty();
+    if round.plan.has_shape {
+        copies::improve_placement(&mut round);
+    }
+    if round.plan.has_shape && round.plan.steps.is_empty() {
+        primaries::even_out(&mut round);
+    }
+    spares::forget_gone(&mut round);
+    round.plan.unused = spares::unused(&round);
+    round.plan
+}

@@ -1,0 +1,249 @@
+//! One planning round: the plan so far, and the judgements that all parts of the planner share.
+
+use super::spares::Spares;
+use super::{Facts, NodeFacts, Obstacle, Plan, Step, Task};
+use crate::state::{Action, holders, replicas};
+use capstan_proto::autopilot::Autopilot;
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::settings::{UNFINISHED_CREATE, UNFINISHED_RESTORE};
+use capstan_proto::slot::SlotRange;
+use capstan_proto::topology::{NodeRow, ShardRow, Topology};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Autopilot does nothing while more than this share of the nodes is down, in percent. It is above a third,
+/// so that the loss of one of three hosts or zones is still repaired.
+const DOWN_PERCENT_MAX: usize = 40;
+
+static JUST_DOWN: NodeFacts = NodeFacts {
+    down_for: Some(Duration::ZERO),
+    is_ready: false,
+    is_unsteady: false,
+    keys: None,
+    memory_bytes: 0,
+    room_bytes: None,
+};
+
+/// The name by which an operator or an orchestrator knows a node: its host name or IP address, and its port.
+pub(super) type Name<'a> = (&'a str, u16);
+
+pub(super) fn name_of(row: &NodeRow) -> Name<'_> {
+    let addresses = &row.addresses;
+    (if addresses.hostname.is_empty() { &addresses.ip } else { &addresses.hostname }, addresses.port)
+}
+
+/// Returns a key that orders `node-9` before `node-10`.
+pub(super) fn natural_order(row: &NodeRow) -> (usize, Name<'_>) {
+    (name_of(row).0.len(), name_of(row))
+}
+
+impl Facts {
+    pub(super) fn node(&self, id: NodeId) -> &NodeFacts {
+        self.nodes.get(&id).unwrap_or(&JUST_DOWN)
+    }
+
+    /// Returns how many nodes are down and how many count, if so many are down that the cause is more likely
+    /// the network or the power than the nodes. Running spares count, and other nodes without a shard do not.
+    #[must_use]
+    pub fn wide_outage(&self, topology: &Topology) -> Option<(usize, usize)> {
+        let is_down = |row: &&NodeRow| self.node(row.id).down_for.is_some();
+        let is_member = |row: &NodeRow| row.shard.is_some() && !holders::is_declared_lost(topology, row);
+        let counted = Vec::from_iter(topology.nodes.values().filter(|row| is_member(row) || !is_down(row)));
+        let down = counted.iter().copied().filter(is_down).count();
+        (down > 1 && down * 100 > counted.len() * DOWN_PERCENT_MAX).then_some((down, counted.len()))
+    }
+}
+
+/// Why a node that is down is not expected back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gone {
+    DeclaredLost,
+    /// Another node runs under its name. That does not prove that its process has stopped.
+    Superseded,
+    Overdue,
+}
+
+pub(super) struct Round<'a> {
+    pub(super) topology: &'a Topology,
+    pub(super) autopilot: &'a Autopilot,
+    pub(super) facts: &'a Facts,
+    /// The shards that remain, by number, and those that are to be emptied and removed.
+    pub(super) staying: Vec<&'a ShardRow>,
+    pub(super) ending: Vec<&'a ShardRow>,
+    pub(super) spares: Spares<'a>,
+    /// The number of replicas that the staying shards lack.
+    pub(super) replicas_owed: usize,
+    pub(super) plan: Plan,
+    slot_counts: BTreeMap<ShardId, u32>,
+    /// The number of running nodes with each name.
+    running_names: BTreeMap<Name<'a>, usize>,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(topology: &'a Topology, facts: &'a Facts) -> Self {
+        let mut round = Self {
+            topology,
+            autopilot: &topology.autopilot,
+            facts,
+            staying: Vec::new(),
+            ending: Vec::new(),
+            spares: Spares::new(topology, facts),
+            replicas_owed: 0,
+            plan: Plan::default(),
+            slot_counts: BTreeMap::new(),
+            running_names: BTreeMap::new(),
+        };
+        for run in topology.owned() {
+            let count = SlotRange { first: run.first, last: run.last }.count();
+            run.owner.into_iter().for_each(|owner| *round.slot_counts.entry(owner).or_default() += count);
+        }
+        for row in topology.nodes.values().filter(|row| facts.node(row.id).down_for.is_none()) {
+            *round.running_names.entry(name_of(row)).or_default() += 1;
+        }
+        round.choose_ending_shards();
+        round
+    }
+
+    /// Divides the shards into staying and ending ones. The choice does not change while a shard is drained,
+    /// because slots count only once they are all gone.
+    fn choose_ending_shards(&mut self) {
+        let mut shards = Vec::from_iter(self.topology.shards.values());
+        let abandoned = shards.iter().filter(|shard| self.is_abandoned(shard)).count();
+        let surplus = shards.len().saturating_sub(self.autopilot.shape.shards as usize);
+        shards.sort_by_cached_key(|shard| {
+            let retiring = self.members(shard).filter(|row| self.is_retiring(row)).count();
+            Reverse((self.is_abandoned(shard), self.slot_count(shard) == 0, retiring, shard.number))
+        });
+        self.staying = shards.split_off(surplus.max(abandoned));
+        self.staying.sort_by_key(|shard| shard.number);
+        self.ending = shards;
+    }
+
+    /// Returns whether `shard` has no slots, and its primary is gone without a successor.
+    pub(super) fn is_abandoned(&self, shard: &ShardRow) -> bool {
+        self.slot_count(shard) == 0
+            && self.topology.nodes.get(&shard.primary).is_some_and(|row| self.gone(row).is_some())
+    }
+
+    /// Returns whether autopilot may do nothing now, and adds the reason to the plan.
+    pub(super) fn must_stand_still(&mut self) -> bool {
+        let topology = self.topology;
+        let has_layout = topology.layout.as_ref().is_some_and(|plan| plan.is_active());
+        let other_work = [
+            self.facts.busy_with,
+            has_layout.then_some("the cluster is moving to a declared layout"),
+            topology.setting_on(UNFINISHED_CREATE).then_some("`capstan create` has not finished"),
+            (topology.setting_number(UNFINISHED_RESTORE) > 0).then_some("a restore has not finished"),
+        ];
+        if let Some(work) = other_work.into_iter().flatten().next() {
+            self.wait(work.to_owned());
+            return true;
+        }
+        let Some((down, all)) = self.facts.wide_outage(topology) else { return false };
+        self.obstacle(
+            format!("{down} of {all} nodes are down, which is too many to replace any"),
+            "start them or restore the network; for each that is gone for good, run `capstan lost NODE`",
+        );
+        true
+    }
+
+    pub(super) fn step(&mut self, action: Action, what: String, why: String) {
+        self.plan.steps.push(Step { task: Task::Cluster(action), what, why });
+    }
+
+    pub(super) fn wait(&mut self, what: String) {
+        self.plan.waits.push(what);
+    }
+
+    pub(super) fn obstacle(&mut self, what: String, remedy: impl Into<String>) {
+        self.plan.obstacles.push(Obstacle { what, remedy: remedy.into() });
+    }
+
+    /// Adds the step that takes `node` out of `shard`.
+    pub(super) fn remove_node(&mut self, node: &NodeRow, shard: &ShardRow, why: String) {
+        let action = Action::RemoveNode { node: node.id, shard: shard.id, epoch: shard.epoch };
+        self.step(action, format!("remove {} from shard {}", self.address(node), shard.number), why);
+    }
+
+    /// Adds the step that makes `candidate` the primary of `shard`.
+    pub(super) fn hand_over(&mut self, shard: &ShardRow, candidate: &NodeRow, why: String) {
+        let ShardRow { id, epoch, last_attempt, number, .. } = *shard;
+        let action = Action::HandOver { shard: id, candidate: candidate.id, epoch, last_attempt };
+        self.step(action, format!("make {} the primary of shard {number}", self.address(candidate)), why);
+    }
+
+    pub(super) fn address(&self, row: &NodeRow) -> String {
+        self.topology.node_name(row.id)
+    }
+
+    pub(super) fn slot_count(&self, shard: &ShardRow) -> u32 {
+        self.slot_counts.get(&shard.id).copied().unwrap_or_default()
+    }
+
+    pub(super) fn replicas(&self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> + use<'a> {
+        replicas::replicas_of(self.topology, shard)
+    }
+
+    /// Returns the nodes of `shard`, primary first.
+    pub(super) fn members(&self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeRow> + use<'a> {
+        self.topology.nodes.get(&shard.primary).into_iter().chain(self.replicas(shard))
+    }
+
+    pub(super) fn is_down(&self, row: &NodeRow) -> bool {
+        self.facts.node(row.id).down_for.is_some()
+    }
+
+    pub(super) fn is_ready(&self, row: &NodeRow) -> bool {
+        !self.is_down(row) && self.facts.node(row.id).is_ready
+    }
+
+    pub(super) fn is_syncing(&self, replica: &NodeRow) -> bool {
+        !self.is_down(replica) && !self.is_ready(replica)
+    }
+
+    pub(super) fn is_retiring(&self, row: &NodeRow) -> bool {
+        self.autopilot.retiring.contains(&row.id)
+    }
+
+    /// Returns whether `replica` may become the primary.
+    pub(super) fn can_lead(&self, replica: &NodeRow) -> bool {
+        self.is_ready(replica)
+            && !self.is_retiring(replica)
+            && !self.facts.node(replica.id).is_unsteady
+            && !self.topology.drained.contains(&replica.id)
+    }
+
+    /// Returns whether the primary of `shard` serves, and no failover is in progress.
+    pub(super) fn is_served(&self, shard: &ShardRow) -> bool {
+        shard.phase.planned().is_none()
+            && self.topology.nodes.get(&shard.primary).is_some_and(|row| self.is_ready(row))
+    }
+
+    /// Returns why the node is not expected back, or `None` if it runs or may still return.
+    pub(super) fn gone(&self, row: &NodeRow) -> Option<Gone> {
+        let down_for = self.facts.node(row.id).down_for?;
+        if holders::is_declared_lost(self.topology, row) {
+            return Some(Gone::DeclaredLost);
+        }
+        // A name that several running nodes share, such as that of a load balancer, identifies none of them.
+        let is_superseded = self.running_names.get(&name_of(row)) == Some(&1);
+        match down_for {
+            _ if !row.dead && down_for < Duration::from_millis(self.topology.failure_timeout_ms()) => None,
+            _ if is_superseded => Some(Gone::Superseded),
+            _ => (down_for >= self.autopilot.replace_after).then_some(Gone::Overdue),
+        }
+    }
+
+    /// Describes, for the history, why the node is not expected back.
+    pub(super) fn describe_gone(&self, row: &NodeRow, gone: Gone) -> String {
+        let address = self.address(row);
+        match gone {
+            Gone::DeclaredLost => format!("{address} was declared lost"),
+            Gone::Superseded => format!("the old node at {address} is down, and a new one has its name"),
+            Gone::Overdue => {
+                format!("{address} has been down for more than {} s", self.autopilot.replace_after.as_secs())
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps the wanted number of meta servers, and replaces those that are gone.
+//!
+//! Only a leader with a quorum plans. A new server copies the state as a learner before it votes, and takes
+//! the place of the old one in a single change, so the old one need not have stopped.
+
+use super::round::Round;
+use super::{ServerFacts, Step, Task};
+use crate::planner::placement::Overlap;
+use capstan_proto::topology::FailureDomain;
+use std::time::Duration;
+
+/// A server that can become a voter: a learner that answers, or a spare.
+struct Candidate<'a> {
+    address: &'a str,
+    domain: FailureDomain<'a>,
+    /// Whether an earlier step has begun to add it.
+    is_begun: bool,
+}
+
+fn domain(server: &ServerFacts) -> FailureDomain<'_> {
+    server.location.domain_at(&server.address)
+}
+
+pub(super) fn plan(round: &mut Round<'_>) {
+    let facts = round.facts;
+    let (voters, learners): (Vec<_>, Vec<_>) = facts.servers.iter().partition(|server| server.is_voter);
+    let running = learners.iter().filter(|server| server.down_for.is_none());
+    let running =
+        running.map(|server| Candidate { address: &server.address, domain: domain(server), is_begun: true });
+    let spares = facts.spare_servers.iter().map(|spare| Candidate {
+        address: &spare.address,
+        domain: spare.location.domain_at(&spare.address),
+        is_begun: spare.is_invited,
+    });
+    let candidates = Vec::from_iter(running.chain(spares));
+    let first_gone = |servers: &[&'_ ServerFacts]| {
+        servers.iter().find_map(|server| Some((server.id, why_gone(round, server, &candidates)?)))
+    };
+    let wanted = round.autopilot.shape.meta_servers as usize;
+    let too_many = voters.len() > wanted;
+    match (first_gone(&learners).or(first_gone(&voters).filter(|_| too_many)), first_gone(&voters)) {
+        _ if voters.is_empty() => round.wait("the members of the meta group are not known yet".to_owned()),
+        (Some((id, why)), _) => push_removal(round, id, why),
+        (None, Some((id, why))) => add(round, &voters, &candidates, (Some(id), why)),
+        (None, None) if voters.len() < wanted => {
+            let why = format!("the meta group has {} of {wanted} servers", voters.len());
+            add(round, &voters, &candidates, (None, why));
+        }
+        (None, None) => wait_or_shrink(round, &voters, wanted),
+    }
+}
+
+/// Returns why `server` is not expected back, or `None` if it runs or may still return.
+fn why_gone(round: &Round<'_>, server: &ServerFacts, candidates: &[Candidate<'_>]) -> Option<String> {
+    let (ServerFacts { id, address, .. }, down_for) = (server, server.down_for?);
+    let is_superseded = candidates.iter().any(|candidate| candidate.address == address);
+    if is_superseded && down_for >= Duration::from_millis(round.topology.failure_timeout_ms()) {
+        return Some(format!("meta server {id} is down, and a new one has its address {address}"));
+    }
+    let seconds = round.autopilot.replace_after.as_secs();
+    (down_for >= round.autopilot.replace_after)
+        .then(|| format!("meta server {id} has been down for more than {seconds} s"))
+}
+
+/// Adds the step that makes a candidate a voter, in place of the member `old` if that is given.
+fn add(
+    round: &mut Round<'_>,
+    voters: &[&ServerFacts],
+    candidates: &[Candidate<'_>],
+    (old, why): (Option<u64>, String),
+) {
+    let (replaced, others): (Vec<&ServerFacts>, Vec<_>) =
+        voters.iter().partition(|server| Some(server.id) == old);
+    let domains = Vec::from_iter(others.iter().map(|server| domain(server)));
+    // A server at the address of another voter is kept for replacing that one.
+    let free = candidates.iter().filter(|it| others.iter().all(|server| server.address != it.address));
+    let best = free.min_by_key(|it| {
+        let is_namesake = replaced.iter().any(|server| server.address == it.address);
+        (!is_namesake, !it.is_begun, Overlap::of(it.domain, &domains), it.address.len(), it.address)
+    });
+    let Some(Candidate { address, .. }) = best else {
+        let remedy = "start an empty meta server with the group's --peers, and itself among them";
+        return round.obstacle(format!("{why}, and no spare meta server runs"), remedy);
+    };
+    let what = match old {
+        Some(id) => format!("replace meta server {id} by the server at {address}"),
+        None => format!("add the meta server at {address}"),
+    };
+    round.plan.steps.push(Step { task: Task::AddServer { address: (*address).to_owned(), old }, what, why });
+}
+
+/// Waits for the voters that are down. If all run and there are too many, removes the one that is placed worst,
+/// or else the one whose address comes last.
+fn wait_or_shrink(round: &mut Round<'_>, voters: &[&ServerFacts], wanted: usize) {
+    if let Some(server) = voters.iter().find(|server| server.down_for.is_some()) {
+        let seconds = round.autopilot.replace_after.as_secs();
+        return round.wait(format!("meta server {} is down, and is replaced after {seconds} s", server.id));
+    }
+    let domains = Vec::from_iter(voters.iter().map(|server| domain(server)));
+    let worst =
+        voters.iter().max_by_key(|it| (Overlap::of(domain(it), &domains), it.address.len(), &it.address));
+    if let Some(server) = worst.filter(|_| voters.len() > wanted) {
+        push_removal(
+            round,
+            server.id,
+            format!("the meta group has {} servers, and needs {wanted}", voters.len()),
+        );
+    }
+}
+
+fn push_removal(round: &mut Round<'_>, id: u64, why: String) {
+    round.plan.steps.push(Step {
+        task: Task::RemoveServer { id },
+        what: format!("remove meta server {id}"),
+        why,
+    });
+}

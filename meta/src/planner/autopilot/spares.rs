@@ -1,0 +1,122 @@
+//! The nodes without a shard: which of them autopilot may use, which one it takes, and which it forgets.
+
+use super::Facts;
+use super::round::{Name, Round, name_of, natural_order};
+use crate::planner::placement::Overlap;
+use crate::state::{Action, holders, witnesses};
+use capstan_proto::ids::{NodeId, ShardId};
+use capstan_proto::topology::{FailureDomain, NodeRow, Topology};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The running, empty nodes that no step of this round has taken yet.
+pub(super) struct Spares<'a> {
+    free: Vec<&'a NodeRow>,
+    /// The spares that have the name of a member that is down, each kept for that member's shard.
+    reserved: BTreeMap<ShardId, Vec<&'a NodeRow>>,
+    /// The number of nodes that would be spares if they had no keys.
+    with_keys: usize,
+}
+
+impl<'a> Spares<'a> {
+    pub(super) fn new(topology: &'a Topology, facts: &Facts) -> Self {
+        let is_down = |row: &&NodeRow| facts.node(row.id).down_for.is_some();
+        let absent: BTreeMap<Name<'_>, ShardId> = topology
+            .nodes
+            .values()
+            .filter(is_down)
+            .filter_map(|row| Some((name_of(row), row.shard?)))
+            .collect();
+        let is_available = |row: &&NodeRow| {
+            row.shard.is_none()
+                && !is_down(row)
+                && !facts.node(row.id).is_unsteady
+                && !topology.drained.contains(&row.id)
+                && !topology.staged.contains_key(&row.id)
+                && !topology.autopilot.retiring.contains(&row.id)
+        };
+        let mut spares = Self { free: Vec::new(), reserved: BTreeMap::new(), with_keys: 0 };
+        for row in topology.nodes.values().filter(is_available) {
+            match (facts.node(row.id).keys, absent.get(&name_of(row))) {
+                (Some(0), Some(shard)) => spares.reserved.entry(*shard).or_default().push(row),
+                (Some(0), None) => spares.free.push(row),
+                (Some(_), _) => spares.with_keys += 1,
+                (None, _) => {}
+            }
+        }
+        spares
+    }
+
+    pub(super) fn free(&self) -> &[&'a NodeRow] {
+        &self.free
+    }
+
+    /// Returns whether [`Self::take_for`] would find a spare for `shard`.
+    pub(super) fn has_one_for(&self, shard: ShardId) -> bool {
+        !self.free.is_empty() || self.reserved.get(&shard).is_some_and(|nodes| !nodes.is_empty())
+    }
+
+    /// Takes the best spare for `shard`, whose other copies are in `copies`.
+    pub(super) fn take_for(&mut self, shard: ShardId, copies: &[FailureDomain<'_>]) -> Option<&'a NodeRow> {
+        let namesake = self.reserved.get_mut(&shard).and_then(Vec::pop);
+        namesake.or_else(|| self.take_best(|row| Overlap::of(row.domain(), copies), |_| 0))
+    }
+
+    /// Takes the free spare with the least `overlap`. Among equals it prefers the zone and then the host with
+    /// the most spares, which leaves the best choice for the next shard, and then the least `load`.
+    pub(super) fn take_best(
+        &mut self,
+        overlap: impl Fn(&NodeRow) -> Overlap,
+        load: impl Fn(&NodeRow) -> usize,
+    ) -> Option<&'a NodeRow> {
+        let (mut zones, mut hosts) = (BTreeMap::<&str, usize>::new(), BTreeMap::<&str, usize>::new());
+        for FailureDomain { zone, host } in self.free.iter().map(|row| row.domain()) {
+            *zones.entry(zone).or_default() += 1;
+            *hosts.entry(host).or_default() += 1;
+        }
+        let rank = |row: &'a NodeRow| {
+            let plenty = (zones.get(row.domain().zone), hosts.get(row.domain().host));
+            (overlap(row), Reverse(plenty), load(row), natural_order(row))
+        };
+        let best = (0..self.free.len()).min_by_key(|index| rank(self.free[*index]))?;
+        Some(self.free.swap_remove(best))
+    }
+
+    /// Returns the advice for a cluster that lacks `count` spares.
+    pub(super) fn remedy(&self, count: usize) -> String {
+        let start = match count {
+            1 => "start another data node with this cluster's --meta".to_owned(),
+            _ => format!("start {count} more data nodes with this cluster's --meta"),
+        };
+        match self.with_keys {
+            0 => format!("{start}, or lower the shape with `capstan autopilot set`"),
+            _ => format!("{start}; nodes that have keys are not used, and `capstan check` lists them"),
+        }
+    }
+}
+
+/// Adds a step for a node without a shard that is not expected back, to remove it from the cluster state.
+pub(super) fn forget_gone(round: &mut Round<'_>) {
+    let topology = round.topology;
+    // A node that is down for maintenance must still be drained when it returns.
+    let is_in_maintenance =
+        |row: &NodeRow| topology.drained.contains(&row.id) && !holders::is_declared_lost(topology, row);
+    let unassigned = topology.nodes.values().filter(|row| row.shard.is_none() && !is_in_maintenance(row));
+    // A node whose disk has failed still runs, and would register again.
+    let unassigned = unassigned.filter(|row| !round.facts.node(row.id).is_unsteady);
+    let mut gone = unassigned.filter_map(|row| Some((row, round.gone(row)?)));
+    if let Some((row, gone)) = gone.find(|(row, _)| !witnesses::is_needed(topology, row.id)) {
+        let action = Action::Forget { node: row.id, incarnation: row.incarnation };
+        round.step(action, format!("forget {}", round.address(row)), round.describe_gone(row, gone));
+    }
+}
+
+/// Returns the running nodes without a shard that may stop: the retiring ones at once, and the others when the
+/// cluster has its shape and no step could take them.
+pub(super) fn unused(round: &Round<'_>) -> Vec<NodeId> {
+    let is_finished = round.plan.has_shape && round.plan.steps.is_empty();
+    let idle = round.topology.nodes.values().filter(|row| row.shard.is_none() && !round.is_down(row));
+    let mut rows = Vec::from_iter(idle.filter(|row| is_finished || round.is_retiring(row)));
+    rows.sort_by_key(|row| natural_order(row));
+    rows.into_iter().map(|row| row.id).collect()
+}

@@ -1,0 +1,209 @@
+//! Tests of autopilot's planner.
+
+mod cluster;
+
+use super::SpareServer;
+use crate::planner::placement::Overlap;
+use capstan_proto::topology::{Location, Row};
+use cluster::Cluster;
+use proptest::collection::vec;
+use proptest::prelude::{ProptestConfig, proptest};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const THREE_HOSTS: &str = "a:1 a:2 b:1 b:2 c:1 c:2";
+
+fn three_shards() -> Cluster {
+    Cluster::formed(THREE_HOSTS, 3, 1)
+}
+
+fn replica_of(cluster: &Cluster, number: u32) -> String {
+    cluster.members(number).remove(1)
+}
+
+#[test]
+fn new_cluster_has_copies_in_different_zones_and_a_primary_on_each_host() {
+    let cluster = Cluster::formed("x/a:1 x/a:2 y/b:1 y/b:2 z/c:1 z/c:2", 3, 1);
+    assert_eq!(
+        (cluster.overlaps(), cluster.slot_counts()),
+        (vec![Overlap::default(); 3], vec![5461, 5461, 5462])
+    );
+    assert_eq!(BTreeSet::from_iter((1..=3).map(|number| cluster.members(number)[0].as_bytes()[0])).len(), 3);
+    let uneven = Cluster::formed("x/a:1 y/b:1 z/c:1 z/d:1", 2, 1);
+    assert_eq!(uneven.overlaps(), [Overlap::default(); 2]);
+}
+
+#[test]
+fn copy_is_rebuilt_only_after_the_set_time_and_removed_only_after_its_successor_is_in_sync() {
+    let mut cluster = three_shards();
+    let replica = replica_of(&cluster, 1);
+    cluster.stop(&replica, 601);
+    assert!(cluster.obstacle().contains("no spare node: start another data node"));
+    cluster.start("d:1");
+    cluster.stop(&replica, 599);
+    cluster.assert_waiting();
+    cluster.stop(&replica, 601);
+    let mut syncing = Cluster(cluster.0.clone());
+    let expected = [
+        "add d:1 to shard 1 as a replica".to_owned(),
+        format!("remove {replica} from shard 1"),
+        format!("forget {replica}"),
+    ];
+    assert_eq!(cluster.converge(), expected);
+
+    let (shard, spare) = (syncing.shard(1).id, syncing.id("d:1"));
+    syncing.0.topology.shards.get_mut(&shard).expect("a shard").replicas.push(spare);
+    syncing.0.topology.nodes.get_mut(&spare).expect("a node").shard = Some(shard);
+    syncing.assert_waiting();
+}
+
+#[test]
+fn node_that_returns_empty_under_its_name_takes_the_place_of_the_old_one() {
+    let mut cluster = three_shards();
+    let (before, replica) = (cluster.members(2), replica_of(&cluster, 2));
+    cluster.start(&format!("d:1 {replica}"));
+    cluster.stop(&replica, 4);
+    cluster.assert_waiting();
+    cluster.stop(&replica, 5);
+    assert_eq!((cluster.converge().len(), cluster.members(2)), (3, before));
+}
+
+#[test]
+fn shard_that_is_not_served_is_left_to_the_operator() {
+    let mut cluster = three_shards();
+    let primary = cluster.members(1).remove(0);
+    cluster.stop(&primary, 9999);
+    cluster.start(&format!("d:1 {primary}"));
+    assert!(cluster.obstacle().contains(&format!("`capstan lost {primary}`")));
+}
+
+#[test]
+fn nothing_is_done_while_much_of_the_cluster_is_down() {
+    let mut cluster = three_shards();
+    cluster.start("d:1");
+    (1..=3).for_each(|number| cluster.stop(&replica_of(&cluster, number), 9999));
+    assert!(cluster.obstacle().starts_with("3 of 7 nodes are down"));
+}
+
+#[test]
+fn node_that_has_keys_or_is_drained_is_no_spare() {
+    let mut cluster = three_shards();
+    cluster.start("d:1 d:2");
+    cluster.facts("d:1").keys = Some(1);
+    cluster.0.topology.set(Row::Drain { node: cluster.id("d:2"), on: true });
+    cluster.stop(&replica_of(&cluster, 1), 9999);
+    assert!(cluster.obstacle().contains("nodes that have keys are not used"));
+}
+
+#[test]
+fn growing_and_shrinking_frees_exactly_the_retiring_nodes() {
+    let mut cluster = three_shards();
+    cluster.aim().shape.shards = 5;
+    assert!(cluster.obstacle().contains("start 4 more data nodes"));
+    cluster.start("d:1 d:2 e:1 e:2");
+    cluster.converge();
+    assert_eq!(cluster.slot_counts(), [3276, 3277, 3277, 3277, 3277]);
+    let retiring = ["a:1", "a:2", "e:1", "e:2"].map(|address| cluster.id(address));
+    (cluster.aim().shape.shards, cluster.aim().retiring) = (3, retiring.into());
+    cluster.converge();
+    assert_eq!((cluster.slot_counts(), cluster.plan().unused), (vec![5461, 5461, 5462], retiring.to_vec()));
+}
+
+#[test]
+fn shard_is_not_drained_unless_its_keys_fit_without_eviction() {
+    let mut cluster = three_shards();
+    for address in THREE_HOSTS.split(' ') {
+        (cluster.facts(address).memory_bytes, cluster.facts(address).room_bytes) =
+            (1000 << 20, Some(540 << 20));
+    }
+    cluster.aim().shape.shards = 2;
+    assert!(cluster.obstacle().contains("has 540 MiB without eviction: raise maxmemory"));
+    THREE_HOSTS.split(' ').for_each(|address| cluster.facts(address).room_bytes = Some(560 << 20));
+    cluster.converge();
+    assert_eq!(cluster.slot_counts(), [8192, 8192]);
+}
+
+#[test]
+fn slots_that_an_operator_has_moved_stay_while_the_number_of_shards_does() {
+    let mut cluster = three_shards();
+    let run = cluster.0.topology.runs_of(cluster.shard(1).id)[0];
+    cluster
+        .0
+        .topology
+        .set(Row::Slots(capstan_proto::topology::SlotRun { owner: Some(cluster.shard(2).id), ..run }));
+    assert!(cluster.converge().is_empty());
+}
+
+#[test]
+fn replicas_that_writes_need_are_kept() {
+    let mut cluster = three_shards();
+    cluster.0.topology.set(Row::Setting { name: "write-safety".into(), value: "strict".into() });
+    cluster.aim().shape.replicas = 0;
+    assert!(cluster.converge().is_empty());
+    cluster.0.topology.set(Row::Setting { name: "write-safety".into(), value: "async".into() });
+    assert_eq!(cluster.converge().len(), 3);
+}
+
+#[test]
+fn primaries_are_evened_out_once_the_cluster_is_quiet() {
+    let mut cluster = three_shards();
+    let before = Vec::from_iter((1..=3).map(|number| cluster.members(number)));
+    cluster.fail_over(1);
+    cluster.0.facts.quiet_for = Duration::from_secs(59);
+    assert!(cluster.plan().steps.is_empty() && cluster.plan().has_shape);
+    assert_eq!(cluster.converge(), [format!("make {} the primary of shard 1", before[0][0])]);
+}
+
+#[test]
+fn copy_moves_to_a_new_zone() {
+    let mut cluster = Cluster::formed("x/a:1 x/b:1", 1, 1);
+    cluster.start("x/c:1 y/d:1");
+    assert_eq!(cluster.converge(), ["add d:1 to shard 1 as a replica", "remove b:1 from shard 1"]);
+}
+
+#[test]
+fn meta_servers_are_replaced_added_and_removed() {
+    let spare = |address: &str| SpareServer {
+        address: address.into(),
+        location: Location::default(),
+        is_invited: false,
+    };
+    let mut cluster = three_shards();
+    cluster.0.facts.servers[1].down_for = Some(Duration::from_secs(601));
+    assert!(cluster.obstacle().contains("no spare meta server"));
+    cluster.0.facts.servers[1].down_for = Some(Duration::from_secs(6));
+    cluster.0.facts.spare_servers = vec![spare("meta4:7050"), spare("meta5:7050")];
+    cluster.assert_waiting();
+    cluster.0.facts.spare_servers.push(spare("meta2:7050"));
+    assert_eq!(cluster.converge(), ["replace meta server 2 by the server at meta2:7050"]);
+    cluster.aim().shape.meta_servers = 5;
+    assert_eq!(
+        cluster.converge(),
+        ["add the meta server at meta4:7050", "add the meta server at meta5:7050"]
+    );
+    cluster.aim().shape.meta_servers = 3;
+    assert_eq!(cluster.converge(), ["remove meta server 6", "remove meta server 5"]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_sequence_of_shapes_is_reached_and_then_left_alone(
+        hosts in vec(0..6u8, 12),
+        shapes in vec((1..=4u32, 0..=2u32, 0..12usize), 1..4),
+    ) {
+        let nodes = Vec::from_iter(hosts.iter().zip(1..).map(|(host, port)| format!("z{}/h{host}:{port}", host % 3)));
+        let mut cluster = Cluster::formed(&nodes.join(" "), 2, 1);
+        for (shards, replicas, first_retiring) in shapes {
+            let unneeded = 12 - (shards * (replicas + 1)) as usize;
+            let retiring = cluster.0.facts.nodes.keys().cycle().skip(first_retiring).take(unneeded).copied().collect();
+            (cluster.aim().shape.shards, cluster.aim().shape.replicas) = (shards, replicas);
+            cluster.aim().retiring = retiring;
+            cluster.converge();
+            let counts = cluster.slot_counts();
+            assert!(counts.len() == shards as usize && counts[counts.len() - 1] - counts[0] <= 1, "{counts:?}");
+            assert_eq!(BTreeSet::from_iter(cluster.plan().unused), cluster.aim().retiring);
+        }
+    }
+}

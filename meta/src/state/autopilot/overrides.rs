@@ -1,0 +1,58 @@
+//! Pauses autopilot in the same commit as an operator's change that it would undo. A change towards the
+//! wanted shape, such as the replacement of a lost replica, leaves it on.
+
+use super::super::change::Change;
+use super::pausing_row;
+use crate::state::replicas::replicas_of;
+use capstan_proto::autopilot::Mode;
+use capstan_proto::topology::{Row, ShardRow, Topology};
+
+/// Extends `change`, which an operator has requested, so that it pauses autopilot if that would undo it.
+pub(in crate::state) fn pause_if_overridden(before: &Topology, mut change: Change) -> Change {
+    if before.autopilot.mode != Mode::On || !change.rows.iter().any(|row| would_be_undone(before, row)) {
+        return change;
+    }
+    change.rows.extend(pausing_row(&before.autopilot));
+    if let Some(event) = &mut change.event {
+        let separator = if event.why.is_empty() { "" } else { "; " };
+        event.why = format!("{}{separator}this pauses autopilot, which would undo it", event.why);
+    }
+    change
+}
+
+fn would_be_undone(before: &Topology, row: &Row) -> bool {
+    let autopilot = &before.autopilot;
+    let (shards, wanted_shards) = (before.shards.len(), autopilot.shape.shards as usize);
+    match row {
+        Row::Shard(shard) => match before.shards.get(&shard.id) {
+            Some(old) => moves_away_from_wanted_replicas(before, old, shard),
+            None => shards >= wanted_shards,
+        },
+        Row::ShardGone(_) => shards <= wanted_shards,
+        Row::Migration(migration) => {
+            migration.target.is_none() || autopilot.is_rebalancing || shards > wanted_shards
+        }
+        Row::MigrationGone(id) => autopilot.migration == Some(*id),
+        Row::Layout(plan) => plan.as_ref().is_some_and(|plan| plan.is_active()),
+        Row::Node(_)
+        | Row::NodeGone(_)
+        | Row::Slots(_)
+        | Row::Setting { .. }
+        | Row::Cluster { .. }
+        | Row::Drain { .. }
+        | Row::Level(_)
+        | Row::Open { .. }
+        | Row::Staged { .. }
+        | Row::SlotVersion { .. }
+        | Row::Library(_)
+        | Row::LibraryGone(_)
+        | Row::User(_)
+        | Row::Autopilot(_) => false,
+    }
+}
+
+fn moves_away_from_wanted_replicas(topology: &Topology, old: &ShardRow, new: &ShardRow) -> bool {
+    let running = |shard| replicas_of(topology, shard).filter(|row| !row.is_failed()).count();
+    let wanted = topology.wanted_replicas(old);
+    running(new).abs_diff(wanted) > running(old).abs_diff(wanted)
+}

@@ -1,0 +1,49 @@
+//! The autopilot scenario: a strict cluster that autopilot forms, heals and reshapes, while disks are wiped,
+//! machines stay down, links are cut and the wanted shape changes.
+//!
+//! `world.rs` has the machines, `operator.rs` talks to the meta group, `writes.rs` is the client, and `run.rs`
+//! injects the faults and judges. docs/internals/simulation.md describes the rules.
+
+mod operator;
+mod run;
+mod world;
+mod writes;
+
+use crate::histogram;
+use crate::seeds::{self, Scenario};
+
+const AUTOPILOT: Scenario = Scenario("autopilot::one_seed");
+
+/// Default number of seeds. `CAPSTAN_SIM_AUTOPILOT` overrides it.
+const SEEDS: u64 = 6;
+/// With at least this many seeds, every event in [`COVERED`] must have occurred.
+const ENOUGH_SEEDS: u64 = 100;
+const COVERED: [&str; 9] = [
+    "fault: wipe of a node",
+    "fault: wipe of a meta server",
+    "step: joined shard",
+    "step: left shard",
+    "step: began migration",
+    "step: began planned failover",
+    "step: replace meta server",
+    "step: add the meta server",
+    "step: remove meta server",
+];
+
+/// Runs the seed that is set in the environment, if any.
+#[test]
+fn one_seed() {
+    seeds::run_wanted(run::run);
+}
+
+#[test]
+fn every_seed_keeps_every_acknowledged_write_and_reaches_the_wanted_shape() {
+    let count = seeds::number("CAPSTAN_SIM_AUTOPILOT").unwrap_or(SEEDS);
+    let outcomes = AUTOPILOT.many(1..=count, None, |_| false);
+    println!("{}", histogram::of(&outcomes));
+    AUTOPILOT.assert_sound(&outcomes);
+    assert_eq!(outcomes.len() as u64, count);
+    for name in COVERED.into_iter().filter(|_| count >= ENOUGH_SEEDS) {
+        assert!(histogram::sum(&outcomes, |counted| counted == name) > 0, "no seed had '{name}'");
+    }
+}
