@@ -5,7 +5,7 @@ use super::options::{AdminOptions, ConfirmOptions};
 use capstan_node::config::units::Unit;
 use capstan_proto::autopilot::{META_SERVERS, REPLACE_AFTER_SECONDS, REPLICAS, SHARDS};
 use clap::builder::RangedI64ValueParser;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use std::ops::RangeInclusive;
 
 #[derive(Args)]
@@ -15,6 +15,9 @@ pub(crate) struct AutopilotArgs {
     /// Wait up to this long until the cluster has the wanted shape
     #[arg(long, global = true, value_name = "SECONDS", value_parser = duration(Unit::Seconds, 1..=604_800))]
     pub(crate) wait: Option<u64>,
+    /// What --wait waits for
+    #[arg(long, global = true, value_name = "GOAL", default_value = "shape", requires = "wait")]
+    pub(crate) until: Goal,
     /// Show what would be done, and change nothing
     #[arg(long, global = true)]
     dry_run: bool,
@@ -29,6 +32,19 @@ impl AutopilotArgs {
     pub(crate) const fn steps(&self) -> ConfirmOptions {
         ConfirmOptions { dry_run: self.dry_run, yes: self.yes }
     }
+
+    /// Returns the hosts of `set --keep`.
+    pub(crate) fn kept_hosts(&self) -> &[String] {
+        if let Some(AutopilotCommand::Set(shape)) = &self.command { &shape.keep } else { &[] }
+    }
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Goal {
+    /// The cluster has the wanted shape
+    Shape,
+    /// The retiring nodes have left their shards, and may stop
+    Retired,
 }
 
 #[derive(Subcommand)]
@@ -63,6 +79,9 @@ pub(crate) struct ShapeArgs {
     /// Nodes or hosts to free. The list replaces the previous one, and --shards or --replicas alone clears it
     #[arg(long, value_name = "NODE|HOST,...", value_delimiter = ',')]
     pub(crate) retire: Vec<String>,
+    /// Retire the nodes of all hosts but these, which need not run yet; `a` also matches `a.example`
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', conflicts_with = "retire")]
+    pub(crate) keep: Vec<String>,
 }
 
 fn within(range: RangeInclusive<u32>) -> RangedI64ValueParser<u32> {

@@ -1,12 +1,13 @@
 //! `capstan autopilot`: shows, sets, pauses and previews the meta leader's work towards the wanted shape.
 
 pub(in crate::admin) mod report;
+mod retirement;
 
 use crate::admin::change::{self, Change};
 use crate::admin::client::{AskError, Client};
 use crate::admin::view::View;
-use crate::admin::{names, prompt, stale};
-use crate::args::autopilot::{AutopilotArgs, AutopilotCommand, ShapeArgs};
+use crate::admin::{prompt, stale};
+use crate::args::autopilot::{AutopilotArgs, AutopilotCommand, Goal, ShapeArgs};
 use crate::output::{self, Code, Ended};
 use crate::progress::StatusLines;
 use capstan_meta::state::AutopilotChange;
@@ -15,7 +16,6 @@ use capstan_proto::env::Env;
 use capstan_proto::rpc::v1::autopilot_change::Switch;
 use capstan_proto::rpc::v1::{self, verb::Verb};
 use report::Report;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -90,11 +90,9 @@ async fn requested(client: &mut Client, flags: &ShapeArgs) -> Result<(AutopilotC
     if before.shards == 0 && flags.shards.is_none() {
         return Err(Ended::usage("the cluster has no shard yet: give the wanted number with --shards"));
     }
-    let mut retiring = BTreeSet::new();
-    for name in &flags.retire {
-        retiring.extend(names::nodes(&view, name).map_err(Ended::refused)?);
-    }
-    let sets_retiring = is_off || !flags.retire.is_empty() || flags.shards.or(flags.replicas).is_some();
+    let retiring = retirement::chosen(&view, flags).map_err(Ended::refused)?;
+    let names_nodes = !flags.retire.is_empty() || !flags.keep.is_empty();
+    let sets_retiring = is_off || names_nodes || flags.shards.or(flags.replicas).is_some();
     let change = AutopilotChange {
         switch: Switch::TurnOn,
         shards: flags.shards.or(is_off.then_some(before.shards)),
@@ -148,7 +146,7 @@ async fn send(
     wait(client, args).await
 }
 
-/// Waits until the cluster has the wanted shape, also through elections and outages of the meta group.
+/// Waits until the cluster has reached the goal of `--until`, also through elections and outages of the meta group.
 async fn wait(client: &mut Client, args: &AutopilotArgs) -> Result<Ended, Ended> {
     let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.options.json));
     let deadline = clock.boot().after(Duration::from_secs(args.wait.unwrap_or_default()));
@@ -158,7 +156,11 @@ async fn wait(client: &mut Client, args: &AutopilotArgs) -> Result<Ended, Ended>
             Err(error) => (error.to_string(), POLL_INTERVAL),
             Ok(view) => {
                 let report = Report::of(&view, &view.topology.autopilot, view.autopilot.as_ref());
-                if report.has_shape {
+                let is_reached = match args.until {
+                    Goal::Shape => report.has_shape,
+                    Goal::Retired => retirement::is_finished(&view, args.kept_hosts()),
+                };
+                if is_reached {
                     report.print(args.options.json);
                     return Ok(Ended::Success);
                 }
@@ -172,8 +174,11 @@ async fn wait(client: &mut Client, args: &AutopilotArgs) -> Result<Ended, Ended>
             }
         };
         if clock.boot() >= deadline {
-            let message =
-                format!("the cluster does not have the wanted shape yet, and autopilot goes on: {activity}");
+            let missing = match args.until {
+                Goal::Shape => "the cluster does not have the wanted shape yet",
+                Goal::Retired => "the retiring nodes may not stop yet",
+            };
+            let message = format!("{missing}, and autopilot goes on: {activity}");
             return Err(Ended::Failure { code: Code::Unknown, message });
         }
         progress.print(&output::printable(&activity));
