@@ -4,13 +4,19 @@ use crate::output::Ended;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// The secret file of the dev cluster in the current directory. Admin subcommands use it by default.
 pub(crate) const DEV_SECRET: &str = "./capstan-dev/secret";
 /// Maximum size of a secret file. A larger file is assumed to be the wrong file.
 const SECRET_BYTES_MAX: u64 = 64 << 10;
+
+/// Returns whether a file with `mode` is open to more users than necessary. A process that does not own the
+/// file needs the group's permission to read it, as in a Kubernetes volume.
+fn is_exposed(mode: u32, is_owner: bool) -> bool {
+    mode & if is_owner { 0o077 } else { 0o037 } != 0
+}
 
 /// Reads a secret file. Returns `Secret::NONE` if `path` is `None`.
 pub(crate) fn read(path: Option<&Path>) -> Result<Secret, Ended> {
@@ -20,7 +26,8 @@ pub(crate) fn read(path: Option<&Path>) -> Result<Secret, Ended> {
     if meta.len() > SECRET_BYTES_MAX {
         return Err(bad(format!("{} bytes; a secret has at most {SECRET_BYTES_MAX}", meta.len())));
     }
-    if meta.permissions().mode() & 0o077 != 0 {
+    let user = rustix::process::geteuid();
+    if is_exposed(meta.mode(), user.is_root() || user.as_raw() == meta.uid()) {
         tracing::warn!(path = %path.display(), "the secret file can be read by others: chmod 600 it");
     }
     let text = std::fs::read_to_string(path).map_err(|e| bad(e.to_string()))?;
@@ -72,8 +79,14 @@ mod tests {
         let first = std::fs::read_to_string(&path).expect("readable");
         make(&Env::real(), &path).expect("there already");
         assert_eq!(std::fs::read_to_string(&path).expect("readable"), first);
-        assert_eq!(std::fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+        assert_eq!(std::fs::metadata(&path).expect("there").mode() & 0o777, 0o600);
         assert!(read(Some(&path)).expect("a secret").is_set());
+    }
+
+    #[test]
+    fn group_may_read_a_secret_file_only_if_another_user_owns_it() {
+        assert!(!is_exposed(0o600, true) && !is_exposed(0o440, false));
+        assert!(is_exposed(0o640, true) && is_exposed(0o444, false) && is_exposed(0o660, false));
     }
 
     #[test]
