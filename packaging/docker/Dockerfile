@@ -10,6 +10,8 @@ RUN cargo build --locked --profile "$PROFILE" --bin capstan && install --strip "
 
 FROM debian:bookworm-slim
 COPY --from=build /capstan /usr/local/bin/capstan
+# The public CAs, for backups to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 RUN install -d -o 10001 -g 10001 /data
 USER 10001:10001
 WORKDIR /data

@@ -1,0 +1,30 @@
+{{- /* Refuses values that the schema cannot judge. This file renders nothing. */ -}}
+{{- $owned := list "port" "tls-port" "bind" "dir" "meta" "secret-file" "metrics-port" "metrics-tls" "physical-host" "zone"
+  "tls-cluster" "tls-cert-file" "tls-key-file" "tls-ca-cert-file" "tls-auth-clients"
+  "cluster-announce-hostname" "cluster-preferred-endpoint-type" "write-safety" -}}
+{{- range $name := concat (keys .Values.nodeSettings) (keys .Values.clusterSettings) -}}
+  {{- if has $name $owned -}}
+    {{- fail (printf "the chart sets %s itself: remove it from nodeSettings and clusterSettings" $name) -}}
+  {{- else if has $name (list "requirepass" "masterauth" "user") -}}
+    {{- fail (printf "%s would show a password in the manifests: use auth.existingSecret, or extraEnv with a secretKeyRef" $name) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $inSync := get .Values.clusterSettings "min-in-sync" | toString | default "1" | int -}}
+{{- if and (eq .Values.writeSafety "strict") (lt (int .Values.replicas) $inSync) -}}
+  {{- fail (printf "with writeSafety strict, writes need %d replicas in sync: raise replicas, or lower clusterSettings.min-in-sync" $inSync) -}}
+{{- end -}}
+
+{{- if and .Values.backup.enabled (not .Values.backup.url) -}}
+  {{- fail "backup.enabled needs backup.url, such as s3://BUCKET/PREFIX" -}}
+{{- end -}}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-meta" (include "capstan.name" .)) -}}
+  {{- $annotations := .metadata.annotations -}}
+  {{- range $value, $wanted := dict "meta.servers" $.Values.meta.servers "tls.enabled" $.Values.tls.enabled -}}
+    {{- $installed := get $annotations (printf "capstan/%s" $value) -}}
+    {{- if ne $installed (toString $wanted) -}}
+      {{- fail (printf "%s is %s, and cannot change after installation: install a new release, and restore a backup into it" $value $installed) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}

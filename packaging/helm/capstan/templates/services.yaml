@@ -1,0 +1,64 @@
+{{- $name := include "capstan.name" . }}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "capstan.labels" (list . "client") | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  {{- with .Values.service.clusterIP }}
+  clusterIP: {{ quote . }}
+  {{- end }}
+  {{- if and (eq .Values.service.type "LoadBalancer") .Values.external.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson .Values.external.loadBalancerSourceRanges }}
+  {{- end }}
+  selector:
+    {{- include "capstan.selector" (list . "data") | nindent 4 }}
+  ports:
+    - {name: client, port: 6379}
+{{- range $component := list "meta" "data" }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-{{ $component }}
+  labels:
+    {{- include "capstan.labels" (list $ $component) | nindent 4 }}
+spec:
+  clusterIP: None
+  # Gives each pod its host name, which is needed before the pod is ready.
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "capstan.selector" (list $ $component) | nindent 4 }}
+  ports:
+    - {{ ternary "{name: meta, port: 7050}" "{name: client, port: 6379}" (eq $component "meta") }}
+    - {name: metrics, port: 9300}
+{{- end }}
+{{- if .Values.external.domain }}
+{{- range until (int (include "capstan.dataPods" .)) }}
+{{- $pod := printf "%s-data-%d" $name . }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $pod }}
+  labels:
+    {{- include "capstan.labels" (list $ "external") | nindent 4 }}
+  annotations:
+    {{- $hostname := dict "external-dns.alpha.kubernetes.io/hostname" (printf "%s.%s" $pod $.Values.external.domain) }}
+    {{- merge $hostname $.Values.external.annotations | toYaml | nindent 4 }}
+spec:
+  type: LoadBalancer
+  # Clients may be redirected to a pod before it counts as ready.
+  publishNotReadyAddresses: true
+  {{- with $.Values.external.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
+  selector:
+    statefulset.kubernetes.io/pod-name: {{ $pod }}
+  ports:
+    - {name: client, port: 6379}
+{{- end }}
+{{- end }}
