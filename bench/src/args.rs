@@ -170,8 +170,8 @@ pub(crate) enum Scenario {
     /// A thousand nodes under three meta servers: idle load, propagation of a change, and killing half of all
     /// primaries (Capstan only).
     Thousand(thousand::Plan),
-    /// A thousand light stand-ins for nodes: the idle meta leader, and the time until its console shows a
-    /// change (Capstan only).
+    /// A thousand light stand-ins for nodes: the idle meta leader, the time until its console shows a
+    /// change, and autopilot's planning rounds (Capstan only).
     StandIns(thousand::large::Plan),
     /// Server CPU per SET with an open console, compared with that without (Capstan only).
     Console,

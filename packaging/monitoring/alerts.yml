@@ -36,6 +36,13 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} has no witnesses, and would stop without the meta group"
           description: "Run `capstan check`."
+      - alert: CapstanAutopilotBlocked
+        expr: max without (instance) (capstan_meta_autopilot_obstacles) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Autopilot needs an operator"
+          description: "Run `capstan autopilot`."
       - alert: CapstanCertificateExpiresSoon
         expr: (capstan_tls_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
         labels: { severity: warning }

@@ -37,7 +37,8 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between "still waiting" messages.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Reasons for waiting that may last until an operator acts, so they are printed immediately and only once.
-const SPARES: &str = "this machine's nodes are spares; `capstan autopilot` shows whether they are needed";
+const SPARES: &str =
+    "this machine's nodes are in no shard; `capstan autopilot` shows whether they are needed";
 const NO_SHARD: &str = "this machine's nodes are in no shard; `capstan add-node HOST:PORT` adds each one";
 
 /// Runs this machine's servers until a stop signal arrives.

@@ -44,6 +44,7 @@ pub mod rounds;
 pub mod streams;
 mod users;
 
+pub(crate) use autopilot::RoundSummary;
 pub(crate) use fencing::FenceResult;
 pub(crate) use manual_failover::{FailoverCommands, FailoverKind, ManualFailover};
 pub(crate) use propagation::ConfigChange;

@@ -1,6 +1,7 @@
 //! A meta server's metrics and readiness. Every server reports on Raft, and the leader also reports on the
 //! cluster.
 
+mod autopilot;
 mod cluster;
 pub mod promises;
 
@@ -59,6 +60,7 @@ impl Source for Monitor {
         cluster::history(page, &state);
         if let Some(reports) = leads.and_then(|leader_id| controller.reports_under(leader_id)) {
             followers(page, raft);
+            autopilot::collect(page, state.topology().autopilot.mode, controller.last_autopilot_round());
             cluster::collect(page, state.topology(), &reports);
         }
     }

@@ -71,6 +71,18 @@ tests:
               summary: Shard 3 has no witnesses, and would stop without the meta group
               description: Run `capstan check`.
 
+  - name: an obstacle of autopilot is an alert once it lasts
+    interval: 1m
+    input_series:
+      - { series: 'capstan_meta_autopilot_obstacles{instance="m1"}', values: 0 1 1 0 2x6 }
+    alert_rule_test:
+      - { alertname: CapstanAutopilotBlocked, eval_time: 7m, exp_alerts: [] }
+      - alertname: CapstanAutopilotBlocked
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: Autopilot needs an operator, description: Run `capstan autopilot`. }
+
   - name: a meta server that stays behind is an alert, and a passing lag is not
     interval: 1m
     input_series:

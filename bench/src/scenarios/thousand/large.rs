@@ -1,5 +1,5 @@
 //! A meta group with a thousand [stand-ins](super::stand_ins) (Capstan only). Measures the idle leader's CPU,
-//! and the time until an open console shows a change.
+//! the time until an open console shows a change, and the time of autopilot's planning rounds.
 
 use super::metas::Metas;
 use super::stand_ins::{NODES_PER_HOST, StandIn, follow_state};
@@ -13,7 +13,8 @@ use bytes::Bytes;
 use capstan_node::control::client::MetaGroup;
 use capstan_proto::auth::Secret;
 use capstan_proto::env::{Clock, Env, RealClock, RealNet};
-use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::rpc::v1::{self, autopilot_change::Switch, verb::Verb};
+use capstan_proto::timing::{LEASE_TTL_DEFAULT_MS, heartbeat_every_ms};
 use capstan_proto::topology::Topology;
 use capstan_testkit::process::wait_until;
 use capstan_testkit::wait::try_until;
@@ -26,6 +27,9 @@ use tokio::sync::watch;
 const ON_SCREEN_MS_MAX: f64 = 1000.0;
 /// How long the cluster is left alone before it counts as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// A little more than the time between two rounds of autopilot.
+const ROUND_SAMPLE_INTERVAL: Duration = Duration::from_millis(1200);
 
 /// The options of the `stand-ins` scenario.
 #[derive(clap::Args, Debug, Clone, Copy)]
@@ -79,7 +83,8 @@ pub(crate) fn run(binary: &Path, plan: Plan, say: &mut dyn FnMut(String)) -> io:
             && state.shards.values().all(|shard| !shard.witness_set.listed().is_empty())
     })?;
     wait_until(SETTLE_TIME, || false);
-    let rows = measure(&metas, plan, &pairs[0].1)?;
+    let mut rows = measure(&metas, plan, &pairs[0].1)?;
+    rows.extend(planning_rounds(&metas, plan, pairs.len() as u32)?);
     if plan.linger > 0 {
         say(format!("console: http://{}/", metas.consoles[0]));
         wait_until(Duration::from_secs(plan.linger), || false);
@@ -139,4 +144,38 @@ fn measure(metas: &Metas, plan: Plan, replica: &Bytes) -> io::Result<Vec<Row>> {
             format!("Slowest of {} changes", plan.changes),
         ),
     ])
+}
+
+/// Times autopilot's rounds, when the cluster has the wanted shape and when half of its shards are to be drained.
+/// Autopilot is paused, so it plans as usual but takes no step, which stand-ins could not follow.
+fn planning_rounds(metas: &Metas, plan: Plan, shards: u32) -> io::Result<Vec<Row>> {
+    let change = |switch: Switch, shards| {
+        let (replicas, meta_servers) = (Some(1), Some(3));
+        let change =
+            v1::AutopilotChange { shards: Some(shards), replicas, meta_servers, ..Default::default() };
+        metas.commit([Verb::Autopilot(v1::AutopilotChange { switch: switch.into(), ..change })])
+    };
+    change(Switch::TurnOn, shards)?;
+    let mut rows = Vec::new();
+    for (name, wanted) in [("at rest", shards), ("halving the shards", shards / 2)] {
+        change(Switch::Pause, wanted)?;
+        let (leader, mut took_ms) = (metas.led()?, Vec::new());
+        for _ in 0..plan.rest {
+            wait_until(ROUND_SAMPLE_INTERVAL, || false);
+            took_ms.push(1e3 * leader.metric("capstan_meta_autopilot_round_seconds")?);
+        }
+        // A round that ends early, for example because nodes are down, would not show the real cost.
+        if leader.metric("capstan_meta_autopilot_has_shape")? != f64::from(wanted == shards)
+            || leader.metric("capstan_meta_autopilot_obstacles")? != 0.0
+        {
+            return Err(io::Error::other(format!("autopilot has not made the expected plan, {name}")));
+        }
+        let slowest_ms = took_ms.iter().copied().fold(0.0, f64::max);
+        let bound_ms = heartbeat_every_ms(LEASE_TTL_DEFAULT_MS) as f64 / 10.0;
+        let row = row(&format!("a planning round, {name}"), "ms", median(&took_ms), bound_ms);
+        let topic = ("autopilot", "Time of one planning round of autopilot, in ms");
+        let notes = vec![format!("slowest {}", short(slowest_ms))];
+        rows.push(Row { notes, ..row }.captioned(topic, format!("{} nodes, {name}", plan.nodes)));
+    }
+    Ok(rows)
 }

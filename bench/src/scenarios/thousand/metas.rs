@@ -15,8 +15,8 @@ use capstan_proto::topology::{Row, Topology};
 use capstan_testkit::ports::local;
 use capstan_testkit::process::free_port;
 use capstan_testkit::wait::try_until;
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -31,17 +31,32 @@ pub(super) struct Metas {
     pub(super) list: String,
     /// The address of each server's console.
     pub(super) consoles: Vec<SocketAddr>,
+    /// The address of each server's metrics.
+    metrics: Vec<SocketAddr>,
     processes: Vec<Process>,
     group: MetaGroup,
     runtime: Runtime,
 }
 
-/// The meta leader's PID, console, term and topology.
+/// The meta leader's PID, console, metrics, term and topology.
 pub(super) struct LeaderInfo {
     pub(super) pid: u32,
     pub(super) console: SocketAddr,
+    metrics: SocketAddr,
     pub(super) term: u64,
     pub(super) topology: Topology,
+}
+
+impl LeaderInfo {
+    /// Returns the value of the leader's metric `name`, which has no labels.
+    pub(super) fn metric(&self, name: &str) -> io::Result<f64> {
+        let mut socket = TcpStream::connect(self.metrics)?;
+        socket.set_read_timeout(Some(READY_TIMEOUT))?;
+        socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+        let page = io::read_to_string(socket)?;
+        let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+        value.ok_or_else(|| io::Error::other(format!("the meta leader has no metric {name}")))
+    }
 }
 
 impl Metas {
@@ -50,13 +65,14 @@ impl Metas {
         let ports = (0..SERVERS).map(|_| free_port()).collect::<io::Result<Vec<u16>>>()?;
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let peers: Vec<String> = (1..).zip(&addresses).map(|(id, at)| format!("{id}@{at}")).collect();
-        let consoles = (0..SERVERS).map(|_| free_port().map(local)).collect::<io::Result<Vec<_>>>()?;
+        let free_addresses = || (0..SERVERS).map(|_| free_port().map(local)).collect::<io::Result<Vec<_>>>();
+        let (consoles, metrics) = (free_addresses()?, free_addresses()?);
         let start = |(id, port): (u64, u16)| {
             let own = dir.join(format!("meta-{id}"));
             std::fs::create_dir(&own)?;
-            let (console, peers) = (consoles[id as usize - 1].port(), peers.join(","));
-            let words =
-                format!("meta --id {id} --port {port} --console-port {console} --dir data --peers {peers}");
+            let [console, metrics] = [&consoles, &metrics].map(|addresses| addresses[id as usize - 1].port());
+            let ports = format!("--port {port} --console-port {console} --metrics-port {metrics}");
+            let words = format!("meta --id {id} {ports} --dir data --peers {}", peers.join(","));
             let program = std::iter::once(binary.display().to_string());
             Process::start(program.chain(words.split(' ').map(str::to_owned)).collect(), &own)
         };
@@ -64,7 +80,8 @@ impl Metas {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let list = addresses.join(",");
         let group = runtime.block_on(async { MetaGroup::new(&Env::real(), &Secret::NONE, &list) });
-        let metas = Self { list, consoles, processes, group: group.map_err(io::Error::other)?, runtime };
+        let metas =
+            Self { list, consoles, metrics, processes, group: group.map_err(io::Error::other)?, runtime };
         try_until(READY_TIMEOUT, "the meta group was not ready", || {
             let is_raised = metas.led()?.topology.level == Level::NEWEST;
             is_raised.then_some(()).ok_or_else(|| io::Error::other("its feature level is not this program's"))
@@ -88,9 +105,11 @@ impl Metas {
         let (state, mut topology) = (state.into_inner(), Topology::default());
         state.rows.into_iter().flat_map(Row::try_from).for_each(|row| topology.set(row));
         topology.version.index = state.version.unwrap_or_default().index;
-        let leader = (1..).zip(self.processes.iter().zip(&self.consoles)).find(|(id, _)| *id == state.leader);
-        let (_, (leader, console)) = leader.ok_or_else(|| io::Error::other("nobody leads"))?;
-        Ok(LeaderInfo { pid: leader.pid(), console: *console, term: state.term, topology })
+        let index = (state.leader as usize).checked_sub(1).filter(|index| *index < SERVERS);
+        let index = index.ok_or_else(|| io::Error::other("nobody leads"))?;
+        let (pid, console, metrics) =
+            (self.processes[index].pid(), self.consoles[index], self.metrics[index]);
+        Ok(LeaderInfo { pid, console, metrics, term: state.term, topology })
     }
 
     /// Has all of them committed, in any order. Says the index of the version that shows them.

@@ -11,7 +11,7 @@ mod status;
 use super::Controller;
 use crate::members::{self, survey};
 use crate::planner::autopilot::preview::Forecast;
-use crate::planner::autopilot::{self as planner, Facts, Plan, Step, Task};
+use crate::planner::autopilot::{self as planner, Facts, Step, Task};
 use crate::state::{Action, AutopilotChange, AutopilotStep, Command, MigrationRequest, Operation, Outcome};
 use capstan_proto::autopilot::Mode;
 use capstan_proto::ids::LeaderId;
@@ -36,6 +36,16 @@ const AUTHOR: &str = "autopilot";
 pub(super) struct LastRound {
     facts: Facts,
     status: v1::AutopilotStatus,
+    /// The time for observing and planning.
+    took: Duration,
+}
+
+/// What the metrics show of a round.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RoundSummary {
+    pub(crate) has_shape: bool,
+    pub(crate) obstacles: usize,
+    pub(crate) took: Duration,
 }
 
 /// The state of autopilot while it is on or paused, under one leader.
@@ -69,7 +79,7 @@ impl Controller {
     /// Plans, and takes the first step that is due. Returns whether the next round should follow soon.
     async fn run_round(&self, leader_id: LeaderId, pilot: &mut Pilot) -> bool {
         self.collect_results(pilot);
-        let state = self.raft.state();
+        let (began, state) = (self.env.clock.boot(), self.raft.state());
         let observed = self
             .with_leader(leader_id, |leader, now| pilot.observer.observe(&self.raft, &state, leader, now));
         let Some(facts) = observed else { return false };
@@ -78,7 +88,8 @@ impl Controller {
         let is_moving = autopilot.migration.is_some_and(|id| topology.migrations.contains_key(&id));
         drop(state);
         plan.obstacles.extend(plan.steps.iter().filter_map(|step| pilot.retries.obstacle(step)));
-        self.publish(leader_id, pilot, (autopilot.revision, &plan), facts);
+        let status = status::message(autopilot.revision, &plan, plan.steps.iter().take(status::ENTRIES_MAX));
+        self.publish(leader_id, pilot, LastRound { facts, status, took: self.env.clock.boot().since(began) });
         let is_due = |step: &&Step| {
             let is_free = match &step.task {
                 Task::Cluster(action) => !self.must_delay(leader_id, action),
@@ -110,8 +121,8 @@ impl Controller {
         }
     }
 
-    fn publish(&self, leader_id: LeaderId, pilot: &mut Pilot, (revision, plan): (u64, &Plan), facts: Facts) {
-        let status = status::message(revision, plan, plan.steps.iter().take(status::ENTRIES_MAX));
+    fn publish(&self, leader_id: LeaderId, pilot: &mut Pilot, round: LastRound) {
+        let status = &round.status;
         // The figures in an obstacle's description change more often than its remedy.
         let is_new = |it: &&v1::AutopilotObstacle| {
             pilot.logged_obstacles.iter().all(|logged| logged.remedy != it.remedy)
@@ -120,7 +131,7 @@ impl Controller {
             tracing::warn!("autopilot needs an operator, because {what}: {remedy}");
         }
         pilot.logged_obstacles.clone_from(&status.obstacles);
-        self.with_leader(leader_id, |leader, _| leader.autopilot = Some(LastRound { facts, status }));
+        self.with_leader(leader_id, |leader, _| leader.autopilot = Some(round));
     }
 
     /// Returns whether `action` is a failover whose candidate lags, or whose last attempt has just failed.
@@ -203,6 +214,17 @@ impl Controller {
     /// Returns autopilot's latest plan, unless it is off or this server is not the leader.
     pub(crate) fn autopilot_status(&self) -> Option<v1::AutopilotStatus> {
         self.with_leader(self.raft.leads()?, |leader, _| Some(leader.autopilot.as_ref()?.status.clone()))?
+    }
+
+    /// Returns a summary of the latest round, or the default if there has been none.
+    pub(crate) fn last_autopilot_round(&self) -> RoundSummary {
+        let summarize = |LastRound { status, took, .. }: &LastRound| RoundSummary {
+            has_shape: status.has_shape,
+            obstacles: status.obstacles.len(),
+            took: *took,
+        };
+        let latest = |id| self.with_leader(id, |leader, _| leader.autopilot.as_ref().map(summarize))?;
+        self.raft.leads().and_then(latest).unwrap_or_default()
     }
 
     /// Returns the steps that autopilot would take after `change`.

@@ -126,10 +126,13 @@ impl Forecast {
 
     fn create_shard(&mut self, node: NodeId) {
         let Some(incarnation) = self.topology.nodes.get(&node).map(|row| row.incarnation) else { return };
-        let id = ShardId(node.0);
+        let number = 1 + self.topology.shards.values().map(|shard| shard.number).max().unwrap_or_default();
+        // Any id will do that no other shard has.
+        let mut id = ShardId([0; 20]);
+        id.0[..4].copy_from_slice(&number.to_be_bytes());
         self.topology.set(Row::Shard(ShardRow {
             id,
-            number: 1 + self.topology.shards.values().map(|shard| shard.number).max().unwrap_or_default(),
+            number,
             primary: node,
             incarnation,
             epoch: ShardEpoch(1),

@@ -73,6 +73,16 @@ fn slots_must_fit_beside_the_keys_that_a_cache_cannot_evict() {
 }
 
 #[test]
+fn slots_that_autopilot_moves_must_fit_beside_the_existing_keys_under_every_policy() {
+    for policy in ["noeviction", "volatile-ttl", "allkeys-lfu"] {
+        let budget = budget(policy);
+        fill(&budget, "own", 65);
+        let percent = free_percent(&budget, Incoming::SlotsWithoutEviction { staged_bytes: 0 });
+        assert!((30..=35).contains(&percent), "{policy}: {percent}");
+    }
+}
+
+#[test]
 fn a_backup_must_fit_beside_the_existing_keys_under_every_policy() {
     for policy in ["noeviction", "volatile-lru", "allkeys-lru"] {
         let budget = budget(policy);

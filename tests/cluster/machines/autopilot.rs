@@ -1,0 +1,122 @@
+//! Zones and autopilot in the clusters that `capstan machine` forms.
+
+use super::ALL;
+use super::fixture::Machines;
+use crate::nodes::ask;
+use crate::operator::LIMIT;
+use capstan_tests::process::wait_until;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Changes autopilot's aim, and returns its report once the cluster has the wanted shape.
+#[track_caller]
+fn reach(machines: &Machines, flags: &[&str]) -> Value {
+    machines.does(&[&["autopilot", "set", "--yes", "--wait", "120"], flags].concat())
+}
+
+/// Returns the zone of each meta server that votes and answers.
+fn voter_zones(machines: &Machines) -> BTreeSet<String> {
+    let reply = machines.does(&["meta", "members"]);
+    let members = reply["members"].as_array().expect("a list").iter();
+    let voters = members.filter(|member| member["voter"] == true && member["reachable"] == true);
+    voters.map(|member| member["zone"].as_str().expect("a zone").to_owned()).collect()
+}
+
+fn zones(machines: &[u8]) -> BTreeSet<String> {
+    machines.iter().map(|machine| format!("zone-{machine}")).collect()
+}
+
+fn shard_count(machines: &Machines) -> usize {
+    machines.nodes().iter().filter(|node| node["role"] == "primary").count()
+}
+
+#[test]
+fn a_wiped_machine_that_starts_with_its_old_command_is_rebuilt() {
+    let mut machines = Machines::new(3);
+    machines.start(&ALL, &[]);
+    machines.well();
+    let (before, mut counting) = (machines.members(), machines.counting());
+
+    // This one has formed the cluster, and must not form another.
+    machines.kill(1);
+    counting.survived_a_crash();
+    std::fs::remove_dir_all(machines.path(1)).expect("its directory");
+    machines.start(&[1], &[]);
+    machines.does(&["autopilot", "--wait", "120"]);
+    machines.well();
+    counting.lost_nothing();
+    assert!(wait_until(LIMIT, || machines.members().len() == 6), "{:?}", machines.members());
+    assert_eq!(machines.members().intersection(&before).count(), 4);
+    assert_eq!(voter_zones(&machines), zones(&ALL));
+
+    // This also shortens the time for which the cluster must be quiet before primaries are moved.
+    reach(&machines, &["--replace-after", "5"]);
+    assert!(wait_until(LIMIT, || ALL.map(|machine| machines.led_by(machine)) == [1, 1, 1]));
+    counting.noticed_nothing();
+    let history = machines.does(&["history"]).to_string();
+    for reason in ["a new one has its name", "a new one has its address", "of the primaries"] {
+        assert!(history.contains(reason), "no event says '{reason}': {history}");
+    }
+
+    // The new copies and the new meta server are needed now.
+    machines.well();
+    machines.kill(2);
+    counting.survived_a_crash();
+}
+
+#[test]
+fn four_machines_shrink_and_grow_under_writes_and_replace_a_lost_one_by_their_spares() {
+    let mut machines = Machines::new(4);
+    machines.start(&[1, 2, 3, 4], &[]);
+    machines.well();
+    assert_eq!((shard_count(&machines), voter_zones(&machines)), (4, zones(&ALL)));
+    let mut counting = machines.counting();
+
+    let shrink = ["--shards", "3", "--retire", "127.0.0.4"];
+    let preview = machines.does(&[&["autopilot", "preview"], &shrink[..]].concat());
+    assert_eq!((&preview["has_shape"], shard_count(&machines)), (&Value::Bool(true), 4), "{preview}");
+    let fourth = Value::from_iter([0, 1].map(|place| machines.node(4, place).to_string()));
+    assert_eq!(reach(&machines, &shrink)["may_stop"], fourth);
+    assert_eq!(shard_count(&machines), 3);
+    counting.noticed_nothing();
+
+    reach(&machines, &["--shards", "4"]);
+    assert_eq!(shard_count(&machines), 4);
+    counting.noticed_nothing();
+
+    reach(&machines, &shrink);
+    reach(&machines, &["--shards", "3", "--replace-after", "5"]);
+    machines.well();
+    machines.kill(1);
+    counting.survived_a_crash();
+    assert!(wait_until(LIMIT, || machines.nodes_of(1).count() == 0), "{}", machines.does(&["autopilot"]));
+    machines.does(&["autopilot", "--wait", "120"]);
+    machines.well();
+    assert_eq!(voter_zones(&machines), zones(&[2, 3, 4]));
+    counting.lost_nothing();
+}
+
+#[test]
+fn clients_and_the_cli_see_the_zones() {
+    let mut machines = Machines::new(3);
+    machines.start(&ALL, &[]);
+    let node = machines.node(2, 0);
+    assert!(ask(node, "INFO server").contains("availability_zone:zone-2\r\n"));
+    assert!(ask(node, "CONFIG GET availability-zone").ends_with("zone-2"));
+    assert!(ask(node, "HELLO").contains("availability_zone\r\n$6\r\nzone-2"), "{}", ask(node, "HELLO"));
+    for machine in ALL {
+        let field = format!("availability-zone\r\n$6\r\nzone-{machine}");
+        for command in ["CLUSTER SHARDS", "CLUSTER SLOTS"] {
+            let has_both = || ask(node, command).matches(&field).count() == 2;
+            assert!(wait_until(LIMIT, has_both), "{}", ask(node, command));
+        }
+        assert!(machines.nodes_of(machine).all(|node| node["zone"] == format!("zone-{machine}")));
+    }
+
+    // The zone can change while the node runs, and `check` then finds the shard that one zone would take.
+    for place in [0, 1] {
+        assert_eq!(ask(machines.node(1, place), "CONFIG SET zone zone-2"), "+OK");
+    }
+    let is_reported = || machines.does(&["check"]).to_string().contains("copies-in-one-zone");
+    assert!(wait_until(LIMIT, is_reported), "{}", machines.does(&["check"]));
+}
