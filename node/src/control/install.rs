@@ -85,7 +85,8 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         }
         slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
         incarnation.core.promoting.store(is_new_role && primary_role.is_some(), SeqCst);
-        let is_installed = installer.run_steps(&topology, &role::steps(&before, &duty)).await;
+        let steps = role::steps_in(&topology, incarnation.node, &before, &duty);
+        let is_installed = installer.run_steps(&topology, &steps).await;
         incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
             // A partly applied state does not count as having taken effect, so the lease is left to expire.

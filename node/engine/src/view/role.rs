@@ -186,8 +186,8 @@ pub enum RoleStep {
 pub enum DataOnLeave {
     /// The node was the primary and may have the only copy, so the data stays until it is deleted.
     Kept,
-    /// The node was a replica. The data is dropped, so that it cannot appear in another shard that this node
-    /// later leads.
+    /// The node was a replica, or a primary that another node has replaced. The data is dropped, so that it
+    /// cannot appear in another shard that this node later leads.
     Dropped,
 }
 
@@ -207,6 +207,19 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
             steps_out(before).into_iter().chain(steps_within(&ShardRole::Nothing, after)).collect()
         }
     }
+}
+
+/// Like [`steps`], for `node` in `topology`. A primary that was cut off may learn only after its removal that
+/// it had become a replica, and then leaves as one.
+#[must_use]
+pub fn steps_in(topology: &Topology, node: NodeId, before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
+    let is_removed = topology.nodes.get(&node).is_some_and(|row| row.shard != before.shard());
+    let shard_remains = before.shard().is_some_and(|shard| topology.shards.contains_key(&shard));
+    let adjust = |step| match step {
+        RoleStep::Leave(_) if is_removed && shard_remains => RoleStep::Leave(DataOnLeave::Dropped),
+        other => other,
+    };
+    steps(before, after).into_iter().map(adjust).collect()
 }
 
 /// Returns the steps to leave a shard. Clients are redirected first, so that none sees dropped keys as
@@ -315,6 +328,18 @@ mod tests {
 
     fn source(epoch: u64) -> Source {
         Source { shard: ShardId([1; 20]), primary: node(9), epoch: ShardEpoch(epoch) }
+    }
+
+    #[test]
+    fn primary_that_is_removed_keeps_its_keys_only_if_its_shard_is_gone() {
+        let before = ShardRole::of(&cluster(), node(1), incarnation(1));
+        let last_step = |topology: &Topology| steps_in(topology, node(1), &before, &ShardRole::Nothing).pop();
+        let mut topology = cluster();
+        assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)), "it is still a member");
+        crate::view::samples::change(&mut topology, 1, |row| row.shard = None);
+        assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Dropped)));
+        topology.shards.clear();
+        assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)));
     }
 
     #[test]
