@@ -8,12 +8,16 @@ use super::leader_state::LeaderState;
 use super::{Controller, offsets};
 use crate::lease::{Answer, NodeStatus, Read, Refusal, RoundId, Verdict};
 use bytes::Bytes;
+use capstan_proto::autopilot::Mode;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::LeaderId;
 use capstan_proto::rpc::v1;
 use capstan_proto::timing::GRANT_ROUND_MIN_MS;
 use std::time::Duration;
 use tonic::Status;
+
+/// One in this many replies to a node has the members' addresses.
+const REPLIES_PER_MEMBER_LIST: u64 = 4;
 
 impl Controller {
     /// Answers heartbeats for as long as this server is the leader under `mine`.
@@ -62,6 +66,7 @@ impl Controller {
             (answers, topology.lease_ttl_ms(), state.version(), offsets::of(&leader.heartbeats))
         });
         let Some((answers, ttl_ms, version, all_offsets)) = answered else { return };
+        let members = self.members_for_nodes();
         let mut streams = self.streams.lock();
         for answer in answers {
             match answer.verdict {
@@ -72,7 +77,9 @@ impl Controller {
                 }
                 Verdict::Granted(_) | Verdict::NothingClaimed | Verdict::Refused(_) => {
                     let offsets = offsets::share(&all_offsets, answer.sequence);
+                    let names_members = answer.sequence.is_multiple_of(REPLIES_PER_MEMBER_LIST);
                     let reply = v1::HeartbeatReply {
+                        meta_servers: if names_members { members.clone() } else { Vec::new() },
                         version: Some((&version).into()),
                         offsets,
                         ..reply(&answer, ttl_ms)
@@ -80,6 +87,15 @@ impl Controller {
                     streams.reply(answer.stream, reply);
                 }
             }
+        }
+    }
+
+    /// Returns the members' addresses if autopilot may replace them, because it cannot change the nodes'
+    /// `--meta`.
+    fn members_for_nodes(&self) -> Vec<String> {
+        match self.raft.state().topology().autopilot.mode {
+            Mode::Off => Vec::new(),
+            Mode::On | Mode::Paused => self.raft.members().into_iter().map(|row| row.node.address).collect(),
         }
     }
 }

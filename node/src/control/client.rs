@@ -1,8 +1,9 @@
 //! The client of the meta group: chooses which server to contact next, and keeps channels to the servers.
 //!
-//! It tries the leader if one is known, and otherwise the configured servers in turn. It never retries a
-//! request itself, because only the caller knows whether that is safe. A channel is kept while its server
-//! responds, even if only to report that it knows no leader, until the caller settles on one server.
+//! It tries the leader if one is known, and otherwise the servers in turn: the configured ones, and then
+//! any others that the leader has named as members. It never retries a request itself, because only the
+//! caller knows whether that is safe. A channel is kept while its server responds, even if only to report
+//! that it knows no leader, until the caller settles on one server.
 
 use capstan_proto::auth::Secret;
 use capstan_proto::env::Env;
@@ -11,24 +12,35 @@ use capstan_proto::rpc::transport::{self, BadAddress};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use tonic::Status;
 use tonic::transport::Channel;
 
 /// Maximum number of cached channels, to configured servers and to those named in redirects.
 const CHANNELS_MAX: usize = 32;
+/// Maximum number of members' addresses that are taken from the leader.
+const MEMBERS_MAX: usize = 12;
 
 /// A client of the meta group: the known servers, which of them to contact next, and the open channels to
 /// them.
 pub struct MetaGroup {
     env: Env,
     secret: Secret,
+    servers: Arc<Mutex<Servers>>,
     choice: Mutex<Selection>,
+}
+
+/// The addresses of the meta servers.
+#[derive(Debug, Default)]
+struct Servers {
+    /// Never empty.
+    configured: Vec<String>,
+    /// The other members, as the leader has last named them.
+    learned: Vec<String>,
 }
 
 #[derive(Default)]
 struct Selection {
-    /// The configured addresses. Never empty.
-    known: Vec<String>,
     leader: Option<String>,
     next: usize,
     /// Whether servers are chosen from the list at random instead of in order.
@@ -38,7 +50,7 @@ struct Selection {
 
 impl fmt::Debug for MetaGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MetaGroup").field("known", &self.choice.lock().known).finish_non_exhaustive()
+        f.debug_struct("MetaGroup").field("servers", &self.servers()).finish_non_exhaustive()
     }
 }
 
@@ -55,16 +67,35 @@ pub enum BadList {
 impl MetaGroup {
     /// Creates a client for the servers in `list`, written `HOST:PORT,...`. Does not connect yet.
     pub fn new(env: &Env, secret: &Secret, list: &str) -> Result<Self, BadList> {
-        let group = Self { env: env.clone(), secret: secret.clone(), choice: Mutex::default() };
+        let (servers, choice) = Default::default();
+        let group = Self { env: env.clone(), secret: secret.clone(), servers, choice };
         group.set_servers(list).map(|()| group)
+    }
+
+    /// Creates a client that shares this one's server list, but chooses and connects by itself.
+    pub(super) fn sibling(&self) -> Self {
+        let (env, secret, servers) = (self.env.clone(), self.secret.clone(), Arc::clone(&self.servers));
+        Self { env, secret, servers, choice: Mutex::default() }
     }
 
     /// Replaces the server list, and forgets the known leader.
     pub(super) fn set_servers(&self, list: &str) -> Result<(), BadList> {
-        let known = self.parse_list(list)?;
-        let mut choice = self.choice.lock();
-        (choice.known, choice.leader) = (known, None);
+        *self.servers.lock() = Servers { configured: self.parse_list(list)?, learned: Vec::new() };
+        self.choice.lock().leader = None;
         Ok(())
+    }
+
+    /// Records the members that the leader has named, so that the group is still found after autopilot has
+    /// replaced all configured servers. An empty list changes nothing.
+    pub(super) fn learn_members(&self, mut members: Vec<String>) {
+        if members.is_empty() {
+            return;
+        }
+        let configured = self.servers.lock().configured.clone();
+        members.truncate(MEMBERS_MAX);
+        let is_valid = |address: &str| transport::channel(&self.env, &self.secret, address).is_ok();
+        members.retain(|address| !configured.contains(address) && is_valid(address));
+        self.servers.lock().learned = members;
     }
 
     /// Parses and validates a server list.
@@ -79,11 +110,11 @@ impl MetaGroup {
     }
 
     /// Returns the address and channel of the server to contact now: the presumed leader, or else the current
-    /// entry of the configured list. A leader whose address is invalid is forgotten.
+    /// entry of the server list. A leader whose address is invalid is forgotten.
     pub fn pick(&self) -> Result<(String, Channel), BadAddress> {
         let (leader, listed) = {
-            let choice = self.choice.lock();
-            (choice.leader.clone(), choice.known[choice.next % choice.known.len()].clone())
+            let (mut servers, choice) = (self.servers(), self.choice.lock());
+            (choice.leader.clone(), servers.swap_remove(choice.next % servers.len()))
         };
         if let Some(leader) = leader {
             match self.channel(&leader) {
@@ -120,7 +151,7 @@ impl MetaGroup {
     pub fn randomize(&self) -> bool {
         let mut choice = self.choice.lock();
         if !choice.is_random {
-            (choice.next, choice.leader) = (self.below(choice.known.len()), None);
+            (choice.next, choice.leader) = (self.below(self.servers().len()), None);
         }
         !std::mem::replace(&mut choice.is_random, true)
     }
@@ -130,9 +161,9 @@ impl MetaGroup {
     }
 
     fn step(&self, choice: &mut Selection, address: &str) {
-        let skipped = if choice.is_random { self.below(choice.known.len() - 1) } else { 0 };
+        let skipped = if choice.is_random { self.below(self.servers().len() - 1) } else { 0 };
         match &choice.leader {
-            // The presumed leader failed. Forget it, so that the configured list is used again from where it
+            // The presumed leader failed. Forget it, so that the server list is used again from where it
             // was left.
             Some(leader) if leader == address => choice.leader = None,
             // A redirect has named another server as the leader meanwhile, so try that one next.
@@ -158,9 +189,10 @@ impl MetaGroup {
         self.choice.lock().leader.clone()
     }
 
-    /// Returns the configured addresses.
+    /// Returns the server list, which is never empty.
     pub(super) fn servers(&self) -> Vec<String> {
-        self.choice.lock().known.clone()
+        let servers = self.servers.lock();
+        [&servers.configured[..], &servers.learned].concat()
     }
 
     /// Returns the channel to `address`, which connects on first use.
@@ -202,6 +234,19 @@ mod tests {
         assert_eq!(picked(&group), "127.0.0.1:2");
         group.mark_unreachable("127.0.0.1:2");
         assert_eq!(picked(&group), "127.0.0.1:1");
+    }
+
+    #[tokio::test]
+    async fn members_that_the_leader_names_are_tried_after_the_configured_servers() {
+        let group = group("127.0.0.1:1");
+        let sibling = group.sibling();
+        group.learn_members(["127.0.0.1:2", "nonsense", "127.0.0.1:1"].map(String::from).into());
+        group.learn_members(Vec::new());
+        assert_eq!(sibling.servers(), ["127.0.0.1:1", "127.0.0.1:2"]);
+        sibling.mark_unreachable("127.0.0.1:1");
+        assert_eq!((picked(&group), picked(&sibling)), ("127.0.0.1:1".into(), "127.0.0.1:2".into()));
+        group.set_servers("127.0.0.1:3").expect("an address");
+        assert_eq!(sibling.servers(), ["127.0.0.1:3"]);
     }
 
     #[tokio::test]

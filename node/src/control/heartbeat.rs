@@ -214,7 +214,7 @@ impl<'a> Stream<'a> {
             busy_command: command.to_owned(),
             busy_ms: lasting.as_millis() as u64,
             memory_bytes: core.engine.lanes.memory() as u64,
-            room_bytes: core.engine.memory.room_bytes(),
+            capacity_bytes: core.engine.memory.capacity_bytes(),
             operations: core.engine.stats.processed.load(Ordering::Relaxed),
             keys: core.engine.lanes.by_database().iter().map(|held| held.keys).sum(),
             clients: core.clients.count().into(),
@@ -263,6 +263,7 @@ impl<'a> Stream<'a> {
         self.incarnation.record_leader_reply();
         self.incarnation.core.engine.view().note_offsets(&reply.offsets);
         self.incarnation.group.set_leader(&self.address);
+        self.incarnation.group.learn_members(reply.meta_servers);
         self.incarnation.set_ttl(reply.ttl_ms.clamp(LEASE_TTL_FLOOR_MS, LEASE_TTL_CEILING_MS));
         *self.incarnation.heartbeat_error.lock() = match reply.refused_why.as_str() {
             "" => String::new(),

@@ -161,8 +161,8 @@ pub async fn run_on_own_thread(core: Arc<Control>, config: ControlConfig) -> Res
 /// Runs the control path on the caller's runtime until the node stops.
 pub async fn run(core: Arc<Control>, config: ControlConfig) -> Result<(), ControlError> {
     let list = core.engine.config.text(Key::Meta);
-    let group = |list: &str| MetaGroup::new(&core.engine.env, &config.secret, list).map(Arc::new);
-    let groups = [group(&list)?, group(&list)?, group(&list)?];
+    let group = MetaGroup::new(&core.engine.env, &config.secret, &list)?;
+    let groups = [group.sibling(), group.sibling(), group].map(Arc::new);
     let ((dir, identity, known, place), adopted) = open(&core).await?;
     // Setting this cannot fail, because a data directory has only one control path.
     let _ = config.dir.set(dir.clone());

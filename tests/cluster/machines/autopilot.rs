@@ -18,7 +18,7 @@ fn reach(machines: &Machines, flags: &[&str]) -> Value {
 fn voter_zones(machines: &Machines) -> BTreeSet<String> {
     let reply = machines.does(&["meta", "members"]);
     let members = reply["members"].as_array().expect("a list").iter();
-    let voters = members.filter(|member| member["voter"] == true && member["reachable"] == true);
+    let voters = members.filter(|member| member["part"] == "voter" && member["reachable"] == true);
     voters.map(|member| member["zone"].as_str().expect("a zone").to_owned()).collect()
 }
 
@@ -54,7 +54,7 @@ fn a_wiped_machine_that_starts_with_its_old_command_is_rebuilt() {
     assert!(wait_until(LIMIT, || ALL.map(|machine| machines.led_by(machine)) == [1, 1, 1]));
     counting.noticed_nothing();
     let history = machines.does(&["history"]).to_string();
-    for reason in ["a new one has its name", "a new one has its address", "of the primaries"] {
+    for reason in ["a new one has its name", "a new one has its address", "the primaries are uneven"] {
         assert!(history.contains(reason), "no event says '{reason}': {history}");
     }
 

@@ -150,8 +150,8 @@ impl Run {
         }
     }
 
-    /// Returns whether the operator's last sight still describes the cluster, because it is recent, and nothing
-    /// has delayed it.
+    /// Returns whether the operator's last sight still describes the cluster, because it is recent, and
+    /// nothing has delayed it.
     fn has_current_sight(&self) -> bool {
         self.world.ms - self.sight().at_ms < PAUSE_MS.start
     }
@@ -196,8 +196,8 @@ impl Run {
         }
     }
 
-    /// Ends all faults, and waits until the cluster has its shape and autopilot has fallen silent. The operator
-    /// acts only if autopilot names `capstan lost`, and then only for the wiped nodes.
+    /// Ends all faults, and waits until the cluster has its shape and autopilot has fallen silent. The
+    /// operator acts only if autopilot names `capstan lost`, and then only for the wiped nodes.
     fn heal(&mut self) -> Result<(), String> {
         self.world.stage.event("all faults end");
         let now = self.world.ms;
@@ -223,8 +223,7 @@ impl Run {
         let sight = self.sight();
         let obstacles = sight.status.iter().flat_map(|status| &status.obstacles);
         let remedies = String::from_iter(obstacles.map(|obstacle| obstacle.remedy.as_str()));
-        let is_named =
-            |node: &&NodeId| remedies.contains(&format!("capstan lost {}", sight.topology.node_name(**node)));
+        let is_named = |node: &&NodeId| remedies.contains(&format!("capstan lost {node}"));
         for node in self.wiped.iter().filter(is_named) {
             self.world.stage.count("operator: lost");
             self.request(Verb::Lost(v1::LostVerb { node: node.0.to_vec().into(), powered_off: true }));

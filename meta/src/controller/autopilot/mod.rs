@@ -1,5 +1,5 @@
-//! Runs autopilot on the meta leader: observes, asks `planner::autopilot` for a plan, and takes one step of it
-//! in each round.
+//! Runs autopilot on the meta leader: observes, asks `planner::autopilot` for a plan, and takes one step of
+//! it in each round.
 //!
 //! A step passes the same checks as an operator's command. Nothing here needs to survive the leader: the next
 //! one only starts its timers again.
@@ -55,7 +55,8 @@ struct Pilot {
     retries: Retries,
     /// The survey of the meta servers in progress, if any. A server that is down delays it, but no round.
     surveying: JoinSet<survey::Answers>,
-    /// The change of the meta servers in progress, if any. It ends with the step's description and its result.
+    /// The change of the meta servers in progress, if any. It ends with the step's description and its
+    /// result.
     changing: JoinSet<(String, Result<(), Status>)>,
     logged_obstacles: Vec<v1::AutopilotObstacle>,
 }
@@ -150,7 +151,8 @@ impl Controller {
         }) != Some(false)
     }
 
-    /// Proposes `step`. A change of the meta servers is first recorded, and then runs as a task of `changing`.
+    /// Proposes `step`. A change of the meta servers is first recorded, and then runs as a task of
+    /// `changing`.
     async fn take_step(
         &self,
         leader_id: LeaderId,
@@ -198,7 +200,7 @@ impl Controller {
 
     /// Pauses autopilot if `author` has just changed the number of meta servers from `voters_before` in a way
     /// that it would undo.
-    pub(crate) async fn yield_to_member_change(&self, author: &str, voters_before: usize) {
+    pub(crate) async fn pause_after_member_change(&self, author: &str, voters_before: usize) {
         let autopilot = Arc::clone(&self.raft.state().topology().autopilot);
         let (voters, wanted) = (self.raft.voters().wanted.len(), autopilot.shape.meta_servers as usize);
         let is_overridden =

@@ -1,4 +1,5 @@
-//! Turns the leader's heartbeats into the facts that autopilot's planner needs, and times what lasts.
+//! Turns the leader's heartbeats into the facts that autopilot's planner needs, and measures how long
+//! outages and stalls last.
 //!
 //! Time counts only while this leader watches. It starts again after a pause of the leader, and after a wide
 //! outage, so that the last nodes to come back from one are not replaced.
@@ -38,6 +39,8 @@ pub(super) struct Observer {
     pub(super) servers: Survey,
     /// Each node's incarnation, and since when it has been down.
     nodes: BTreeMap<NodeId, (Incarnation, Option<BootInstant>)>,
+    /// Since when each running member of a shard has not been ready.
+    unready_since: BTreeMap<NodeId, BootInstant>,
     quiet_since: BootInstant,
     last_observation: BootInstant,
     stall: Option<Stall>,
@@ -56,6 +59,7 @@ impl Observer {
             self.restart_timers(now);
         }
         let (known, mut facts) = (std::mem::take(&mut self.nodes), Facts::default());
+        let unready_before = std::mem::take(&mut self.unready_since);
         for row in topology.nodes.values() {
             let mut node = node_facts(state, leader, row, now);
             let before = known.get(&row.id);
@@ -65,6 +69,11 @@ impl Observer {
             }
             node.down_for = down_since.map(|since| now.since(since));
             self.nodes.insert(row.id, (row.incarnation, down_since));
+            if row.shard.is_some() && down_since.is_none() && !node.is_ready {
+                let since = unready_before.get(&row.id).copied().unwrap_or(now);
+                node.unready_for = now.since(since);
+                self.unready_since.insert(row.id, since);
+            }
             facts.nodes.insert(row.id, node);
         }
         if facts.wide_outage(topology).is_some() {
@@ -84,6 +93,7 @@ impl Observer {
 
     fn restart_timers(&mut self, now: BootInstant) {
         self.nodes.clear();
+        self.unready_since.clear();
         self.servers.restart_timers();
         (self.quiet_since, self.stall) = (now, None);
     }
@@ -114,7 +124,7 @@ impl Observer {
     }
 }
 
-/// Returns the facts about a node. If it is down, the caller fills in for how long.
+/// Returns the facts about a node. The caller fills in the durations.
 fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInstant) -> NodeFacts {
     let topology = state.topology();
     let is_recent = |heartbeat: &&LastHeartbeat| {
@@ -140,18 +150,21 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
     });
     let health = leader.reports.get(&row.id).and_then(|report| report.last.health.as_ref());
     // A node is placed by the zone in its row, so wait until that is the one which it announces.
-    let has_settled = !is_replica && !disk.loading && heartbeat.addresses == row.addresses;
+    let has_key_count = !is_replica && !disk.loading && heartbeat.addresses == row.addresses;
     NodeFacts {
         down_for: None,
         is_ready,
+        unready_for: Duration::ZERO,
         is_unsteady: heartbeat.wants_handover || disk.was_outrun,
-        keys: has_settled.then(|| own_keys(state, leader, row).ok()).flatten(),
+        keys: has_key_count.then(|| own_keys(state, leader, row).ok()).flatten(),
         memory_bytes: health.map_or(0, |health| health.memory_bytes),
-        room_bytes: health.and_then(|health| health.room_bytes),
+        capacity_bytes: health.and_then(|health| health.capacity_bytes),
+        is_durable: heartbeat.disk.is_some(),
     }
 }
 
-/// Returns whether the replica `row` has a current copy, also on its disk, and would be promoted automatically.
+/// Returns whether the replica `row` has a current copy, also on its disk, and would be promoted
+/// automatically.
 fn is_in_sync(topology: &Topology, shard: &ShardRow, row: &NodeRow, heartbeat: &LastHeartbeat) -> bool {
     let is_in_set = shard.safety.in_sync.incarnation_of(row.id) == Some(row.incarnation);
     row.whole

@@ -15,7 +15,8 @@ const DELAY_MAX: Duration = Duration::from_secs(300);
 const FAILOVER_DELAY_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The tries of a step are forgotten this long after the end of its delay.
 const MEMORY: Duration = Duration::from_secs(600);
-/// The maximum number of steps whose tries are remembered. Beyond it, those that are not delayed are forgotten.
+/// The maximum number of steps whose tries are remembered. Beyond it, those that are not delayed are
+/// forgotten.
 const REMEMBERED_MAX: usize = 4096;
 /// A step that is still needed after this many tries is reported as an obstacle.
 const TRIES_BEFORE_OBSTACLE: u32 = 3;
@@ -72,7 +73,7 @@ impl Retries {
     /// Returns an obstacle if `step` has been tried in vain too often.
     pub(super) fn obstacle(&self, step: &Step) -> Option<Obstacle> {
         let tries = self.steps.get(&step.what).filter(|tries| tries.count >= TRIES_BEFORE_OBSTACLE)?;
-        let failure = tries.failure.as_deref().unwrap_or("it has not lasted");
+        let failure = tries.failure.as_deref().unwrap_or("it was taken, and is needed again");
         Some(Obstacle {
             what: format!("the step \"{}\" keeps failing: {failure}", step.what),
             remedy: "see `capstan history` and remove the cause; autopilot tries again, less and less often"

@@ -4,6 +4,7 @@
 //! shard only after the wanted number of other replicas is in sync.
 
 use super::round::{Round, natural_order};
+use super::slots;
 use crate::planner::placement::Overlap;
 use crate::state::{Action, replicas};
 use capstan_proto::topology::{FailureDomain, NodeRow, ShardRow};
@@ -15,19 +16,20 @@ const SYNCS_MAX: usize = 4;
 
 pub(super) fn plan(round: &mut Round<'_>) {
     let served = round.topology.shards.values().filter(|shard| round.is_served(shard));
-    let mut syncs =
-        served.flat_map(|shard| round.replicas(shard)).filter(|row| round.is_syncing(row)).count();
+    let replicas = served.flat_map(|shard| round.replicas(shard));
+    let mut syncs = replicas.filter(|row| round.is_syncing(row) && !round.is_stuck(row)).count();
     let mut shards = round.staying.clone();
     shards.sort_by_cached_key(|shard| round.replicas(shard).filter(|row| round.is_ready(row)).count());
     let mut unfilled = Vec::new();
     for shard in shards {
         let missing = missing_replicas(round, shard);
         round.replicas_owed += missing;
-        if !check_served(round, shard) {
+        if !require_served(round, shard) {
             continue;
         }
         note_absences(round, shard);
-        if missing > 0 && !round.spares.has_one_for(shard.id) {
+        if missing > 0 && !round.spares.has_one_for(shard) {
+            round.unfilled.insert(shard.id);
             unfilled.push((shard, missing));
         } else if missing > 0 {
             add_replica(round, shard, &mut syncs);
@@ -40,10 +42,10 @@ pub(super) fn plan(round: &mut Round<'_>) {
     }
     report_shortage(round, &unfilled);
     for shard in round.ending.clone() {
-        // Its drain may take long or be blocked, so it must not stay with one copy.
+        // Emptying it may take long or be blocked, so it must not stay with one copy.
         let is_alone = round.replicas(shard).all(|row| round.gone(row).is_some());
         let needs_replica = is_alone && round.topology.wanted_replicas(shard) > 0;
-        if round.slot_count(shard) > 0 && check_served(round, shard) && needs_replica {
+        if round.slot_count(shard) > 0 && require_served(round, shard) && needs_replica {
             add_replica(round, shard, &mut syncs);
         }
     }
@@ -65,20 +67,27 @@ fn domains<'a>(rows: impl IntoIterator<Item = &'a NodeRow>) -> Vec<FailureDomain
 }
 
 /// Returns whether `shard` is served. If it is not, adds that to the plan.
-fn check_served(round: &mut Round<'_>, shard: &ShardRow) -> bool {
+fn require_served(round: &mut Round<'_>, shard: &ShardRow) -> bool {
     if round.is_served(shard) {
         return true;
     }
     let (number, primary) = (shard.number, round.topology.node_name(shard.primary));
     // A failover may wait for the failure timeout, and then needs a moment itself.
     let patience = 2 * Duration::from_millis(round.topology.failure_timeout_ms());
+    let is_stuck = round.members(shard).next().is_some_and(|row| round.is_stuck(row));
     match round.facts.node(shard.primary).down_for {
         Some(down_for) if down_for >= patience => round.obstacle(
             format!("shard {number} is not served, and its primary {primary} may have the newest copy"),
+            // An empty node may have the same address by now.
             format!(
-                "start that node with its data; if it is gone for good, `capstan lost {primary}` gives its copy up, \
-                 and `capstan check` shows what else the shard waits for"
+                "start that node with its data; if it is gone for good, `capstan lost {}` gives its copy up, and \
+                 `capstan check` shows what else the shard waits for",
+                shard.primary
             ),
+        ),
+        None if is_stuck => round.obstacle(
+            format!("shard {number} is not served, although its primary {primary} runs"),
+            "`capstan check` shows what the shard waits for",
         ),
         Some(_) | None => round.wait(format!("shard {number} is not served at the moment")),
     }
@@ -88,7 +97,12 @@ fn check_served(round: &mut Round<'_>, shard: &ShardRow) -> bool {
 /// Adds to the plan the replicas of `shard` that are syncing, or are down but may return.
 fn note_absences<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
     for row in round.replicas(shard) {
-        if round.is_syncing(row) {
+        if round.is_stuck(row) {
+            round.obstacle(
+                format!("{} runs, but does not get in sync with shard {}", round.address(row), shard.number),
+                "`capstan check` shows why; repair its link or its disk, or stop it to have it replaced",
+            );
+        } else if round.is_syncing(row) {
             round.wait(format!("{} is syncing with shard {}", round.address(row), shard.number));
         } else if round.is_down(row) && round.gone(row).is_none() {
             let seconds = round.autopilot.replace_after.as_secs();
@@ -103,7 +117,7 @@ fn add_replica<'a>(round: &mut Round<'a>, shard: &'a ShardRow, syncs: &mut usize
         // The wait for those replicas is in the plan, or else the steps that add them.
         return;
     }
-    let Some(spare) = round.spares.take_for(shard.id, &domains(kept(round, shard))) else { return };
+    let Some(spare) = round.spares.take_for(shard, &domains(kept(round, shard))) else { return };
     *syncs += 1;
     let gone = round.replicas(shard).find_map(|row| Some(round.describe_gone(row, round.gone(row)?)));
     let retiring = round.members(shard).find(|row| round.is_retiring(row));
@@ -125,22 +139,27 @@ fn report_shortage<'a>(round: &mut Round<'a>, unfilled: &[(&'a ShardRow, usize)]
     let what = match unfilled {
         [] => return,
         [(shard, _)] => format!("shard {} lacks a replica", shard.number),
-        [(shard, _), others @ ..] => {
-            format!("shard {} and {} more lack a replica", shard.number, others.len())
+        [(shard, _), ..] => {
+            format!("{} shards lack a replica, including shard {}", unfilled.len(), shard.number)
         }
     };
-    // No slots move to a shard while one of its replicas is down, so a drain would not finish.
-    let can_drain =
-        unfilled.iter().flat_map(|(shard, _)| round.replicas(shard)).all(|row| !round.is_down(row));
+    let can_empty = !slots::receivers(round).is_empty();
     let is_freed = |row: &NodeRow| !round.is_retiring(row) && !round.is_down(row);
     let has_surplus =
         |shard: &&'a ShardRow| kept(round, shard).len() > 1 + round.topology.wanted_replicas(shard);
-    if can_drain && round.ending.iter().flat_map(|shard| round.members(shard)).any(is_freed)
+    if can_empty && round.ending.iter().flat_map(|shard| round.members(shard)).any(is_freed)
         || round.staying.iter().any(has_surplus)
     {
         return round.wait(format!("{what}, until another shard frees a node"));
     }
-    let remedy = round.spares.remedy(unfilled.iter().map(|(_, missing)| missing).sum());
+    if let Some(spare) = unfilled.iter().find_map(|(shard, _)| round.spares.offered_to(shard).next()) {
+        return round.obstacle(
+            format!("{what}, and the spare {} has too little memory or no WAL", round.address(spare)),
+            "give it the maxmemory and appendonly settings of the shard's primary",
+        );
+    }
+    let count = unfilled.iter().map(|(_, missing)| missing).sum();
+    let remedy = round.spares.remedy(count, !round.ending.is_empty());
     round.obstacle(format!("{what}, and there is no spare node"), remedy);
 }
 
@@ -198,17 +217,17 @@ pub(super) fn improve_placement(round: &mut Round<'_>) {
     if round.facts.quiet_for < round.autopilot.settle_time() {
         return;
     }
-    let choices = BTreeSet::from_iter(round.spares.free().iter().map(|row| row.domain()));
-    let zones = BTreeSet::from_iter(choices.iter().map(|domain| domain.zone));
+    let zones = BTreeSet::from_iter(round.spares.free().iter().map(|row| row.domain().zone));
     for shard in round.staying.clone() {
         for replica in round.replicas(shard) {
             let others = domains(round.members(shard).filter(|other| other.id != replica.id));
             let now = Overlap::of(replica.domain(), &others);
             let may_improve =
                 now.on_host > 0 || now.in_zone > 0 && zones.iter().any(|zone| *zone != replica.domain().zone);
+            let overlap = |row: &NodeRow| Overlap::of(row.domain(), &others);
             if may_improve
-                && choices.iter().any(|choice| Overlap::of(*choice, &others) < now)
-                && let Some(spare) = round.spares.take_best(|row| Overlap::of(row.domain(), &others), |_| 0)
+                && round.spares.free().iter().any(|row| overlap(row) < now && round.spares.suits(row, shard))
+                && let Some(spare) = round.spares.take_best(Some(shard), overlap, |_| 0)
             {
                 let shared = if now.on_host > 0 { "host" } else { "zone" };
                 let why = format!("{} shares its {shared} with another copy", round.address(replica));

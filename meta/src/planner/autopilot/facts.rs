@@ -5,6 +5,9 @@ use capstan_proto::topology::Location;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Nodes with the same `maxmemory` differ in capacity by less than this part of it.
+const CAPACITY_TOLERANCE_DIVISOR: u64 = 50;
+
 /// The leader's observations. No duration is longer than the time for which this leader has been watching.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -43,13 +46,27 @@ pub struct NodeFacts {
     pub down_for: Option<Duration>,
     /// For a primary, whether it holds a grant. For a replica, whether it is in sync and could take over.
     pub is_ready: bool,
+    /// How long a running member of a shard has not been ready.
+    pub unready_for: Duration,
     /// Whether the node is about to stop, or its disk has failed or recently stalled.
     pub is_unsteady: bool,
     /// The number of keys, if the node has no shard or is a primary, and has seen its latest role.
     pub keys: Option<u64>,
     pub memory_bytes: u64,
-    /// The bytes that more keys may take without eviction, if there is a limit.
-    pub room_bytes: Option<u64>,
+    /// The memory use up to which the node evicts no key, if there is a limit.
+    pub capacity_bytes: Option<u64>,
+    /// Whether the node has a WAL.
+    pub is_durable: bool,
+}
+
+impl NodeFacts {
+    /// Returns whether this node would keep a copy of the keys of `primary` whole, and as durably.
+    pub(super) fn can_hold_copy_of(&self, primary: &Self) -> bool {
+        let needed_bytes = primary.memory_bytes.min(primary.capacity_bytes.unwrap_or(u64::MAX));
+        self.capacity_bytes
+            .is_none_or(|capacity| capacity >= needed_bytes - needed_bytes / CAPACITY_TOLERANCE_DIVISOR)
+            && (self.is_durable || !primary.is_durable)
+    }
 }
 
 /// A member of the meta group.

@@ -77,7 +77,7 @@ pub struct Plan {
 #[must_use]
 pub fn plan(topology: &Topology, facts: &Facts) -> Plan {
     let mut round = Round::new(topology, facts);
-    if round.must_stand_still() {
+    if round.report_standstill() {
         return round.plan;
     }
     servers::plan(&mut round);

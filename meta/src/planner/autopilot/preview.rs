@@ -34,7 +34,9 @@ impl Forecast {
         (self.facts.quiet_for, self.facts.busy_with) = (Duration::MAX, None);
         self.facts.newly_promoted.clear();
         for replica in self.topology.shards.values().flat_map(|shard| &shard.replicas) {
-            self.facts.nodes.entry(*replica).and_modify(|node| node.is_ready = node.down_for.is_none());
+            self.facts.nodes.entry(*replica).and_modify(|node| {
+                (node.is_ready, node.unready_for) = (node.down_for.is_none(), Duration::ZERO);
+            });
         }
         for migration in std::mem::take(&mut self.topology.migrations).into_values() {
             migration
@@ -118,9 +120,7 @@ impl Forecast {
     fn place(&mut self, node: NodeId, shard: Option<ShardId>) {
         if let Some((row, facts)) = self.topology.nodes.get_mut(&node).zip(self.facts.nodes.get_mut(&node)) {
             (row.shard, row.whole) = (shard, shard.is_some());
-            let room_bytes = facts.room_bytes.map(|room| room.saturating_add(facts.memory_bytes));
-            *facts =
-                NodeFacts { is_ready: shard.is_some(), keys: Some(0), memory_bytes: 0, room_bytes, ..*facts };
+            *facts = NodeFacts { is_ready: shard.is_some(), keys: Some(0), memory_bytes: 0, ..*facts };
         }
     }
 
@@ -178,7 +178,6 @@ impl Forecast {
             for row in self.topology.nodes.values().filter(|row| row.shard == Some(shard)) {
                 let Some(facts) = self.facts.nodes.get_mut(&row.id) else { continue };
                 facts.memory_bytes = facts.memory_bytes.saturating_add_signed(change);
-                facts.room_bytes = facts.room_bytes.map(|room| room.saturating_add_signed(-change));
                 facts.keys = (shard == source && moved == owned).then_some(0);
             }
         }

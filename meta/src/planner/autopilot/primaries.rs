@@ -1,8 +1,8 @@
 //! Evens out the primaries over the hosts, as is needed after a host has returned.
 //!
-//! A shard can pass its primary to another host on which it has a replica. The search finds the shortest chain
-//! of such failovers from a host to one with at least two primaries fewer, and takes its last link. That makes
-//! the hosts more even or the chain shorter, so the failovers come to an end.
+//! A shard can pass its primary to another host on which it has a replica. The search finds the shortest
+//! chain of such failovers from a host to one with at least two primaries fewer, and takes its last link.
+//! That makes the hosts more even or the chain shorter, so the failovers come to an end.
 
 use super::round::Round;
 use crate::state::replicas;
@@ -31,7 +31,7 @@ pub(super) fn even_out(round: &mut Round<'_>) {
         round.hand_over(
             shard,
             successor,
-            format!("host {host} has {least} of the primaries, and another has {most}"),
+            format!("the primaries are uneven: host {host} has {least}, and another has {most}"),
         );
     }
 }

@@ -9,20 +9,25 @@ use capstan_proto::settings::{UNFINISHED_CREATE, UNFINISHED_RESTORE};
 use capstan_proto::slot::SlotRange;
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Autopilot does nothing while more than this share of the nodes is down, in percent. It is above a third,
 /// so that the loss of one of three hosts or zones is still repaired.
 const DOWN_PERCENT_MAX: usize = 40;
+/// A running node is reported as stuck once it has not been ready for `replace_after`, and at least for this
+/// long.
+const STUCK_AFTER_MIN: Duration = Duration::from_secs(60);
 
 static JUST_DOWN: NodeFacts = NodeFacts {
     down_for: Some(Duration::ZERO),
     is_ready: false,
+    unready_for: Duration::ZERO,
     is_unsteady: false,
     keys: None,
     memory_bytes: 0,
-    room_bytes: None,
+    capacity_bytes: None,
+    is_durable: false,
 };
 
 /// The name by which an operator or an orchestrator knows a node: its host name or IP address, and its port.
@@ -31,6 +36,11 @@ pub(super) type Name<'a> = (&'a str, u16);
 pub(super) fn name_of(row: &NodeRow) -> Name<'_> {
     let addresses = &row.addresses;
     (if addresses.hostname.is_empty() { &addresses.ip } else { &addresses.hostname }, addresses.port)
+}
+
+/// Returns the IP address and the host name that a node announces, as far as it has them.
+pub(super) fn announced_hosts(row: &NodeRow) -> impl Iterator<Item = &str> {
+    [row.addresses.ip.as_str(), &row.addresses.hostname].into_iter().filter(|host| !host.is_empty())
 }
 
 /// Returns a key that orders `node-9` before `node-10`.
@@ -74,6 +84,10 @@ pub(super) struct Round<'a> {
     pub(super) spares: Spares<'a>,
     /// The number of replicas that the staying shards lack.
     pub(super) replicas_owed: usize,
+    /// The staying shards that lack a replica for which there is no spare.
+    pub(super) unfilled: BTreeSet<ShardId>,
+    /// The announced hosts whose nodes all retire, but whose meta server is still needed.
+    pub(super) needed_hosts: BTreeSet<&'a str>,
     pub(super) plan: Plan,
     slot_counts: BTreeMap<ShardId, u32>,
     /// The number of running nodes with each name.
@@ -90,6 +104,8 @@ impl<'a> Round<'a> {
             ending: Vec::new(),
             spares: Spares::new(topology, facts),
             replicas_owed: 0,
+            unfilled: BTreeSet::new(),
+            needed_hosts: BTreeSet::new(),
             plan: Plan::default(),
             slot_counts: BTreeMap::new(),
             running_names: BTreeMap::new(),
@@ -105,29 +121,34 @@ impl<'a> Round<'a> {
         round
     }
 
-    /// Divides the shards into staying and ending ones. The choice does not change while a shard is drained,
-    /// because slots count only once they are all gone.
+    /// Divides the shards into staying and ending ones. Emptying a shard does not change the choice,
+    /// because the order depends only on whether a shard has any slots.
     fn choose_ending_shards(&mut self) {
         let mut shards = Vec::from_iter(self.topology.shards.values());
         let abandoned = shards.iter().filter(|shard| self.is_abandoned(shard)).count();
         let surplus = shards.len().saturating_sub(self.autopilot.shape.shards as usize);
         shards.sort_by_cached_key(|shard| {
             let retiring = self.members(shard).filter(|row| self.is_retiring(row)).count();
-            Reverse((self.is_abandoned(shard), self.slot_count(shard) == 0, retiring, shard.number))
+            // No slots could move to such a shard before a spare has replaced that node.
+            let lacks_a_copy = self.members(shard).any(|row| self.gone(row).is_some());
+            let is_empty = self.slot_count(shard) == 0;
+            Reverse((self.is_abandoned(shard), is_empty, lacks_a_copy, retiring, shard.number))
         });
         self.staying = shards.split_off(surplus.max(abandoned));
         self.staying.sort_by_key(|shard| shard.number);
         self.ending = shards;
     }
 
-    /// Returns whether `shard` has no slots, and its primary is gone without a successor.
+    /// Returns whether `shard` has no slots, imports none, and has a primary that is gone without a
+    /// successor.
     pub(super) fn is_abandoned(&self, shard: &ShardRow) -> bool {
         self.slot_count(shard) == 0
             && self.topology.nodes.get(&shard.primary).is_some_and(|row| self.gone(row).is_some())
+            && !self.topology.open.keys().any(|(_, marked)| *marked == shard.id)
     }
 
     /// Returns whether autopilot may do nothing now, and adds the reason to the plan.
-    pub(super) fn must_stand_still(&mut self) -> bool {
+    pub(super) fn report_standstill(&mut self) -> bool {
         let topology = self.topology;
         let has_layout = topology.layout.as_ref().is_some_and(|plan| plan.is_active());
         let other_work = [
@@ -200,6 +221,11 @@ impl<'a> Round<'a> {
 
     pub(super) fn is_syncing(&self, replica: &NodeRow) -> bool {
         !self.is_down(replica) && !self.is_ready(replica)
+    }
+
+    /// Returns whether `row` runs, but has not been ready for so long that it needs an operator.
+    pub(super) fn is_stuck(&self, row: &NodeRow) -> bool {
+        self.facts.node(row.id).unready_for >= self.autopilot.replace_after.max(STUCK_AFTER_MIN)
     }
 
     pub(super) fn is_retiring(&self, row: &NodeRow) -> bool {

@@ -2,11 +2,15 @@
 //!
 //! Only a leader with a quorum plans. A new server copies the state as a learner before it votes, and takes
 //! the place of the old one in a single change, so the old one need not have stopped.
+//!
+//! A server whose address has the same host as data nodes that all retire is likely to stop with them, so it
+//! is the first to be removed, and is replaced if there is a spare.
 
-use super::round::Round;
-use super::{ServerFacts, Step, Task};
+use super::round::{Round, announced_hosts};
+use super::{Plan, ServerFacts, Step, Task};
 use crate::planner::placement::Overlap;
-use capstan_proto::topology::FailureDomain;
+use capstan_proto::topology::{FailureDomain, Location};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A server that can become a voter: a learner that answers, or a spare.
@@ -14,7 +18,27 @@ struct Candidate<'a> {
     address: &'a str,
     domain: FailureDomain<'a>,
     /// Whether an earlier step has begun to add it.
-    is_begun: bool,
+    is_partly_added: bool,
+}
+
+/// The announced hosts whose data nodes all retire.
+struct RetiringHosts<'a>(BTreeSet<&'a str>);
+
+impl<'a> RetiringHosts<'a> {
+    fn of(round: &Round<'a>) -> Self {
+        let (retiring, staying): (Vec<_>, Vec<_>) =
+            round.topology.nodes.values().filter(|row| !row.dead).partition(|row| round.is_retiring(row));
+        let mut hosts = BTreeSet::from_iter(retiring.into_iter().flat_map(announced_hosts));
+        for host in staying.into_iter().flat_map(announced_hosts) {
+            hosts.remove(host);
+        }
+        Self(hosts)
+    }
+
+    /// Returns the host of `address` if it retires.
+    fn find(&self, address: &str) -> Option<&'a str> {
+        self.0.get(Location::default().domain_at(address).host).copied()
+    }
 }
 
 fn domain(server: &ServerFacts) -> FailureDomain<'_> {
@@ -25,14 +49,17 @@ pub(super) fn plan(round: &mut Round<'_>) {
     let facts = round.facts;
     let (voters, learners): (Vec<_>, Vec<_>) = facts.servers.iter().partition(|server| server.is_voter);
     let running = learners.iter().filter(|server| server.down_for.is_none());
-    let running =
-        running.map(|server| Candidate { address: &server.address, domain: domain(server), is_begun: true });
+    let running = running.map(|server| Candidate {
+        address: &server.address,
+        domain: domain(server),
+        is_partly_added: true,
+    });
     let spares = facts.spare_servers.iter().map(|spare| Candidate {
         address: &spare.address,
         domain: spare.location.domain_at(&spare.address),
-        is_begun: spare.is_invited,
+        is_partly_added: spare.is_invited,
     });
-    let candidates = Vec::from_iter(running.chain(spares));
+    let (candidates, retiring) = (Vec::from_iter(running.chain(spares)), RetiringHosts::of(round));
     let first_gone = |servers: &[&'_ ServerFacts]| {
         servers.iter().find_map(|server| Some((server.id, why_gone(round, server, &candidates)?)))
     };
@@ -41,12 +68,43 @@ pub(super) fn plan(round: &mut Round<'_>) {
     match (first_gone(&learners).or(first_gone(&voters).filter(|_| too_many)), first_gone(&voters)) {
         _ if voters.is_empty() => round.wait("the members of the meta group are not known yet".to_owned()),
         (Some((id, why)), _) => push_removal(round, id, why),
-        (None, Some((id, why))) => add(round, &voters, &candidates, (Some(id), why)),
+        (None, Some((id, why))) => add(round, &voters, &candidates, &retiring, (Some(id), why)),
         (None, None) if voters.len() < wanted => {
             let why = format!("the meta group has {} of {wanted} servers", voters.len());
-            add(round, &voters, &candidates, (None, why));
+            add(round, &voters, &candidates, &retiring, (None, why));
         }
-        (None, None) => wait_or_shrink(round, &voters, wanted),
+        (None, None) if too_many || voters.iter().any(|server| server.down_for.is_some()) => {
+            wait_or_shrink(round, &voters, &retiring, wanted);
+        }
+        (None, None) => replace_retiring(round, &voters, &candidates, &retiring),
+    }
+    // The meta servers are planned first, so whatever is in the plan concerns them.
+    if voters.is_empty() {
+        round.needed_hosts = retiring.0;
+    } else if round.plan != Plan::default() {
+        round.needed_hosts = voters.iter().filter_map(|server| retiring.find(&server.address)).collect();
+    }
+}
+
+/// Replaces a voter on a retiring host. Without a spare it may stay, unless the group has no quorum without
+/// such voters.
+fn replace_retiring(
+    round: &mut Round<'_>,
+    voters: &[&ServerFacts],
+    candidates: &[Candidate<'_>],
+    retiring: &RetiringHosts<'_>,
+) {
+    let leaving = Vec::from_iter(voters.iter().filter(|server| retiring.find(&server.address).is_some()));
+    let Some(server) = leaving.first() else { return };
+    let why = format!("the host of meta server {} is retiring", server.id);
+    let is_free = |address: &str| voters.iter().all(|voter| voter.address != address);
+    if candidates.iter().any(|it| retiring.find(it.address).is_none() && is_free(it.address)) {
+        add(round, voters, candidates, retiring, (Some(server.id), why));
+    } else if 2 * leaving.len() >= voters.len() {
+        round.obstacle(
+            format!("{why}, and the meta group has no quorum without the retiring hosts"),
+            "start an empty meta server on another host, or lower --meta-servers with `capstan autopilot set`",
+        );
     }
 }
 
@@ -67,6 +125,7 @@ fn add(
     round: &mut Round<'_>,
     voters: &[&ServerFacts],
     candidates: &[Candidate<'_>],
+    retiring: &RetiringHosts<'_>,
     (old, why): (Option<u64>, String),
 ) {
     let (replaced, others): (Vec<&ServerFacts>, Vec<_>) =
@@ -76,7 +135,15 @@ fn add(
     let free = candidates.iter().filter(|it| others.iter().all(|server| server.address != it.address));
     let best = free.min_by_key(|it| {
         let is_namesake = replaced.iter().any(|server| server.address == it.address);
-        (!is_namesake, !it.is_begun, Overlap::of(it.domain, &domains), it.address.len(), it.address)
+        let is_retiring = retiring.find(it.address).is_some();
+        (
+            is_retiring,
+            !is_namesake,
+            !it.is_partly_added,
+            Overlap::of(it.domain, &domains),
+            it.address.len(),
+            it.address,
+        )
     });
     let Some(Candidate { address, .. }) = best else {
         let remedy = "start an empty meta server with the group's --peers, and itself among them";
@@ -89,17 +156,24 @@ fn add(
     round.plan.steps.push(Step { task: Task::AddServer { address: (*address).to_owned(), old }, what, why });
 }
 
-/// Waits for the voters that are down. If all run and there are too many, removes the one that is placed worst,
-/// or else the one whose address comes last.
-fn wait_or_shrink(round: &mut Round<'_>, voters: &[&ServerFacts], wanted: usize) {
+/// Waits for the voters that are down. If all run and there are too many, removes one on a retiring host, or
+/// else the one that is placed worst, or else the one whose address comes last.
+fn wait_or_shrink(
+    round: &mut Round<'_>,
+    voters: &[&ServerFacts],
+    retiring: &RetiringHosts<'_>,
+    wanted: usize,
+) {
     if let Some(server) = voters.iter().find(|server| server.down_for.is_some()) {
         let seconds = round.autopilot.replace_after.as_secs();
         return round.wait(format!("meta server {} is down, and is replaced after {seconds} s", server.id));
     }
     let domains = Vec::from_iter(voters.iter().map(|server| domain(server)));
-    let worst =
-        voters.iter().max_by_key(|it| (Overlap::of(domain(it), &domains), it.address.len(), &it.address));
-    if let Some(server) = worst.filter(|_| voters.len() > wanted) {
+    let worst = voters.iter().max_by_key(|it| {
+        let is_retiring = retiring.find(&it.address).is_some();
+        (is_retiring, Overlap::of(domain(it), &domains), it.address.len(), &it.address)
+    });
+    if let Some(server) = worst {
         push_removal(
             round,
             server.id,

@@ -1,4 +1,4 @@
-//! Creates shards on spare nodes, and removes the shards that have been drained.
+//! Creates shards on spare nodes, and removes the shards that have been emptied.
 
 use super::round::Round;
 use crate::planner::placement::Overlap;
@@ -31,14 +31,14 @@ pub(super) fn create(round: &mut Round<'_>) -> bool {
         return can_create;
     }
     if lacking > 0 {
-        round.obstacle(format!("{what}, and too few spare nodes"), round.spares.remedy(lacking));
+        round.obstacle(format!("{what}, and too few spare nodes"), round.spares.remedy(lacking, false));
     }
     let mut primaries: BTreeMap<&str, usize> = BTreeMap::new();
     for primary in round.staying.iter().filter_map(|shard| round.topology.nodes.get(&shard.primary)) {
         *primaries.entry(primary.domain().host).or_default() += 1;
     }
     let load = |row: &NodeRow| primaries.get(row.domain().host).copied().unwrap_or_default();
-    if can_create && let Some(node) = round.spares.take_best(|_| Overlap::default(), load) {
+    if can_create && let Some(node) = round.spares.take_best(None, |_| Overlap::default(), load) {
         round.step(
             Action::CreateShard { node: node.id },
             format!("create a shard on {}", round.address(node)),
@@ -74,7 +74,5 @@ fn why_removable(round: &Round<'_>, shard: &ShardRow) -> Option<String> {
         return Some("the shard has no slots, and its primary is gone".to_owned());
     }
     let is_empty = round.is_served(shard) && round.facts.node(shard.primary).keys == Some(0);
-    is_empty.then(|| {
-        format!("the shard is drained, because the wanted number is {}", round.autopilot.shape.shards)
-    })
+    is_empty.then(|| format!("the shard is empty, and the wanted number is {}", round.autopilot.shape.shards))
 }

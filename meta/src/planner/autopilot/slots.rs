@@ -3,6 +3,7 @@
 //! The size of a slot is estimated as an equal part of its primary's memory. The estimate can be wrong, so
 //! the target also checks the real size, and never evicts for a migration of autopilot.
 
+use super::NodeFacts;
 use super::round::Round;
 use crate::planner::balance::{self, ShardLoad};
 use crate::state::Action;
@@ -31,15 +32,17 @@ pub(super) fn plan(round: &mut Round<'_>, is_growing: bool) {
     let topology = round.topology;
     let own = round.autopilot.migration.and_then(|id| topology.migrations.get(&id));
     let owned: u32 = topology.shards.values().map(|shard| round.slot_count(shard)).sum();
-    let is_draining = round.ending.iter().any(|shard| round.slot_count(shard) > 0);
+    let is_unfinished = round.autopilot.is_rebalancing
+        || round.ending.iter().any(|shard| round.slot_count(shard) > 0)
+        || round.staying.iter().any(|shard| round.slot_count(shard) == 0);
     if let Some(migration) = own {
-        follow(round, migration);
+        wait_or_cancel(round, migration);
     } else if owned == 0 {
         assign(round);
     } else if owned < u32::from(SLOTS) {
         let what = format!("{} slots belong to no shard", u32::from(SLOTS) - owned);
         round.obstacle(what, "`capstan repair` gives them to the shards that have their keys");
-    } else if is_growing || !is_draining && !round.autopilot.is_rebalancing {
+    } else if is_growing || !is_unfinished {
         // The slots stay where they are.
     } else if let Some((slot, _)) = topology.open.keys().next() {
         let remedy = "wait for the tool that is moving its keys, or run `capstan repair`";
@@ -79,7 +82,7 @@ fn assign(round: &mut Round<'_>) {
 
 /// Waits for autopilot's own migration, or cancels it if it cannot finish. It would keep two shards from
 /// other steps, and its target from freeing the keys that it has copied.
-fn follow(round: &mut Round<'_>, migration: &Migration) {
+fn wait_or_cancel(round: &mut Round<'_>, migration: &Migration) {
     let topology = round.topology;
     let name = topology.migration_name(migration.id);
     let patience = Duration::from_millis(topology.failure_timeout_ms());
@@ -112,10 +115,13 @@ fn rebalance(round: &mut Round<'_>) {
         let why = "each shard has its share".to_owned();
         return round.step(Action::EndRebalance, "finish moving slots".to_owned(), why);
     }
-    if !check_room(round, &moves) {
+    if !require_room(round, &moves) {
         return;
     }
-    match moves.iter().find(|next| round.is_served(next.source) && can_receive(round, next)) {
+    match moves
+        .iter()
+        .find(|next| round.is_served(next.source) && can_receive(round, next.source, next.target))
+    {
         Some(next) => begin(round, next),
         None => moves.first().into_iter().for_each(|next| {
             let (source, target) = (next.source.number, next.target.number);
@@ -126,11 +132,24 @@ fn rebalance(round: &mut Round<'_>) {
     }
 }
 
+/// Returns the staying shards that can take the slots of the ending ones. A shard that cannot, because it
+/// lacks a replica, must not hold up the removal that frees a node for it. It gets its share afterwards.
+pub(super) fn receivers<'a>(round: &Round<'a>) -> Vec<&'a ShardRow> {
+    let sources = Vec::from_iter(round.ending.iter().filter(|shard| round.slot_count(shard) > 0));
+    let is_able = |target: &&'a ShardRow| {
+        !round.unfilled.contains(&target.id)
+            || sources.iter().all(|source| can_receive(round, source, target))
+    };
+    round.staying.iter().copied().filter(is_able).collect()
+}
+
 /// Returns all moves that are needed until the staying shards have equally many slots, and the others none.
 fn remaining_moves<'a>(round: &Round<'a>) -> Vec<Move<'a>> {
-    let shards = Vec::from_iter(round.staying.iter().chain(&round.ending).copied());
+    let targets =
+        Some(receivers(round)).filter(|able| !able.is_empty()).unwrap_or_else(|| round.staying.clone());
+    let shards = Vec::from_iter(targets.iter().chain(&round.ending).copied());
     let indexes: BTreeMap<ShardId, usize> = shards.iter().map(|shard| shard.id).zip(0..).collect();
-    let weight = |index| u32::from(index < round.staying.len());
+    let weight = |index| u32::from(index < targets.len());
     let mut loads =
         Vec::from_iter((0..shards.len()).map(|index| ShardLoad { weight: weight(index), slots: Vec::new() }));
     for run in round.topology.owned() {
@@ -149,8 +168,8 @@ fn bytes_per_slot(round: &Round<'_>, shard: &ShardRow) -> u64 {
 }
 
 /// Returns whether every target has room for all the keys that it is to get. If one has not, adds that to the
-/// plan: a drain that could not be finished is not begun.
-fn check_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
+/// plan: a removal that could not be finished is not begun.
+fn require_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
     let mut incoming: BTreeMap<u32, (&ShardRow, u64)> = BTreeMap::new();
     for Move { source, target, slots } in moves {
         let (_, bytes) = incoming.entry(target.number).or_insert((target, 0));
@@ -158,7 +177,8 @@ fn check_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
     }
     let shortage = incoming.into_values().find_map(|(target, bytes)| {
         let running = round.members(target).filter(|row| !round.is_down(row));
-        let room = running.filter_map(|row| round.facts.node(row.id).room_bytes).min()?;
+        let room = |node: &NodeFacts| Some(node.capacity_bytes?.saturating_sub(node.memory_bytes));
+        let room = running.filter_map(|row| room(round.facts.node(row.id))).min()?;
         let needed = bytes.saturating_add(bytes / 100 * MARGIN_PERCENT);
         (needed > room).then_some((target.number, needed, room))
     });
@@ -172,7 +192,7 @@ fn check_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
 }
 
 /// Returns whether the target can take the slots, and keeps their keys in as many copies as the source does.
-fn can_receive<'a>(round: &Round<'a>, Move { source, target, .. }: &Move<'a>) -> bool {
+fn can_receive<'a>(round: &Round<'a>, source: &'a ShardRow, target: &'a ShardRow) -> bool {
     let at_source = round.replicas(source).filter(|row| round.is_ready(row)).count();
     let needed =
         at_source.min(round.topology.wanted_replicas(target)).max(round.topology.replicas_for_writes(target));
@@ -189,7 +209,7 @@ fn begin(round: &mut Round<'_>, Move { source, target, slots }: &Move<'_>) {
     let what = format!("move slots {list} from shard {} to shard {}", source.number, target.number);
     let why = match round.ending.iter().any(|shard| shard.id == source.id) {
         true => format!(
-            "shard {} is drained, because the wanted number is {}",
+            "shard {} is being removed, because the wanted number is {}",
             source.number, round.autopilot.shape.shards
         ),
         false => format!("shard {} has less than its share of the slots", target.number),

@@ -412,7 +412,7 @@ impl v1::admin_server::Admin for AdminService {
         let (_changing, voters_before) = (raft.try_lock_members()?, raft.voters().wanted.len());
         tracing::info!(author = request.author, change = %wanted, "changing the meta servers");
         members::change(raft, &wanted).await?;
-        controller.yield_to_member_change(&request.author, voters_before).await;
+        controller.pause_after_member_change(&request.author, voters_before).await;
         tracing::info!(author = request.author, change = %wanted, "the meta servers are changed");
         Ok(Response::new(members::show(raft).await))
     }

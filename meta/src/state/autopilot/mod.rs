@@ -73,11 +73,11 @@ impl AutopilotChange {
             }
             after.retiring.clone_from(retiring);
         }
-        let has_other_number = before.shape.shards != 0 && after.shape.shards != before.shape.shards;
+        let shard_count_changed = before.shape.shards != 0 && after.shape.shards != before.shape.shards;
         // An operator who turns autopilot on has placed the slots meanwhile.
         after.is_rebalancing = before.mode != Mode::Off
             && after.mode != Mode::Off
-            && (before.is_rebalancing || has_other_number);
+            && (before.is_rebalancing || shard_count_changed);
         after.revision = before.revision.saturating_add(u64::from(after != *before));
         Ok(after)
     }

@@ -191,7 +191,9 @@ fn check_removal(
     let can_spare = shard.phase == ShardPhase::Steady
         && topology.nodes.get(&shard.primary).is_some_and(is_promoted)
         && others.filter(|row| row.whole && !row.is_failed()).count() >= topology.wanted_replicas(shard);
-    match can_spare || topology.runs_of(shard.id).is_empty() {
+    // A shard that imports an open slot has the keys that were moved so far.
+    let is_importing = topology.open.keys().any(|(_, marked)| *marked == shard.id);
+    match can_spare || topology.runs_of(shard.id).is_empty() && !is_importing {
         true => Ok(()),
         false => Err(refusal(format!("shard {} cannot spare the copy on node {}", shard.number, node.id))),
     }

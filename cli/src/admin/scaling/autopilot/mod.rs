@@ -67,8 +67,8 @@ async fn show(client: &mut Client, json: bool) -> Result<Ended, Ended> {
     Ok(Ended::Success)
 }
 
-/// Returns the shape that the cluster has. Its number of replicas is the highest of any shard, so that turning
-/// autopilot on removes no copy.
+/// Returns the shape that the cluster has. Its number of replicas is the highest of any shard, so that
+/// turning autopilot on removes no copy.
 fn present_shape(view: &View, members: &v1::MembersReply) -> Shape {
     let running = |replicas: &[_]| {
         replicas.iter().filter_map(|id| view.topology.nodes.get(id)).filter(|row| !view.is_lost(row)).count()
@@ -126,7 +126,10 @@ async fn set(client: &mut Client, flags: &ShapeArgs, args: &AutopilotArgs) -> Re
     let description = match after.mode {
         Mode::On | Mode::Off => format!("autopilot is on, for {}", after.shape),
         Mode::Paused => {
-            format!("autopilot aims at {}, and stays paused until `capstan autopilot resume`", after.shape)
+            format!(
+                "the wanted shape is {}, and autopilot stays paused until `capstan autopilot resume`",
+                after.shape
+            )
         }
     };
     send(client, &change, description, args).await

@@ -104,7 +104,7 @@ impl Report {
             self.obstacles.first().map(Finding::line).or(step).or_else(|| self.waits.first().cloned());
         activity.unwrap_or_else(|| match self.has_shape {
             true => "the cluster has the wanted shape".to_owned(),
-            false => "the meta leader has made no plan yet".to_owned(),
+            false => "waiting for the meta leader's plan".to_owned(),
         })
     }
 

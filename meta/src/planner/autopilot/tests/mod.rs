@@ -4,7 +4,7 @@ mod cluster;
 
 use super::SpareServer;
 use crate::planner::placement::Overlap;
-use capstan_proto::topology::{Location, Row};
+use capstan_proto::topology::{Location, Row, SlotRun};
 use cluster::Cluster;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, proptest};
@@ -15,6 +15,10 @@ const THREE_HOSTS: &str = "a:1 a:2 b:1 b:2 c:1 c:2";
 
 fn three_shards() -> Cluster {
     Cluster::formed(THREE_HOSTS, 3, 1)
+}
+
+fn spare(address: &str) -> SpareServer {
+    SpareServer { address: address.into(), location: Location::default(), is_invited: false }
 }
 
 fn replica_of(cluster: &Cluster, number: u32) -> String {
@@ -72,9 +76,10 @@ fn node_that_returns_empty_under_its_name_takes_the_place_of_the_old_one() {
 fn shard_that_is_not_served_is_left_to_the_operator() {
     let mut cluster = three_shards();
     let primary = cluster.members(1).remove(0);
+    let old = cluster.id(&primary);
     cluster.stop(&primary, 9999);
     cluster.start(&format!("d:1 {primary}"));
-    assert!(cluster.obstacle().contains(&format!("`capstan lost {primary}`")));
+    assert!(cluster.obstacle().contains(&format!("`capstan lost {old}`")));
 }
 
 #[test]
@@ -110,15 +115,15 @@ fn growing_and_shrinking_frees_exactly_the_retiring_nodes() {
 }
 
 #[test]
-fn shard_is_not_drained_unless_its_keys_fit_without_eviction() {
+fn shard_is_not_removed_unless_its_keys_fit_without_eviction() {
     let mut cluster = three_shards();
     for address in THREE_HOSTS.split(' ') {
-        (cluster.facts(address).memory_bytes, cluster.facts(address).room_bytes) =
-            (1000 << 20, Some(540 << 20));
+        (cluster.facts(address).memory_bytes, cluster.facts(address).capacity_bytes) =
+            (1000 << 20, Some(1540 << 20));
     }
     cluster.aim().shape.shards = 2;
     assert!(cluster.obstacle().contains("has 540 MiB without eviction: raise maxmemory"));
-    THREE_HOSTS.split(' ').for_each(|address| cluster.facts(address).room_bytes = Some(560 << 20));
+    THREE_HOSTS.split(' ').for_each(|address| cluster.facts(address).capacity_bytes = Some(1560 << 20));
     cluster.converge();
     assert_eq!(cluster.slot_counts(), [8192, 8192]);
 }
@@ -126,12 +131,13 @@ fn shard_is_not_drained_unless_its_keys_fit_without_eviction() {
 #[test]
 fn slots_that_an_operator_has_moved_stay_while_the_number_of_shards_does() {
     let mut cluster = three_shards();
-    let run = cluster.0.topology.runs_of(cluster.shard(1).id)[0];
-    cluster
-        .0
-        .topology
-        .set(Row::Slots(capstan_proto::topology::SlotRun { owner: Some(cluster.shard(2).id), ..run }));
+    let (run, owner) = (cluster.0.topology.runs_of(cluster.shard(1).id)[0], Some(cluster.shard(2).id));
+    cluster.0.topology.set(Row::Slots(SlotRun { owner, last: run.first, ..run }));
     assert!(cluster.converge().is_empty());
+    // A shard without any slots is filled, though.
+    cluster.0.topology.set(Row::Slots(SlotRun { owner, ..run }));
+    cluster.converge();
+    assert_eq!(cluster.slot_counts(), [5461, 5461, 5462]);
 }
 
 #[test]
@@ -162,12 +168,90 @@ fn copy_moves_to_a_new_zone() {
 }
 
 #[test]
+fn spare_with_less_memory_or_no_wal_is_not_used() {
+    let mut cluster = three_shards();
+    let [primary, replica] = <[String; 2]>::try_from(cluster.members(1)).expect("two nodes");
+    // A full cache is a little above its capacity.
+    let facts = cluster.facts(&primary);
+    (facts.memory_bytes, facts.capacity_bytes, facts.is_durable) = (1010, Some(1000), true);
+    cluster.stop(&replica, 9999);
+    cluster.start("d:1");
+    for (capacity_bytes, is_durable) in [(950, true), (995, false)] {
+        let spare = cluster.facts("d:1");
+        (spare.capacity_bytes, spare.is_durable) = (Some(capacity_bytes), is_durable);
+        assert!(cluster.obstacle().contains("the spare d:1 has too little memory or no WAL"));
+    }
+    cluster.facts("d:1").is_durable = true;
+    assert_eq!(cluster.converge()[0], "add d:1 to shard 1 as a replica");
+}
+
+#[test]
+fn node_that_runs_but_never_gets_ready_is_reported() {
+    for (index, expected) in [(0, "although its primary"), (1, "does not get in sync")] {
+        let mut cluster = three_shards();
+        let node = cluster.members(1).remove(index);
+        (cluster.facts(&node).is_ready, cluster.facts(&node).unready_for) = (false, Duration::from_secs(599));
+        cluster.assert_waiting();
+        cluster.facts(&node).unready_for = Duration::from_secs(600);
+        assert!(cluster.obstacle().contains(expected), "{}", cluster.obstacle());
+    }
+}
+
+#[test]
+fn cluster_shrinks_onto_the_hosts_that_are_left_after_the_loss_of_any_one() {
+    for host in ["a", "b", "c", "d"] {
+        let mut cluster = Cluster::formed("a:1 a:2 b:1 b:2 c:1 c:2 d:1 d:2", 4, 1);
+        for number in 1..=4 {
+            if cluster.members(number)[0].starts_with(host) {
+                cluster.fail_over(number);
+            }
+        }
+        (1..=2).for_each(|port| cluster.stop(&format!("{host}:{port}"), 9999));
+        assert!(cluster.obstacle().contains("lower the shape"));
+        cluster.aim().shape.shards = 3;
+        cluster.converge();
+        assert_eq!((cluster.slot_counts(), cluster.0.topology.nodes.len()), (vec![5461, 5461, 5462], 6));
+    }
+}
+
+#[test]
+fn shard_that_has_lost_a_copy_is_the_one_that_is_removed() {
+    let mut cluster = Cluster::formed("a:1 b:1 c:1 d:1", 2, 1);
+    cluster.stop(&replica_of(&cluster, 1), 9999);
+    let healthy = cluster.members(2);
+    cluster.aim().shape.shards = 1;
+    cluster.converge();
+    assert_eq!((cluster.members(2), cluster.slot_counts()), (healthy, vec![16384]));
+}
+
+#[test]
+fn node_that_has_keys_is_never_said_to_be_unused() {
+    let mut cluster = three_shards();
+    cluster.start("d:1 d:2");
+    cluster.facts("d:1").keys = Some(1);
+    assert_eq!(cluster.plan().unused, [cluster.id("d:2")]);
+}
+
+#[test]
+fn hosts_may_not_stop_while_the_quorum_needs_their_meta_servers() {
+    let mut cluster = Cluster::formed("meta1:1 meta2:1 meta3:1", 1, 0);
+    cluster.aim().retiring = [cluster.id("meta1:1"), cluster.id("meta2:1")].into();
+    let end = cluster.0.run().end;
+    assert!(end.unused.is_empty() && cluster.obstacle().contains("no quorum without the retiring hosts"));
+
+    let mut with_spare = Cluster(cluster.0.clone());
+    with_spare.0.facts.spare_servers.push(spare("meta4:7050"));
+    assert_eq!(with_spare.converge(), ["replace meta server 1 by the server at meta4:7050"]);
+    assert_eq!(with_spare.plan().unused.len(), 2);
+
+    cluster.aim().shape.meta_servers = 1;
+    assert!(cluster.plan().unused.is_empty());
+    assert_eq!(cluster.converge(), ["remove meta server 2", "remove meta server 1"]);
+    assert_eq!(cluster.plan().unused.len(), 2);
+}
+
+#[test]
 fn meta_servers_are_replaced_added_and_removed() {
-    let spare = |address: &str| SpareServer {
-        address: address.into(),
-        location: Location::default(),
-        is_invited: false,
-    };
     let mut cluster = three_shards();
     cluster.0.facts.servers[1].down_for = Some(Duration::from_secs(601));
     assert!(cluster.obstacle().contains("no spare meta server"));

@@ -171,12 +171,12 @@ impl MemoryBudget {
         self.restored_bytes.store(0, Relaxed);
     }
 
-    /// Returns the bytes that more keys may take before any is evicted, or without `maxmemory` before the
-    /// process runs out of memory. Returns `None` if neither limit is known.
+    /// Returns the memory use up to which no key is evicted. Without `maxmemory` it is half of the memory of
+    /// the host or cgroup, which another node may share. Returns `None` if neither limit is known.
     #[must_use]
-    pub fn room_bytes(&self) -> Option<u64> {
+    pub fn capacity_bytes(&self) -> Option<u64> {
         let limit = self.limit().map(|limit| self.usual_threshold(limit) as u64);
-        Some(limit.or(self.config.available_memory())?.saturating_sub(self.lanes.memory() as u64))
+        limit.or_else(|| Some(self.config.available_memory()? / 2))
     }
 
     /// Returns the memory that `incoming` may take, or `None` if there is no limit.
