@@ -48,6 +48,13 @@ groups:
         annotations:
           summary: "The TLS certificate or CA of {{ $labels.instance }} has less than 3 days left"
           description: "Replace the files. New connections fail once it has expired."
+      - alert: CapstanBackupOverdue
+        expr: time() > (max without (instance) (capstan_backup_deadline_timestamp_seconds) > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A scheduled backup is overdue"
+          description: "See the log of `capstan backup schedule`. If the schedule has ended, run `capstan backup unschedule`."
       - alert: CapstanLossyFailover
         expr: time() - max without (instance) (capstan_last_failover_timestamp_seconds{kind="lossy"}) < 3600
         labels: { severity: critical }

@@ -10,6 +10,7 @@
 
 pub mod access;
 pub mod autopilot;
+pub mod backups;
 pub mod codec;
 pub mod holding;
 pub mod in_sync;

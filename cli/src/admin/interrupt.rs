@@ -8,6 +8,20 @@ use crate::args::recovery::{BackupCommand, RecoveryCommand as Recovery};
 use crate::args::scaling::ScalingCommand as Scaling;
 use crate::output::{self, Code, Ended};
 use capstan_proto::env::UnixMs;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Returns a future that completes at SIGTERM if `command` may have an unfinished backup to remove. Other
+/// subcommands are ended by the signal itself.
+pub(super) fn terminated(command: &AdminCommand) -> impl Future<Output = ()> + use<> {
+    let writes_a_backup = matches!(command, AdminCommand::Recovery(Recovery::Backup(args))
+        if matches!(args.command, BackupCommand::Create(_) | BackupCommand::Schedule(_) | BackupCommand::Restore(_)));
+    async move {
+        match writes_a_backup.then(|| signal(SignalKind::terminate())) {
+            Some(Ok(mut signals)) => drop(signals.recv().await),
+            Some(Err(_)) | None => std::future::pending().await,
+        }
+    }
+}
 
 /// Returns the result to report if `command` is interrupted. `now` is the time at which it started.
 pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ended {
@@ -59,7 +73,11 @@ pub(super) fn result_if_interrupted(command: &AdminCommand, now: UnixMs) -> Ende
             "the statement has no effect unless `capstan history` shows it; run the same command again to resume"
         }
         AdminCommand::Recovery(Recovery::Backup(args)) => match args.command {
-            BackupCommand::Create(_) => "no backup was made",
+            BackupCommand::Schedule(ref schedule) if !schedule.once => return Ended::Success,
+            BackupCommand::Create(_) | BackupCommand::Schedule(_) => {
+                "no backup was made, unless `capstan backup list` shows it"
+            }
+            BackupCommand::Unschedule(_) => "the change may have been applied: see `capstan history`",
             BackupCommand::Restore(_) => {
                 "the backup may be partly restored; run the same command with --replace to complete it"
             }

@@ -7,6 +7,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod change;
+mod cleanup;
 pub(crate) mod client;
 mod client_port;
 pub(crate) mod console;
@@ -50,12 +51,20 @@ pub(crate) fn run(command: AdminCommand) -> Ended {
     };
     let interrupted = interrupt::result_if_interrupted(&command, Env::real().clock.wall());
     let ended = runtime.block_on(async {
-        tokio::select! {
+        let terminated = interrupt::terminated(&command);
+        let ended = tokio::select! {
             biased;
+            () = terminated => interrupted,
             ended = dispatch(command) => ended.unwrap_or_else(|ended| ended),
             // If the handler cannot be installed, the signal terminates the process, which is acceptable.
             Ok(()) = tokio::signal::ctrl_c() => interrupted,
+        };
+        tokio::select! {
+            biased;
+            () = cleanup::finish() => {}
+            Ok(()) = tokio::signal::ctrl_c() => {}
         }
+        ended
     });
     // A prompt may still be waiting for its answer.
     runtime.shutdown_background();

@@ -10,6 +10,7 @@ mod from_file;
 mod help;
 mod host;
 pub(crate) mod keepers;
+pub(crate) mod location;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
 pub(crate) mod node_settings;

@@ -1,15 +1,18 @@
 //! Arguments of the subcommands for backups, data checks and disaster recovery.
 
-use super::options::{AdminOptions, ConfirmOptions, WithKeys};
+use super::amounts::duration;
+use super::location::Location;
+use super::options::{AdminOptions, ConfirmOptions, DryRunOptions, WithKeys};
 use super::scaling::Password;
 use crate::time;
+use capstan_node::config::units::Unit;
 use capstan_proto::env::UnixMs;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub(crate) enum RecoveryCommand {
-    /// Create, list, verify or restore backups of the cluster
+    /// Create, schedule, list, verify or restore backups of the cluster
     Backup(BackupArgs),
     /// Compare every replica with its primary, under load; exit with 1 on a difference
     Verify(AdminOptions),
@@ -31,37 +34,56 @@ pub(crate) struct BackupArgs {
 
 #[derive(Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Write a consistent backup of all shards, slots and settings to a local directory
+    /// Write a consistent backup of all shards, slots and settings to a directory or to S3
     Create(BackupCreateArgs),
-    /// List the backups in a directory
+    /// List the backups in a directory or in S3
     List {
-        /// A backup, or a directory of backups
-        dir: PathBuf,
+        /// A backup, or a directory or s3://BUCKET/PREFIX that holds backups
+        location: Location,
     },
     /// Check a backup for corruption; needs no cluster
     Verify {
-        /// Directory of the backup
-        dir: PathBuf,
+        /// The backup: a directory, or s3://BUCKET/PREFIX
+        location: Location,
     },
     /// Restore a backup into any number of shards; an unformed cluster gets the backup's layout
     Restore(RestoreArgs),
+    /// Take a backup at every interval, and remove the oldest scheduled ones
+    Schedule(ScheduleArgs),
+    /// Stop expecting scheduled backups in `capstan check` and the metrics; removes no backup
+    Unschedule(DryRunOptions),
     /// Keep the data of an interrupted restore, and clear its error in `capstan check`
     AcceptPartial(ConfirmOptions),
 }
 
 #[derive(Args)]
 pub(crate) struct BackupCreateArgs {
-    /// A new or empty directory
-    pub(crate) dir: PathBuf,
+    /// A new or empty directory, or s3://BUCKET/PREFIX with credentials from the AWS_* variables
+    pub(crate) location: Location,
     /// Back up shards, slots and settings, but no keys
     #[arg(long)]
     pub(crate) topology_only: bool,
 }
 
+#[derive(Args)]
+pub(crate) struct ScheduleArgs {
+    /// A directory, or s3://BUCKET/PREFIX; each backup gets a folder in it
+    pub(crate) destination: Location,
+    /// The time between backups; `capstan check` warns when one is half this time late
+    #[arg(long, value_name = "DURATION", value_parser = duration(Unit::Seconds, 1..=366 * 86_400))]
+    pub(crate) every: u64,
+    /// How many good scheduled backups of this cluster to keep
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) keep: u32,
+    /// Take one backup now, remove old ones and exit; for a timer or a CronJob
+    #[arg(long)]
+    pub(crate) once: bool,
+}
+
 #[derive(Args, Clone)]
 pub(crate) struct RestoreArgs {
-    /// Directory of the backup
-    pub(crate) dir: PathBuf,
+    /// The backup: a directory, or s3://BUCKET/PREFIX
+    pub(crate) location: Location,
     /// Delete all keys of the cluster first; without this it must be empty
     #[arg(long, conflicts_with = "topology_only")]
     pub(crate) replace: bool,
@@ -69,9 +91,9 @@ pub(crate) struct RestoreArgs {
     /// as 2026-11-22T15:02:59+01:00, or "10m ago")
     #[arg(long, value_name = "TIME", value_parser = time::parse_flag, conflicts_with = "topology_only")]
     pub(crate) until: Option<UnixMs>,
-    /// Where to write the backup as of that time, also in a dry run [default: DIR/until-TIME]
-    #[arg(long, value_name = "DIR", requires = "until")]
-    pub(crate) into: Option<PathBuf>,
+    /// Where to write the backup as of that time, also in a dry run [default: LOCATION/until-TIME]
+    #[arg(long, value_name = "LOCATION", requires = "until")]
+    pub(crate) into: Option<Location>,
     /// Restore no keys: only settings, and shards and slots if the cluster has none
     #[arg(long)]
     pub(crate) topology_only: bool,
@@ -90,8 +112,8 @@ pub(crate) struct AdoptArgs {
     #[arg(value_name = "HOST:PORT[@PEERPORT]")]
     pub(crate) nodes: Vec<String>,
     /// A backup of any age: lists the nodes, and supplies the cluster state if no node has a newer one
-    #[arg(long, value_name = "DIR")]
-    pub(crate) backup: Option<PathBuf>,
+    #[arg(long, value_name = "LOCATION")]
+    pub(crate) backup: Option<Location>,
     /// Proceed without these data nodes; data and state that only they have are lost
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) without: Vec<String>,

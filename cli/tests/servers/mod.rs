@@ -151,9 +151,14 @@ impl Servers {
         self.fleet.meta_admin().json(args)
     }
 
+    /// Returns the command that runs a subcommand.
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
+        self.fleet.meta_admin().command(args)
+    }
+
     /// Starts a subcommand in the background.
     pub(crate) fn spawn_subcommand(&self, args: &[&str]) -> RunningSubcommand {
-        RunningSubcommand::start(&mut self.fleet.meta_admin().command(args)).expect("the binary runs")
+        RunningSubcommand::start(&mut self.command(args)).expect("the binary runs")
     }
 
     /// Starts a shell command line on a terminal. Returns `None` if `script` is not installed.

@@ -6,6 +6,8 @@ mod earlier;
 mod load;
 mod partial;
 mod released;
+mod s3;
+mod schedule;
 mod until;
 
 use crate::servers::Servers;

@@ -43,6 +43,21 @@ pub(super) fn history(page: &mut Page, state: &State) {
     );
 }
 
+/// Adds the record of backups, which every server reports.
+pub(super) fn backups(page: &mut Page, topology: &Topology) {
+    let backups = topology.backups();
+    page.gauge(
+        "capstan_last_backup_timestamp_seconds",
+        "Unix time of the last good backup with keys; 0 if none is recorded",
+        Duration::from_millis(backups.last.map_or(0, |time| time.0)),
+    );
+    page.gauge(
+        "capstan_backup_deadline_timestamp_seconds",
+        "Unix time after which a scheduled backup is overdue; 0 without a schedule",
+        Duration::from_millis(backups.deadline.map_or(0, |time| time.0)),
+    );
+}
+
 fn is_promotion(event: &Event) -> bool {
     event.what.starts_with("promoted node")
 }

@@ -57,6 +57,7 @@ impl Source for Monitor {
         page.gauge("capstan_raft_log_bytes", "Size of the retained Raft log", host.log.bytes());
         let state = raft.state();
         cluster::history(page, &state);
+        cluster::backups(page, state.topology());
         if let Some(reports) = leads.and_then(|leader_id| controller.reports_under(leader_id)) {
             followers(page, raft);
             cluster::collect(page, state.topology(), &reports);

@@ -14,6 +14,7 @@ mod access;
 mod announcements;
 mod apply;
 mod autopilot;
+mod backups;
 mod change;
 mod cluster_commands;
 mod codes;

@@ -5,7 +5,7 @@ use super::change::{Change, EventText, LoweredTtl, check_length};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{State, in_sync};
+use super::{State, backups, in_sync};
 use capstan_proto::env::UnixMs;
 use capstan_proto::ids::NodeId;
 use capstan_proto::in_sync::WriteSafety;
@@ -56,6 +56,11 @@ pub(super) fn set_setting(
         value: value.escape_debug().to_string(),
         want,
     })?;
+    if let Some(change) =
+        accepted.value.parse().ok().and_then(|ms| backups::record(state, (setting.name, ms), now))
+    {
+        return Ok(change);
+    }
     let before = state.topology.setting(setting.name).unwrap_or(setting.default);
     let clamped_from = accepted.clamped.then(|| value.trim().to_owned());
     let why = match &clamped_from {

@@ -4,6 +4,7 @@
 //! canonical form. From feature level 6 on, a reset to the default is stored too, so that no node's
 //! configuration can undo it.
 
+use crate::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULED, LAST_BACKUP};
 use crate::level::Level;
 use crate::timing::{
     FAILURE_TIMEOUT_DEFAULT_MS, FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS,
@@ -262,7 +263,7 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
     },
 ];
 
-/// Internal settings that record an unfinished subcommand, such as a restore. They are committed like other
+/// Internal settings that record backups, or an unfinished subcommand. They are committed like other
 /// settings but are not configuration, so lists of settings, exported files and restores omit them.
 static PROGRESS_MARKERS: &[ClusterSetting] = &[
     ClusterSetting {
@@ -279,10 +280,16 @@ static PROGRESS_MARKERS: &[ClusterSetting] = &[
         unit: "ms",
         about: "the time of the backup that is restored in part",
     },
+    milliseconds(LAST_BACKUP, "the time of the newest backup with keys"),
+    milliseconds(BACKUP_INTERVAL, "the interval at which backups are expected"),
+    milliseconds(BACKUP_SCHEDULED, "the time since which backups are expected"),
 ];
 
-/// Returns whether `name` is an internal setting that records an unfinished subcommand, rather than a setting
-/// for operators.
+const fn milliseconds(name: &'static str, about: &'static str) -> ClusterSetting {
+    ClusterSetting { name, default: "0", form: Form::Number { min: 0, max: u64::MAX }, unit: "ms", about }
+}
+
+/// Returns whether `name` is an internal setting, rather than a setting for operators.
 #[must_use]
 pub fn is_mark(name: &str) -> bool {
     PROGRESS_MARKERS.iter().any(|row| row.name.eq_ignore_ascii_case(name))
@@ -304,6 +311,7 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
+            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULED => Level::EIGHTH,
             SERVE_WITHOUT_META => Level::SEVENTH,
             UNFINISHED_CREATE | UNFINISHED_RESTORE | VALIDITY_FACTOR => Level::SIXTH,
             LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,

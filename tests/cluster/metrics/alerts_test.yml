@@ -157,3 +157,21 @@ tests:
             exp_annotations:
               summary: The TLS certificate or CA of day has less than 3 days left
               description: Replace the files. New connections fail once it has expired.
+
+  - name: an overdue backup is one alert for its cluster, and none without a schedule or from a server that lags
+    interval: 1m
+    input_series:
+      - { series: 'capstan_backup_deadline_timestamp_seconds{job="late", instance="m1"}', values: 120x10 }
+      - { series: 'capstan_backup_deadline_timestamp_seconds{job="late", instance="m2"}', values: 120x10 }
+      - { series: 'capstan_backup_deadline_timestamp_seconds{job="unscheduled", instance="m3"}', values: 0x10 }
+      - { series: 'capstan_backup_deadline_timestamp_seconds{job="punctual", instance="m4"}', values: 120 120 86400x8 }
+      - { series: 'capstan_backup_deadline_timestamp_seconds{job="punctual", instance="m5"}', values: 120x10 }
+    alert_rule_test:
+      - { alertname: CapstanBackupOverdue, eval_time: 6m, exp_alerts: [] }
+      - alertname: CapstanBackupOverdue
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: late }
+            exp_annotations:
+              summary: A scheduled backup is overdue
+              description: See the log of `capstan backup schedule`. If the schedule has ended, run `capstan backup unschedule`.

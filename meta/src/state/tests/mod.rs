@@ -4,6 +4,7 @@
 mod access;
 mod announcements;
 mod autopilot;
+mod backups;
 mod builders;
 mod generator;
 mod golden;

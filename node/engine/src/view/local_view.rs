@@ -6,6 +6,7 @@
 
 use super::View;
 use crate::store::Access;
+use capstan_proto::backups::BACKUP_SETTINGS;
 use capstan_proto::ids::AttemptId;
 use capstan_proto::level::Level;
 use capstan_proto::migration::MigrationKind;
@@ -80,7 +81,9 @@ impl LocalView {
         let node = view.node(view.me()).cloned();
         let shard = view.shard().map(|shard| ShardRow { last_attempt: AttemptId(0), ..shard.clone() });
         let mut settings = topology.settings.clone();
-        settings.retain(|name, _| !PACING_SETTINGS.contains(&name.as_str()));
+        settings.retain(|name, _| {
+            !PACING_SETTINGS.contains(&name.as_str()) && !BACKUP_SETTINGS.contains(&name.as_str())
+        });
         let standing = Standing { node, shard, settings, level: topology.level, is_up: view.is_up() };
         let versions = own.map(|shard| topology.slot_versions.of(shard));
         Self { standing, access, versions, is_copying, is_moving_slots }
@@ -105,6 +108,7 @@ mod tests {
     use super::*;
     use crate::view::samples::{cluster, node, slot};
     use crate::view::{ViewSource, access_table};
+    use capstan_proto::backups::BACKUP_SETTINGS;
     use capstan_proto::env::UnixMs;
     use capstan_proto::ids::ShardId;
     use capstan_proto::migration::{Mark, Migration, MigrationId};

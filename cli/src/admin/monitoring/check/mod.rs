@@ -4,6 +4,7 @@
 //! and `soon`.
 
 mod aside;
+mod backups;
 mod certificates;
 mod passwords;
 mod placement;
@@ -33,6 +34,7 @@ struct CheckReport {
     soon: Vec<Finding>,
     /// The answers of the primaries that may be serving on promises.
     primaries: Vec<PrimaryLease>,
+    backup: backups::BackupReport,
 }
 
 pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
@@ -45,8 +47,14 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
     };
     let mut view = if members.quorum { unexplained::wait_for_counts(&mut client, view).await? } else { view };
     let primaries = primaries::ask(&client, &args.data_nodes, &mut view).await;
-    let (wrong, soon) = findings(&view, &members, Env::real().clock.wall());
-    let report = CheckReport { wrong, soon, primaries };
+    let now = Env::real().clock.wall();
+    let (wrong, soon) = findings(&view, &members, now);
+    let report = CheckReport {
+        wrong,
+        soon,
+        primaries,
+        backup: backups::BackupReport::of(view.topology.backups(), now),
+    };
     if args.options.json {
         stale::json(&report, view.stale);
     } else {
@@ -74,7 +82,16 @@ pub(in crate::admin) fn findings(
     let mut errors = health::assess(view, members).1;
     errors.extend(open_slots(view).into_iter().chain(Unexplained::all(view).map(|keys| keys.finding())));
     errors.extend(aside::errors(view).into_iter().chain(expired));
-    (errors, warnings(view, members).into_iter().chain(aside::warnings(view)).chain(expiring).collect())
+    let overdue = backups::overdue(view.topology.backups(), now);
+    (
+        errors,
+        warnings(view, members)
+            .into_iter()
+            .chain(aside::warnings(view))
+            .chain(expiring)
+            .chain(overdue)
+            .collect(),
+    )
 }
 
 fn print(report: &CheckReport) {
@@ -87,6 +104,9 @@ fn print(report: &CheckReport) {
         output::line("0 errors, 0 warnings");
     }
     output::lay_out_pairs(all).iter().for_each(output::line);
+    if report.soon.iter().all(|found| found.kind != backups::OVERDUE) {
+        report.backup.line().into_iter().for_each(output::line);
+    }
 }
 
 /// Returns a finding if any slots are open. Open slots are still served, so `status` does not report them.

@@ -9,7 +9,8 @@
 mod recovered_state;
 mod survey;
 
-use super::backup::directory;
+use super::backup::folder::Folder;
+use super::backup::stored;
 use crate::admin::change::{author, request_id};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::client_port::NodeCredentials;
@@ -42,7 +43,7 @@ pub(crate) async fn run(args: AdoptArgs) -> Result<Ended, Ended> {
     })?;
     let level = present.level;
     let is_restored = present.version.generation > 0;
-    let known = if is_restored { present } else { initial_state(&args, &present)? };
+    let known = if is_restored { present } else { initial_state(&args, &present).await? };
     let mut survey = Survey::take(&args, group, known).await?;
     let mut recovered = RecoveredState::of(&survey).map_err(Ended::refused)?;
     require_powered_off(&client, &args, &survey).await?;
@@ -127,7 +128,7 @@ async fn poll_until(
 
 /// Returns the lost meta group's cluster state as known before any node is queried: from `--backup`, or
 /// empty. Fails if the new meta group already has a cluster.
-fn initial_state(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
+async fn initial_state(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended> {
     if present.config_epoch.0 > 0 {
         return Err(Ended::refused(
             "this meta group is not fresh, it has a cluster: start meta servers on empty directories, and name those with \
@@ -135,9 +136,12 @@ fn initial_state(args: &AdoptArgs, present: &Topology) -> Result<Topology, Ended
         ));
     }
     match &args.backup {
-        Some(dir) => directory::manifest(dir)?.state().ok_or_else(|| {
-            Ended::refused(format!("{} holds no cluster state: name a data node instead", dir.display()))
-        }),
+        Some(location) => {
+            let folder = Folder::open(location).await?;
+            let lacking =
+                || Ended::refused(format!("{folder} holds no cluster state: name a data node instead"));
+            stored::manifest(&folder).await?.state().ok_or_else(lacking)
+        }
         None if args.nodes.is_empty() => Err(Ended::usage("name a data node, or a --backup")),
         None => Ok(Topology::default()),
     }

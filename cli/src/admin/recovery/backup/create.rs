@@ -4,16 +4,17 @@
 //! Each primary copies its own slots under its own lease, so a failover or a migration aborts an attempt but
 //! cannot corrupt it.
 
-use super::directory::Draft;
+use super::draft::Draft;
+use super::folder::Folder;
 use super::manifest::{Data, Manifest};
+use super::record;
 use super::summary::print_summary;
-use crate::admin::client::connect_with_secret;
+use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::health::unfinished_restore;
 use crate::admin::peer::{self, Peer, Reply, Request, call_all};
 use crate::admin::unexplained::Unexplained;
 use crate::admin::view::View;
 use crate::args::options::AdminOptions;
-use crate::args::recovery::BackupCreateArgs;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock};
@@ -28,34 +29,64 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// limit is exceeded, the backup tries again with the next one.
 const PAUSE_LIMITS_MS: [u64; 6] = [50, 100, 250, 500, 1000, 1000];
 
-pub(super) async fn run(args: &BackupCreateArgs, options: &AdminOptions) -> Result<(), Ended> {
-    let mut draft = Draft::begin(&args.dir)?;
-    let taken = take(args, options, &mut draft).await;
-    let (manifest, held) =
-        taken.map_err(|ended| Ended::refused(format!("no backup was made: {}", ended.why())))?;
-    draft.finish(&manifest).await?;
-    let held_ms = held.map(|held| held.as_secs_f64() * 1000.0);
-    let waited =
-        held_ms.map(|ms| format!("; clients were paused for at most {ms:.1} ms")).unwrap_or_default();
-    print_summary(
-        &manifest,
-        &format!("is in {}{waited}", args.dir.display()),
-        json!({ "held_ms": held_ms }),
-        options.json,
-    );
-    Ok(())
+/// What a backup holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Contents {
+    All,
+    /// Shards, slots and settings, but no keys.
+    Topology,
 }
 
-/// A backup's manifest and the longest client pause, which is `None` for a topology-only backup.
-type Taken = (Manifest, Option<Duration>);
+/// A backup that has been taken.
+pub(super) struct Taken {
+    manifest: Manifest,
+    /// The longest client pause, or `None` for a topology-only backup.
+    held: Option<Duration>,
+}
 
-async fn take(args: &BackupCreateArgs, options: &AdminOptions, draft: &mut Draft) -> Result<Taken, Ended> {
-    let (mut client, mut tries) = (connect_with_secret(options).await?, 1);
-    if args.topology_only {
-        return Ok((Manifest::of(&View::fetch(&mut client).await?, RealClock.wall()), None));
+impl Taken {
+    /// Prints the final line. JSON output also has the fields of `more`.
+    pub(super) fn print(&self, folder: &Folder, mut more: serde_json::Value, json: bool) {
+        let held_ms = self.held.map(|held| held.as_secs_f64() * 1000.0);
+        let waited =
+            held_ms.map(|ms| format!("; clients were paused for at most {ms:.1} ms")).unwrap_or_default();
+        more["held_ms"] = json!(held_ms);
+        print_summary(&self.manifest, &format!("is in {folder}{waited}"), more, json);
     }
+}
+
+/// Takes a backup into `folder`. If it has the keys, records its time in the cluster state.
+pub(super) async fn write(
+    folder: &Folder,
+    contents: Contents,
+    options: &AdminOptions,
+) -> Result<Taken, Ended> {
+    let mut draft = Draft::begin(folder).await?;
+    let failed = |ended: Ended| Ended::refused(format!("no backup was made: {}", ended.why()));
+    let mut client = connect_with_secret(options).await.map_err(failed)?;
+    let taken = take(&mut client, contents, options, &mut draft).await.map_err(failed)?;
+    draft.finish(&taken.manifest).await?;
+    if let Some(time) = taken.manifest.keys().and_then(|_| crate::time::parse(&taken.manifest.taken)) {
+        record::backup(&mut client, time).await;
+    }
+    Ok(taken)
+}
+
+async fn take(
+    client: &mut Client,
+    contents: Contents,
+    options: &AdminOptions,
+    draft: &mut Draft,
+) -> Result<Taken, Ended> {
+    if contents == Contents::Topology {
+        return Ok(Taken {
+            manifest: Manifest::of(&View::fetch(client).await?, RealClock.wall()),
+            held: None,
+        });
+    }
+    let mut tries = 1;
     loop {
-        let view = peer::wait_until_stable(&mut client, options).await?;
+        let view = peer::wait_until_stable(client, options).await?;
         if let Some(found) = unfinished_restore(&view).filter(|_| tries == 1) {
             StatusLines::new(options.json)
                 .print(&format!("warning: this backup will hold a mixture, as {}", found.what));
@@ -67,7 +98,7 @@ async fn take(args: &BackupCreateArgs, options: &AdminOptions, draft: &mut Draft
             ));
         }
         let ended = match copy(options, &view, draft).await {
-            Err(ended) if tries < TRIES_MAX => ended,
+            Err(ended) if tries < TRIES_MAX && !draft.has_given_up() => ended,
             taken => return taken,
         };
         tokio::time::sleep(RETRY_DELAY).await;
@@ -81,18 +112,20 @@ async fn copy(options: &AdminOptions, view: &View, draft: &mut Draft) -> Result<
     let mut peers = peer::primaries(options, view).await?;
     let mut manifest = Manifest::of(view, RealClock.wall());
     let shards: Vec<_> = manifest.shards.iter_mut().filter(|shard| !shard.slots.is_empty()).collect();
-    draft.open(shards.iter().map(|shard| shard.number))?;
+    draft.open(shards.iter().map(|shard| shard.number)).await?;
     for (peer, shard) in peers.iter_mut().zip(&shards) {
         peer.call(&Request::Copy(shard.slots.clone())).await?;
     }
     let mut meter = Meter::new("copied", peers.iter().map(|peer| peer.greeting.keys).sum(), options.json);
     copy_until_caught_up(&mut peers, draft, &mut meter).await?;
+    // An upload shares this thread and the network, and would lengthen the pause.
+    draft.settle().await?;
     let (cut, longest) = cut(&mut peers).await?;
     manifest.taken = output::time(RealClock.wall().0);
     let mut data = copy_until_caught_up(&mut peers, draft, &mut meter).await?;
     data.iter_mut().zip(cut).for_each(|(data, cut)| data.keys = cut.keys);
     shards.into_iter().zip(data).for_each(|(shard, data)| shard.data = Some(data));
-    Ok((manifest, Some(longest)))
+    Ok(Taken { manifest, held: Some(longest) })
 }
 
 /// Copies data from `peers` into `draft` until all of them have caught up with their logs. Those that catch

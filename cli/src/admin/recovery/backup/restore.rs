@@ -4,9 +4,10 @@
 //! No key changes until the whole backup has been read, verified and loaded into a shadow on each primary,
 //! and its key count matches the manifest.
 
-use super::directory::{self, Reader};
+use super::folder::Folder;
 use super::manifest::Manifest;
 use super::safety::Safety;
+use super::stored::{self, Reader};
 use super::summary::{check, print_summary};
 use super::{libraries, replicas, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
@@ -31,15 +32,15 @@ use std::time::Duration;
 const ROUND_BYTES: u64 = 16 << 20;
 
 pub(super) async fn run(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
-    let Some(time) = args.until else { return restore(args, options).await };
-    let dir =
-        until::backup(args, time, &View::fetch(&mut connect_with_secret(options).await?).await?, options)
-            .await?;
-    restore(&RestoreArgs { dir, keep_settings: true, ..args.clone() }, options).await
+    let folder = Folder::open(&args.location).await?;
+    let Some(time) = args.until else { return restore(&folder, args, options).await };
+    let view = View::fetch(&mut connect_with_secret(options).await?).await?;
+    let built = until::backup(&folder, args.into.as_ref(), time, &view, options).await?;
+    restore(&built, &RestoreArgs { keep_settings: true, ..args.clone() }, options).await
 }
 
-async fn restore(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
-    let (manifest, mut client) = (directory::manifest(&args.dir)?, connect_with_secret(options).await?);
+async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
+    let (manifest, mut client) = (stored::manifest(folder).await?, connect_with_secret(options).await?);
     let view = View::fetch(&mut client).await?;
     let joining = shape::joining(&manifest, &view);
     let view = admission::wait_for_key_counts(&mut client, view, &joining, options).await?;
@@ -67,7 +68,7 @@ async fn restore(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended
     descriptions.iter().for_each(|line| StatusLines::new(options.json).print(line));
     if args.steps.dry_run {
         if keys.is_some() {
-            check(&args.dir, &manifest, options.json).await?;
+            check(folder, &manifest, options.json).await?;
         }
         print_summary(
             &manifest,
@@ -84,13 +85,13 @@ async fn restore(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended
         "settings and layout were applied, but no key was changed"
     };
     if keys.is_some() && !requests.is_empty() {
-        check(&args.dir, &manifest, options.json).await?;
+        check(folder, &manifest, options.json).await?;
     }
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
     }
     let warnings = match keys {
-        Some(keys) => restore_keys(&mut client, (&manifest, keys), args, options, changed).await?,
+        Some(keys) => restore_keys(&mut client, (folder, &manifest, keys), args, options, changed).await?,
         None => Vec::new(),
     };
     let what = if keys.is_some() { "is restored" } else { "is restored, without keys" };
@@ -107,13 +108,13 @@ async fn restore(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended
 /// this call, and prefixes any error that occurs before the first key is replaced.
 async fn restore_keys(
     client: &mut Client,
-    (manifest, keys): (&Manifest, u64),
+    (folder, manifest, keys): (&Folder, &Manifest, u64),
     args: &RestoreArgs,
     options: &AdminOptions,
     changed: &str,
 ) -> Result<Vec<String>, Ended> {
     let began = RealClock.boot();
-    let sent = send(client, manifest, args, options).await;
+    let sent = send(client, folder, manifest, args, options).await;
     let unchanged = |ended: Ended| Ended::refused(format!("{changed}: {}", ended.why()));
     let mut peers = sent.map_err(unchanged)?;
     unfinished::begin(client, manifest).await.map_err(unchanged)?;
@@ -211,6 +212,7 @@ async fn check_no_unexplained_keys(client: &mut Client, view: &View) -> Result<(
 /// the open connections.
 async fn send(
     client: &mut Client,
+    folder: &Folder,
     manifest: &Manifest,
     args: &RestoreArgs,
     options: &AdminOptions,
@@ -228,7 +230,7 @@ async fn send(
         slots.iter().flat_map(SlotRange::slots).for_each(|slot| peer_of_slot[slot.index()] = place);
         peer.call(&Request::Restore(slots)).await?;
     }
-    let mut readers = std::collections::VecDeque::from(Reader::all(&args.dir, manifest).await?);
+    let mut readers = std::collections::VecDeque::from(Reader::all(folder, manifest).await?);
     let (mut meter, mut read, mut keys) = (Meter::new("sent", manifest.bytes(), options.json), 0, 0);
     while !readers.is_empty() {
         let (mut loads, enough) = (vec![Vec::new(); peers.len()], read + ROUND_BYTES);

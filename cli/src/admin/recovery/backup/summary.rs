@@ -1,16 +1,16 @@
 //! Shared by the backup subcommands: the integrity check, and the final line about a backup.
 
-use super::directory::Reader;
+use super::folder::Folder;
 use super::manifest::Manifest;
+use super::stored::Reader;
 use crate::output::{self, Ended};
 use crate::progress::Meter;
 use serde_json::json;
-use std::path::Path;
 
 /// Verifies the backup by reading every block and every effect.
-pub(super) async fn check(dir: &Path, manifest: &Manifest, json: bool) -> Result<(), Ended> {
+pub(super) async fn check(folder: &Folder, manifest: &Manifest, json: bool) -> Result<(), Ended> {
     let (mut meter, mut read) = (Meter::new("read", manifest.bytes(), json), 0);
-    for mut reader in Reader::all(dir, manifest).await? {
+    for mut reader in Reader::all(folder, manifest).await? {
         while reader.next(|_, effect| read += effect.len() as u64).await? {
             meter.at(read);
         }

@@ -9,12 +9,14 @@
 mod fetch;
 mod timeline;
 
-use super::directory::{self, Draft, Reader};
+use super::draft::Draft;
+use super::folder::Folder;
 use super::manifest::{Data, Manifest, Shard, Tally, Until};
+use super::stored::{self, Reader};
 use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
+use crate::args::location::Location;
 use crate::args::options::AdminOptions;
-use crate::args::recovery::RestoreArgs;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
 use capstan_proto::env::{Clock, RealClock, UnixMs};
@@ -23,7 +25,6 @@ use capstan_proto::slot::{SLOTS, Slot, SlotRange};
 use capstan_proto::topology::ShardRow;
 use fetch::{Fetch, Lineage};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 use timeline::Timeline;
 
 /// A warning is printed if a primary's clock differs from this machine's by more than this.
@@ -33,31 +34,35 @@ const LISTED_RANGES_MAX: usize = 8;
 /// The target size of a block in a backup file. Whole frames are added until a block has at least this size.
 const BLOCK_BYTES: usize = 4 << 20;
 
-/// Builds the backup for the time `until` and returns its directory. If an earlier invocation has built it
-/// already, that one is reused, because the WALs may be gone by now.
+/// Builds the backup for the time `until` from the one in `folder`, and returns its folder. If an earlier
+/// invocation has built it already, that one is reused, because the WALs may be gone by now.
 pub(super) async fn backup(
-    args: &RestoreArgs,
+    folder: &Folder,
+    into: Option<&Location>,
     until: UnixMs,
     view: &View,
     options: &AdminOptions,
-) -> Result<PathBuf, Ended> {
-    let (base, time) = (directory::manifest(&args.dir)?, output::time(until.0));
-    let into = args.into.clone().unwrap_or_else(|| args.dir.join(format!("until-{}", time.replace(':', ""))));
-    if !directory::manifest(&into).is_ok_and(|made| made.taken == time && made.group == base.group) {
-        let builder = BackupBuilder { options, view, dir: &args.dir, base: &base, until };
+) -> Result<Folder, Ended> {
+    let (base, time) = (stored::manifest(folder).await?, output::time(until.0));
+    let into = match into {
+        Some(location) => Folder::open(location).await?,
+        None => folder.join(&format!("until-{}", time.replace(':', ""))),
+    };
+    if !stored::manifest(&into).await.is_ok_and(|made| made.taken == time && made.group == base.group) {
+        let builder = BackupBuilder { options, view, folder, base: &base, until };
         builder
             .make(&into)
             .await
             .map_err(|ended| Ended::refused(format!("nothing was changed: {}", ended.why())))?;
     }
-    StatusLines::new(options.json).print(&format!("the backup of {time} is in {}", into.display()));
+    StatusLines::new(options.json).print(&format!("the backup of {time} is in {into}"));
     Ok(into)
 }
 
 struct BackupBuilder<'a> {
     options: &'a AdminOptions,
     view: &'a View,
-    dir: &'a Path,
+    folder: &'a Folder,
     base: &'a Manifest,
     until: UnixMs,
 }
@@ -100,7 +105,7 @@ impl<'a> BackupBuilder<'a> {
             .then(|| format!("no WAL is retained ({LOG_RETENTION} is 0): restore without --until"))
     }
 
-    async fn make(&self, into: &Path) -> Result<(), Ended> {
+    async fn make(&self, into: &Folder) -> Result<(), Ended> {
         self.refusal_reason().map_or(Ok(()), |why| Err(Ended::refused(why)))?;
         let (mut logs, mut errors) = (Vec::new(), Vec::new());
         for shard in self.view.shards() {
@@ -127,8 +132,8 @@ impl<'a> BackupBuilder<'a> {
         let sources = Vec::from_iter(
             manifest.shards.iter_mut().zip(&logs).filter(|(shard, _)| !shard.slots.is_empty()),
         );
-        let mut draft = Draft::begin(into)?;
-        draft.open(sources.iter().map(|(shard, _)| shard.number))?;
+        let mut draft = Draft::begin(into).await?;
+        draft.open(sources.iter().map(|(shard, _)| shard.number)).await?;
         for (place, (shard, log)) in sources.into_iter().enumerate() {
             let (file, stamp) = (self.write(log, shard, (&mut draft, place)).await?, &log.timeline.stamp);
             shard.data = Some(Data {
@@ -248,7 +253,7 @@ impl<'a> BackupBuilder<'a> {
             block.extend_from_slice(if is_included[slot.index()] { effect } else { &[] });
         };
         if let Some((number, data)) = log.file {
-            let mut reader = Reader::of(self.dir, number, data).await?;
+            let mut reader = Reader::of(self.folder, number, data).await?;
             while reader.next(|slot, effect| add(&mut block, slot, effect)).await? {
                 draft.append(place, &std::mem::take(&mut block)).await?;
             }

@@ -1,0 +1,75 @@
+//! A backup being written, to a [`directory`](super::directory) or a [`bucket`](super::bucket).
+
+use super::bucket::Uploads;
+use super::directory::Files;
+use super::folder::{Folder, error_at};
+use super::manifest::{Manifest, Tally};
+use super::stored::shard_file;
+use crate::output::Ended;
+
+/// Dropping it before `finish` removes its files.
+pub(super) struct Draft {
+    target: Target,
+    tallies: Vec<Tally>,
+}
+
+enum Target {
+    Directory(Files),
+    Bucket(Uploads),
+}
+
+impl Draft {
+    /// Claims `folder`, which must be new or empty.
+    pub(super) async fn begin(folder: &Folder) -> Result<Self, Ended> {
+        let target = match folder {
+            Folder::Directory(dir) => Target::Directory(Files::begin(dir)?),
+            Folder::Bucket(prefix) => Target::Bucket(Uploads::begin(prefix).await?),
+        };
+        Ok(Self { target, tallies: Vec::new() })
+    }
+
+    /// Starts an empty file for each of `shards`, and discards the files of an earlier call.
+    pub(super) async fn open(&mut self, shards: impl IntoIterator<Item = u32>) -> Result<(), Ended> {
+        let names = Vec::from_iter(shards.into_iter().map(shard_file));
+        self.tallies = vec![Tally::default(); names.len()];
+        match &mut self.target {
+            Target::Directory(files) => files.open(&names),
+            Target::Bucket(uploads) => uploads.open(&names).await,
+        }
+    }
+
+    /// Appends `load` as one block to the file at `index`, in the order given to `open`. Returns the file's
+    /// updated size and checksum.
+    pub(super) async fn append(&mut self, index: usize, load: &[u8]) -> Result<Tally, Ended> {
+        if !load.is_empty() {
+            let sum = match &mut self.target {
+                Target::Directory(files) => files.append(index, load).await?,
+                Target::Bucket(uploads) => uploads.append(index, load).await?,
+            };
+            self.tallies[index].add(load, sum);
+        }
+        Ok(self.tallies[index])
+    }
+
+    /// Waits until nothing is being written in the background.
+    pub(super) async fn settle(&mut self) -> Result<(), Ended> {
+        match &mut self.target {
+            Target::Directory(_) => Ok(()),
+            Target::Bucket(uploads) => uploads.settle().await,
+        }
+    }
+
+    /// Returns whether a request to the bucket has failed in spite of its retries.
+    pub(super) fn has_given_up(&self) -> bool {
+        matches!(&self.target, Target::Bucket(uploads) if uploads.has_failed())
+    }
+
+    /// Makes the files durable, and then writes the manifest.
+    pub(super) async fn finish(self, manifest: &Manifest) -> Result<(), Ended> {
+        let text = manifest.write().map_err(error_at("the manifest cannot be written"))?;
+        match self.target {
+            Target::Directory(files) => files.finish(&text).await,
+            Target::Bucket(uploads) => uploads.finish(text).await,
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Tests of the retention, each in a directory and in a bucket.
+
+use super::retention::{ABANDONED_AFTER_MS, Series, is_reserved_name};
+use super::{reason_to_keep_all, remaining};
+use crate::admin::recovery::backup::bucket::Prefix;
+use crate::admin::recovery::backup::fixtures::{GROUP, backup, put};
+use crate::admin::recovery::backup::folder::Folder;
+use crate::admin::recovery::backup::stored;
+use capstan_proto::env::UnixMs;
+use capstan_proto::settings::UNFINISHED_RESTORE;
+use capstan_proto::topology::{Row, Topology};
+use std::time::Duration;
+
+async fn in_both(test: impl AsyncFn(Series)) {
+    let dir = tempfile::tempdir().expect("a directory");
+    for destination in [Folder::Directory(dir.path().to_owned()), Folder::Bucket(Prefix::in_memory())] {
+        test(Series { destination, group: GROUP.to_owned() }).await;
+    }
+}
+
+async fn take(series: &Series, times: &[u64]) {
+    for time in times {
+        backup(&series.folder(UnixMs(*time)), &series.group, &[]).await;
+    }
+}
+
+async fn files(folder: &Folder) -> Vec<String> {
+    folder.entries().await.unwrap_or_default().files.into_keys().collect()
+}
+
+/// Applies the retention as the run of time `own`, and returns which of the times 0 to 9 still have files.
+async fn left_after(series: &Series, own: u64, keep: u32) -> Vec<u64> {
+    series.apply_retention(UnixMs(own), keep).await.expect("the retention");
+    let mut left = Vec::new();
+    for time in 0..10 {
+        left.extend((!files(&series.folder(UnixMs(time))).await.is_empty()).then_some(time));
+    }
+    left
+}
+
+#[tokio::test]
+async fn retention_keeps_the_newest_backups() {
+    in_both(async |series| {
+        take(&series, &[1, 2, 3, 4]).await;
+        assert_eq!(left_after(&series, 4, 9).await, [1, 2, 3, 4]);
+        assert_eq!(left_after(&series, 4, 2).await, [3, 4]);
+        assert_eq!(left_after(&series, 4, 0).await, [4]);
+        assert_eq!(series.destination.entries().await.unwrap().folders.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn damaged_backups_do_not_count_and_never_push_out_the_last_good_one() {
+    in_both(async |series| {
+        take(&series, &[1, 2, 3, 4]).await;
+        for time in [1, 3, 4] {
+            series.folder(UnixMs(time)).remove("shard-1").await.unwrap();
+        }
+        assert_eq!(series.newest().await, Some(UnixMs(2)));
+        assert_eq!(left_after(&series, 4, 1).await, [2, 3, 4]);
+        take(&series, &[5]).await;
+        assert_eq!(left_after(&series, 5, 2).await, [2, 3, 4, 5]);
+        assert_eq!(left_after(&series, 5, 1).await, [5]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn run_removes_no_backup_that_began_after_its_own() {
+    in_both(async |series| {
+        take(&series, &[1, 2, 3]).await;
+        assert_eq!(left_after(&series, 2, 1).await, [2, 3]);
+        assert_eq!(left_after(&series, 3, 1).await, [3]);
+        assert_eq!(left_after(&series, 2, 1).await, [3]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn retention_leaves_everything_that_the_schedule_did_not_write() {
+    in_both(async |series| {
+        take(&series, &[1, 9]).await;
+        let at = |time| series.folder(UnixMs(time));
+        let other = Series { destination: series.destination.clone(), group: "f".repeat(32) };
+        let copy = series.destination.join(&format!("{}.keep", at(1).name()));
+        let foreign = [
+            (series.destination.join("monday"), GROUP),
+            (copy, GROUP),
+            (at(1).join("until-1970-01-01T000000.002Z"), GROUP),
+            (other.folder(UnixMs(1)), other.group.as_str()),
+            // A cluster whose id starts like ours.
+            (at(2), "0123456789abcdef0123456789abffff"),
+        ];
+        for (folder, group) in &foreign {
+            backup(folder, group, &[]).await;
+        }
+        for (time, name) in [(1, "notes"), (1, "shard-99"), (3, "manifest"), (3, "shard-1"), (4, "shard-1")] {
+            put(&at(time), name, "not ours").await;
+        }
+        assert_eq!(left_after(&series, 9, 1).await, [1, 2, 3, 4, 9]);
+        assert_eq!(files(&at(1)).await, ["notes", "shard-99"]);
+        assert_eq!(files(&at(3)).await, ["manifest", "shard-1"]);
+        for (folder, _) in &foreign {
+            assert!(stored::manifest(folder).await.is_ok(), "{folder}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn unfinished_backup_is_removed_only_once_no_run_can_be_writing_it() {
+    in_both(async |series| {
+        for (time, name) in [(1, "unfinished"), (1, "shard-1"), (1, "shard-1.txt"), (2, "unfinished")] {
+            put(&series.folder(UnixMs(time)), name, "x").await;
+        }
+        take(&series, &[2 + ABANDONED_AFTER_MS]).await;
+        assert_eq!(left_after(&series, 2 + ABANDONED_AFTER_MS, 1).await, [1, 2]);
+        assert_eq!(files(&series.folder(UnixMs(1))).await, ["shard-1.txt"]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn retention_does_not_follow_a_link() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let series = Series { destination: Folder::Directory(dir.path().to_owned()), group: GROUP.to_owned() };
+    backup(&series.destination.join("archived"), GROUP, &[]).await;
+    std::os::unix::fs::symlink("archived", series.folder(UnixMs(1)).to_string()).unwrap();
+    take(&series, &[2]).await;
+    assert_eq!(left_after(&series, 2, 1).await, [1, 2]);
+}
+
+#[tokio::test]
+async fn backup_during_an_unfinished_restore_replaces_no_other() {
+    let series = Series { destination: Folder::Bucket(Prefix::in_memory()), group: GROUP.to_owned() };
+    let mut manifest = backup(&series.destination, GROUP, &[]).await;
+    assert_eq!(reason_to_keep_all(&manifest, &series), None);
+    let mut state = Topology::default();
+    state.set(Row::Setting { name: UNFINISHED_RESTORE.to_owned(), value: "1".to_owned() });
+    let saved = capstan_node::view::saved::write(&state);
+    manifest.state = saved.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
+    assert!(reason_to_keep_all(&manifest, &series).is_some_and(|why| why.contains("restore")));
+}
+
+#[test]
+fn only_exact_names_of_scheduled_backups_are_reserved() {
+    assert!(is_reserved_name("scheduled-0123456789ab-2026-11-24T140259.000Z"));
+    for name in
+        ["scheduled-monday", "scheduled-0123456789ab-2026-11-24T140259Z", "scheduled--2026-11-24T140259.000Z"]
+    {
+        assert!(!is_reserved_name(name), "{name}");
+    }
+}
+
+#[test]
+fn restarted_schedule_waits_for_the_rest_of_the_interval() {
+    let wait = |newest: Option<u64>| {
+        remaining(newest.map(UnixMs), Duration::from_secs(10), UnixMs(20_000)).as_secs()
+    };
+    assert_eq!([None, Some(0), Some(17_000), Some(99_000)].map(wait), [0, 0, 7, 10]);
+}

@@ -1,0 +1,46 @@
+//! Tests of a running schedule, and of how `check` reports it.
+
+use super::{formed, is_refused, run};
+use crate::list;
+use crate::servers::Servers;
+
+fn is_overdue(servers: &Servers) -> bool {
+    list(&run(servers, "check")["soon"]).iter().any(|found| found["kind"] == "backup-overdue")
+}
+
+#[test]
+fn schedule_keeps_its_newest_backups_and_check_reports_when_it_stops() {
+    let (temp_dir, servers) = (tempfile::tempdir().expect("a directory"), formed(1, 0));
+    let dir = temp_dir.path().display().to_string();
+    servers.wait("the level is raised", |all| all.json(&["topology"])["level"].as_u64() >= Some(8));
+    run(&servers, &format!("backup create {dir}/shape --topology-only"));
+    assert!(run(&servers, "check")["backup"]["last"].is_null());
+    let manual = run(&servers, &format!("backup create {dir}/manual"));
+    assert!(run(&servers, "check")["backup"]["age_ms"].is_u64() && !is_overdue(&servers), "{manual}");
+
+    let schedule = servers.spawn_subcommand(&["backup", "schedule", &dir, "--every", "1s", "--keep", "2"]);
+    let removed = schedule.line_with("removed ");
+    assert_eq!(schedule.interrupt(), Some(0));
+    servers.wait("a backup is overdue", is_overdue);
+    is_refused(
+        &servers,
+        &format!("backup create {}", removed.trim().trim_start_matches("removed ")),
+        "schedule",
+    );
+
+    let last = run(&servers, &format!("backup schedule {dir} --once --every 24h --keep 1"));
+    assert_eq!(last["backup"]["settings"], serde_json::json!({}), "the record is not a setting");
+    assert_eq!(list(&run(&servers, &format!("backup list {dir}"))).len(), 3);
+    assert!(!is_overdue(&servers) && servers.verb(&["check"]).1.contains("the last good one is"));
+
+    is_refused(
+        &servers,
+        &format!("backup schedule {dir}/manual/manifest --once --every 1s --keep 1"),
+        "manifest",
+    );
+    servers.wait("a failing schedule is reported", is_overdue);
+    run(&servers, "backup unschedule --dry-run");
+    assert!(is_overdue(&servers));
+    run(&servers, "backup unschedule");
+    assert!(!is_overdue(&servers));
+}
