@@ -1,7 +1,7 @@
 //! Explains a failed request to a bucket, with the remedy.
 //!
 //! The body of an error reply can repeat the request's headers, and so a session token. Only its code is
-//! shown. `object_store` offers the status and the body only as text.
+//! shown.
 
 use super::environment::{Environment, SET_CREDENTIALS};
 use object_store::client::HttpError;

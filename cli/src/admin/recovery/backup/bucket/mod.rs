@@ -42,7 +42,9 @@ impl Prefix {
         let url = format!("s3://{name}");
         let environment = Environment::of_process().map_err(error_at(&url))?;
         let explain = |error: object_store::Error| error_at(&url)(errors::explain(&error, &environment));
-        // This fails only if a provider is installed already.
+        // The servers use this provider too, which is deprecated for its lack of post-quantum key exchange.
+        // Installing fails only if a provider is installed already.
+        #[allow(deprecated)]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let probe = environment.builder(name, Patience::FirstContact).build().map_err(explain)?;
         if let Err(error) = probe.credentials().get_credential().await {
