@@ -3,8 +3,8 @@
 mod server;
 
 use super::{FILLED, client, fill, formed, run};
-use crate::list;
 use crate::servers::Servers;
+use crate::{addresses, list};
 use capstan_testkit::ports::free_port;
 use capstan_testkit::process::Process;
 use rustix::process::Signal;
@@ -158,7 +158,7 @@ fn backup_restores_in_spite_of_failed_requests(cli: &Cli<'_>, faults: &Faults) {
     with_failures("backup create s3://backups/shop/monday");
     cli.is_refused("backup create s3://backups/shop/monday", &[], "not empty");
     assert_eq!(cli.json("backup list s3://backups/shop/")[0]["dir"], "s3://backups/shop/monday");
-    client(cli.servers).ask("FLUSHALL");
+    cli.servers.tell(&addresses(cli.servers)[0], "FLUSHALL");
     with_failures("backup restore s3://backups/shop/monday --yes");
     assert_mebibytes(cli.servers, 10);
     let mut client = client(cli.servers);
@@ -183,7 +183,7 @@ fn backup_opens_after_a_copy_either_way(cli: &Cli<'_>, server: &S3Server) {
 }
 
 fn restore_until_builds_its_backup_in_the_bucket(cli: &Cli<'_>) {
-    client(cli.servers).ask("FLUSHALL");
+    cli.servers.tell(&addresses(cli.servers)[0], "FLUSHALL");
     cli.json("backup create s3://backups/base");
     cli.servers.set("later", "kept");
     // A time that is more than the precision of a restore after the write.

@@ -10,9 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+/// The paths that show whether the S3 port and the filer are ready.
+const STATUS: &str = "/status";
+const READY: &str = "/ready";
 pub(super) const KEY_ID: &str = "the-key-id";
 pub(super) const SECRET_KEY: &str = "the-secret-key";
 const START_LIMIT: Duration = Duration::from_secs(90);
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
 
 /// Has one empty bucket, `backups`.
 pub(super) struct S3Server {
@@ -40,7 +44,12 @@ fn weed() -> Option<PathBuf> {
 
 fn http(port: u16, method: &str, path: &str, body: &[u8]) -> io::Result<Vec<u8>> {
     let (mut stream, mut reply) = (TcpStream::connect(local(port))?, Vec::new());
-    stream.set_read_timeout(Some(START_LIMIT))?;
+    // A server that is still starting may never answer a request.
+    stream.set_read_timeout(Some(if [STATUS, READY].contains(&path) {
+        ATTEMPT_LIMIT
+    } else {
+        START_LIMIT
+    }))?;
     write!(
         stream,
         "{method} {path} HTTP/1.0\r\nAccept: application/json\r\nContent-Length: {}\r\n\r\n",
@@ -90,9 +99,9 @@ impl S3Server {
         });
         let mut process = Process::logged(&mut command, dir.path().join("log")).expect("weed runs");
         let ready = process.await_ready(START_LIMIT, |_| {
-            http(port, "GET", "/status", &[])?;
+            http(port, "GET", STATUS, &[])?;
             // This also waits for the volume server.
-            http(filer, "PUT", "/ready", &[0; 4096])
+            http(filer, "PUT", READY, &[0; 4096])
         });
         ready.and_then(|_| http(filer, "POST", "/buckets/backups/", &[])).expect("SeaweedFS starts");
         Some(Self { _process: process, _dir: dir, port, filer, sockets })

@@ -108,7 +108,6 @@ mod tests {
     use super::*;
     use crate::view::samples::{cluster, node, slot};
     use crate::view::{ViewSource, access_table};
-    use capstan_proto::backups::BACKUP_SETTINGS;
     use capstan_proto::env::UnixMs;
     use capstan_proto::ids::ShardId;
     use capstan_proto::migration::{Mark, Migration, MigrationId};

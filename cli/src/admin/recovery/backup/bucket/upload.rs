@@ -11,6 +11,7 @@ use crate::admin::{change, cleanup};
 use crate::logging;
 use crate::output::{Code, Ended};
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload, PutPayloadMut};
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// The size of the first parts of a file. S3 wants at least 5 MiB.
@@ -18,6 +19,8 @@ const PART_BYTES: usize = 8 << 20;
 /// A part's memory is allocated in steps of this size.
 const ALLOCATION_BYTES: usize = 256 << 10;
 const CONCURRENT_PARTS: usize = 4;
+/// How long the parts that are being sent may take before their upload is aborted.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NOT_EMPTY: &str = "it is not empty: give each backup its own prefix";
 
 /// Returns the size of a file's part with this index. S3 takes 10,000 parts, so the later ones are larger, and
@@ -68,6 +71,13 @@ impl Upload {
     }
 }
 
+/// Ends the requests in `sending`. It first lets them finish, because a server may keep a part that it is
+/// still storing when the upload is aborted.
+async fn stop(sending: &mut JoinSet<Result<(), Ended>>) {
+    let _ = tokio::time::timeout(STOP_TIMEOUT, async { while sending.join_next().await.is_some() {} }).await;
+    sending.shutdown().await;
+}
+
 fn empty_part() -> PutPayloadMut {
     PutPayloadMut::new().with_block_size(ALLOCATION_BYTES)
 }
@@ -90,7 +100,7 @@ impl Uploads {
     }
 
     pub(crate) async fn open(&mut self, names: &[String]) -> Result<(), Ended> {
-        self.sending.shutdown().await;
+        stop(&mut self.sending).await;
         for file in &mut self.files {
             file.discard(&self.prefix).await.inspect_err(|_| self.has_failed = true)?;
         }
@@ -192,7 +202,7 @@ impl Drop for Uploads {
         let (prefix, mut files) = (self.prefix.clone(), std::mem::take(&mut self.files));
         let mut sending = std::mem::take(&mut self.sending);
         cleanup::start(async move {
-            sending.shutdown().await;
+            stop(&mut sending).await;
             let mut failure = None;
             for file in &mut files {
                 failure = failure.or(file.discard(&prefix).await.err());
