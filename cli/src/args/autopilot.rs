@@ -29,7 +29,7 @@ pub(crate) struct AutopilotArgs {
 }
 
 impl AutopilotArgs {
-    pub(crate) const fn steps(&self) -> ConfirmOptions {
+    pub(crate) const fn confirm_options(&self) -> ConfirmOptions {
         ConfirmOptions { dry_run: self.dry_run, yes: self.yes }
     }
 

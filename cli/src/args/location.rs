@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Location {
+pub(crate) enum BackupLocation {
     Directory(PathBuf),
     /// `prefix` has no slash at either end, and is empty for the whole bucket.
     Bucket {
@@ -16,7 +16,7 @@ pub(crate) enum Location {
     },
 }
 
-impl Location {
+impl BackupLocation {
     fn parse(text: &OsStr) -> Result<Self, &'static str> {
         let lossy = text.to_string_lossy();
         let is_scheme = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
@@ -51,27 +51,27 @@ impl Location {
     }
 }
 
-/// Parses a [`Location`]. clap's own parsers would quote the value in an error.
+/// Parses a [`BackupLocation`]. clap's own parsers would quote the value in an error.
 #[derive(Clone)]
 pub(crate) struct LocationParser;
 
 impl TypedValueParser for LocationParser {
-    type Value = Location;
+    type Value = BackupLocation;
 
     fn parse_ref(
         &self,
         command: &clap::Command,
         _: Option<&clap::Arg>,
         value: &OsStr,
-    ) -> Result<Location, clap::Error> {
-        Location::parse(value).map_err(|why| {
+    ) -> Result<BackupLocation, clap::Error> {
+        BackupLocation::parse(value).map_err(|why| {
             let message = format!("invalid location of a backup: {why}\n");
             clap::Error::raw(clap::error::ErrorKind::ValueValidation, message).with_cmd(command)
         })
     }
 }
 
-impl ValueParserFactory for Location {
+impl ValueParserFactory for BackupLocation {
     type Parser = LocationParser;
 
     fn value_parser() -> LocationParser {
@@ -85,11 +85,12 @@ mod tests {
 
     #[test]
     fn location_is_a_directory_or_a_bucket_with_a_prefix() {
-        let parse = |text: &str| Location::parse(text.as_ref());
-        let bucket = |prefix: &str| Ok(Location::Bucket { bucket: "b.1".into(), prefix: prefix.into() });
+        let parse = |text: &str| BackupLocation::parse(text.as_ref());
+        let bucket =
+            |prefix: &str| Ok(BackupLocation::Bucket { bucket: "b.1".into(), prefix: prefix.into() });
         assert_eq!(["s3://b.1", "s3://b.1/", "S3://b.1/x/y z/"].map(parse), ["", "", "x/y z"].map(bucket));
         for path in ["backups", "/a@b/c", "./s3://b"] {
-            assert_eq!(parse(path), Ok(Location::Directory(path.into())));
+            assert_eq!(parse(path), Ok(BackupLocation::Directory(path.into())));
         }
         for wrong in ["", "s3://", "s3:///x", "s3://b//x", "s3://b/../x", "s3://host:9000/b", "gs://b/x"] {
             assert!(parse(wrong).is_err(), "{wrong}");

@@ -1,7 +1,7 @@
 //! Arguments of the subcommands for backups, data checks and disaster recovery.
 
 use super::amounts::duration;
-use super::location::Location;
+use super::location::BackupLocation;
 use super::options::{AdminOptions, ConfirmOptions, DryRunOptions, WithKeys};
 use super::scaling::Password;
 use crate::time;
@@ -39,12 +39,12 @@ pub(crate) enum BackupCommand {
     /// List the backups in a directory or in S3
     List {
         /// A backup, or a directory or s3://BUCKET/PREFIX that holds backups
-        location: Location,
+        location: BackupLocation,
     },
     /// Check a backup for corruption; needs no cluster
     Verify {
         /// The backup: a directory, or s3://BUCKET/PREFIX
-        location: Location,
+        location: BackupLocation,
     },
     /// Restore a backup into any number of shards; an unformed cluster gets the backup's layout
     Restore(RestoreArgs),
@@ -59,7 +59,7 @@ pub(crate) enum BackupCommand {
 #[derive(Args)]
 pub(crate) struct BackupCreateArgs {
     /// A new or empty directory, or s3://BUCKET/PREFIX with credentials from the AWS_* variables
-    pub(crate) location: Location,
+    pub(crate) location: BackupLocation,
     /// Back up shards, slots and settings, but no keys
     #[arg(long)]
     pub(crate) topology_only: bool,
@@ -68,7 +68,7 @@ pub(crate) struct BackupCreateArgs {
 #[derive(Args)]
 pub(crate) struct ScheduleArgs {
     /// A directory, or s3://BUCKET/PREFIX; each backup gets a folder in it
-    pub(crate) destination: Location,
+    pub(crate) destination: BackupLocation,
     /// The time between backups; `capstan check` warns when one is half this time late
     #[arg(long, value_name = "DURATION", value_parser = duration(Unit::Seconds, 1..=366 * 86_400))]
     pub(crate) every: u64,
@@ -83,7 +83,7 @@ pub(crate) struct ScheduleArgs {
 #[derive(Args, Clone)]
 pub(crate) struct RestoreArgs {
     /// The backup: a directory, or s3://BUCKET/PREFIX
-    pub(crate) location: Location,
+    pub(crate) location: BackupLocation,
     /// Delete all keys of the cluster first; without this it must be empty
     #[arg(long, conflicts_with = "topology_only")]
     pub(crate) replace: bool,
@@ -93,7 +93,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) until: Option<UnixMs>,
     /// Where to write the backup as of that time, also in a dry run [default: LOCATION/until-TIME]
     #[arg(long, value_name = "LOCATION", requires = "until")]
-    pub(crate) into: Option<Location>,
+    pub(crate) into: Option<BackupLocation>,
     /// Restore no keys: only settings, and shards and slots if the cluster has none
     #[arg(long)]
     pub(crate) topology_only: bool,
@@ -113,7 +113,7 @@ pub(crate) struct AdoptArgs {
     pub(crate) nodes: Vec<String>,
     /// A backup of any age: lists the nodes, and supplies the cluster state if no node has a newer one
     #[arg(long, value_name = "LOCATION")]
-    pub(crate) backup: Option<Location>,
+    pub(crate) backup: Option<BackupLocation>,
     /// Proceed without these data nodes; data and state that only they have are lost
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) without: Vec<String>,

@@ -92,6 +92,7 @@ impl Layout {
             && !view.levels.is_upgrading(topology.level);
         let (switch, summary) = match next {
             Step::Propose { .. } if is_new => (Switch::Keep, format!("the cluster gets {shape}")),
+            // Revision 1 is the shape that was stored above, so no operator has changed autopilot since.
             Step::Formed if autopilot.revision == 1 && autopilot.shape == shape => {
                 (Switch::TurnOn, "autopilot is on".to_owned())
             }

@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of different zones and hosts among some servers.
 #[derive(Clone, Copy)]
-struct Variety {
+struct DomainCounts {
     zones: usize,
     hosts: usize,
 }
 
-impl Variety {
+impl DomainCounts {
     fn of<'a>(domains: impl Iterator<Item = FailureDomain<'a>>) -> Self {
         let (zones, hosts): (BTreeSet<_>, BTreeSet<_>) =
             domains.map(|domain| (domain.zone, domain.host)).unzip();
@@ -25,12 +25,12 @@ impl Variety {
 }
 
 pub(super) fn warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
-    let cluster = Variety::of(view.topology.nodes.values().map(NodeRow::domain));
+    let cluster = DomainCounts::of(view.topology.nodes.values().map(NodeRow::domain));
     let shards = view.shards().into_iter().filter_map(|shard| shard_warning(view, shard, cluster));
     quorum_warnings(view, members, cluster).into_iter().chain(shards).collect()
 }
 
-fn shard_warning(view: &View, shard: &ShardRow, cluster: Variety) -> Option<Finding> {
+fn shard_warning(view: &View, shard: &ShardRow, cluster: DomainCounts) -> Option<Finding> {
     let row = |id| view.topology.nodes.get(id);
     let (number, FailureDomain { zone, host }) = (shard.number, row(&shard.primary)?.domain());
     let replicas =
@@ -57,13 +57,13 @@ fn shard_warning(view: &View, shard: &ShardRow, cluster: Variety) -> Option<Find
     Some(Finding::new(kind, number, what).advise(advice))
 }
 
-fn quorum_warnings(view: &View, members: &v1::MembersReply, cluster: Variety) -> Vec<Finding> {
+fn quorum_warnings(view: &View, members: &v1::MembersReply, cluster: DomainCounts) -> Vec<Finding> {
     let voters = members.members.iter().filter(|member| member.voter);
     let voters =
         Vec::from_iter(voters.map(|member| (Location::from_wire(member.location.clone()), &member.address)));
     let domains = Vec::from_iter(voters.iter().map(|(location, address)| location.domain_at(address)));
     let (all, group, effect) =
-        (domains.len(), Variety::of(domains.iter().copied()), witnesses::outage_effect(view));
+        (domains.len(), DomainCounts::of(domains.iter().copied()), witnesses::outage_effect(view));
     let (mut zones, mut hosts) = (BTreeMap::<&str, usize>::new(), BTreeMap::<&str, usize>::new());
     for FailureDomain { zone, host } in domains {
         *zones.entry(zone).or_default() += 1;

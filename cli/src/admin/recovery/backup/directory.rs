@@ -48,9 +48,9 @@ impl Files {
     }
 
     /// Appends a block, and returns its checksum.
-    pub(super) async fn append(&mut self, index: usize, load: &[u8]) -> Result<u32, Ended> {
+    pub(super) async fn append(&mut self, index: usize, payload: &[u8]) -> Result<u32, Ended> {
         let (path, file) = &mut self.files[index];
-        wire::write_block(file, load).await.map_err(error_at(path.display()))
+        wire::write_block(file, payload).await.map_err(error_at(path.display()))
     }
 
     pub(super) async fn finish(mut self, manifest: &str) -> Result<(), Ended> {

@@ -38,15 +38,15 @@ impl Draft {
         }
     }
 
-    /// Appends `load` as one block to the file at `index`, in the order given to `open`. Returns the file's
+    /// Appends `payload` as one block to the file at `index`, in the order given to `open`. Returns the file's
     /// updated size and checksum.
-    pub(super) async fn append(&mut self, index: usize, load: &[u8]) -> Result<Tally, Ended> {
-        if !load.is_empty() {
+    pub(super) async fn append(&mut self, index: usize, payload: &[u8]) -> Result<Tally, Ended> {
+        if !payload.is_empty() {
             let sum = match &mut self.target {
-                Target::Directory(files) => files.append(index, load).await?,
-                Target::Bucket(uploads) => uploads.append(index, load).await?,
+                Target::Directory(files) => files.append(index, payload).await?,
+                Target::Bucket(uploads) => uploads.append(index, payload).await?,
             };
-            self.tallies[index].add(load, sum);
+            self.tallies[index].add(payload, sum);
         }
         Ok(self.tallies[index])
     }

@@ -1,7 +1,7 @@
 //! A directory, or a prefix in a bucket: the operations on files that both have.
 
 use super::bucket::Prefix;
-use crate::args::location::Location;
+use crate::args::location::BackupLocation;
 use crate::output::Ended;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -30,10 +30,10 @@ pub(super) fn error_at<E: Display>(subject: impl Display) -> impl Fn(E) -> Ended
 
 impl Folder {
     /// For a bucket, also checks that it exists and accepts the credentials.
-    pub(crate) async fn open(location: &Location) -> Result<Self, Ended> {
+    pub(crate) async fn open(location: &BackupLocation) -> Result<Self, Ended> {
         Ok(match location {
-            Location::Directory(path) => Self::Directory(path.clone()),
-            Location::Bucket { bucket, prefix } => Self::Bucket(Prefix::connect(bucket, prefix).await?),
+            BackupLocation::Directory(path) => Self::Directory(path.clone()),
+            BackupLocation::Bucket { bucket, prefix } => Self::Bucket(Prefix::connect(bucket, prefix).await?),
         })
     }
 

@@ -76,7 +76,7 @@ pub(super) fn check_sizes(folder: &Folder, entries: &Entries, manifest: &Manifes
         let (name, had) = (shard_file(shard), data.file.bytes);
         let why = match entries.files.get(&name) {
             Some(bytes) if *bytes == had => continue,
-            Some(bytes) => format!("it is damaged: it has {bytes} bytes, and had {had}"),
+            Some(bytes) => format!("it is damaged: it has {bytes} bytes, but the manifest records {had}"),
             None => "No such file, so the backup is damaged".to_owned(),
         };
         return Err(error_at(folder.join(&name))(why));

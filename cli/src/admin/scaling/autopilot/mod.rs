@@ -28,7 +28,7 @@ pub(in crate::admin) async fn run(mut client: Client, args: AutopilotArgs) -> Re
         None if args.wait.is_some() => return wait(&mut client, &args).await,
         None => return show(&mut client, json).await,
         Some(AutopilotCommand::Preview(shape)) => return preview(&mut client, shape, json).await,
-        Some(AutopilotCommand::Set(shape)) if args.steps().dry_run => {
+        Some(AutopilotCommand::Set(shape)) if args.confirm_options().dry_run => {
             return preview(&mut client, shape, json).await;
         }
         Some(AutopilotCommand::Set(shape)) => return set(&mut client, shape, &args).await,
@@ -48,7 +48,7 @@ pub(in crate::admin) async fn run(mut client: Client, args: AutopilotArgs) -> Re
             )
         }
     };
-    if args.steps().dry_run {
+    if args.confirm_options().dry_run {
         return Ok(change::print_dry_run(&description, json));
     }
     send(&mut client, &change, description, &args).await
@@ -118,8 +118,11 @@ async fn set(client: &mut Client, flags: &ShapeArgs, args: &AutopilotArgs) -> Re
     let Shape { shards, replicas, meta_servers } = after.shape;
     let is_lower = shards < before.shards || replicas < before.replicas || meta_servers < before.meta_servers;
     if is_lower && !view.topology.shards.is_empty() {
-        prompt::confirm(args.steps(), &format!("Reduce the cluster from {before} to {}?", after.shape))
-            .await?;
+        prompt::confirm(
+            args.confirm_options(),
+            &format!("Reduce the cluster from {before} to {}?", after.shape),
+        )
+        .await?;
     }
     let description = match after.mode {
         Mode::On | Mode::Off => format!("autopilot is on, for {}", after.shape),

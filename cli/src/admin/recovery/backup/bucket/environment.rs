@@ -24,7 +24,7 @@ pub(super) const SET_CREDENTIALS: &str =
 
 /// How long a request may take, and how often it is retried.
 #[derive(Clone, Copy)]
-pub(super) enum Patience {
+pub(super) enum RetryPolicy {
     /// A failure is probably a mistake in the configuration.
     FirstContact,
     /// A failure is probably temporary, and giving up wastes what has been transferred.
@@ -70,7 +70,7 @@ impl Environment {
     fn check(&self) -> Result<(), String> {
         for name in IN_HEADERS {
             if self.get(name).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-                return Err(format!("{name} has a space or another character that it cannot have"));
+                return Err(format!("{name} must be printable ASCII without spaces"));
             }
         }
         for (name, url) in ENDPOINTS.iter().filter_map(|name| Some((name, self.get(name)?))) {
@@ -87,14 +87,14 @@ impl Environment {
         }
         let is_disabled =
             self.get("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
-        match is_disabled && self.asks_the_instance() {
+        match is_disabled && self.needs_instance_credentials() {
             true => Err(format!("there are no credentials: {SET_CREDENTIALS}")),
             false => Ok(()),
         }
     }
 
     /// Returns whether credentials can only come from the cloud's instance metadata service.
-    pub(super) fn asks_the_instance(&self) -> bool {
+    pub(super) fn needs_instance_credentials(&self) -> bool {
         !SOURCES.iter().any(|names| names.iter().all(|name| self.get(name).is_some()))
     }
 
@@ -110,10 +110,10 @@ impl Environment {
         secrets.fold(text.to_owned(), |text, (name, value)| text.replace(value, &format!("${name}")))
     }
 
-    pub(super) fn builder(&self, bucket: &str, patience: Patience) -> AmazonS3Builder {
-        let (timeout, max_retries, retry_timeout) = match patience {
-            Patience::FirstContact => (15, 2, 4),
-            Patience::Transfer => (100, 12, 180),
+    pub(super) fn builder(&self, bucket: &str, policy: RetryPolicy) -> AmazonS3Builder {
+        let (timeout, max_retries, retry_timeout) = match policy {
+            RetryPolicy::FirstContact => (15, 2, 4),
+            RetryPolicy::Transfer => (100, 12, 180),
         };
         let is_plain = self.endpoint().is_some_and(|url| url.starts_with("http://"));
         // Where no system certificate is needed, a host that has none must work too.

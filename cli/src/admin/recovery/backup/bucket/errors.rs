@@ -55,7 +55,7 @@ pub(super) fn is_unsupported(error: &object_store::Error) -> bool {
 
 pub(super) fn no_credentials(error: &object_store::Error, environment: &Environment) -> String {
     let cause = cause(error, environment);
-    match environment.asks_the_instance() {
+    match environment.needs_instance_credentials() {
         true => format!(
             "there are no credentials in the environment, and the instance metadata gave none ({cause}): {SET_CREDENTIALS}"
         ),

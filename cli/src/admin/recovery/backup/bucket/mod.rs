@@ -15,7 +15,7 @@ pub(super) use upload::Uploads;
 
 use super::folder::{Entries, error_at};
 use crate::output::Ended;
-use environment::{Environment, Patience};
+use environment::{Environment, RetryPolicy};
 use futures_util::StreamExt;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
@@ -46,13 +46,13 @@ impl Prefix {
         // Installing fails only if a provider is installed already.
         #[allow(deprecated)]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let probe = environment.builder(name, Patience::FirstContact).build().map_err(explain)?;
+        let probe = environment.builder(name, RetryPolicy::FirstContact).build().map_err(explain)?;
         if let Err(error) = probe.credentials().get_credential().await {
             return Err(error_at(&url)(errors::no_credentials(&error, &environment)));
         }
         let key = Path::parse(path).map_err(error_at(&url))?;
         probe.list(Some(&key)).next().await.transpose().map_err(explain)?;
-        let builder = environment.builder(name, Patience::Transfer);
+        let builder = environment.builder(name, RetryPolicy::Transfer);
         let store = builder.with_credentials(Arc::clone(probe.credentials())).build().map_err(explain)?;
         let bucket = Bucket { name: name.to_owned(), store: Box::new(store), environment };
         Ok(Self { bucket: Arc::new(bucket), path: path.to_owned() })

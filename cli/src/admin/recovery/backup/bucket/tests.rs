@@ -103,7 +103,7 @@ fn mistake_in_the_environment_is_named_without_the_value() {
     }
     let padded =
         [("AWS_ACCESS_KEY_ID", "id\n"), ("AWS_SECRET_ACCESS_KEY", "key\n"), ("AWS_ENDPOINT_URL", "")];
-    assert!(environment(&padded).is_ok_and(|it| it.endpoint().is_none() && !it.asks_the_instance()));
+    assert!(environment(&padded).is_ok_and(|it| it.endpoint().is_none() && !it.needs_instance_credentials()));
 }
 
 #[test]

@@ -109,9 +109,9 @@ impl Uploads {
     }
 
     /// Appends a block, and returns its checksum.
-    pub(crate) async fn append(&mut self, index: usize, load: &[u8]) -> Result<u32, Ended> {
+    pub(crate) async fn append(&mut self, index: usize, payload: &[u8]) -> Result<u32, Ended> {
         let mut block = Vec::new();
-        let sum = wire::write_block(&mut block, load).await.map_err(error_at(&self.prefix))?;
+        let sum = wire::write_block(&mut block, payload).await.map_err(error_at(&self.prefix))?;
         let mut rest = &block[..];
         while !rest.is_empty() {
             let file = &mut self.files[index];
@@ -127,7 +127,7 @@ impl Uploads {
     }
 
     async fn send_part(&mut self, index: usize) -> Result<(), Ended> {
-        self.wait_until_sending(CONCURRENT_PARTS - 1).await?;
+        self.wait_until_in_flight_at_most(CONCURRENT_PARTS - 1).await?;
         let file = &mut self.files[index];
         let (object, payload) = (self.prefix.join(&file.name), file.take_pending());
         let multipart = match &mut file.multipart {
@@ -143,7 +143,7 @@ impl Uploads {
         Ok(())
     }
 
-    async fn wait_until_sending(&mut self, parts_max: usize) -> Result<(), Ended> {
+    async fn wait_until_in_flight_at_most(&mut self, parts_max: usize) -> Result<(), Ended> {
         while self.sending.len() > parts_max
             && let Some(joined) = self.sending.join_next().await
         {
@@ -153,7 +153,7 @@ impl Uploads {
     }
 
     pub(crate) async fn settle(&mut self) -> Result<(), Ended> {
-        self.wait_until_sending(0).await.inspect_err(|_| self.has_failed = true)
+        self.wait_until_in_flight_at_most(0).await.inspect_err(|_| self.has_failed = true)
     }
 
     pub(crate) async fn finish(mut self, manifest: String) -> Result<(), Ended> {

@@ -102,7 +102,7 @@ async fn back_up(series: &Series, keep: u32, options: &AdminOptions) -> Result<(
 
 /// Returns why the new backup with this `manifest` cannot replace older ones, if that is so.
 fn reason_to_keep_all(manifest: &Manifest, series: &Series) -> Option<&'static str> {
-    if !series.has(manifest) {
+    if !series.owns(manifest) {
         return Some("the new one is not a backup of the same cluster's keys");
     }
     let is_mixed = manifest.state().is_some_and(|state| state.setting_number(UNFINISHED_RESTORE) > 0);

@@ -62,7 +62,7 @@ impl Series {
     }
 
     /// Returns whether a schedule of this cluster could have written `manifest`.
-    pub(super) fn has(&self, manifest: &Manifest) -> bool {
+    pub(super) fn owns(&self, manifest: &Manifest) -> bool {
         manifest.group.as_ref() == Some(&self.group) && manifest.keys().is_some() && manifest.until.is_none()
     }
 
@@ -82,7 +82,7 @@ impl Series {
             let shards = entries.files.into_keys().filter(|name| stored::is_shard_file(name));
             return Some((Condition::Unfinished, shards.chain([marker?]).collect()));
         }
-        let manifest = stored::read_manifest(folder, &entries).await.ok().filter(|it| self.has(it))?;
+        let manifest = stored::read_manifest(folder, &entries).await.ok().filter(|it| self.owns(it))?;
         let is_good = stored::check_sizes(folder, &entries, &manifest).is_ok();
         let shards = manifest.files().map(|(shard, _)| stored::shard_file(shard));
         let files = shards.chain(marker).chain([MANIFEST.to_owned()]).collect();

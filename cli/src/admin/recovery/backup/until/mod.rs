@@ -15,7 +15,7 @@ use super::manifest::{Data, Manifest, Shard, Tally, Until};
 use super::stored::{self, Reader};
 use crate::admin::peer::{LogRecord, Peer, Request, each_record};
 use crate::admin::view::View;
-use crate::args::location::Location;
+use crate::args::location::BackupLocation;
 use crate::args::options::AdminOptions;
 use crate::output::{self, Ended};
 use crate::progress::{Meter, StatusLines};
@@ -38,7 +38,7 @@ const BLOCK_BYTES: usize = 4 << 20;
 /// invocation has built it already, that one is reused, because the WALs may be gone by now.
 pub(super) async fn backup(
     folder: &Folder,
-    into: Option<&Location>,
+    into: Option<&BackupLocation>,
     until: UnixMs,
     view: &View,
     options: &AdminOptions,
