@@ -28,7 +28,7 @@ pub(super) fn record(state: &State, (name, value_ms): (&str, u64), now: UnixMs) 
         return Some(Change::nothing(done));
     }
     let mut rows = vec![row(name, stored_ms)];
-    // Only the start of a schedule counts, so that two failing schedules cannot postpone the deadline in turns.
+    // Changing the interval keeps the start time, or two schedules could keep postponing the deadline.
     if name == BACKUP_INTERVAL && (before_ms == 0 || stored_ms == 0) {
         rows.push(row(BACKUP_SCHEDULED, if stored_ms == 0 { 0 } else { now.0 }));
     }

@@ -53,7 +53,7 @@ pub(crate) struct RoundSummary {
 struct Pilot {
     observer: Observer,
     retries: Retries,
-    /// The survey of the meta servers in progress, if any. A server that is down delays it, but no round.
+    /// The survey of the meta servers in progress, if any. No round waits for it.
     surveying: JoinSet<survey::Answers>,
     /// The change of the meta servers in progress, if any. It ends with the step's description and its
     /// result.
@@ -124,7 +124,7 @@ impl Controller {
 
     fn publish(&self, leader_id: LeaderId, pilot: &mut Pilot, round: LastRound) {
         let status = &round.status;
-        // The figures in an obstacle's description change more often than its remedy.
+        // The figures in an obstacle's description change often, so compare only its remedy.
         let is_new = |it: &&v1::AutopilotObstacle| {
             pilot.logged_obstacles.iter().all(|logged| logged.remedy != it.remedy)
         };
@@ -244,7 +244,7 @@ impl Controller {
         let facts = self.with_leader(leader_id, |leader, now| {
             let mut facts = observer.observe(&self.raft, &state, leader, now);
             // Only the rounds know for how long a server has been down.
-            leader.autopilot.iter().for_each(|last| facts.continue_absences(&last.facts));
+            leader.autopilot.iter().for_each(|last| facts.carry_over_downtimes(&last.facts));
             facts
         });
         let (mut topology, facts) = (state.topology().clone(), facts.ok_or_else(not_leader)?);

@@ -137,7 +137,7 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
     };
     let disk = heartbeat.disk.unwrap_or_default();
     if disk.failed {
-        return NodeFacts { is_unsteady: true, ..down };
+        return NodeFacts { is_unreliable: true, ..down };
     }
     let shard = row.shard.and_then(|id| topology.shards.get(&id));
     let is_replica = shard.is_some_and(|shard| shard.primary != row.id);
@@ -155,7 +155,7 @@ fn node_facts(state: &State, leader: &LeaderState, row: &NodeRow, now: BootInsta
         down_for: None,
         is_ready,
         unready_for: Duration::ZERO,
-        is_unsteady: heartbeat.wants_handover || disk.was_outrun,
+        is_unreliable: heartbeat.wants_handover || disk.was_outrun,
         keys: has_key_count.then(|| own_keys(state, leader, row).ok()).flatten(),
         memory_bytes: health.map_or(0, |health| health.memory_bytes),
         capacity_bytes: health.and_then(|health| health.capacity_bytes),

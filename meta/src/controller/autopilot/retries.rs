@@ -14,7 +14,7 @@ const DELAY_MAX: Duration = Duration::from_secs(300);
 /// Each failover pauses clients, so one that does not last is repeated less often than other steps.
 const FAILOVER_DELAY_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The tries of a step are forgotten this long after the end of its delay.
-const MEMORY: Duration = Duration::from_secs(600);
+const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The maximum number of steps whose tries are remembered. Beyond it, those that are not delayed are
 /// forgotten.
 const REMEMBERED_MAX: usize = 4096;
@@ -44,7 +44,7 @@ impl Retries {
 
     /// Records that `step` is being taken.
     pub(super) fn note_try(&mut self, step: &Step, now: BootInstant) {
-        let memory = if self.steps.len() < REMEMBERED_MAX { MEMORY } else { Duration::ZERO };
+        let memory = if self.steps.len() < REMEMBERED_MAX { FORGET_AFTER } else { Duration::ZERO };
         self.steps.retain(|_, tries| now < tries.not_before.after(memory));
         let is_failover = matches!(step.task, Task::Cluster(Action::HandOver { .. }));
         let tries = self.steps.entry(step.what.clone()).or_default();
@@ -73,7 +73,7 @@ impl Retries {
     /// Returns an obstacle if `step` has been tried in vain too often.
     pub(super) fn obstacle(&self, step: &Step) -> Option<Obstacle> {
         let tries = self.steps.get(&step.what).filter(|tries| tries.count >= TRIES_BEFORE_OBSTACLE)?;
-        let failure = tries.failure.as_deref().unwrap_or("it was taken, and is needed again");
+        let failure = tries.failure.as_deref().unwrap_or("its effect did not last");
         Some(Obstacle {
             what: format!("the step \"{}\" keeps failing: {failure}", step.what),
             remedy: "see `capstan history` and remove the cause; autopilot tries again, less and less often"

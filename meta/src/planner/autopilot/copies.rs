@@ -114,7 +114,7 @@ fn note_absences<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
 /// Adds the step that gives `shard` another replica, unless too many are syncing or there is no spare.
 fn add_replica<'a>(round: &mut Round<'a>, shard: &'a ShardRow, syncs: &mut usize) {
     if *syncs >= SYNCS_MAX || round.replicas(shard).any(|row| round.is_syncing(row)) {
-        // The wait for those replicas is in the plan, or else the steps that add them.
+        // No wait is added: the plan already lists those syncs, or the steps that start them.
         return;
     }
     let Some(spare) = round.spares.take_for(shard, &domains(kept(round, shard))) else { return };
@@ -175,13 +175,13 @@ fn retire_primary<'a>(round: &mut Round<'a>, shard: &'a ShardRow, primary: &Node
 /// Adds the step that removes a replica which `shard` does not need.
 fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
     let wanted = round.topology.wanted_replicas(shard);
-    let counts = |row: &&NodeRow| {
-        round.is_ready(row) && !round.is_retiring(row) && !round.facts.node(row.id).is_unsteady
+    let is_dependable = |row: &&NodeRow| {
+        round.is_ready(row) && !round.is_retiring(row) && !round.facts.node(row.id).is_unreliable
     };
     if shard.replicas.len() <= wanted {
         return;
     }
-    if round.replicas(shard).filter(counts).count() < wanted {
+    if round.replicas(shard).filter(is_dependable).count() < wanted {
         return round
             .wait(format!("shard {} keeps its old replicas until the new ones are in sync", shard.number));
     }
@@ -197,7 +197,7 @@ fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
         let is_drained = round.topology.drained.contains(&row.id);
         (
             round.is_retiring(row),
-            !counts(row),
+            !is_dependable(row),
             Overlap::of(row.domain(), &others),
             is_drained,
             natural_order(row),

@@ -28,7 +28,7 @@ pub struct Facts {
 
 impl Facts {
     /// Takes the length of each absence from `earlier`, for the servers that were already down then.
-    pub fn continue_absences(&mut self, earlier: &Self) {
+    pub fn carry_over_downtimes(&mut self, earlier: &Self) {
         for (id, node) in self.nodes.iter_mut().filter(|(_, node)| node.down_for.is_some()) {
             node.down_for = node.down_for.max(earlier.nodes.get(id).and_then(|node| node.down_for));
         }
@@ -49,7 +49,7 @@ pub struct NodeFacts {
     /// How long a running member of a shard has not been ready.
     pub unready_for: Duration,
     /// Whether the node is about to stop, or its disk has failed or recently stalled.
-    pub is_unsteady: bool,
+    pub is_unreliable: bool,
     /// The number of keys, if the node has no shard or is a primary, and has seen its latest role.
     pub keys: Option<u64>,
     pub memory_bytes: u64,

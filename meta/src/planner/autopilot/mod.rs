@@ -77,7 +77,7 @@ pub struct Plan {
 #[must_use]
 pub fn plan(topology: &Topology, facts: &Facts) -> Plan {
     let mut round = Round::new(topology, facts);
-    if round.report_standstill() {
+    if round.must_wait_for_cluster() {
         return round.plan;
     }
     servers::plan(&mut round);

@@ -23,7 +23,7 @@ static JUST_DOWN: NodeFacts = NodeFacts {
     down_for: Some(Duration::ZERO),
     is_ready: false,
     unready_for: Duration::ZERO,
-    is_unsteady: false,
+    is_unreliable: false,
     keys: None,
     memory_bytes: 0,
     capacity_bytes: None,
@@ -129,7 +129,7 @@ impl<'a> Round<'a> {
         let surplus = shards.len().saturating_sub(self.autopilot.shape.shards as usize);
         shards.sort_by_cached_key(|shard| {
             let retiring = self.members(shard).filter(|row| self.is_retiring(row)).count();
-            // No slots could move to such a shard before a spare has replaced that node.
+            // A shard with a lost member is removed first, because it cannot receive slots without a spare.
             let lacks_a_copy = self.members(shard).any(|row| self.gone(row).is_some());
             let is_empty = self.slot_count(shard) == 0;
             Reverse((self.is_abandoned(shard), is_empty, lacks_a_copy, retiring, shard.number))
@@ -148,7 +148,7 @@ impl<'a> Round<'a> {
     }
 
     /// Returns whether autopilot may do nothing now, and adds the reason to the plan.
-    pub(super) fn report_standstill(&mut self) -> bool {
+    pub(super) fn must_wait_for_cluster(&mut self) -> bool {
         let topology = self.topology;
         let has_layout = topology.layout.as_ref().is_some_and(|plan| plan.is_active());
         let other_work = [
@@ -236,7 +236,7 @@ impl<'a> Round<'a> {
     pub(super) fn can_lead(&self, replica: &NodeRow) -> bool {
         self.is_ready(replica)
             && !self.is_retiring(replica)
-            && !self.facts.node(replica.id).is_unsteady
+            && !self.facts.node(replica.id).is_unreliable
             && !self.topology.drained.contains(&replica.id)
     }
 

@@ -7,7 +7,7 @@
 //! is the first to be removed, and is replaced if there is a spare.
 
 use super::round::{Round, announced_hosts};
-use super::{Plan, ServerFacts, Step, Task};
+use super::{ServerFacts, Step, Task};
 use crate::planner::placement::Overlap;
 use capstan_proto::topology::{FailureDomain, Location};
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ fn domain(server: &ServerFacts) -> FailureDomain<'_> {
 }
 
 pub(super) fn plan(round: &mut Round<'_>) {
-    let facts = round.facts;
+    let (facts, plan_before) = (round.facts, round.plan.clone());
     let (voters, learners): (Vec<_>, Vec<_>) = facts.servers.iter().partition(|server| server.is_voter);
     let running = learners.iter().filter(|server| server.down_for.is_none());
     let running = running.map(|server| Candidate {
@@ -78,10 +78,9 @@ pub(super) fn plan(round: &mut Round<'_>) {
         }
         (None, None) => replace_retiring(round, &voters, &candidates, &retiring),
     }
-    // The meta servers are planned first, so whatever is in the plan concerns them.
     if voters.is_empty() {
         round.needed_hosts = retiring.0;
-    } else if round.plan != Plan::default() {
+    } else if round.plan != plan_before {
         round.needed_hosts = voters.iter().filter_map(|server| retiring.find(&server.address)).collect();
     }
 }

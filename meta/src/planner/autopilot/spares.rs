@@ -31,7 +31,7 @@ impl<'a> Spares<'a> {
         let is_available = |row: &&NodeRow| {
             row.shard.is_none()
                 && !is_down(row)
-                && !facts.node(row.id).is_unsteady
+                && !facts.node(row.id).is_unreliable
                 && !topology.drained.contains(&row.id)
                 && !topology.staged.contains_key(&row.id)
                 && !topology.autopilot.retiring.contains(&row.id)
@@ -120,7 +120,7 @@ pub(super) fn forget_gone(round: &mut Round<'_>) {
         |row: &NodeRow| topology.drained.contains(&row.id) && !holders::is_declared_lost(topology, row);
     let unassigned = topology.nodes.values().filter(|row| row.shard.is_none() && !is_in_maintenance(row));
     // A node whose disk has failed still runs, and would register again.
-    let unassigned = unassigned.filter(|row| !round.facts.node(row.id).is_unsteady);
+    let unassigned = unassigned.filter(|row| !round.facts.node(row.id).is_unreliable);
     let mut gone = unassigned.filter_map(|row| Some((row, round.gone(row)?)));
     if let Some((row, gone)) = gone.find(|(row, _)| !witnesses::is_needed(topology, row.id)) {
         let action = Action::Forget { node: row.id, incarnation: row.incarnation };

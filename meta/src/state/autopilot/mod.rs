@@ -74,7 +74,7 @@ impl AutopilotChange {
             after.retiring.clone_from(retiring);
         }
         let shard_count_changed = before.shape.shards != 0 && after.shape.shards != before.shape.shards;
-        // An operator who turns autopilot on has placed the slots meanwhile.
+        // Turning autopilot on starts no rebalancing, so slots that were placed by hand stay.
         after.is_rebalancing = before.mode != Mode::Off
             && after.mode != Mode::Off
             && (before.is_rebalancing || shard_count_changed);
