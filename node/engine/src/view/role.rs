@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)), "it is still a member");
         crate::view::samples::change(&mut topology, 1, |row| row.shard = None);
         assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Dropped)));
-        topology.set(Row::ShardGone(ShardId([1; 20])));
+        topology.set(Row::ShardGone(crate::view::samples::shard(1)));
         assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)));
     }
 
