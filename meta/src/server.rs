@@ -33,6 +33,9 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
 
+/// Marks the directory of a server that was removed, so that after a restart it does not answer from its old
+/// state.
+const REMOVED_FILE: &str = "removed";
 /// The maximum size in bytes of a gRPC health or reflection request. These requests need no authentication.
 const OPEN_MESSAGE_MAX: usize = 4 << 10;
 /// How long calls in progress get to finish at shutdown.
@@ -62,8 +65,8 @@ pub struct MetaConfig {
     pub dir: PathBuf,
     /// The founding members of a new group, including this server. Empty for a group of one.
     pub peers: Vec<Peer>,
-    /// How many of `peers`, those with the lowest ids, found the group. The others wait as spares. With `None`,
-    /// all do.
+    /// How many of `peers`, those with the lowest ids, found the group. The others wait as spares. With
+    /// `None`, all do.
     pub founders: Option<usize>,
     /// The server's zone and physical host.
     pub location: Location,
@@ -132,6 +135,12 @@ fn run_boxed(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Boxed<'_, Res
 async fn run_until(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Result<(), MetaError> {
     let config = checked(config)?;
     let lock = lock_dir(&env, &config).await?;
+    let marker = config.dir.join(REMOVED_FILE);
+    let marked = marker.clone();
+    if env.on_disk(move |disk| disk.read(&marked)).await.map_err(|error| dir_error(&config, error))?.is_some()
+    {
+        return Err(MetaError::Removed);
+    }
     let directory = Directory::open(&env, &config.dir).await.map_err(|error| dir_error(&config, error))?;
     let ended = async {
         let loaded = directory.load().await.map_err(|error| dir_error(&config, error))?;
@@ -141,6 +150,11 @@ async fn run_until(env: Env, config: MetaConfig, stop: Boxed<'_, ()>) -> Result<
     };
     let ended = ended.await;
     directory.close().await;
+    if matches!(ended, Err(MetaError::Removed))
+        && let Err(error) = env.on_disk(move |disk| disk.replace(&marker, b"")).await
+    {
+        tracing::warn!(%error, "cannot record the removal in the directory");
+    }
     drop(lock);
     ended
 }

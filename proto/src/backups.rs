@@ -1,6 +1,7 @@
 //! The cluster state's record of backups: when the last one was taken, and how often one is expected.
 //!
-//! It is stored in internal settings, from feature level 8 on. Each value is in milliseconds, and 0 means none.
+//! It is stored in internal settings, from feature level 8 on. Each value is in milliseconds, and 0 means
+//! none.
 
 use crate::env::UnixMs;
 use crate::topology::Topology;
@@ -10,9 +11,9 @@ pub const LAST_BACKUP: &str = "last-backup";
 /// The interval of `capstan backup schedule`.
 pub const BACKUP_INTERVAL: &str = "backup-interval";
 /// The time at which the schedule began. The meta group sets it.
-pub const BACKUP_SCHEDULED: &str = "backup-scheduled";
+pub const BACKUP_SCHEDULE_START: &str = "backup-scheduled";
 /// The internal settings of the record.
-pub const BACKUP_SETTINGS: [&str; 3] = [LAST_BACKUP, BACKUP_INTERVAL, BACKUP_SCHEDULED];
+pub const BACKUP_SETTINGS: [&str; 3] = [LAST_BACKUP, BACKUP_INTERVAL, BACKUP_SCHEDULE_START];
 
 /// What the cluster state knows of backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -239,6 +239,8 @@ class Chart(unittest.TestCase):
             ({"writeSafety": "strict", "replicas": 0}, "min-in-sync"),
             ({"backup": {"enabled": True}}, "backup.url"),
             ({"nodeSettings": {"port": 7000}}, "sets port itself"),
+            ({"nodeSettings": {"availability-zone": "a"}}, "sets availability-zone itself"),
+            ({"nodeSettings": {"maxmemory": "1Gi"}}, "1gb"),
             ({"nodeSettings": {"requirepass": "visible"}}, "auth.existingSecret"),
         ]
         for values, hint in cases:

@@ -2,8 +2,8 @@
 
 use crate::output;
 
-/// Prints a table whose `rows` each come with a server's zone and physical host. Each of the two gets a column
-/// before the one at index `position`, if any server has such a label.
+/// Prints a table whose `rows` each come with a server's zone and physical host. Each of the two gets a
+/// column before the one at index `position`, if any server has such a label.
 pub(super) fn table(header: &[&'static str], position: usize, mut rows: Vec<(Vec<String>, [String; 2])>) {
     let mut header = header.to_vec();
     for (index, name) in [(1, "HOST"), (0, "ZONE")] {

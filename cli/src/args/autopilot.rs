@@ -61,7 +61,8 @@ pub(crate) enum AutopilotCommand {
     Off,
 }
 
-/// The parts of the wanted shape to change. When autopilot is turned on, the others are taken from the cluster.
+/// The parts of the wanted shape to change. When autopilot is turned on, the others are taken from the
+/// cluster.
 #[derive(Args)]
 pub(crate) struct ShapeArgs {
     /// Number of shards (1-1000)

@@ -66,8 +66,8 @@ pub(crate) struct MachineArgs {
     /// File with the cluster secret; required for any address but loopback
     #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Without autopilot, replace a lost machine: form no cluster, and wait for `capstan meta members replace`
-    /// and `capstan add-node`
+    /// Without autopilot, replace a lost machine: form no cluster, and wait for `capstan meta members
+    /// replace` and `capstan add-node`
     #[arg(long)]
     pub(crate) join: bool,
     #[command(flatten)]

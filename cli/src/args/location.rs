@@ -21,9 +21,12 @@ impl BackupLocation {
         let lossy = text.to_string_lossy();
         let is_scheme = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
         let Some((scheme, rest)) = lossy.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) else {
-            return match text.is_empty() {
-                true => Err("it is empty: give a directory, or s3://BUCKET/PREFIX"),
-                false => Ok(Self::Directory(text.into())),
+            return match lossy.to_ascii_lowercase().as_str() {
+                "" => Err("it is empty: give a directory, or s3://BUCKET/PREFIX"),
+                path if path.starts_with("s3:") => {
+                    Err("write s3://BUCKET/PREFIX with two slashes, or ./s3: for a directory")
+                }
+                _ => Ok(Self::Directory(text.into())),
             };
         };
         if !scheme.eq_ignore_ascii_case("s3") {
@@ -92,7 +95,9 @@ mod tests {
         for path in ["backups", "/a@b/c", "./s3://b"] {
             assert_eq!(parse(path), Ok(BackupLocation::Directory(path.into())));
         }
-        for wrong in ["", "s3://", "s3:///x", "s3://b//x", "s3://b/../x", "s3://host:9000/b", "gs://b/x"] {
+        for wrong in
+            ["", "s3:/b/x", "s3://", "s3:///x", "s3://b//x", "s3://b/../x", "s3://host:9000/b", "gs://b/x"]
+        {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

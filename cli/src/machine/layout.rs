@@ -18,8 +18,8 @@ use std::time::Duration;
 
 /// Number of data nodes per machine, which is also the number of copies of each shard.
 const COPIES: usize = 2;
-/// The meta servers of this many machines can become members. Every data node has their addresses, and may call
-/// all of them at once.
+/// The meta servers of this many machines can become members. Every data node has their addresses, and may
+/// call all of them at once.
 const META_CANDIDATES_MAX: usize = 9;
 
 /// The machines of a cluster, seen from one of them.
@@ -78,8 +78,8 @@ impl Layout {
 
     /// Returns the request that autopilot needs at this point of forming the cluster, if any.
     ///
-    /// The shape is stored before the first shard is created, and autopilot is turned on after the last step. So
-    /// it is turned on after any interruption, and never for a cluster that an older release has formed.
+    /// The shape is stored before the first shard is created, and autopilot is turned on after the last step.
+    /// So it is turned on after any interruption, and never for a cluster that an older release has formed.
     fn autopilot_step(&self, view: &View, next: &Step) -> Option<Step> {
         let (topology, autopilot) = (&view.topology, &view.topology.autopilot);
         let shape = Shape {

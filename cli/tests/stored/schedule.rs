@@ -28,9 +28,14 @@ fn schedule_keeps_its_newest_backups_and_check_reports_when_it_stops() {
         "schedule",
     );
 
+    run(&servers, &format!("backup schedule {dir} --once --every 1s --keep 1"));
     let last = run(&servers, &format!("backup schedule {dir} --once --every 24h --keep 1"));
     assert_eq!(last["backup"]["settings"], serde_json::json!({}), "the record is not a setting");
-    assert_eq!(list(&run(&servers, &format!("backup list {dir}"))).len(), 3);
+    assert_eq!(
+        list(&run(&servers, &format!("backup list {dir}"))).len(),
+        4,
+        "two manual ones, and one of each interval"
+    );
     assert!(!is_overdue(&servers) && servers.verb(&["check"]).1.contains("the last good one is"));
 
     is_refused(

@@ -45,8 +45,8 @@ pub(super) async fn add_caught_up_learner(
     Ok(id)
 }
 
-/// Returns whether a server that is not a member could be added under the next free id, or the one that it has
-/// accepted.
+/// Returns whether a server that is not a member could be added under the next free id, or the one that it
+/// has accepted.
 pub(super) fn can_join(raft: &MetaRaft, status: &v1::ServerStatus) -> bool {
     let is_new = status.pristine && !raft.machine().used_ids().contains(&status.seat);
     (is_new || is_forgotten_learner(raft, status)) && raft.level() <= Level::announced(status.level)

@@ -1,8 +1,8 @@
 //! Finds out, for autopilot, which meta servers run, and which servers outside the group could join it.
 //!
 //! A server that has lost its directory is found at its old address. Any other server that is not a member
-//! offers itself to the servers in its `--peers`. An offer only names an address: the leader asks there before
-//! it believes anything.
+//! offers itself to the servers in its `--peers`. An offer only names an address: the leader asks there
+//! before it believes anything.
 
 use super::learners::can_join;
 use crate::bootstrap::Peer;
@@ -98,7 +98,8 @@ impl Survey {
         self.down_since.clear();
     }
 
-    /// Returns the members and the spares. Both are empty before the first answers, and while the voters change.
+    /// Returns the members and the spares. Both are empty before the first answers, and while the voters
+    /// change.
     pub(crate) fn facts(
         &mut self,
         raft: &MetaRaft,

@@ -46,8 +46,8 @@ impl std::iter::Sum for Overlap {
 }
 
 /// Assigns nodes to `shards` shards. `domains` has each node's zone and host, and the result lists each
-/// shard's nodes as indexes into it, primary first. Where possible, the primaries are spread, and no two nodes
-/// of a shard share a zone or a host.
+/// shard's nodes as indexes into it, primary first. Where possible, the primaries are spread, and no two
+/// nodes of a shard share a zone or a host.
 #[must_use]
 pub fn spread(domains: &[FailureDomain<'_>], shards: usize) -> Vec<Vec<usize>> {
     let by_host = interleaved(0..domains.len(), |node| domains[node].host);

@@ -4,7 +4,7 @@ use super::State;
 use super::change::{Change, EventText};
 use super::history::Subject;
 use super::outcome::Done;
-use capstan_proto::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULED, LAST_BACKUP};
+use capstan_proto::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULE_START, LAST_BACKUP};
 use capstan_proto::env::UnixMs;
 use capstan_proto::topology::Row;
 
@@ -30,7 +30,7 @@ pub(super) fn record(state: &State, (name, value_ms): (&str, u64), now: UnixMs) 
     let mut rows = vec![row(name, stored_ms)];
     // Changing the interval keeps the start time, or two schedules could keep postponing the deadline.
     if name == BACKUP_INTERVAL && (before_ms == 0 || stored_ms == 0) {
-        rows.push(row(BACKUP_SCHEDULED, if stored_ms == 0 { 0 } else { now.0 }));
+        rows.push(row(BACKUP_SCHEDULE_START, if stored_ms == 0 { 0 } else { now.0 }));
     }
     let event = EventText { what, why: String::new(), evidence: String::new(), subject: Subject::default() };
     Some(Change::with_event(done, rows, event))

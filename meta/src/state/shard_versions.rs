@@ -10,9 +10,9 @@
 //! * the node row of its primary, which has the incarnation that the grant is for, except for its lag
 //!   counter.
 //!
-//! A grant also names the version of the shard's *configuration*: the settings that nodes act on, the function
-//! libraries, the shard's `write-safety` override, and the last removal of one of its replicas. Commands that
-//! change these rely on it (`controller/propagation.rs`). No other change delays a grant.
+//! A grant also names the version of the shard's *configuration*: the settings that nodes act on, the
+//! function libraries, the shard's `write-safety` override, and the last removal of one of its replicas.
+//! Commands that change these rely on it (`controller/propagation.rs`). No other change delays a grant.
 //!
 //! The module also tracks the version at which the lease duration was last set or the feature level raised,
 //! to distinguish two changes to the same value (rule `delay-shorter-lease`).

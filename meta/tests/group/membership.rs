@@ -67,6 +67,20 @@ async fn a_group_grows_from_one_to_three_and_survives_its_founder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_removed_server_remembers_its_removal_without_asking_the_group() {
+    let mut servers = group(3);
+    let mut asker = TestClient::of(&servers);
+    let gone = if asker.leader().await == 1 { 1 } else { 0 };
+    servers[gone].kill();
+    asker.change(Change::Remove(gone as u64 + 1)).await.expect("it is removed");
+    servers[gone].start();
+    assert!(matches!(servers[gone].end().await, Err(MetaError::Removed)));
+    servers.iter_mut().for_each(|server| server.kill());
+    servers[gone].start();
+    assert!(matches!(servers[gone].end().await, Err(MetaError::Removed)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removed_server_ends_and_says_so_and_its_number_is_not_given_again() {
     let mut servers = group(3);
     let mut asker = TestClient::of(&servers);

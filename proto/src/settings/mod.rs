@@ -4,7 +4,7 @@
 //! canonical form. From feature level 6 on, a reset to the default is stored too, so that no node's
 //! configuration can undo it.
 
-use crate::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULED, LAST_BACKUP};
+use crate::backups::{BACKUP_INTERVAL, BACKUP_SCHEDULE_START, LAST_BACKUP};
 use crate::level::Level;
 use crate::timing::{
     FAILURE_TIMEOUT_DEFAULT_MS, FAILURE_TIMEOUT_FLOOR_MS, LEASE_TTL_CEILING_MS, LEASE_TTL_DEFAULT_MS,
@@ -282,7 +282,7 @@ static PROGRESS_MARKERS: &[ClusterSetting] = &[
     },
     milliseconds(LAST_BACKUP, "the time of the newest backup with keys"),
     milliseconds(BACKUP_INTERVAL, "the interval at which backups are expected"),
-    milliseconds(BACKUP_SCHEDULED, "the time since which backups are expected"),
+    milliseconds(BACKUP_SCHEDULE_START, "the time since which backups are expected"),
 ];
 
 const fn milliseconds(name: &'static str, about: &'static str) -> ClusterSetting {
@@ -311,7 +311,7 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
-            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULED => Level::EIGHTH,
+            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULE_START => Level::EIGHTH,
             SERVE_WITHOUT_META => Level::SEVENTH,
             UNFINISHED_CREATE | UNFINISHED_RESTORE | VALIDITY_FACTOR => Level::SIXTH,
             LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,

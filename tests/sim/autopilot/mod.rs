@@ -1,8 +1,8 @@
 //! The autopilot scenario: a strict cluster that autopilot forms, heals and reshapes, while disks are wiped,
 //! machines stay down, links are cut and the wanted shape changes.
 //!
-//! `world.rs` has the machines, `operator.rs` talks to the meta group, `writes.rs` is the client, and `run.rs`
-//! injects the faults and judges. docs/internals/simulation.md describes the rules.
+//! `world.rs` has the machines, `operator.rs` talks to the meta group, `writes.rs` is the client, and
+//! `run.rs` injects the faults and judges. docs/internals/simulation.md describes the rules.
 
 mod operator;
 mod run;

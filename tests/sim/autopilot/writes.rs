@@ -1,5 +1,5 @@
-//! The client of the autopilot scenario. Each write creates a key, which must exist for ever once the write is
-//! acknowledged.
+//! The client of the autopilot scenario. Each write creates a key, which must exist for ever once the write
+//! is acknowledged.
 
 use crate::clients::{bytes, execute, is_able, release};
 use crate::stage::Stage;

@@ -43,7 +43,8 @@ pub(crate) struct Plan {
     /// Seconds for which the leader is measured, without and with an open console.
     #[arg(long, default_value_t = Self::FULL.rest, value_parser = clap::value_parser!(u64).range(1..))]
     rest: u64,
-    /// Afterwards, keep the cluster for this many seconds to look at its console, and as long with a lost host.
+    /// Afterwards, keep the cluster for this many seconds to look at its console, and as long with a lost
+    /// host.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     linger: u64,
 }
@@ -146,8 +147,8 @@ fn measure(metas: &Metas, plan: Plan, replica: &Bytes) -> io::Result<Vec<Row>> {
     ])
 }
 
-/// Times autopilot's rounds, when the cluster has the wanted shape and when half of its shards are to be drained.
-/// Autopilot is paused, so it plans as usual but takes no step, which stand-ins could not follow.
+/// Times autopilot's rounds, when the cluster has the wanted shape and when half of its shards are to be
+/// drained. Autopilot is paused, so it plans as usual but takes no step, which stand-ins could not follow.
 fn planning_rounds(metas: &Metas, plan: Plan, shards: u32) -> io::Result<Vec<Row>> {
     let change = |switch: Switch, shards| {
         let (replicas, meta_servers) = (Some(1), Some(3));

@@ -255,9 +255,9 @@ impl Controller {
         // Hundreds of rounds must not delay heartbeats.
         let preview = tokio::task::spawn_blocking(move || Forecast { topology, facts }.run()).await;
         let preview = preview.map_err(|why| Status::unavailable(why.to_string()))?;
-        let is_cut_off = !preview.end.steps.is_empty();
+        let has_more_steps = !preview.end.steps.is_empty();
         Ok(v1::AutopilotStatus {
-            is_cut_off,
+            has_more_steps,
             ..status::message(revision, &preview.end, preview.steps.iter())
         })
     }

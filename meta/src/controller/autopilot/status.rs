@@ -21,6 +21,6 @@ pub(super) fn message<'a>(
         obstacles: plan.obstacles.iter().take(ENTRIES_MAX).map(obstacle).collect(),
         unused: plan.unused.iter().map(|node| node.0.to_vec().into()).collect(),
         has_shape: plan.has_shape,
-        is_cut_off: false,
+        has_more_steps: false,
     }
 }

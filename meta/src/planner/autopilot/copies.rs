@@ -5,9 +5,11 @@
 
 use super::round::{Round, natural_order};
 use super::slots;
+use super::spares::Supply;
 use crate::planner::placement::Overlap;
 use crate::state::{Action, replicas};
 use capstan_proto::topology::{FailureDomain, NodeRow, ShardRow};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -145,10 +147,8 @@ fn report_shortage<'a>(round: &mut Round<'a>, unfilled: &[(&'a ShardRow, usize)]
     };
     let can_empty = !slots::receivers(round).is_empty();
     let is_freed = |row: &NodeRow| !round.is_retiring(row) && !round.is_down(row);
-    let has_surplus =
-        |shard: &&'a ShardRow| kept(round, shard).len() > 1 + round.topology.wanted_replicas(shard);
     if can_empty && round.ending.iter().flat_map(|shard| round.members(shard)).any(is_freed)
-        || round.staying.iter().any(has_surplus)
+        || round.staying.iter().any(|shard| has_surplus(round, shard))
     {
         return round.wait(format!("{what}, until another shard frees a node"));
     }
@@ -192,6 +192,7 @@ fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
     if round.replicas(shard).any(|row| round.is_syncing(row) && !round.is_retiring(row)) {
         return;
     }
+    let supply = Supply::of(round.spares.free());
     let rank = |row: &&'a NodeRow| {
         let others = domains(round.members(shard).filter(|other| other.id != row.id));
         let is_drained = round.topology.drained.contains(&row.id);
@@ -200,6 +201,8 @@ fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
             !is_dependable(row),
             Overlap::of(row.domain(), &others),
             is_drained,
+            // `widen_spares` relies on this.
+            Reverse(supply.at(row)),
             natural_order(row),
         )
     };
@@ -209,6 +212,44 @@ fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
         false => format!("the shard has {} replicas, and needs {wanted}", shard.replicas.len()),
     };
     round.remove_node(row, shard, why);
+}
+
+/// If the spares are too close together for a new shard with `copies` copies, adds one of them to a shard
+/// that can then drop a replica in another zone or on another host. Returns whether it has added that step.
+/// Each such exchange spreads the spares more evenly, so they come to an end.
+pub(super) fn widen_spares(round: &mut Round<'_>, copies: usize) -> bool {
+    let free = round.spares.free().to_vec();
+    let supply = Supply::of(&free);
+    let Some(spare) = free.iter().copied().max_by_key(|row| (supply.at(row), natural_order(row))) else {
+        return false;
+    };
+    let (lacks_zones, lacks_hosts) = supply.is_narrow_for(copies);
+    let others = Vec::from_iter(free.iter().copied().filter(|row| row.id != spare.id));
+    let left = Supply::of(&others);
+    let is_wanted = |replica: &NodeRow| {
+        let (in_zone, on_host) = supply.at(replica);
+        (lacks_zones && in_zone == 0 || lacks_hosts && on_host == 0) && left.at(replica) < left.at(spare)
+    };
+    let is_whole = |shard: &&ShardRow| {
+        round.is_served(shard)
+            && round.replicas(shard).all(|row| round.can_lead(row))
+            && round.spares.suits(spare, shard)
+    };
+    let can_exchange = |shard: &&ShardRow| {
+        round.replicas(shard).filter(|replica| is_wanted(replica)).any(|replica| {
+            let kept = domains(round.members(shard).filter(|other| other.id != replica.id));
+            Overlap::of(spare.domain(), &kept) <= Overlap::of(replica.domain(), &kept)
+        })
+    };
+    let Some(shard) = round.staying.iter().copied().filter(is_whole).find(can_exchange) else { return false };
+    let why = "that frees a node elsewhere, so that the copies of the next shard are apart".to_owned();
+    push_addition(round, spare, shard, why);
+    true
+}
+
+/// Returns whether `shard` has more replicas than it needs, so that it is about to free a node.
+pub(super) fn has_surplus<'a>(round: &Round<'a>, shard: &'a ShardRow) -> bool {
+    kept(round, shard).len() > 1 + round.topology.wanted_replicas(shard)
 }
 
 /// Adds a spare to one shard if that can then drop a replica which shares a zone or a host with another copy.

@@ -1,5 +1,6 @@
 //! Creates shards on spare nodes, and removes the shards that have been emptied.
 
+use super::copies;
 use super::round::Round;
 use crate::planner::placement::Overlap;
 use crate::state::Action;
@@ -24,6 +25,10 @@ pub(super) fn create(round: &mut Round<'_>) -> bool {
     if round.replicas_owed > 0 {
         return can_create;
     }
+    if round.staying.iter().any(|shard| copies::has_surplus(round, shard)) {
+        round.wait(format!("{what}, until another shard frees a node"));
+        return true;
+    }
     // With all new nodes at hand, the copies can be placed best. So give the others time to start.
     let is_quiet = round.facts.quiet_for >= round.autopilot.settle_time();
     if lacking > 0 && !is_quiet {
@@ -32,6 +37,9 @@ pub(super) fn create(round: &mut Round<'_>) -> bool {
     }
     if lacking > 0 {
         round.obstacle(format!("{what}, and too few spare nodes"), round.spares.remedy(lacking, false));
+    }
+    if can_create && copies::widen_spares(round, nodes_per_shard) {
+        return true;
     }
     let mut primaries: BTreeMap<&str, usize> = BTreeMap::new();
     for primary in round.staying.iter().filter_map(|shard| round.topology.nodes.get(&shard.primary)) {

@@ -19,6 +19,35 @@ pub(super) struct Spares<'a> {
     with_keys: usize,
 }
 
+/// The number of free spares in each zone and on each host.
+pub(super) struct Supply<'a> {
+    zones: BTreeMap<&'a str, usize>,
+    hosts: BTreeMap<&'a str, usize>,
+}
+
+impl<'a> Supply<'a> {
+    pub(super) fn of(spares: &[&'a NodeRow]) -> Self {
+        let mut supply = Self { zones: BTreeMap::new(), hosts: BTreeMap::new() };
+        for FailureDomain { zone, host } in spares.iter().map(|row| row.domain()) {
+            *supply.zones.entry(zone).or_default() += 1;
+            *supply.hosts.entry(host).or_default() += 1;
+        }
+        supply
+    }
+
+    /// Returns the number of spares in the zone of `row`, and on its host.
+    pub(super) fn at(&self, row: &NodeRow) -> (usize, usize) {
+        let FailureDomain { zone, host } = row.domain();
+        (self.zones.get(zone).copied().unwrap_or_default(), self.hosts.get(host).copied().unwrap_or_default())
+    }
+
+    /// Returns whether the spares are in too few zones for `copies` copies, and whether they are on too few
+    /// hosts.
+    pub(super) fn is_narrow_for(&self, copies: usize) -> (bool, bool) {
+        (self.zones.len() < copies, self.hosts.len() < copies)
+    }
+}
+
 impl<'a> Spares<'a> {
     pub(super) fn new(topology: &'a Topology, facts: &'a Facts) -> Self {
         let is_down = |row: &&NodeRow| facts.node(row.id).down_for.is_some();
@@ -83,15 +112,8 @@ impl<'a> Spares<'a> {
         overlap: impl Fn(&NodeRow) -> Overlap,
         load: impl Fn(&NodeRow) -> usize,
     ) -> Option<&'a NodeRow> {
-        let (mut zones, mut hosts) = (BTreeMap::<&str, usize>::new(), BTreeMap::<&str, usize>::new());
-        for FailureDomain { zone, host } in self.free.iter().map(|row| row.domain()) {
-            *zones.entry(zone).or_default() += 1;
-            *hosts.entry(host).or_default() += 1;
-        }
-        let rank = |row: &'a NodeRow| {
-            let plenty = (zones.get(row.domain().zone), hosts.get(row.domain().host));
-            (overlap(row), Reverse(plenty), load(row), natural_order(row))
-        };
+        let supply = Supply::of(&self.free);
+        let rank = |row: &'a NodeRow| (overlap(row), Reverse(supply.at(row)), load(row), natural_order(row));
         let suits = |index: &usize| shard.is_none_or(|shard| self.suits(self.free[*index], shard));
         let best = (0..self.free.len()).filter(suits).min_by_key(|index| rank(self.free[*index]))?;
         Some(self.free.swap_remove(best))

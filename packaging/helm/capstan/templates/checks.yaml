@@ -1,5 +1,5 @@
 {{- /* Refuses values that the schema cannot judge. This file renders nothing. */ -}}
-{{- $owned := list "port" "tls-port" "bind" "dir" "meta" "secret-file" "metrics-port" "metrics-tls" "physical-host" "zone"
+{{- $owned := list "port" "tls-port" "bind" "dir" "meta" "secret-file" "metrics-port" "metrics-tls" "physical-host" "zone" "availability-zone"
   "tls-cluster" "tls-cert-file" "tls-key-file" "tls-ca-cert-file" "tls-auth-clients"
   "cluster-announce-hostname" "cluster-preferred-endpoint-type" "write-safety" -}}
 {{- range $name := concat (keys .Values.nodeSettings) (keys .Values.clusterSettings) -}}
@@ -8,6 +8,10 @@
   {{- else if has $name (list "requirepass" "masterauth" "user") -}}
     {{- fail (printf "%s would show a password in the manifests: use auth.existingSecret, or extraEnv with a secretKeyRef" $name) -}}
   {{- end -}}
+{{- end -}}
+
+{{- if regexMatch "(?i)^[0-9.]+[kmgt]i$" (get .Values.nodeSettings "maxmemory" | toString) -}}
+  {{- fail "nodeSettings.maxmemory takes the units of redis.conf: write 1gb instead of 1Gi, or a percentage" -}}
 {{- end -}}
 
 {{- $inSync := get .Values.clusterSettings "min-in-sync" | toString | default "1" | int -}}

@@ -38,8 +38,8 @@ impl Draft {
         }
     }
 
-    /// Appends `payload` as one block to the file at `index`, in the order given to `open`. Returns the file's
-    /// updated size and checksum.
+    /// Appends `payload` as one block to the file at `index`, in the order given to `open`. Returns the
+    /// file's updated size and checksum.
     pub(super) async fn append(&mut self, index: usize, payload: &[u8]) -> Result<Tally, Ended> {
         if !payload.is_empty() {
             let sum = match &mut self.target {

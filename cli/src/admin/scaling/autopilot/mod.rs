@@ -117,12 +117,15 @@ async fn set(client: &mut Client, flags: &ShapeArgs, args: &AutopilotArgs) -> Re
     let after = change.applied_to(&view.topology).map_err(Ended::refused)?;
     let Shape { shards, replicas, meta_servers } = after.shape;
     let is_lower = shards < before.shards || replicas < before.replicas || meta_servers < before.meta_servers;
-    if is_lower && !view.topology.shards.is_empty() {
-        prompt::confirm(
-            args.confirm_options(),
-            &format!("Reduce the cluster from {before} to {}?", after.shape),
-        )
-        .await?;
+    let reduction = (is_lower && !view.topology.shards.is_empty())
+        .then(|| format!("Reduce the cluster from {before} to {}?", after.shape));
+    // `--keep` accepts unknown hosts, so a mistyped name retires the host that it was meant to keep.
+    let retired = Vec::from_iter(after.retiring.iter().map(|node| view.address(*node)));
+    let retirement =
+        (!flags.keep.is_empty() && !retired.is_empty()).then(|| format!("Retire {}?", retired.join(", ")));
+    let questions = Vec::from_iter(reduction.into_iter().chain(retirement));
+    if !questions.is_empty() {
+        prompt::confirm(args.confirm_options(), &output::printable(&questions.join(" "))).await?;
     }
     let description = match after.mode {
         Mode::On | Mode::Off => format!("autopilot is on, for {}", after.shape),
@@ -152,7 +155,8 @@ async fn send(
     wait(client, args).await
 }
 
-/// Waits until the cluster has reached the goal of `--until`, also through elections and outages of the meta group.
+/// Waits until the cluster has reached the goal of `--until`, also through elections and outages of the meta
+/// group.
 async fn wait(client: &mut Client, args: &AutopilotArgs) -> Result<Ended, Ended> {
     let (clock, mut progress) = (Env::real().clock, StatusLines::new(args.options.json));
     let deadline = clock.boot().after(Duration::from_secs(args.wait.unwrap_or_default()));

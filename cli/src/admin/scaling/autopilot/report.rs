@@ -80,7 +80,7 @@ impl Report {
             replace_after_ms: autopilot.replace_after.as_millis() as u64,
             retiring: retiring.map(|node| view.address(*node)).collect(),
             has_shape: status.has_shape,
-            more_steps: status.is_cut_off,
+            more_steps: status.has_more_steps,
             obstacles: obstacles(&status).collect(),
             may_stop: unused.map(|node| view.address(node)).collect(),
             steps: status

@@ -201,8 +201,8 @@ fn revive_shards(plan: &mut Plan<'_>, free: &mut Vec<&NodeRow>) {
     }
 }
 
-/// Gives each shard without a replica an unassigned node, in another zone or on another host if possible, and then removes
-/// the shard's lost nodes.
+/// Gives each shard without a replica an unassigned node, in another zone or on another host if possible, and
+/// then removes the shard's lost nodes.
 fn replace_lost_nodes(plan: &mut Plan<'_>, mut free: Vec<&NodeRow>) {
     let (view, topology) = (plan.view, &plan.view.topology);
     for shard in view.shards() {

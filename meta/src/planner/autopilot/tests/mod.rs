@@ -115,6 +115,22 @@ fn growing_and_shrinking_frees_exactly_the_retiring_nodes() {
 }
 
 #[test]
+fn shard_that_is_added_with_one_new_host_or_zone_has_its_copies_apart() {
+    for (old, new) in [
+        (THREE_HOSTS, "d:1 d:2"),
+        ("x/a:1 x/a:2 y/b:1 y/b:2 z/c:1 z/c:2", "x/d:1 x/d:2"),
+        ("x/a:1 x/a:2 y/b:1 y/b:2 z/c:1 z/c:2", "w/d:1 w/e:1"),
+    ] {
+        let mut cluster = Cluster::formed(old, 3, 1);
+        let apart = cluster.overlaps()[0];
+        cluster.start(new);
+        cluster.aim().shape.shards = 4;
+        cluster.converge();
+        assert_eq!((cluster.overlaps(), cluster.slot_counts()), (vec![apart; 4], vec![4096; 4]), "{new}");
+    }
+}
+
+#[test]
 fn shard_is_not_removed_unless_its_keys_fit_without_eviction() {
     let mut cluster = three_shards();
     for address in THREE_HOSTS.split(' ') {

@@ -28,8 +28,8 @@ impl Download {
         Self { object, bytes, requested: 0, ahead: JoinSet::new(), buffer: Vec::new(), start: 0 }
     }
 
-    /// Returns the next block with its header, unchecked. It is incomplete if the object ends first, or if the
-    /// header claims more than `longest` bytes.
+    /// Returns the next block with its header, unchecked. It is incomplete if the object ends first, or if
+    /// the header claims more than `longest` bytes.
     pub(crate) async fn next_block(&mut self, longest: u64) -> Result<&[u8], Ended> {
         self.fill(BLOCK_HEADER_BYTES).await?;
         let claimed = self.buffer[self.start..].first_chunk().map(|length| u64::from_le_bytes(*length));

@@ -23,8 +23,8 @@ const CONCURRENT_PARTS: usize = 4;
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NOT_EMPTY: &str = "it is not empty: give each backup its own prefix";
 
-/// Returns the size of a file's part with this index. S3 takes 10,000 parts, so the later ones are larger, and
-/// a file can have 1 TB. The first 4,000 are equal, because some servers demand that.
+/// Returns the size of a file's part with this index. S3 takes 10,000 parts, so the later ones are larger,
+/// and a file can have 1 TB. The first 4,000 are equal, because some servers demand that.
 pub(super) fn part_bytes(index: usize) -> usize {
     PART_BYTES << (index / 1000).saturating_sub(3).min(6)
 }

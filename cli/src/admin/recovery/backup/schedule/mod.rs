@@ -73,7 +73,7 @@ async fn prepare(args: &ScheduleArgs, options: &AdminOptions) -> Result<Series, 
     })?;
     record::schedule(&mut client, Duration::from_secs(args.every)).await;
     let destination = Folder::open(&args.destination).await?;
-    Ok(Series { destination, group: group.to_string() })
+    Ok(Series { destination, group: group.to_string(), interval_seconds: args.every })
 }
 
 /// Takes one backup. Older ones are removed only after it has been found complete in the destination.

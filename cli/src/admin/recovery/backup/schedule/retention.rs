@@ -1,7 +1,7 @@
 //! Decides which scheduled backups to remove, and removes them.
 //!
-//! * A folder belongs to the series only if its name has the cluster's id and a time, and its manifest, if
-//!   any, is of that cluster. `backup create` refuses such names.
+//! * A folder belongs to the series only if its name has the cluster's id, the schedule's interval and a
+//!   time, and its manifest, if any, is of that cluster. `backup create` refuses such names.
 //! * A run removes only backups that began before its own complete one. So the newest good backup survives
 //!   any number of concurrent runs.
 //! * Only the files that a backup consists of are removed, the manifest or marker last. After an interruption
@@ -23,11 +23,13 @@ const NAME_PREFIX: &str = "scheduled-";
 /// How many characters of the meta group's id a name has.
 const GROUP_CHARS: usize = 12;
 
-/// The scheduled backups of one cluster in one destination.
+/// The backups of one cluster in one destination, at one interval. So a daily and a weekly schedule can share
+/// a destination.
 pub(super) struct Series {
     pub(super) destination: Folder,
     /// The id of the cluster's meta group.
     pub(super) group: String,
+    pub(super) interval_seconds: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,16 +40,19 @@ enum Condition {
     Unfinished,
 }
 
-fn name(group: &str, began: UnixMs) -> String {
+fn name(group: &str, interval_seconds: u64, began: UnixMs) -> String {
     let group = group.get(..GROUP_CHARS).unwrap_or(group);
-    format!("{NAME_PREFIX}{group}-{}", output::time(began.0).replace(':', ""))
+    format!("{NAME_PREFIX}{group}-{interval_seconds}s-{}", output::time(began.0).replace(':', ""))
 }
 
-/// Returns the part of the group's id and the time in the name of a scheduled backup.
-fn parse_name(text: &str) -> Option<(&str, UnixMs)> {
-    let (group, time) = text.strip_prefix(NAME_PREFIX)?.split_once('-')?;
+/// Returns the part of the group's id, the interval in seconds and the time in the name of a scheduled
+/// backup.
+fn parse_name(text: &str) -> Option<(&str, u64, UnixMs)> {
+    let (group, rest) = text.strip_prefix(NAME_PREFIX)?.split_once('-')?;
+    let (interval, time) = rest.split_once("s-")?;
+    let interval = interval.parse().ok()?;
     let began = crate::time::parse(&format!("{}Z", DateTime::strptime("%Y-%m-%dT%H%M%S%.fZ", time).ok()?))?;
-    (group.len() == GROUP_CHARS && name(group, began) == text).then_some((group, began))
+    (group.len() == GROUP_CHARS && name(group, interval, began) == text).then_some((group, interval, began))
 }
 
 /// Returns whether a schedule could take a backup with this name for its own.
@@ -58,7 +63,7 @@ pub(crate) fn is_reserved_name(name: &str) -> bool {
 impl Series {
     /// Returns the folder of the backup that begins at `began`.
     pub(super) fn folder(&self, began: UnixMs) -> Folder {
-        self.destination.join(&name(&self.group, began))
+        self.destination.join(&name(&self.group, self.interval_seconds, began))
     }
 
     /// Returns whether a schedule of this cluster could have written `manifest`.
@@ -69,8 +74,11 @@ impl Series {
     /// Returns the times in the names of the series' folders, newest first.
     async fn times(&self) -> Result<Vec<UnixMs>, Ended> {
         let names = self.destination.entries().await?.folders;
-        let ours = names.iter().filter_map(|it| parse_name(it)).filter(|(id, _)| self.group.starts_with(id));
-        Ok(ours.map(|(_, began)| began).rev().collect())
+        let ours = names
+            .iter()
+            .filter_map(|it| parse_name(it))
+            .filter(|(id, interval, _)| self.group.starts_with(id) && *interval == self.interval_seconds);
+        Ok(ours.map(|(.., began)| began).rev().collect())
     }
 
     /// Returns the condition of a backup and its files in the order of removal, or `None` if `folder` cannot

@@ -11,10 +11,14 @@ use capstan_proto::settings::UNFINISHED_RESTORE;
 use capstan_proto::topology::{Row, Topology};
 use std::time::Duration;
 
+fn daily(destination: Folder) -> Series {
+    Series { destination, group: GROUP.to_owned(), interval_seconds: 86_400 }
+}
+
 async fn in_both(test: impl AsyncFn(Series)) {
     let dir = tempfile::tempdir().expect("a directory");
     for destination in [Folder::Directory(dir.path().to_owned()), Folder::Bucket(Prefix::in_memory())] {
-        test(Series { destination, group: GROUP.to_owned() }).await;
+        test(daily(destination)).await;
     }
 }
 
@@ -82,13 +86,15 @@ async fn retention_leaves_everything_that_the_schedule_did_not_write() {
     in_both(async |series| {
         take(&series, &[1, 9]).await;
         let at = |time| series.folder(UnixMs(time));
-        let other = Series { destination: series.destination.clone(), group: "f".repeat(32) };
+        let other = Series { group: "f".repeat(32), ..daily(series.destination.clone()) };
+        let weekly = Series { interval_seconds: 7 * 86_400, ..daily(series.destination.clone()) };
         let copy = series.destination.join(&format!("{}.keep", at(1).name()));
         let foreign = [
             (series.destination.join("monday"), GROUP),
             (copy, GROUP),
             (at(1).join("until-1970-01-01T000000.002Z"), GROUP),
             (other.folder(UnixMs(1)), other.group.as_str()),
+            (weekly.folder(UnixMs(1)), GROUP),
             // A cluster whose id starts like ours.
             (at(2), "0123456789abcdef0123456789abffff"),
         ];
@@ -124,7 +130,7 @@ async fn unfinished_backup_is_removed_only_once_no_run_can_be_writing_it() {
 #[tokio::test]
 async fn retention_does_not_follow_a_link() {
     let dir = tempfile::tempdir().expect("a directory");
-    let series = Series { destination: Folder::Directory(dir.path().to_owned()), group: GROUP.to_owned() };
+    let series = daily(Folder::Directory(dir.path().to_owned()));
     backup(&series.destination.join("archived"), GROUP, &[]).await;
     std::os::unix::fs::symlink("archived", series.folder(UnixMs(1)).to_string()).unwrap();
     take(&series, &[2]).await;
@@ -133,7 +139,7 @@ async fn retention_does_not_follow_a_link() {
 
 #[tokio::test]
 async fn backup_during_an_unfinished_restore_replaces_no_other() {
-    let series = Series { destination: Folder::Bucket(Prefix::in_memory()), group: GROUP.to_owned() };
+    let series = daily(Folder::Bucket(Prefix::in_memory()));
     let mut manifest = backup(&series.destination, GROUP, &[]).await;
     assert_eq!(reason_to_keep_all(&manifest, &series), None);
     let mut state = Topology::default();
@@ -145,10 +151,12 @@ async fn backup_during_an_unfinished_restore_replaces_no_other() {
 
 #[test]
 fn only_exact_names_of_scheduled_backups_are_reserved() {
-    assert!(is_reserved_name("scheduled-0123456789ab-2026-11-24T140259.000Z"));
-    for name in
-        ["scheduled-monday", "scheduled-0123456789ab-2026-11-24T140259Z", "scheduled--2026-11-24T140259.000Z"]
-    {
+    assert!(is_reserved_name("scheduled-0123456789ab-86400s-2026-11-24T140259.000Z"));
+    for name in [
+        "scheduled-monday",
+        "scheduled-0123456789ab-86400s-2026-11-24T140259Z",
+        "scheduled--86400s-2026-11-24T140259.000Z",
+    ] {
         assert!(!is_reserved_name(name), "{name}");
     }
 }
