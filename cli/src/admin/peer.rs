@@ -6,8 +6,10 @@ use super::client::Client;
 use super::view::{View, address};
 use crate::args::options::AdminOptions;
 use crate::output::Ended;
+use crate::progress::StatusLines;
 use crate::secret;
 use capstan_node::backup::wire::{Greeting, Link};
+use capstan_proto::autopilot::Mode;
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
@@ -23,6 +25,8 @@ pub(super) use capstan_node::config::PEER_PORT_OFFSET;
 pub(super) use capstan_node::log::Frame;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// If autopilot begins no migration for this long, its rebalancing is blocked or waits for something.
+const MIGRATION_GAP_MAX: Duration = Duration::from_secs(3);
 
 /// A connection to one data node.
 pub(super) struct Peer {
@@ -106,6 +110,7 @@ pub(super) async fn primaries(options: &AdminOptions, view: &View) -> Result<Vec
 /// current cluster state. Returns that state. After the timeout, it accepts primaries with an older state,
 /// and fails if another condition is not met.
 pub(super) async fn wait_until_stable(client: &mut Client, options: &AdminOptions) -> Result<View, Ended> {
+    wait_for_rebalancing(client, options).await?;
     let until = RealClock.boot().after(Duration::from_secs(options.timeout));
     loop {
         let view = View::fetch(client).await?;
@@ -120,6 +125,28 @@ pub(super) async fn wait_until_stable(client: &mut Client, options: &AdminOption
             Some(why) if is_late => return Err(Ended::refused(why)),
             Some(_) | None => tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await,
         }
+    }
+}
+
+/// Waits while autopilot moves slots, without a time limit: the gaps between its migrations are too short for
+/// any work, and it cancels one that stalls.
+async fn wait_for_rebalancing(client: &mut Client, options: &AdminOptions) -> Result<(), Ended> {
+    let (mut progress, mut last_migration, mut last_moved) =
+        (StatusLines::new(options.json), None, RealClock.boot());
+    loop {
+        let view = View::fetch(client).await?;
+        let autopilot = &view.topology.autopilot;
+        let is_moving = autopilot.migration.is_some_and(|id| view.topology.migrations.contains_key(&id));
+        if std::mem::replace(&mut last_migration, autopilot.migration) != autopilot.migration || is_moving {
+            last_moved = RealClock.boot();
+        }
+        let has_stopped = RealClock.boot().since(last_moved) > MIGRATION_GAP_MAX;
+        if autopilot.mode != Mode::On || !autopilot.is_rebalancing || has_stopped {
+            return Ok(());
+        }
+        progress
+            .print("waiting until autopilot has moved the slots; `capstan autopilot pause` ends the wait");
+        tokio::time::sleep(view.poll_delay(POLL_INTERVAL)).await;
     }
 }
 

@@ -80,7 +80,11 @@ fn four_machines_shrink_and_grow_under_writes_and_replace_a_lost_one_by_their_sp
     assert_eq!(shard_count(&machines), 3);
     counting.noticed_nothing();
 
-    reach(&machines, &["--shards", "4"]);
+    // A backup waits for all of autopilot's migrations, instead of failing at each.
+    machines.does(&["autopilot", "set", "--shards", "4"]);
+    assert!(wait_until(LIMIT, || shard_count(&machines) == 4));
+    machines.does(&["backup", "create", &machines.path("backup").display().to_string()]);
+    machines.does(&["autopilot", "--wait", "120"]);
     assert_eq!(shard_count(&machines), 4);
     counting.noticed_nothing();
 

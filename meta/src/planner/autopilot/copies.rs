@@ -23,6 +23,8 @@ pub(super) fn plan(round: &mut Round<'_>) {
     let mut shards = round.staying.clone();
     shards.sort_by_cached_key(|shard| round.replicas(shard).filter(|row| round.is_ready(row)).count());
     let mut unfilled = Vec::new();
+    let incomplete = shards.iter().find(|shard| missing_replicas(round, shard) > 0);
+    let awaiting_replica = incomplete.map(|shard| domains(kept(round, shard))).unwrap_or_default();
     for shard in shards {
         let missing = missing_replicas(round, shard);
         round.replicas_owed += missing;
@@ -39,7 +41,7 @@ pub(super) fn plan(round: &mut Round<'_>) {
         match round.members(shard).next().filter(|primary| round.is_retiring(primary)) {
             Some(primary) if missing == 0 => retire_primary(round, shard, primary),
             Some(_) => {}
-            None => remove_surplus(round, shard),
+            None => remove_surplus(round, shard, &awaiting_replica),
         }
     }
     report_shortage(round, &unfilled);
@@ -168,12 +170,18 @@ fn retire_primary<'a>(round: &mut Round<'a>, shard: &'a ShardRow, primary: &Node
     let is_stable = replicas::is_stable(round.topology, shard);
     match round.replicas(shard).find(|row| is_stable && round.can_lead(row)) {
         Some(successor) => round.hand_over(shard, successor, why),
+        None if round.replicas(shard).any(|row| round.is_ready(row) && !round.matches_primary(row)) => round
+            .obstacle(
+                format!("{why}, and a replica of shard {} has too little memory or no WAL", shard.number),
+                "give it the maxmemory and appendonly settings of the shard's primary",
+            ),
         None => round.wait(format!("{why}, and no replica of shard {} can take over yet", shard.number)),
     }
 }
 
-/// Adds the step that removes a replica which `shard` does not need.
-fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
+/// Adds the step that removes a replica which `shard` does not need. Among equals it frees the one that is
+/// furthest from `awaiting_replica`, the copies of the shard that will take it.
+fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow, awaiting_replica: &[FailureDomain<'_>]) {
     let wanted = round.topology.wanted_replicas(shard);
     let is_dependable = |row: &&NodeRow| {
         round.is_ready(row) && !round.is_retiring(row) && !round.facts.node(row.id).is_unreliable
@@ -199,8 +207,10 @@ fn remove_surplus<'a>(round: &mut Round<'a>, shard: &'a ShardRow) {
         (
             round.is_retiring(row),
             !is_dependable(row),
+            !round.matches_primary(row),
             Overlap::of(row.domain(), &others),
             is_drained,
+            Reverse(Overlap::of(row.domain(), awaiting_replica)),
             // `widen_spares` relies on this.
             Reverse(supply.at(row)),
             natural_order(row),

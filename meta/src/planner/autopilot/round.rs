@@ -232,9 +232,16 @@ impl<'a> Round<'a> {
         self.autopilot.retiring.contains(&row.id)
     }
 
+    /// Returns whether `replica` would neither evict keys nor lack its shard's WAL if it were the primary.
+    pub(super) fn matches_primary(&self, replica: &NodeRow) -> bool {
+        let shard = replica.shard.and_then(|id| self.topology.shards.get(&id));
+        shard.is_some_and(|shard| self.spares.suits(replica, shard))
+    }
+
     /// Returns whether `replica` may become the primary.
     pub(super) fn can_lead(&self, replica: &NodeRow) -> bool {
         self.is_ready(replica)
+            && self.matches_primary(replica)
             && !self.is_retiring(replica)
             && !self.facts.node(replica.id).is_unreliable
             && !self.topology.drained.contains(&replica.id)

@@ -115,7 +115,7 @@ fn rebalance(round: &mut Round<'_>) {
         let why = "each shard has its share".to_owned();
         return round.step(Action::EndRebalance, "finish moving slots".to_owned(), why);
     }
-    if !require_room(round, &moves) {
+    if !require_same_protection(round, &moves) || !require_room(round, &moves) {
         return;
     }
     match moves
@@ -167,6 +167,27 @@ fn bytes_per_slot(round: &Round<'_>, shard: &ShardRow) -> u64 {
     round.facts.node(shard.primary).memory_bytes.div_ceil(round.slot_count(shard).max(1).into())
 }
 
+/// Returns whether every target has a WAL and is strict wherever its source is. If one is not, adds that to
+/// the plan.
+fn require_same_protection<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
+    let weakness = |&Move { source, target, .. }: &Move<'a>| {
+        let is_durable = |node| round.facts.node(node).is_durable;
+        let volatile = round.members(target).find(|row| !round.is_down(row) && !is_durable(row.id));
+        let (from, to) = (source.number, target.number);
+        if let Some(row) = volatile.filter(|_| is_durable(source.primary)) {
+            let what = format!("shard {from} has a WAL, and {} of shard {to} has none", round.address(row));
+            return Some((what, "set `appendonly yes` on that node"));
+        }
+        let what =
+            || format!("shard {from} is strict, and shard {to}, which is to get slots from it, is not");
+        (round.topology.is_strict(source) && !round.topology.is_strict(target))
+            .then(|| (what(), "give both the same write-safety with `capstan settings set`"))
+    };
+    let Some((what, remedy)) = moves.iter().find_map(weakness) else { return true };
+    round.obstacle(what, remedy);
+    false
+}
+
 /// Returns whether every target has room for all the keys that it is to get. If one has not, adds that to the
 /// plan: a removal that could not be finished is not begun.
 fn require_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
@@ -186,7 +207,11 @@ fn require_room<'a>(round: &mut Round<'a>, moves: &[Move<'a>]) -> bool {
     let (needed_mib, room_mib) = (needed.div_ceil(1 << 20), room >> 20);
     round.obstacle(
         format!("shard {number} needs {needed_mib} MiB for its new slots, and has {room_mib} MiB without eviction"),
-        "raise maxmemory on its nodes, delete keys, or keep more shards with `capstan autopilot set --shards N`",
+        match round.ending.is_empty() {
+            true => "raise maxmemory on its nodes; for a cache that may evict, run `capstan rebalance`, and then \
+                     `capstan autopilot resume`",
+            false => "raise maxmemory on its nodes, delete keys, or keep more shards with `capstan autopilot set --shards N`",
+        },
     );
     false
 }

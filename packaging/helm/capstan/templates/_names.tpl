@@ -22,6 +22,12 @@ helm.sh/chart: capstan-{{ (first .).Chart.Version | replace "+" "_" }}
 {{ mul .Values.shards (add1 .Values.replicas) }}
 {{- end }}
 
+{{/* The number of replicas without which a shard refuses writes. */}}
+{{- define "capstan.replicasForWrites" -}}
+{{- $inSync := get .Values.clusterSettings "min-in-sync" | toString | default "1" | int -}}
+{{ max (ternary $inSync 0 (eq .Values.writeSafety "strict")) (get .Values.clusterSettings "min-replicas-to-write" | int) }}
+{{- end }}
+
 {{/* The domain of the namespace's Services. */}}
 {{- define "capstan.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}

@@ -14,9 +14,17 @@
   {{- fail "nodeSettings.maxmemory takes the units of redis.conf: write 1gb instead of 1Gi, or a percentage" -}}
 {{- end -}}
 
-{{- $inSync := get .Values.clusterSettings "min-in-sync" | toString | default "1" | int -}}
-{{- if and (eq .Values.writeSafety "strict") (lt (int .Values.replicas) $inSync) -}}
-  {{- fail (printf "with writeSafety strict, writes need %d replicas in sync: raise replicas, or lower clusterSettings.min-in-sync" $inSync) -}}
+{{- $forWrites := include "capstan.replicasForWrites" . | int -}}
+{{- if lt (int .Values.replicas) $forWrites -}}
+  {{- fail (printf "writes need %d replicas: raise replicas, or lower min-in-sync or min-replicas-to-write in clusterSettings" $forWrites) -}}
+{{- end -}}
+
+{{- /* The Job that empties pods runs before the settings change, so it is bound by the installed ones. */ -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-data" (include "capstan.name" .)) -}}
+  {{- $needed := dig "metadata" "annotations" "capstan/replicas-for-writes" "0" . | int -}}
+  {{- if and (lt (int $.Values.replicas) $needed) (gt (int .spec.replicas) (int (include "capstan.dataPods" $))) -}}
+    {{- fail (printf "writes need %d replicas with the installed settings: change those in one upgrade, and lower replicas in the next" $needed) -}}
+  {{- end -}}
 {{- end -}}
 
 {{- if and .Values.backup.enabled (not .Values.backup.url) -}}

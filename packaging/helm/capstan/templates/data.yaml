@@ -6,6 +6,8 @@ metadata:
   name: {{ $name }}-data
   labels:
     {{- include "capstan.labels" (list . "data") | nindent 4 }}
+  annotations:
+    capstan/replicas-for-writes: {{ include "capstan.replicasForWrites" . | quote }}
 spec:
   serviceName: {{ $name }}-data
   replicas: {{ include "capstan.dataPods" . }}

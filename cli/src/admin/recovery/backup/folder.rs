@@ -72,6 +72,15 @@ impl Folder {
         }
     }
 
+    pub(super) async fn create_empty(&self, name: &str) -> Result<(), Ended> {
+        match self {
+            Self::Directory(path) => {
+                tokio::fs::write(path.join(name), "").await.map_err(error_at(self.join(name)))
+            }
+            Self::Bucket(prefix) => prefix.create(name, "").await.map(drop),
+        }
+    }
+
     /// Removes a file, if it exists.
     pub(super) async fn remove(&self, name: &str) -> Result<(), Ended> {
         match self {

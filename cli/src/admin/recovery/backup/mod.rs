@@ -11,6 +11,7 @@ mod draft;
 #[cfg(test)]
 mod fixtures;
 pub(super) mod folder;
+mod in_use;
 mod libraries;
 mod manifest;
 mod record;

@@ -5,6 +5,7 @@
 //! and its key count matches the manifest.
 
 use super::folder::Folder;
+use super::in_use::InUse;
 use super::manifest::Manifest;
 use super::safety::Safety;
 use super::stored::{self, Reader};
@@ -33,6 +34,7 @@ const ROUND_BYTES: u64 = 16 << 20;
 
 pub(super) async fn run(args: &RestoreArgs, options: &AdminOptions) -> Result<(), Ended> {
     let folder = Folder::open(&args.location).await?;
+    let _in_use = if args.steps.dry_run { None } else { InUse::mark(&folder, RealClock.wall()).await };
     let Some(time) = args.until else { return restore(&folder, args, options).await };
     let view = View::fetch(&mut connect_with_secret(options).await?).await?;
     let built = until::backup(&folder, args.into.as_ref(), time, &view, options).await?;

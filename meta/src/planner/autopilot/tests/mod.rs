@@ -202,6 +202,43 @@ fn spare_with_less_memory_or_no_wal_is_not_used() {
 }
 
 #[test]
+fn replica_that_would_evict_keys_is_not_made_the_primary() {
+    let mut cluster = three_shards();
+    cluster.fail_over(1);
+    for number in 1..=3 {
+        let [primary, replica] = <[String; 2]>::try_from(cluster.members(number)).expect("two nodes");
+        (cluster.facts(&primary).memory_bytes, cluster.facts(&replica).capacity_bytes) = (1000, Some(100));
+    }
+    assert!(cluster.converge().is_empty());
+    cluster.start("d:1");
+    cluster.aim().retiring = [cluster.shard(1).primary].into();
+    cluster.facts("d:1").capacity_bytes = Some(1000);
+    assert!(cluster.converge().contains(&"make d:1 the primary of shard 1".to_owned()));
+}
+
+#[test]
+fn slots_do_not_move_to_nodes_without_the_wal_that_they_have() {
+    let mut cluster = Cluster::formed("a:1 b:1", 1, 1);
+    ["a:1", "b:1"].into_iter().for_each(|node| cluster.facts(node).is_durable = true);
+    cluster.start("c:1 d:1");
+    cluster.aim().shape.shards = 2;
+    cluster.0.run();
+    assert!(cluster.obstacle().contains("shard 1 has a WAL, and") && cluster.slot_counts() == [0, 16384]);
+    ["c:1", "d:1"].into_iter().for_each(|node| cluster.facts(node).is_durable = true);
+    cluster.converge();
+}
+
+#[test]
+fn copies_stay_on_different_hosts_when_the_number_of_replicas_falls() {
+    let nodes = Vec::from_iter((0..9).map(|number| format!("h{}:{}", number % 3, number + 1)));
+    let mut cluster = Cluster::formed(&nodes.join(" "), 3, 2);
+    cluster.aim().retiring = nodes[6..].iter().map(|node| cluster.id(node)).collect();
+    cluster.aim().shape.replicas = 1;
+    cluster.converge();
+    assert!(cluster.overlaps().iter().all(|overlap| overlap.on_host == 0), "{:?}", cluster.overlaps());
+}
+
+#[test]
 fn node_that_runs_but_never_gets_ready_is_reported() {
     for (index, expected) in [(0, "although its primary"), (1, "does not get in sync")] {
         let mut cluster = three_shards();

@@ -4,10 +4,12 @@
 //!   time, and its manifest, if any, is of that cluster. `backup create` refuses such names.
 //! * A run removes only backups that began before its own complete one. So the newest good backup survives
 //!   any number of concurrent runs.
+//! * A backup that a restore has marked as [in use](in_use) stays.
 //! * Only the files that a backup consists of are removed, the manifest or marker last. After an interruption
 //!   the next run finds a damaged backup, and removes the rest.
 
 use crate::admin::recovery::backup::folder::Folder;
+use crate::admin::recovery::backup::in_use;
 use crate::admin::recovery::backup::manifest::Manifest;
 use crate::admin::recovery::backup::stored::{self, MANIFEST, UNFINISHED};
 use crate::output::{self, Ended};
@@ -17,7 +19,8 @@ use std::time::Duration;
 
 /// A scheduled backup is given up after this time.
 pub(super) const WRITE_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
-/// An unfinished backup of this age has no writer any more, even if clocks differ by a day.
+/// An unfinished backup of this age has no writer any more, even if clocks differ by a day. The marker of a
+/// restore expires at the same age.
 pub(super) const ABANDONED_AFTER_MS: u64 = 2 * 1000 * WRITE_TIME_MAX.as_secs();
 const NAME_PREFIX: &str = "scheduled-";
 /// How many characters of the meta group's id a name has.
@@ -93,7 +96,8 @@ impl Series {
         let manifest = stored::read_manifest(folder, &entries).await.ok().filter(|it| self.owns(it))?;
         let is_good = stored::check_sizes(folder, &entries, &manifest).is_ok();
         let shards = manifest.files().map(|(shard, _)| stored::shard_file(shard));
-        let files = shards.chain(marker).chain([MANIFEST.to_owned()]).collect();
+        let uses = entries.files.keys().filter(|name| in_use::marked_at(name).is_some()).cloned();
+        let files = shards.chain(uses).chain(marker).chain([MANIFEST.to_owned()]).collect();
         Some((if is_good { Condition::Good } else { Condition::Damaged }, files))
     }
 
@@ -118,7 +122,8 @@ impl Series {
                 Condition::Good | Condition::Damaged => kept >= keep.max(1),
                 Condition::Unfinished => kept > 0 && own.0 - began.0 > ABANDONED_AFTER_MS,
             };
-            if !is_expired {
+            let mut uses = files.iter().filter_map(|name| in_use::marked_at(name));
+            if !is_expired || uses.any(|marked| own.0.saturating_sub(marked.0) <= ABANDONED_AFTER_MS) {
                 kept += u32::from(condition == Condition::Good);
                 continue;
             }

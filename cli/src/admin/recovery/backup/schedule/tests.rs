@@ -5,6 +5,7 @@ use super::{reason_to_keep_all, remaining};
 use crate::admin::recovery::backup::bucket::Prefix;
 use crate::admin::recovery::backup::fixtures::{GROUP, backup, put};
 use crate::admin::recovery::backup::folder::Folder;
+use crate::admin::recovery::backup::in_use::InUse;
 use crate::admin::recovery::backup::stored;
 use capstan_proto::env::UnixMs;
 use capstan_proto::settings::UNFINISHED_RESTORE;
@@ -123,6 +124,24 @@ async fn unfinished_backup_is_removed_only_once_no_run_can_be_writing_it() {
         take(&series, &[2 + ABANDONED_AFTER_MS]).await;
         assert_eq!(left_after(&series, 2 + ABANDONED_AFTER_MS, 1).await, [1, 2]);
         assert_eq!(files(&series.folder(UnixMs(1))).await, ["shard-1.txt"]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn backup_stays_while_a_restore_reads_it_or_until_the_marker_of_a_killed_one_expires() {
+    in_both(async |series| {
+        take(&series, &[1, 2, 3]).await;
+        let reading = InUse::mark(&series.folder(UnixMs(1)), UnixMs(4)).await;
+        std::mem::forget(InUse::mark(&series.folder(UnixMs(2)), UnixMs(4)).await);
+        take(&series, &[5]).await;
+        assert_eq!(left_after(&series, 5, 1).await, [1, 2, 5]);
+        assert!(stored::manifest(&series.folder(UnixMs(1))).await.is_ok());
+        drop(reading);
+        crate::admin::cleanup::finish().await;
+        assert_eq!(left_after(&series, 5, 1).await, [2, 5]);
+        take(&series, &[5 + ABANDONED_AFTER_MS]).await;
+        assert!(left_after(&series, 5 + ABANDONED_AFTER_MS, 1).await.is_empty());
     })
     .await;
 }
