@@ -90,7 +90,7 @@ fn ten_thousand_parts_hold_a_terabyte() {
 fn mistake_in_the_environment_is_named_without_the_value() {
     let mistakes = [
         ("AWS_SECRET_ACCESS_KEY", "hunter2", "set both"),
-        ("AWS_SESSION_TOKEN", "hunter2\nmore", "AWS_SESSION_TOKEN has"),
+        ("AWS_SESSION_TOKEN", "hunter2\nmore", "AWS_SESSION_TOKEN must"),
         ("AWS_ENDPOINT_URL", "https://id:hunter2@host", "cannot hold credentials"),
         ("AWS_ENDPOINT_URL", "hunter2:9000", "must be a URL"),
         ("AWS_ENDPOINT_URL_S3", "http://hunter2:port", "must be a URL"),
