@@ -137,10 +137,10 @@ async fn walk_all_routes(site: &Site) {
             _ => {}
         }
     }
-    let viewer = "History Members Outcome Past State Usage Watch WhoAmI";
-    let operator = "ChangeMembers History Members Outcome Past Propose Renew State Usage Watch WhoAmI";
-    let owner =
-        "ChangeMembers Credentials History Members Outcome Past Propose Renew State Usage Watch WhoAmI";
+    let viewer = "History Members Outcome Past PreviewAutopilot State Usage Watch WhoAmI";
+    let operator =
+        "ChangeMembers History Members Outcome Past PreviewAutopilot Propose Renew State Usage Watch WhoAmI";
+    let owner = "ChangeMembers Credentials History Members Outcome Past PreviewAutopilot Propose Renew State Usage Watch WhoAmI";
     let strangers = [(None, ""), (Some(Token::draw(&RealRandom).reveal().to_owned()), "")];
     let known = ROLES.into_iter().map(|role| Some(site.token(role))).zip([viewer, operator, owner]);
     for (at, (token, expected)) in strangers.into_iter().chain(known).enumerate() {
