@@ -1,8 +1,8 @@
 //! `capstan backup` (`docs/internals/decisions/0024-a-backup-is-one-instant.md`).
 //!
-//! [`create`] and [`restore`] work in rounds, each a bounded step on every primary's peer port. A backup is a
-//! [`folder`] with a [`manifest`], written as a [`draft`] and read by [`stored`]. This file has `list` and
-//! `verify`, which only read backups.
+//! [`mod@create`] and [`restore`] work in rounds, each a bounded step on every primary's peer port. A backup
+//! is a [`folder`] with a [`manifest`], written as a [`draft`] and read by [`stored`]. This file has `list`
+//! and `verify`, which only read backups.
 
 mod bucket;
 mod create;
