@@ -126,6 +126,11 @@ pub enum ControlError {
         "the meta group that adopted this node does not know its incarnation {0}: it exits, and registers again after the restart"
     )]
     Unknown(Incarnation),
+    /// The meta group removed this node from the cluster state while it was unreachable.
+    #[error(
+        "the meta group has forgotten this node, which had no shard and was unreachable: it exits, and registers again after the restart"
+    )]
+    Forgotten,
     /// A task of the control path stopped unexpectedly.
     #[error("an internal task of the control path has stopped: {0}")]
     TaskStopped(&'static str),
@@ -361,14 +366,17 @@ fn random_token(core: &Control) -> SpawnToken {
 }
 
 /// Waits until the cluster state shows that this incarnation has ended: it lists a later one, marks this one
-/// as dead, or comes from an adopting group that does not know it. This is final, and only a new incarnation
-/// can register.
+/// as dead, no longer lists the node, or comes from an adopting group that does not know it. This is final,
+/// and only a new incarnation can register.
 async fn until_incarnation_ends(
     incarnation: &IncarnationContext,
     registrar: GroupId,
     mut states: tokio::sync::watch::Receiver<Arc<Topology>>,
 ) -> ControlError {
-    let (node, ours) = (incarnation.node, incarnation.id);
+    /// How often a forgotten node looks whether its keys would now survive a restart.
+    const KEYS_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+    let (node, ours, engine) = (incarnation.node, incarnation.id, &incarnation.core.engine);
+    let mut was_listed = false;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let is_adopters = state.group.is_some_and(|group| group != registrar)
@@ -380,7 +388,15 @@ async fn until_incarnation_ends(
             }
             Some((theirs, true)) if theirs == ours => return ControlError::DeclaredLost { node, ours },
             Some((theirs, _)) if is_adopters && theirs != ours => return ControlError::Unknown(ours),
-            Some(_) | None => {}
+            Some((theirs, _)) => was_listed |= theirs == ours,
+            None if was_listed && state.group == Some(registrar) => {
+                if !engine.has_keys() || engine.log.wal().is_on() {
+                    return ControlError::Forgotten;
+                }
+                tokio::time::sleep(KEYS_POLL_INTERVAL).await;
+                continue;
+            }
+            None => {}
         }
         if states.changed().await.is_err() {
             return std::future::pending().await;

@@ -4,7 +4,8 @@ use super::ALL;
 use super::fixture::Machines;
 use crate::nodes::ask;
 use crate::operator::LIMIT;
-use capstan_tests::process::wait_until;
+use capstan_tests::process::{try_signal, wait_until};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -90,6 +91,12 @@ fn four_machines_shrink_and_grow_under_writes_and_replace_a_lost_one_by_their_sp
 
     reach(&machines, &shrink);
     reach(&machines, &["--shards", "3", "--replace-after", "5"]);
+    // Spares that are forgotten while they run register again.
+    let processes = machines.processes(4);
+    for (sent, listed) in [(Signal::STOP, 0), (Signal::CONT, 2)] {
+        processes.iter().for_each(|pid| try_signal(*pid, sent).unwrap_or_default());
+        assert!(wait_until(LIMIT, || machines.nodes_of(4).count() == listed), "{:?}", machines.members());
+    }
     machines.well();
     machines.kill(1);
     counting.survived_a_crash();
