@@ -15,6 +15,9 @@ use std::process::{Command, Output};
 /// The distance from the first data node's port to the first meta server's.
 pub const META_OFFSET: u16 = 50;
 
+/// The distance from a data node's port to its Sentinel port, in a plain group.
+pub const SENTINEL_OFFSET: u16 = 25;
+
 /// The size of the cluster that `capstan dev` starts.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
@@ -57,9 +60,20 @@ impl DevCluster {
 
     /// Like [`DevCluster::start`], with `binary` as the `capstan` executable.
     pub fn start_program(binary: PathBuf, shape: Shape, args: &[&str]) -> io::Result<Self> {
-        let (root, base) = (tempfile::tempdir()?, shape.free_base()?);
-        let Shape { shards, replicas, meta } = shape;
-        let usual = format!("--port {base} --shards {shards} --replicas {replicas} --meta {meta}");
+        let shards = shape.shards.to_string();
+        Self::start_at(binary, (shape.free_base()?, shape), &[&["--shards", &shards], args].concat())
+    }
+
+    /// Starts a plain group and waits until it is ready. `shape` must have one shard.
+    pub fn start_plain(shape: Shape) -> io::Result<Self> {
+        let nodes = (0..shape.nodes()).flat_map(|node| [node, node + SENTINEL_OFFSET]);
+        let base = free_ports(&Vec::from_iter(nodes.chain(META_OFFSET..META_OFFSET + shape.meta)))?;
+        Self::start_at(capstan_binary()?, (base, shape), &["--plain"])
+    }
+
+    fn start_at(binary: PathBuf, (base, shape): (u16, Shape), args: &[&str]) -> io::Result<Self> {
+        let (root, Shape { replicas, meta, .. }) = (tempfile::tempdir()?, shape);
+        let usual = format!("--port {base} --replicas {replicas} --meta {meta}");
         let args = Vec::from_iter(usual.split(' ').chain(args.iter().copied()).map(str::to_owned));
         let process = spawn(&binary, root.path(), &args)?;
         let meta = Vec::from_iter((0..meta).map(|at| local(base + META_OFFSET + at).to_string())).join(",");

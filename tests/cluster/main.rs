@@ -10,6 +10,7 @@ mod meta_faults;
 mod metrics;
 mod nodes;
 mod operator;
+mod plain;
 mod redis_cli;
 mod tls;
 mod traffic;

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 /// The distance from the first data node's port to the first meta server's port.
 pub(crate) const META_OFFSET: u16 = 50;
+/// The distance from a data node's port to its Sentinel port.
+pub(crate) const SENTINEL_OFFSET: u16 = 25;
 /// The node settings that `capstan machine` chooses itself, and so does not offer as flags for its nodes.
 pub(super) const MANAGED_SETTINGS: &[&str] = &[
     "port",
@@ -26,6 +28,9 @@ pub(crate) struct DevArgs {
     /// Data directory of the cluster
     #[arg(long, default_value = "./capstan-dev", value_name = "DIR")]
     pub(crate) dir: PathBuf,
+    /// Run a plain group with Sentinel ports, which start 25 above --port: one shard, by default with 2 replicas
+    #[arg(long, conflicts_with = "shards")]
+    pub(crate) plain: bool,
     /// Number of shards (1-50) [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=50))]
     pub(crate) shards: Option<u16>,
@@ -66,6 +71,9 @@ pub(crate) struct MachineArgs {
     /// File with the cluster secret; required for any address but loopback
     #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    /// Run a plain group: one data node on each machine, with a Sentinel port [default: 25 above --port]
+    #[arg(long, conflicts_with = "cluster-enabled")]
+    pub(crate) plain: bool,
     /// Without autopilot, replace a lost machine: form no cluster, and wait for `capstan meta members
     /// replace` and `capstan add-node`
     #[arg(long)]

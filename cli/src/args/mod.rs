@@ -155,7 +155,7 @@ pub(crate) fn read() -> (Cli, Settings) {
     }
     let matches = command.try_get_matches_from(args).unwrap_or_else(|error| help::with_hint(error).exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let settings = match matches.subcommand() {
+    let mut settings = match matches.subcommand() {
         Some(("node", flags)) => {
             [settings_of(flags, &[]), node_settings::shared_of(flags), node_settings::foreign_of(flags)]
                 .concat()
@@ -163,6 +163,11 @@ pub(crate) fn read() -> (Cli, Settings) {
         Some(("machine", flags)) => settings_of(flags, keepers::MANAGED_SETTINGS),
         _ => Settings::new(),
     };
+    if matches!(&cli.command, Command::Node(node) if node.plain)
+        || matches!(&cli.command, Command::Machine(machine) if machine.plain)
+    {
+        settings.push(("cluster-enabled".to_owned(), "no".to_owned()));
+    }
     (cli, settings)
 }
 

@@ -46,6 +46,9 @@ pub(crate) struct CreateArgs {
     /// Replicas per shard (0-32), placed in other zones and on other hosts than their primary if possible
     #[arg(long, default_value = "0", value_parser = clap::value_parser!(u16).range(0..=32))]
     pub(crate) replicas: u16,
+    /// Form a plain group from nodes that run with --plain: one primary, and the others as its replicas
+    #[arg(long, conflicts_with = "replicas")]
+    pub(crate) plain: bool,
     #[command(flatten)]
     pub(crate) keys: WithKeys,
     #[command(flatten)]

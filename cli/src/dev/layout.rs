@@ -4,7 +4,7 @@
 //! The ids are generated once and saved before any server starts. An interrupted formation therefore resumes
 //! by sending the same requests, each of which is applied once.
 
-use crate::args::keepers::META_OFFSET;
+use crate::args::keepers::{META_OFFSET, SENTINEL_OFFSET};
 use crate::keeper::PEER_OFFSET;
 use capstan_meta::planner::balance::equal_share;
 use capstan_proto::env::Env;
@@ -18,9 +18,12 @@ use std::path::Path;
 const FORMAT: u32 = 2;
 /// The older format version of `dev.json`, which is accepted only for a cluster without replicas.
 const FORMAT_WITHOUT_REPLICAS: u32 = 1;
+/// The format version of a plain group's `dev.json`. An older release must not start that as a cluster.
+const FORMAT_PLAIN: u32 = 3;
 const DEFAULT_PORT: u16 = 7000;
 const DEFAULT_SHARDS: u16 = 3;
 const DEFAULT_REPLICAS: u16 = 1;
+const DEFAULT_PLAIN_REPLICAS: u16 = 2;
 const DEFAULT_META_SERVERS: u16 = 3;
 
 /// The layout requested on the command line. `None` means the existing cluster's value, or the default for a
@@ -31,6 +34,7 @@ pub(crate) struct LayoutRequest {
     pub(crate) shards: Option<u16>,
     pub(crate) replicas: Option<u16>,
     pub(crate) meta: Option<u16>,
+    pub(crate) plain: bool,
 }
 
 /// A shard as stored in `dev.json`.
@@ -78,7 +82,11 @@ impl Layout {
             env.random.fill(&mut id);
             id.iter().map(|b| format!("{b:02x}")).collect()
         };
-        let replicas = requested.replicas.unwrap_or(DEFAULT_REPLICAS);
+        let (format, shards, replicas) = match requested.plain {
+            true => (FORMAT_PLAIN, 1, DEFAULT_PLAIN_REPLICAS),
+            false => (FORMAT, DEFAULT_SHARDS, DEFAULT_REPLICAS),
+        };
+        let replicas = requested.replicas.unwrap_or(replicas);
         let shard = |_| Shard {
             id: id(20),
             join: id(16),
@@ -86,18 +94,23 @@ impl Layout {
             replicas: (0..replicas).map(|_| id(16)).collect(),
         };
         let layout = Self {
-            format: FORMAT,
+            format,
             port: requested.port.unwrap_or(DEFAULT_PORT),
             meta: requested.meta.unwrap_or(DEFAULT_META_SERVERS),
             replicas,
-            shards: (0..requested.shards.unwrap_or(DEFAULT_SHARDS)).map(shard).collect(),
+            shards: (0..requested.shards.unwrap_or(shards)).map(shard).collect(),
         };
         layout.check().map(|()| layout)
     }
 
     fn check(&self) -> Result<(), String> {
-        if self.format != FORMAT && (self.format != FORMAT_WITHOUT_REPLICAS || self.replicas != 0) {
-            return Err(format!("it has format {}, this program reads format {FORMAT}", self.format));
+        if ![FORMAT, FORMAT_PLAIN].contains(&self.format)
+            && (self.format != FORMAT_WITHOUT_REPLICAS || self.replicas != 0)
+        {
+            return Err(format!(
+                "it has format {}, this program reads up to format {FORMAT_PLAIN}",
+                self.format
+            ));
         }
         let (shards, nodes) = (self.shards.len(), self.nodes());
         if nodes == 0 || nodes > usize::from(META_OFFSET) || self.meta == 0 {
@@ -124,6 +137,12 @@ impl Layout {
             )),
             Some(_) | None => Ok(()),
         };
+        if requested.plain && !self.is_plain() {
+            return Err(
+                "this directory holds a cluster, not a plain group: omit --plain, or choose another --dir"
+                    .to_owned(),
+            );
+        }
         differs("port", usize::from(self.port), requested.port)?;
         differs("shards", self.shards.len(), requested.shards)?;
         differs("replicas", usize::from(self.replicas), requested.replicas)?;
@@ -150,6 +169,16 @@ impl Layout {
     pub(crate) fn save(&self, env: &Env, dir: &Path) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(self)?;
         env.disk.replace(&dir.join("dev.json"), &text)
+    }
+
+    /// Returns whether this is a plain group.
+    pub(crate) const fn is_plain(&self) -> bool {
+        self.format == FORMAT_PLAIN
+    }
+
+    /// Returns the Sentinel port of the data node on `port`, if the nodes have one.
+    pub(crate) fn sentinel_port(&self, port: u16) -> Option<u16> {
+        self.is_plain().then_some(port + SENTINEL_OFFSET)
     }
 
     /// Returns the number of data nodes.

@@ -25,7 +25,7 @@ use console::Consoles;
 use form::Step;
 use layout::{Layout, LayoutRequest};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 /// The address on which every server listens.
@@ -75,8 +75,13 @@ impl Cluster {
     /// Locks the directory, and loads or creates the layout.
     fn prepare(args: &DevArgs) -> Result<Self, Ended> {
         let env = Env::real();
-        let requested =
-            LayoutRequest { port: args.port, shards: args.shards, replicas: args.replicas, meta: args.meta };
+        let requested = LayoutRequest {
+            port: args.port,
+            shards: args.shards,
+            replicas: args.replicas,
+            meta: args.meta,
+            plain: args.plain,
+        };
         let failed = |why: io::Error| Ended::refused(format!("{}: {why}", args.dir.display()));
         if !args.dir.exists() {
             // Validate the flags before creating the directory.
@@ -130,7 +135,11 @@ impl Cluster {
             let trace = self.keeper.dir.join("logs").join(format!("{name}.serving")).display().to_string();
             let more = ["--bind", "127.0.0.1", "--meta", &meta, "--trace-serving", &trace];
             let count = if self.trace_serving { more.len() } else { 4 };
-            server(Kind::Node, name, port, &more[..count])
+            let mut node = server(Kind::Node, name, port, &more[..count]);
+            if let Some(sentinel_port) = self.layout.sentinel_port(port) {
+                node.args.extend(["--plain".to_owned(), format!("--sentinel-port={sentinel_port}")]);
+            }
+            node
         });
         metas.chain(nodes).map(|server| self.metrics.assign(server)).collect()
     }
@@ -155,7 +164,7 @@ impl Cluster {
         ));
         metrics::print_ports(&self.layout, &self.metrics);
         let view = self.until_formed(&mut client, begin).await?;
-        let mut serving = Vec::new();
+        let mut serving: Vec<SocketAddr> = Vec::new();
         for port in self.layout.node_ports() {
             let mut here = view.topology.nodes.values().filter(|row| row.addresses.port == port);
             match here.find_map(|row| view.unreadable(row.id)) {
@@ -164,7 +173,10 @@ impl Cluster {
             }
         }
         for at in &serving {
-            ready::cluster_ok(*at, client.connector().as_ref()).await;
+            match self.layout.sentinel_port(at.port()) {
+                Some(port) => ready::sentinel_ok((HOST, port).into(), client.connector().as_ref()).await,
+                None => ready::cluster_ok(*at, client.connector().as_ref()).await,
+            }
         }
         if !view.levels.is_upgrading(view.topology.level) {
             ready::newest_level(&serving, client.connector().as_ref()).await;
@@ -233,10 +245,19 @@ impl Cluster {
         if let Some(url) = self.consoles.url(if self.tls.tls_cluster.is_some() { "https" } else { "http" }) {
             output::verbatim(format!("  console: {url}"));
         }
+        let sentinel_ports =
+            Vec::from_iter(self.layout.node_ports().filter_map(|port| self.layout.sentinel_port(port)));
+        if self.layout.is_plain() {
+            let addresses = Vec::from_iter(sentinel_ports.iter().map(|port| format!("{HOST}:{port}")));
+            output::verbatim(format!("  sentinels: {}", addresses.join(",")));
+        }
         ready::print_ready(self.keeper.env.clock.boot().since(begin));
         let tls = self.tls.tls_ca_cert_file.as_ref().map(|ca| format!(" --tls --cacert {}", ca.display()));
         let tls = tls.unwrap_or_default();
-        output::verbatim(format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port));
+        output::verbatim(match sentinel_ports.first() {
+            Some(port) => format!("  try:   redis-cli{tls} -p {port} sentinel masters"),
+            None => format!("  try:   redis-cli{tls} -c -p {} set hello world", self.layout.port),
+        });
         output::verbatim(format!("  look:  capstan status{flags}"));
         output::line("  stop:  Ctrl-C");
     }

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 const CLUSTER_INFO: &[u8] = b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nINFO\r\n";
 const INFO_SERVER: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nSERVER\r\n";
+const INFO_SENTINEL: &[u8] = b"*2\r\n$4\r\nINFO\r\n$8\r\nSENTINEL\r\n";
 /// How long to wait for the newest feature level. A new cluster reaches it about a second after its start.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of bytes to read of an INFO or CLUSTER INFO reply, which normally has a few hundred.
@@ -23,6 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// certificate, because its state cannot be checked then.
 pub(crate) async fn cluster_ok(at: SocketAddr, tls: Option<&Connector>) {
     poll_until((at, tls), CLUSTER_INFO, b"cluster_state:ok").await;
+}
+
+/// Waits until the Sentinel port at `at` names a primary that is up.
+pub(crate) async fn sentinel_ok(at: SocketAddr, tls: Option<&Connector>) {
+    poll_until((at, tls), INFO_SENTINEL, b",status=ok,").await;
 }
 
 /// Waits until `nodes` are at the newest feature level, for at most [`LEVEL_TIMEOUT`]. Use it only for a new

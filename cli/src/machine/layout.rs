@@ -29,6 +29,8 @@ pub(super) struct Layout {
     pub(super) machines: Vec<Host>,
     pub(super) own: Host,
     pub(super) port: u16,
+    /// Whether the machines run a plain group, with one data node each.
+    pub(super) is_plain: bool,
 }
 
 /// Sorts the machines into the order that all of them use. Fails if the list cannot form a cluster.
@@ -76,17 +78,20 @@ impl Layout {
         }
     }
 
+    /// Returns the shape of the cluster that the machines form.
+    fn shape(&self) -> Shape {
+        let machines = self.machines.len() as u32;
+        let (shards, copies) = if self.is_plain { (1, machines) } else { (machines, COPIES as u32) };
+        Shape { shards, replicas: copies.saturating_sub(1), meta_servers: self.founders() as u32 }
+    }
+
     /// Returns the request that autopilot needs at this point of forming the cluster, if any.
     ///
     /// The shape is stored before the first shard is created, and autopilot is turned on after the last step.
     /// So it is turned on after any interruption, and never for a cluster that an older release has formed.
     fn autopilot_step(&self, view: &View, next: &Step) -> Option<Step> {
         let (topology, autopilot) = (&view.topology, &view.topology.autopilot);
-        let shape = Shape {
-            shards: self.machines.len() as u32,
-            replicas: COPIES as u32 - 1,
-            meta_servers: self.founders() as u32,
-        };
+        let shape = self.shape();
         let is_new = autopilot.revision == 0
             && topology.shards.is_empty()
             && !view.levels.is_upgrading(topology.level);
@@ -110,7 +115,7 @@ impl Layout {
 
     /// Returns the ports of the data nodes, which are the same on every machine.
     pub(super) fn node_ports(&self) -> impl Iterator<Item = u16> + use<> {
-        (self.port..).take(COPIES)
+        (self.port..).take(if self.is_plain { 1 } else { COPIES })
     }
 
     /// Returns this machine's next step in forming the cluster. Only the first machine proposes changes, so
@@ -130,7 +135,7 @@ impl Layout {
             Ok(rows) => rows,
             Err(at) => return Step::Await(format!("data node {at} has not registered")),
         };
-        let step = match Formation::of(view, &rows, COPIES - 1, WithKeys::default()) {
+        let step = match Formation::of(view, &rows, self.shape().replicas as usize, WithKeys::default()) {
             Ok(formation) => formation.next(view, fresh),
             Err(Refusal::Count(why)) => Err(why),
             Err(Refusal::Keys(why)) => return Step::Await(format!("`capstan create` would refuse: {why}")),
@@ -180,7 +185,7 @@ mod tests {
 
     fn layout(list: &str, own: &str) -> Result<Layout, String> {
         let named: Vec<Host> = list.split(',').map(|host| host.parse().expect("a host")).collect();
-        Ok(Layout { machines: sorted(&named)?, own: own.parse()?, port: 7000 })
+        Ok(Layout { machines: sorted(&named)?, own: own.parse()?, port: 7000, is_plain: false })
     }
 
     #[test]

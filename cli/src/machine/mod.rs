@@ -13,12 +13,14 @@ use crate::admin::change;
 use crate::admin::client::Client;
 use crate::admin::plan::Step;
 use crate::admin::view::View;
+use crate::args::keepers::SENTINEL_OFFSET;
 use crate::args::{Host, MachineArgs, Settings, TlsArgs};
 use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, ready};
 use crate::output::{self, Ended};
 use crate::secret;
 use capstan_node::config::{self, Key, load, rows};
 use capstan_proto::auth::Secret;
+use capstan_proto::autopilot::REPLICAS;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::topology::Location;
 use layout::Layout;
@@ -71,6 +73,21 @@ fn add_addresses(settings: &mut Settings, own: &Host, listen: IpAddr) -> Result<
     Ok(())
 }
 
+/// Gives the data node of a plain group its default Sentinel port, unless a flag or a variable sets one.
+fn add_sentinel_port(settings: &mut Settings, layout: &Layout) -> Result<(), Ended> {
+    let copies_max = *REPLICAS.end() as usize + 1;
+    if layout.machines.len() > copies_max {
+        return Err(Ended::usage(format!(
+            "a plain group has at most {copies_max} machines: shorten the list"
+        )));
+    }
+    let row = Key::SentinelPort.row();
+    if settings.iter().all(|(name, _)| name != row.name) && std::env::var_os(row.variable()).is_none() {
+        settings.push((row.name.to_owned(), layout.port.saturating_add(SENTINEL_OFFSET).to_string()));
+    }
+    Ok(())
+}
+
 struct Machine {
     keeper: Keeper,
     layout: Layout,
@@ -84,6 +101,8 @@ struct Machine {
     metrics: MetricsPorts,
     /// The admin port of the first data node. The second node uses the next port.
     admin_port: Option<u16>,
+    /// The Sentinel port in a plain group.
+    sentinel_port: Option<u16>,
     secret: Secret,
     /// The meta server's TLS flags, derived from the data nodes' settings.
     tls: TlsArgs,
@@ -96,7 +115,10 @@ impl Machine {
     fn prepare(args: MachineArgs, mut settings: Settings) -> Result<Self, Ended> {
         let machines = layout::sorted(&args.machines).map_err(Ended::usage)?;
         let (own, listen) = local_address::wait(&machines, args.bind.as_ref())?;
-        let layout = Layout { machines, own, port: args.port };
+        let layout = Layout { machines, own, port: args.port, is_plain: args.plain };
+        if layout.is_plain {
+            add_sentinel_port(&mut settings, &layout)?;
+        }
         let secret = secret::read(args.secret_file.as_deref())?;
         if !secret.is_set() && !listen.is_loopback() {
             return Err(Ended::usage(
@@ -109,6 +131,9 @@ impl Machine {
         let with_dir = settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
         let with_dir = with_dir.chain([("port".to_owned(), "0".to_owned())]);
         let config = load::load(None, |name| std::env::var(name).ok(), with_dir).map_err(Ended::usage)?;
+        if config.is_plain() != layout.is_plain {
+            return Err(Ended::usage("cluster-enabled no cannot be set here: use --plain, on every machine"));
+        }
         let first = u16::try_from(config.number(Key::MetricsPort)).unwrap_or(0);
         let metrics =
             MetricsPorts { base: args.port, first, bind: config.text(Key::MetricsBind).to_string() };
@@ -144,6 +169,7 @@ impl Machine {
             location,
             metrics,
             admin_port,
+            sentinel_port: config.sentinel_port(),
             secret,
             tls,
             tls_port,
@@ -252,7 +278,12 @@ impl Machine {
         ));
         if self.metrics.first != 0 {
             let (first, meta) = (self.metrics.first, self.metrics.of(layout.meta_port()));
-            output::line(format!("  metrics: ports {first} and {}, the meta server's on {meta}", first + 1));
+            let ports = if layout.is_plain {
+                format!("port {first}")
+            } else {
+                format!("ports {first} and {}", first + 1)
+            };
+            output::line(format!("  metrics: {ports}, the meta server's on {meta}"));
         }
         let mut client = Client::new(env.clone(), self.secret.clone(), meta.clone(), REQUEST_TIMEOUT);
         let (mut said, mut is_idle) = (begin, false);
@@ -266,6 +297,10 @@ impl Machine {
             tokio::time::sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
         let secret = self.secret_flag().map(|flag| format!(" {flag}")).unwrap_or_default() + &self.tls.hint();
+        if let Some(port) = self.sentinel_port {
+            let addresses = Vec::from_iter(layout.machines.iter().map(|host| host.at(port)));
+            output::verbatim(format!("  sentinels: {}", addresses.join(",")));
+        }
         ready::print_ready(env.clock.boot().since(begin));
         output::verbatim(format!("  look:  capstan status --meta={}{secret}", meta.join(",")));
         output::line(format!("  stop:  kill {} hands over first, Ctrl-C does not", std::process::id()));
@@ -301,7 +336,10 @@ impl Machine {
         let ip = if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };
         let nodes: Vec<_> = members.into_iter().map(|port| SocketAddr::new(ip, port)).collect();
         let tls = client.connector().filter(|_| self.tls_port == Some(self.layout.port));
-        for node in &nodes {
+        if self.layout.is_plain && !view.shards().iter().all(|shard| view.holds_lease(shard.primary)) {
+            return Err("the primary has no lease: see `capstan check`".to_owned());
+        }
+        for node in nodes.iter().filter(|_| !self.layout.is_plain) {
             let at = self.layout.own.at(node.port());
             let serves = tokio::time::timeout(REQUEST_TIMEOUT, ready::cluster_ok(*node, tls.as_ref())).await;
             serves

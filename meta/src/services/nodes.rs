@@ -118,6 +118,10 @@ impl NodesService {
         if let Some(why) = state.topology().level.refuses(reads) {
             return Err(Status::failed_precondition(why));
         }
+        if register.addresses.is_plain && state.topology().level < Level::EIGHTH {
+            let why = "a plain node needs feature level 8: if this lasts, upgrade the servers that `capstan status` names";
+            return Ok(wait(raft, RETRY_DELAY, why.to_owned()));
+        }
         register.limit_to(state.topology().level);
         let present = state.topology().nodes.get(&register.node);
         let mut waited_for: Option<(Incarnation, LeaderId)> = None;
@@ -194,6 +198,7 @@ fn reply(raft: &MetaRaft, node: NodeId, outcome: Outcome) -> Result<v1::Register
             incarnation: Some((&incarnation).into()),
             group,
             version: Some((&version).into()),
+            knows_plain: true,
             has_users: state.topology().users.stage() != capstan_proto::users::Stage::Unused,
             ..v1::RegisterReply::default()
         }),

@@ -13,8 +13,8 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
-    libraries, members, migrations, notes, past, planned, replicas, restore, settings, shard_versions, slots,
-    users, witnesses,
+    libraries, members, migrations, notes, past, plain, planned, replicas, restore, settings, shard_versions,
+    slots, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -104,6 +104,7 @@ impl State {
             }
             operation => self.judge_operation(entry, command, operation),
         }?;
+        plain::check_rows(&self.topology, &change.rows)?;
         Ok(match command.leader {
             None => autopilot::overrides::pause_if_overridden(&self.topology, change),
             Some(_) => change,

@@ -36,6 +36,7 @@ mod notes;
 mod outage;
 mod outcome;
 mod past;
+mod plain;
 mod planned;
 mod rejection;
 pub(crate) mod replicas;

@@ -343,8 +343,12 @@ impl Acl {
         {
             return;
         }
-        let is_late =
-            |client: &&Arc<Client>| client.anonymous_since().is_some_and(|at| now.since(at) > limit);
+        let config = &self.engine.config;
+        let open_port = config.sentinel_port().filter(|_| config.number(Key::SentinelAnonymous) != 0);
+        let is_late = |client: &&Arc<Client>| {
+            Some(client.to.port()) != open_port
+                && client.anonymous_since().is_some_and(|at| now.since(at) > limit)
+        };
         self.clients.list().iter().filter(is_late).for_each(|client| client.kill());
     }
 }

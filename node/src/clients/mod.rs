@@ -8,6 +8,7 @@
 
 pub mod blocking;
 pub mod deferred_reply;
+pub(crate) mod departure;
 pub(crate) mod line;
 pub(crate) mod memory;
 pub mod monitors;

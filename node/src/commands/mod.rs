@@ -20,6 +20,7 @@ pub(crate) mod import;
 pub(crate) mod keys;
 #[cfg(test)]
 mod reference;
+pub(crate) mod sentinel;
 pub(crate) mod server;
 #[cfg(test)]
 mod table_tests;

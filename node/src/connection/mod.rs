@@ -89,7 +89,9 @@ pub async fn serve(
     connected_in_tenure: u64,
 ) {
     core.engine.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let mut session = Session { client: Some(client_guard.client().clone()), ..Session::default() };
+    let is_sentinel = Some(client_guard.client().to.port()) == core.config().sentinel_port();
+    let mut session =
+        Session { client: Some(client_guard.client().clone()), is_sentinel, ..Session::default() };
     crate::commands::framework::login::reset_to_default_user(&core, &mut session);
     let outbox =
         client_guard.client().outbox().cloned().unwrap_or_else(|| Arc::new(Outbox::new(stream.clone())));
@@ -142,7 +144,7 @@ impl Connection {
     /// Ends the client's subscriptions, and accepts no more pushes for it.
     fn end_pushes(&self) {
         self.outbox.close_pushes();
-        self.core.pubsub.forget(self.client_guard.client());
+        self.session.channels(&self.core).forget(self.client_guard.client());
     }
 
     async fn turns(&mut self) -> Result<(), End> {

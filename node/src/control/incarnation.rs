@@ -107,7 +107,6 @@ pub struct IncarnationContext {
     users_in_force: Mutex<Option<UsersStamp>>,
     /// Whether the control tasks have stopped, so that the lease cannot be renewed.
     has_stopped: AtomicBool,
-    last_reply_at: AtomicU64,
     ttl_ms: AtomicU64,
 }
 
@@ -163,7 +162,6 @@ impl IncarnationContext {
             has_stopped: AtomicBool::new(false),
             lease: Mutex::new(NodeLease::new(node, incarnation, core.engine.env.rules)),
             ttl_ms: AtomicU64::new(LEASE_TTL_DEFAULT_MS),
-            last_reply_at: AtomicU64::new(0),
             core,
         };
         context.with_lease(|_, _| ());
@@ -244,13 +242,13 @@ impl IncarnationContext {
 
     /// Records that the meta leader has just replied.
     pub fn record_leader_reply(&self) {
-        self.last_reply_at.store(self.core.engine.now().0, Ordering::Relaxed);
+        self.core.contact.leader_reply.record(self.core.engine.now());
     }
 
     /// Returns the time of the meta leader's last reply.
     #[must_use]
     pub fn last_leader_reply(&self) -> BootInstant {
-        BootInstant(self.last_reply_at.load(Ordering::Relaxed))
+        self.core.contact.leader_reply.at()
     }
 
     /// Releases the lease if the batcher has had work but made no progress for half the failure timeout.

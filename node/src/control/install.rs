@@ -11,6 +11,7 @@
 
 use super::incarnation::IncarnationContext;
 use crate::clients::blocking::{self, ReleaseReason};
+use crate::clients::departure;
 use crate::control::Control;
 use crate::engine::{announcements, slot_handoff};
 use crate::log::MinReplicas;
@@ -77,6 +78,11 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             before != primary_role
         });
         log_role(&topology, &before, &duty);
+        if before.primary_role().is_some() && primary_role.is_none() {
+            // This comes before the steps, so that paused commands are neither run nor refused.
+            let core = &incarnation.core;
+            departure::send_clients_away(&core.engine, &core.clients, "this node is no longer the primary");
+        }
         if is_new_role {
             primary_role.iter().for_each(|primary_role| {
                 incarnation.report.epoch_begins(primary_role.epoch);
@@ -111,6 +117,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
         }
         incarnation.in_force.send_replace(version);
+        incarnation.core.contact.state_changed.notify_one();
         if is_new_role {
             incarnation.heartbeat_now.notify_one();
         }

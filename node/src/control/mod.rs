@@ -22,6 +22,7 @@ pub mod adoption;
 mod announcements;
 mod backoff;
 pub mod client;
+pub(crate) mod contact;
 mod disconnected;
 pub mod ending;
 pub(crate) mod graceful_shutdown;
@@ -452,6 +453,7 @@ pub struct Control {
     pub busy: Busy,
     /// Whether this node's promotion to primary is being applied, which has to lock every lane.
     pub(crate) promoting: AtomicBool,
+    pub(crate) contact: contact::Contact,
     pub(crate) ending: ending::Ending,
     /// The figures for the next usage report.
     pub(crate) usage: parking_lot::Mutex<UsageLog>,

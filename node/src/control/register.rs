@@ -245,6 +245,10 @@ impl Registration<'_> {
         if !reply.rejected_code.is_empty() {
             return Ok(Err(refused(reply)));
         }
+        if self.core.engine.is_in_plain_group() && !reply.knows_plain {
+            let why = "its release has no plain groups: upgrade the meta servers first".to_owned();
+            return Ok(Err(RegisterError::Refused { code: "PLAIN".to_owned(), why }));
+        }
         let incarnation = reply.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?;
         self.core.acl.expect_users(reply.has_users);
         Ok(Ok(Next::Registered(GroupId::from_slice(&reply.group)?, incarnation)))

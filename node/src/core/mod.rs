@@ -59,6 +59,8 @@ pub struct NodeCore {
     pub monitors: Arc<Monitors>,
     /// Pub/sub subscriptions.
     pub pubsub: Arc<crate::pubsub::PubSub>,
+    /// The subscriptions on the Sentinel port, which has its own channels.
+    pub(crate) sentinel_channels: crate::pubsub::PubSub,
     /// In strict mode, the keyspace events that are held back until the in-sync set has acknowledged their
     /// writes.
     pub(crate) held_events: crate::pubsub::held::HeldEvents,

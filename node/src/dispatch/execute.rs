@@ -11,13 +11,13 @@ use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Call, Within};
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
-use crate::commands::framework::invoke::open_slot;
+use crate::commands::framework::invoke::{open_slot, plain};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::{ReplyMode, Session};
 use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
 use crate::commands::server::client::pause;
-use crate::commands::{Ctx, Flags, Spec, table};
+use crate::commands::{Ctx, Flags, Spec, sentinel, table};
 use crate::core::NodeCore;
 use crate::metrics::trace::TracedChunk;
 use crate::resp::args::OwnedArgs;
@@ -137,6 +137,8 @@ pub(super) fn run_command(
             return Err(stop);
         }
         Err(Refused::Error(error)) => {
+            let error =
+                if core.engine.is_in_plain_group() { plain::translate(session, error) } else { error };
             call::refuse(core, session, out, call.command, &error);
             // ASK and TRYAGAIN reveal that a key is missing, so in strict mode they are treated like replies
             // with data (I8).
@@ -193,6 +195,9 @@ fn attempt(
     call: &Call<'_>,
     runner: &mut Runner<'_>,
 ) -> Result<bool, Refused> {
+    if session.is_sentinel {
+        return on_sentinel_port(core, session, out, call, runner);
+    }
     let command = call::admit(core, session, call)
         .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))?;
     let spec = command.spec;
@@ -242,9 +247,26 @@ fn attempt(
         under_lease |= script::after(&mut ctx, *now);
     }
     if ctx.data.has_ready() {
-        blocking::serve(core.lanes(), core.engine.serving.tenure(now.boot), ctx.data);
+        blocking::serve(&core.engine, core.engine.serving.tenure(now.boot), ctx.data);
+    } else {
+        ctx.data.log_together();
     }
     Ok(under_lease)
+}
+
+#[cold]
+fn on_sentinel_port(
+    core: &NodeCore,
+    session: &mut Session,
+    out: &mut Reply,
+    call: &Call<'_>,
+    runner: &mut Runner<'_>,
+) -> Result<bool, Refused> {
+    let now = runner.now.wall;
+    let data = Data::new(core.lanes(), Locked::nothing(runner.wait_policy), 0, now);
+    let mut ctx = Ctx { core, table: table(), session, out, data, now, within: Within::Connection };
+    sentinel::run(&mut ctx, &mut runner.account, call)?;
+    Ok(false)
 }
 
 /// Locks the lanes of any command into `ctx`, and returns this node's access to the slots of its keys.

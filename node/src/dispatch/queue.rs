@@ -11,7 +11,7 @@ use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
-use crate::config::{Key, Mode};
+use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::{Error, Reply};
 use crate::store::{Locked, WaitPolicy};
@@ -102,7 +102,7 @@ fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
 fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {
     let Some(multi) = &session.multi else { return Ok(()) };
     let mut keys = multi.queue.iter().flat_map(|(_, args)| args.key_positions());
-    if core.engine.mode == Mode::Cluster
+    if core.engine.is_sharded
         && let Some(first) = keys.next()
         && keys.any(|key| key.slot != first.slot)
     {

@@ -56,6 +56,16 @@ pub(super) fn before<'c>(
     if core.engine.mode == Mode::Emulated {
         return Ok((Some(core.running_scripts.gate.claim(wait_policy)?), spec));
     }
+    if !core.engine.is_sharded {
+        // As on a Redis replica, a script without flags starts, and fails at its first write.
+        let may_read = !spec.flags.contains(Flags::EXEC)
+            && script::declared_flags(core, spec, call.args)
+                .is_none_or(|flags| flags.contains(lua::Flags::NO_WRITES));
+        return Ok((
+            Some(core.running_scripts.gate.claim(wait_policy)?),
+            if may_read { &ON_REPLICA } else { spec },
+        ));
+    }
     session.scripts.source_digest = None;
     if spec.flags.contains(Flags::EXEC) {
         let lanes = || super::queue::lanes(core, session);
@@ -102,7 +112,6 @@ fn gate_in_cluster(
 /// Finishes a script or an EXEC while its lanes are held. Returns whether a script accessed a slot under the
 /// lease.
 pub(super) fn after(ctx: &mut Ctx<'_>, now: Now) -> bool {
-    ctx.data.log_together();
     let after = &mut ctx.session.scripts;
     // After a slow script, yield: the pipeline's next commands would otherwise run with the time that was
     // read before the script.
@@ -136,7 +145,7 @@ pub async fn wait_for_lane(core: &NodeCore, busy: Busy) {
             }
         }
     };
-    let is_young_holder = || core.engine.mode == Mode::Cluster && !reach::first_run_skips_gate(core);
+    let is_young_holder = || core.engine.is_sharded && !reach::first_run_skips_gate(core);
     tokio::select! {
         biased;
         () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}

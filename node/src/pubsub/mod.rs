@@ -162,10 +162,15 @@ impl PubSub {
     pub fn new(core: Arc<Services>) -> Arc<Self> {
         Arc::new_cyclic(|me: &std::sync::Weak<Self>| {
             core.subscribers.get_or_init(|| me.clone());
-            let (registry, has_subscribers, incoming, traffic, gate) = Default::default();
-            let outgoing = [Scope::Cluster, Scope::Shard].map(Outgoing::new);
-            Self { core, registry, has_subscribers, outgoing, incoming, traffic, gate }
+            Self::unlinked(core)
         })
+    }
+
+    /// Creates channels that no other node knows of. Only [`Self::publish_local`] delivers to them.
+    pub(crate) fn unlinked(core: Arc<Services>) -> Self {
+        let (registry, has_subscribers, incoming, traffic, gate) = Default::default();
+        let outgoing = [Scope::Cluster, Scope::Shard].map(Outgoing::new);
+        Self { core, registry, has_subscribers, outgoing, incoming, traffic, gate }
     }
 
     /// Returns whether any client of this node subscribes to a channel or a pattern.

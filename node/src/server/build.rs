@@ -49,6 +49,7 @@ impl NodeCore {
                 notices,
                 busy,
                 promoting,
+                contact: Default::default(),
                 ending: Default::default(),
                 usage: Default::default(),
                 clients,
@@ -58,6 +59,7 @@ impl NodeCore {
             Self {
                 me: me.clone(),
                 pubsub,
+                sentinel_channels: crate::pubsub::PubSub::unlinked(control.services.clone()),
                 acl: control.acl.clone(),
                 engine,
                 disk: control.services.disk.clone(),

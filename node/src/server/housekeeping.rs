@@ -2,6 +2,7 @@
 //! once a second, and drives the `Reclaimer`, which frees memory in the background.
 
 use super::usage::Meter;
+use crate::clients::departure::LeaseWatch;
 use crate::clients::sweep::{self, Reason};
 use crate::config::{Key, Mode, memory};
 use crate::core::NodeCore;
@@ -31,6 +32,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
     let mut count = 0u32;
     let mut clock = AwakeClock::new(LATE_AFTER, core.now());
     let mut meter = (core.engine.mode == Mode::Cluster).then(|| Meter::new(core.now()));
+    let mut lease_watch = LeaseWatch::default();
     loop {
         ticks.tick().await;
         clock.tick(core.now());
@@ -46,6 +48,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         meter.iter_mut().for_each(|meter| meter.tick(&core));
         limit_backlog(&core, &clock);
         evict_clients(&core);
+        lease_watch.tick(&core.engine, &core.clients);
         core.acl.tick(core.now());
         core.engine.log.follow_required(core.config());
         count = count.wrapping_add(1);

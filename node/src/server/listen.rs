@@ -34,6 +34,9 @@ pub enum ListenError {
         "the admin port cannot be opened (read --admin-port for --port, and --admin-bind for --bind): {0}"
     )]
     Admin(Box<ListenError>),
+    /// An error on the Sentinel port.
+    #[error("the Sentinel port cannot be opened (read --sentinel-port for --port): {0}")]
+    Sentinel(Box<ListenError>),
     /// Any other error.
     #[error("{address}: {error}")]
     Other { address: SocketAddr, error: io::Error },
@@ -46,6 +49,17 @@ pub(super) async fn admin(config: &Config) -> Result<Vec<TcpListener>, ListenErr
     let listeners = listeners.map_err(|error| ListenError::Admin(Box::new(error)))?;
     for address in listeners.iter().filter_map(|listener| listener.local_addr().ok()) {
         tracing::info!(%address, "listening on the admin port");
+    }
+    Ok(listeners)
+}
+
+/// Listens on the Sentinel port, if one is configured.
+pub(super) async fn sentinel(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
+    let Some(port) = config.sentinel_port() else { return Ok(Vec::new()) };
+    let listeners = on(config, port, config.bind_addresses()).await;
+    let listeners = listeners.map_err(|error| ListenError::Sentinel(Box::new(error)))?;
+    for address in listeners.iter().filter_map(|listener| listener.local_addr().ok()) {
+        tracing::info!(%address, "listening on the Sentinel port");
     }
     Ok(listeners)
 }

@@ -12,6 +12,7 @@ mod listen;
 mod monitor;
 mod readiness;
 mod resident;
+mod sentinel;
 mod standby;
 mod usage;
 
@@ -89,7 +90,8 @@ pub struct NodeConfig {
 pub struct Server {
     core: Arc<NodeCore>,
     listeners: Vec<TcpListener>,
-    admin: Vec<TcpListener>,
+    /// The listeners of the admin port and the Sentinel port.
+    other_listeners: Vec<TcpListener>,
     peers: Vec<Box<dyn Listener>>,
     control: ControlConfig,
     /// The data directory of a standalone node, locked until the node has stopped. In a cluster the control
@@ -124,7 +126,8 @@ impl Server {
         let started = tokio::task::spawn_blocking(move || acl.start()).await;
         started.unwrap_or_else(|error| Err(error.to_string())).map_err(NodeError::Users)?;
         // Listen only after the slow steps: from now on, a client that connects waits for a reply.
-        let admin = listen::admin(core.config()).await?;
+        let mut other_listeners = listen::admin(core.config()).await?;
+        other_listeners.extend(listen::sentinel(core.config()).await?);
         let listeners = listen::all(core.config()).await?;
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
@@ -157,7 +160,7 @@ impl Server {
         let supervisor = config.supervisor.map(Arc::new);
         let control = ControlConfig { secret, supervisor, dir: Arc::default() };
         let _metrics = monitor::start(&core).await?;
-        Ok(Self { core, listeners, admin, peers, control, dir, observer: |_| {}, _metrics })
+        Ok(Self { core, listeners, other_listeners, peers, control, dir, observer: |_| {}, _metrics })
     }
 
     /// Sets a function that is called with each change of the node's state. It must not block. A supervisor
@@ -197,7 +200,7 @@ impl Server {
         let standby = standby::Standby::start(core.engine.clone())
             .map_err(|error| NodeError::Ended(format!("cannot start a thread: {error}")))?;
         let mut tasks = tokio::task::JoinSet::new();
-        for listener in self.listeners.into_iter().chain(self.admin) {
+        for listener in self.listeners.into_iter().chain(self.other_listeners) {
             tasks.spawn(accept_clients(core.clone(), listener));
         }
         // Replicas are served until the last client has finished, so that they receive every acknowledged
@@ -206,12 +209,7 @@ impl Server {
         for listener in self.peers {
             peers.spawn(peer_port::run(core.control.services.clone(), listener, self.control.secret.clone()));
         }
-        tasks.spawn(crate::eviction::run(core.clone()));
-        tasks.spawn(housekeeping::run(core.clone()));
-        tasks.spawn(resident::run(core.clone()));
-        tasks.spawn(crate::notifications::run(core.clone()));
-        tasks.spawn(core.pubsub.clone().follow_cluster());
-        tasks.spawn(crate::expiry::run(core.clone()));
+        spawn_background_tasks(&core, &mut tasks);
         // Exempt the batcher from tokio's cooperative budget: it would mistake an exhausted budget for a
         // replica's socket being full.
         let batcher = tokio::spawn(tokio::task::unconstrained(run_batcher(core.engine.clone())));
@@ -255,6 +253,19 @@ impl Server {
         drop((self.dir, cluster_dir));
         tracing::info!("stopped");
         ended.and(saved.and(closed.result()).map_err(NodeError::Ended))
+    }
+}
+
+/// Starts the tasks that run for as long as the node accepts clients.
+fn spawn_background_tasks(core: &Arc<NodeCore>, tasks: &mut tokio::task::JoinSet<()>) {
+    tasks.spawn(crate::eviction::run(core.clone()));
+    tasks.spawn(housekeeping::run(core.clone()));
+    tasks.spawn(resident::run(core.clone()));
+    tasks.spawn(crate::notifications::run(core.clone()));
+    tasks.spawn(core.pubsub.clone().follow_cluster());
+    tasks.spawn(crate::expiry::run(core.clone()));
+    if core.config().sentinel_port().is_some() {
+        tasks.spawn(sentinel::run(core.clone()));
     }
 }
 

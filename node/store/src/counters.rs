@@ -27,6 +27,12 @@ pub struct DatabaseCount {
 }
 
 impl DatabaseCount {
+    /// Returns what one key contributes to the counts.
+    pub(crate) fn of(entry: &crate::Entry) -> Self {
+        let expires = entry.expires();
+        Self { keys: 1, expiring: expires.is_some().into(), expiry_sum: expires.map_or(0, |at| at.0.into()) }
+    }
+
     /// Returns the average time to live of the keys with an expiry, in milliseconds, or 0 if there are none.
     #[must_use]
     pub fn average_ttl_ms(&self, now: UnixMs) -> u64 {

@@ -44,7 +44,7 @@ impl Level {
     /// Adds the birth time of a data directory, registrations that carry the record of an orderly stop, one
     /// command that declares a node lost, and the record that a primary's replicas lag.
     /// Also adds the history's record of an outage of the meta group, announced migrations, tokens that
-    /// expire, the zones of nodes, autopilot, and the record of backups.
+    /// expire, the zones of nodes, autopilot, the record of backups, and plain groups.
     pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::EIGHTH;

@@ -11,9 +11,7 @@ use crate::level::Level;
 use crate::migration::{Mark, Migration, MigrationId, MigrationKind, Staged};
 use crate::reach::Reach;
 use crate::slot::{Slot, SlotRange};
-use crate::topology::{
-    Addresses, EndpointType, Location, NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion,
-};
+use crate::topology::{NodeRow, ProcessPlace, Row, ShardPhase, ShardRow, SlotRun, SlotVersion};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -46,7 +44,7 @@ fn to_bytes(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-fn narrow<T: TryFrom<u32>>(field: &'static str, number: u32) -> Result<T, BadMessage> {
+pub(crate) fn narrow<T: TryFrom<u32>>(field: &'static str, number: u32) -> Result<T, BadMessage> {
     T::try_from(number).map_err(|_| BadMessage::Field { field, why: format!("{number} is too large") })
 }
 
@@ -77,37 +75,6 @@ both_ways!(Position, v1::Position, |d| Self { epoch: d.epoch.0, batch: d.batch.0
 both_ways!(Incarnation, v1::Incarnation, |d| Self { counter: d.counter, token: to_bytes(&d.token.0) }, |w| {
     Ok(Self { counter: w.counter, token: SpawnToken::from_slice(&w.token)? })
 });
-both_ways!(
-    Addresses,
-    v1::Addresses,
-    |d| Self {
-        ip: d.ip.clone(),
-        port: d.port.into(),
-        peer_port: d.peer_port.into(),
-        tls_port: d.tls_port.into(),
-        hostname: d.hostname.clone(),
-        location: d.location.to_wire(),
-        preferred: match d.preferred {
-            EndpointType::Ip => 0,
-            EndpointType::Hostname => 1,
-            EndpointType::UnknownEndpoint => 2,
-        },
-    },
-    |w| Ok(Self {
-        ip: w.ip,
-        port: narrow("port", w.port)?,
-        peer_port: narrow("peer port", w.peer_port)?,
-        tls_port: narrow("TLS port", w.tls_port)?,
-        hostname: w.hostname,
-        location: Location::from_wire(w.location),
-        preferred: match w.preferred {
-            1 => EndpointType::Hostname,
-            2 => EndpointType::UnknownEndpoint,
-            // 0, or a value added by a later version.
-            _ => EndpointType::Ip,
-        },
-    })
-);
 both_ways!(
     ProcessPlace,
     v1::ProcessPlace,
@@ -381,6 +348,7 @@ both_ways!(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::{Addresses, EndpointType, Location};
 
     fn node(incarnation: Incarnation) -> NodeRow {
         NodeRow {
@@ -401,6 +369,8 @@ mod tests {
                 hostname: "a.example".into(),
                 preferred: EndpointType::Hostname,
                 location: Location { zone: "z".into(), host: "h".into() },
+                is_plain: true,
+                sentinel_port: 26379,
             },
             shard: Some(ShardId([1; 20])),
             dead: true,

@@ -28,6 +28,8 @@ pub enum Form {
     YesNo,
     /// One of these words.
     Word(&'static [&'static str]),
+    /// A name that [`check_name`] accepts.
+    Name,
 }
 
 /// The definition of a cluster-wide setting.
@@ -94,6 +96,8 @@ pub const LOG_RETENTION_SIZE: &str = "log-retention-size";
 pub const MIGRATION_RATE: &str = "migration-rate";
 /// How many migrations a node may send at a time, and how many it may receive.
 pub const MIGRATIONS_PER_NODE: &str = "migrations-per-node";
+/// The name under which the Sentinel ports of a plain group know its primary.
+pub const SENTINEL_PRIMARY_NAME: &str = "sentinel-primary-name";
 /// An internal setting that is `yes` while `capstan create` still has to move slots from the first shard to
 /// the others.
 pub const UNFINISHED_CREATE: &str = "unfinished-create";
@@ -161,7 +165,7 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         default: "1",
         form: Form::Number { min: 1, max: 1 },
         unit: "",
-        about: "Number of databases; a cluster always has one",
+        about: "Number of databases; a cluster always has one, and a plain group 16",
     },
     ClusterSetting {
         name: FAILOVER_MAX_LOSS,
@@ -241,6 +245,13 @@ pub static CLUSTER_SETTINGS: &[ClusterSetting] = &[
         about: "How long a failover waits for the primary to restart when all replicas lag by more than failover-max-loss",
     },
     ClusterSetting {
+        name: SENTINEL_PRIMARY_NAME,
+        default: "mymaster",
+        form: Form::Name,
+        unit: "",
+        about: "Name by which Sentinel clients ask for the primary of a plain group",
+    },
+    ClusterSetting {
         name: STALLED_MEMBER_TIMEOUT,
         default: "1000",
         form: Form::Number { min: 10, max: DAY_MS },
@@ -311,7 +322,7 @@ impl ClusterSetting {
     #[must_use]
     pub fn since(&self) -> Level {
         match self.name {
-            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULE_START => Level::EIGHTH,
+            LAST_BACKUP | BACKUP_INTERVAL | BACKUP_SCHEDULE_START | SENTINEL_PRIMARY_NAME => Level::EIGHTH,
             SERVE_WITHOUT_META => Level::SEVENTH,
             UNFINISHED_CREATE | UNFINISHED_RESTORE | VALIDITY_FACTOR => Level::SIXTH,
             LOG_RETENTION | LOG_RETENTION_SIZE => Level::FIFTH,
@@ -360,6 +371,7 @@ impl ClusterSetting {
             },
             Form::YesNo => self.word(text, &["yes", "no"]),
             Form::Word(words) => self.word(text, words),
+            Form::Name => check_name(text).and_then(plain),
         }
     }
 
@@ -380,10 +392,20 @@ impl ClusterSetting {
             }
             Form::Bytes { max } => format!("a number of bytes up to {max}, also as 100kb, 16mb, 1gb"),
             Form::YesNo => "yes or no".to_owned(),
+            Form::Name => NAME_RULE.to_owned(),
             Form::Word([only]) => format!("only '{only}' in this version"),
             Form::Word(words) => format!("one of {}", words.join(", ")),
         }
     }
+}
+
+const NAME_RULE: &str = "1 to 64 letters, digits and . - _";
+
+/// Validates a name that must be safe in replies whose fields are separated by spaces and commas.
+pub fn check_name(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    let is_valid = (1..=64).contains(&text.len()) && text.bytes().all(is_allowed);
+    if is_valid { Ok(text.to_owned()) } else { Err(NAME_RULE.to_owned()) }
 }
 
 /// Returns the name in `known` that `typed` is most likely a misspelling of, if any is close.

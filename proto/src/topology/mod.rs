@@ -16,7 +16,7 @@ mod row_key;
 mod table;
 mod versions;
 
-pub use addresses::{Addresses, EndpointType};
+pub use addresses::{Addresses, EndpointType, PLAIN_GROUP_DATABASES};
 pub use capstan_base::slot_version::{ShardVersions, SlotVersion};
 pub use location::{Distance, FailureDomain, Location};
 pub use owners::SlotRun;

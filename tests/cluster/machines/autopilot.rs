@@ -5,6 +5,7 @@ use super::fixture::Machines;
 use crate::nodes::ask;
 use crate::operator::LIMIT;
 use capstan_tests::process::{try_signal, wait_until};
+use capstan_tests::wire::Wire;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -63,6 +64,27 @@ fn a_wiped_machine_that_starts_with_its_old_command_is_rebuilt() {
     machines.well();
     machines.kill(2);
     counting.survived_a_crash();
+}
+
+#[test]
+fn plain_group_of_three_machines_rebuilds_a_wiped_one() {
+    let mut machines = Machines::new(3);
+    machines.start(&ALL, &["--plain"]);
+    machines.well();
+    let sentinels = ALL.map(|machine| machines.node(machine, 25).to_string()).join(",");
+    assert!(machines.keeper(2).output().contains(&format!("sentinels: {sentinels}")));
+    let leader = ALL.into_iter().find(|machine| machines.led_by(*machine) == 1).expect("a primary");
+    let mut primary = Wire::connect(machines.node(leader, 0)).expect("it listens");
+    for (command, reply) in [("SELECT 9", "+OK"), ("MSET a 1 b 2", "+OK"), ("WAIT 2 0", ":2")] {
+        assert_eq!(primary.tell(command).expect("a reply"), reply);
+    }
+
+    machines.kill(leader);
+    std::fs::remove_dir_all(machines.path(leader)).expect("its directory");
+    machines.start(&[leader], &["--plain"]);
+    machines.does(&["autopilot", "--wait", "120"]);
+    machines.well();
+    assert!(ask(machines.node(leader, 0), "INFO keyspace").contains("db9:keys=2"));
 }
 
 #[test]

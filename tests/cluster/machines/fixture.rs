@@ -27,7 +27,7 @@ impl Machines {
         let fleet = Fleet::with_secret();
         let binary = capstan_binary().and_then(std::fs::canonicalize).expect("a binary");
         std::os::unix::fs::symlink(binary, fleet.path("capstan")).expect("a link");
-        Self { fleet, count, port: free_ports(&[0, 1, 50]).expect("free ports") }
+        Self { fleet, count, port: free_ports(&[0, 1, 25, 50]).expect("free ports") }
     }
 
     pub(super) fn path(&self, name: impl ToString) -> PathBuf {

@@ -25,7 +25,7 @@ fn exchange(port: u16, request: &[u8]) -> io::Result<(u16, String)> {
     parsed.ok_or_else(|| io::Error::other(format!("not an answer of HTTP: {answer}")))
 }
 
-fn get(port: u16, path: &str) -> io::Result<(u16, String)> {
+pub(crate) fn get(port: u16, path: &str) -> io::Result<(u16, String)> {
     exchange(port, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
 }
 

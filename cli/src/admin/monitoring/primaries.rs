@@ -45,9 +45,7 @@ pub(super) struct PrimaryLease {
 
 impl PrimaryLease {
     fn from_info(address: String, shard: Option<u32>, info: Result<String, NodeError>) -> Self {
-        let field = |name: &str| {
-            info.as_ref().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-        };
+        let field = |name: &str| info_field(info.as_ref().ok()?, name);
         let (lease_source, error) = match (field("capstan_lease_source"), &info) {
             (Some("grant"), _) => (LeaseSource::Grant, String::new()),
             (Some("promises"), _) => (LeaseSource::Promises, String::new()),
@@ -142,9 +140,9 @@ async fn ask_all(credentials: &NodeCredentials, ports: &[(ClientPort, Option<u32
 async fn ask_through(credentials: &NodeCredentials, seeds: &[String]) -> Result<Vec<PrimaryLease>, String> {
     let mut failure = String::new();
     for seed in seeds {
-        match credentials.ask(&ClientPort::at(seed), &[b"CLUSTER", b"NODES"], ANSWER_TIMEOUT).await {
-            Ok(nodes) => {
-                let ports = primaries_in(&nodes).into_iter().map(|address| (ClientPort::at(&address), None));
+        match primaries_known_to(credentials, seed).await {
+            Ok(primaries) => {
+                let ports = primaries.iter().map(|address| (ClientPort::at(address), None));
                 return Ok(ask_all(credentials, &Vec::from_iter(ports)).await);
             }
             Err(why) => failure = why.to_string(),
@@ -153,14 +151,33 @@ async fn ask_through(credentials: &NodeCredentials, seeds: &[String]) -> Result<
     Err(failure)
 }
 
+async fn primaries_known_to(credentials: &NodeCredentials, seed: &str) -> Result<Vec<String>, NodeError> {
+    let port = ClientPort::at(seed);
+    match credentials.ask(&port, &[b"CLUSTER", b"NODES"], ANSWER_TIMEOUT).await {
+        Err(why) if why.to_string().contains("cluster support disabled") => {
+            let info = credentials.ask(&port, &[b"INFO", b"replication"], ANSWER_TIMEOUT).await?;
+            let primary = info_field(&info, "master_host").zip(info_field(&info, "master_port"));
+            Ok(vec![primary.map_or_else(|| seed.to_owned(), |(host, port)| joined(host, port))])
+        }
+        nodes => Ok(primaries_in(&nodes?)),
+    }
+}
+
+fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+fn joined(host: &str, port: &str) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// Returns the sorted addresses of the primaries with slots in a reply to CLUSTER NODES.
 fn primaries_in(nodes: &str) -> Vec<String> {
     let primary = |line: &str| {
         let fields = Vec::from_iter(line.split(' '));
         let [_, address, flags, _, _, _, _, _, _slots, ..] = fields[..] else { return None };
         let (host, port) = address.split('@').next()?.rsplit_once(':')?;
-        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        flags.split(',').any(|flag| flag == "master").then_some(address)
+        flags.split(',').any(|flag| flag == "master").then(|| joined(host, port))
     };
     let mut addresses = Vec::from_iter(nodes.lines().filter_map(primary));
     addresses.sort();

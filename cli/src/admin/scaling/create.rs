@@ -56,11 +56,12 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
     let free = admission::unassigned(&view, nodes.iter().copied());
     let view = admission::wait_for_key_counts(&mut client, view, &free, &args.options).await?;
     let rows: Vec<&NodeRow> = nodes.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
-    let plan =
-        Formation::of(&view, &rows, usize::from(args.replicas), args.keys).map_err(|why| match why {
-            Refusal::Count(why) => Ended::usage(why),
-            Refusal::Keys(why) => Ended::refused(why),
-        })?;
+    check_plain(&rows, args.plain)?;
+    let replicas = if args.plain { rows.len().saturating_sub(1) } else { usize::from(args.replicas) };
+    let plan = Formation::of(&view, &rows, replicas, args.keys).map_err(|why| match why {
+        Refusal::Count(why) => Ended::usage(why),
+        Refusal::Keys(why) => Ended::refused(why),
+    })?;
     let first = plan.next(&view, change::new_shard_id).map_err(Ended::refused)?;
     if !json {
         show(&view, &plan.parts);
@@ -75,6 +76,18 @@ pub(super) async fn run(args: CreateArgs) -> Result<Ended, Ended> {
     let steps = form(&mut client, &plan, &args).await?;
     let view = View::fetch(&mut client).await?;
     Ok(print_result(&view, &plan, (true, steps), json))
+}
+
+/// Checks that the nodes are plain if a plain group is asked for, and only then.
+fn check_plain(rows: &[&NodeRow], wants_plain: bool) -> Result<(), Ended> {
+    let Some(other) = rows.iter().find(|row| row.addresses.is_plain != wants_plain) else { return Ok(()) };
+    let address = address(&other.addresses);
+    Err(Ended::refused(match wants_plain {
+        true => format!("{address} is not plain: restart it with --plain; nothing was done"),
+        false => format!(
+            "{address} is plain: add --plain to form a plain group, or restart it without; nothing was done"
+        ),
+    }))
 }
 
 /// Sends the missing requests and waits until the cluster is formed. Returns the number of requests sent.
@@ -221,6 +234,8 @@ fn print_result(view: &View, plan: &Formation, (done, steps): (bool, usize), jso
         output::json(&Created { done, steps, shards: shards(view, &plan.parts), notes });
     } else if done && steps == 0 {
         output::line("the cluster was formed already");
+    } else if done && view.topology.is_plain() {
+        output::line("the plain group is serving");
     } else if done {
         let (shards, slots) = (plan.parts.len(), usize::from(SLOTS) - view.unassigned_slots());
         output::line(format!("the cluster is serving: {shards} shards, {slots} slots"));

@@ -59,6 +59,7 @@ impl<'a> Spares<'a> {
             .collect();
         let is_available = |row: &&NodeRow| {
             row.shard.is_none()
+                && (topology.shards.is_empty() || row.addresses.is_plain == topology.is_plain())
                 && !is_down(row)
                 && !facts.node(row.id).is_unreliable
                 && !topology.drained.contains(&row.id)

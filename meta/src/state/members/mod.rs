@@ -12,7 +12,7 @@ use super::command::{LeaseOver, NodeUpdate, Register};
 use super::history::Subject;
 use super::outcome::Done;
 use super::rejection::Rejection;
-use super::{DIR_LOST, NODES_MAX, State, holders, witnesses};
+use super::{DIR_LOST, NODES_MAX, State, holders, plain, witnesses};
 use capstan_proto::holding::Holding;
 use capstan_proto::ids::{GroupId, Incarnation, LeaderId, NodeId, ShardId, SpawnToken, Version};
 use capstan_proto::level::Level;
@@ -95,6 +95,7 @@ pub(super) fn register(
     check_place(place)?;
     check_addresses(addresses)?;
     check_printable("software", software, SOFTWARE_MAX)?;
+    plain::check_registration(&state.topology, addresses)?;
     let (counter, shard, evidence) = match (state.topology.nodes.get(node), register.last) {
         (Some(row), _) if row.incarnation.token == *token => {
             return match row.dead {

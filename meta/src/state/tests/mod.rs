@@ -20,6 +20,7 @@ mod levels;
 mod libraries;
 mod moving;
 mod past;
+mod plain;
 mod planned;
 mod replicas;
 mod restores;

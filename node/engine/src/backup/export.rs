@@ -52,7 +52,8 @@ impl<'a> Export<'a> {
         has_lease(core).then_some(()).ok_or(Refusal::NotPrimary)?;
         tracing::info!(slots = slots.count(), "a backup is being taken");
         let taking = PieceTaker::new(&core.engine, copy, SlotSelection::Some(Arc::clone(&slots)));
-        let (relay, position) = (Relay::new(copy, Arc::clone(&slots)), core.engine.log.last());
+        let (relay, position) =
+            (Relay::new(copy, Arc::clone(&slots), core.engine.lanes.databases()), core.engine.log.last());
         let (lane, place, cut, hold) = Default::default();
         Ok(Self { core, epoch, slots, taking, lane, place, relay, position, cut, hold })
     }

@@ -80,9 +80,11 @@ impl Restoring {
     pub(super) fn apply_to_shadow(mut self, core: &Backups, mut load: &[u8]) -> Result<Self, Refusal> {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
-            (effect.db == 0 && self.slots.has(effect.slot))
+            self.slots.has(effect.slot).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
+            let highest_db = highest_database(&effect);
+            (usize::from(highest_db) < core.engine.lanes.databases())
                 .then_some(())
-                .ok_or(Refusal::UnexpectedRequest)?;
+                .ok_or(Refusal::Database(highest_db))?;
             let needed = effect.change.level();
             (needed <= core.engine.lanes.open_batch().level()).then_some(()).ok_or(Refusal::Level(needed))?;
             self.shadow.lane(effect.slot).apply(&effect);
@@ -187,17 +189,17 @@ impl Restoring {
         let buckets = self.shadow.lane(slot).slot(slot).table().num_buckets();
         while self.bucket < buckets && bytes < BYTES_PER_LOCK {
             if let Some(entry) = self.shadow.remove(slot, self.bucket) {
-                let key = entry.key();
+                let (db, key) = (entry.db(), entry.key());
                 let is_there = || {
                     lane.slot(slot)
                         .table()
-                        .find(core.engine.lanes.hash(key), |other| other.is(0, key))
+                        .find(core.engine.lanes.hash(key), |other| other.is(db, key))
                         .is_some()
                 };
                 if present == ExistingKeys::Kept && is_there() {
                     return Err(Refusal::Written(slot));
                 }
-                rebuild::replace(&entry, level, |change| lane.apply(&Effect { key, change, ..clear }));
+                rebuild::replace(&entry, level, |change| lane.apply(&Effect { slot, db, key, change }));
                 (bytes, self.keys_written) = (bytes + entry.allocated(), self.keys_written + 1);
                 copied.push(entry);
             }
@@ -209,6 +211,15 @@ impl Restoring {
             self.bucket = 0;
         }
         Ok(bytes)
+    }
+}
+
+/// Returns the highest number among the databases that `effect` changes.
+fn highest_database(effect: &Effect<'_>) -> u8 {
+    if let Change::Key(KeyChange::SwapDatabases { other }) = effect.change {
+        effect.db.max(other)
+    } else {
+        effect.db
     }
 }
 

@@ -59,16 +59,16 @@ pub enum LogRecord<'a> {
     Changed(Slot, &'a [u8]),
 }
 
-/// Calls `each` for every record in `frame`.
-pub fn each_record(frame: &Frame, each: &mut dyn FnMut(LogRecord<'_>)) -> Result<(), FrameError> {
+/// Calls `each` for every record in `frame`, which is from a shard with `databases` databases.
+pub fn each_record(
+    frame: &Frame,
+    databases: usize,
+    each: &mut dyn FnMut(LogRecord<'_>),
+) -> Result<(), FrameError> {
     let (clear, mut flushed, mut rest) = (Change::Key(KeyChange::Clear), Vec::new(), frame.body());
     if frame.kind() == Kind::NodeWide {
-        if !matches!(frame.node_wide_change()?, crate::store::NodeWide::SwapDb(..)) {
-            // A cluster has one database.
-            Slot::all().for_each(|slot| {
-                effects::encode(&Effect { slot, db: 0, key: b"", change: clear }, &mut flushed)
-            });
-        }
+        let change = frame.node_wide_change()?;
+        Slot::all().for_each(|slot| effects::encode(&change.on_slot(slot, databases), &mut flushed));
         rest = &flushed;
     }
     while !rest.is_empty() {

@@ -121,7 +121,10 @@ fn of_entry(entry: &Entry) -> u64 {
         ),
     };
     let expires = entry.expires().map_or(0, |at| at.0);
-    in_order([entry.key(), entry.kind().name().as_bytes(), &value.to_le_bytes(), &expires.to_le_bytes()])
+    let sum =
+        in_order([entry.key(), entry.kind().name().as_bytes(), &value.to_le_bytes(), &expires.to_le_bytes()]);
+    // Database 0 adds nothing, so that the checksums of a cluster equal those of older releases.
+    if entry.db() == 0 { sum } else { in_order([&sum.to_le_bytes()[..], &[entry.db()]]) }
 }
 
 fn in_order<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {

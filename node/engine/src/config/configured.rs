@@ -63,7 +63,9 @@ impl Config {
     /// default.
     fn why_unused(&self, row: &Row, value: &str) -> Option<&'static str> {
         if row.key == Key::Databases {
-            return (self.in_cluster() && value != "1").then_some("a cluster has one database");
+            let why =
+                if self.is_plain() { "a plain group has 16 databases" } else { "a cluster has one database" };
+            return (self.in_cluster() && value != self.databases().to_string()).then_some(why);
         }
         if value == row.default {
             return None;

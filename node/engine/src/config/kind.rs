@@ -4,7 +4,7 @@
 
 use super::memory;
 use super::output_limits::OutputLimits;
-use capstan_proto::settings::Form;
+use capstan_proto::settings::{Form, check_name};
 
 /// The type and valid range of a setting's value.
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +62,7 @@ impl Kind {
             Form::Clamped { floor, max } => Self::Floored { floor: floor as i64, max: max as i64 },
             Form::Bytes { max } => Self::Memory { min: 0, max: max as i64 },
             Form::YesNo => Self::YesNo,
+            Form::Name => Self::Checked(check_name),
             Form::Word(words) => Self::Choice { all: words, taken: words, why: "" },
         }
     }

@@ -24,6 +24,7 @@ pub(crate) mod output_limits;
 mod percentiles;
 pub mod redis_conf;
 pub mod rows;
+mod sentinel_port;
 mod tls;
 mod toml;
 pub mod units;
@@ -180,7 +181,11 @@ impl Config {
     /// Returns the number of databases that SELECT accepts.
     #[must_use]
     pub fn databases(&self) -> u64 {
-        if self.in_cluster() { 1 } else { self.size(Key::Databases) }
+        match (self.in_cluster(), self.is_plain()) {
+            (false, _) => self.size(Key::Databases),
+            (true, false) => 1,
+            (true, true) => capstan_proto::topology::PLAIN_GROUP_DATABASES.into(),
+        }
     }
 
     /// Subscribes to changes. The watched counter grows whenever settings change.

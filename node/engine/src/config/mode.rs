@@ -17,6 +17,12 @@ impl super::Config {
     pub fn is_plain(&self) -> bool {
         self.number(super::Key::ClusterEnabled) == 0
     }
+
+    /// Whether the node belongs to a plain group: one shard under a meta group, without cluster support.
+    #[must_use]
+    pub fn in_plain_group(&self) -> bool {
+        self.in_cluster() && self.is_plain()
+    }
 }
 
 /// The peer port is the client port plus this offset.

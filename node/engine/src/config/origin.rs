@@ -99,8 +99,6 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
         let why = "it is not supported, and the data would be lost at shutdown: add a rule such as \
             `save 86400 1`, which also writes a dump then";
         Err(LoadError::Value { place, why: why.to_owned() })
-    } else if config.in_cluster() && config.is_plain() {
-        refuse(Key::ClusterEnabled, standalone)
     } else if config.in_cluster() && mode == "emulated" {
         refuse(Key::ClusterMode, standalone)
     } else if config.is_plain() && mode != "auto" {

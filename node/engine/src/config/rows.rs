@@ -134,6 +134,9 @@ rows! {
         Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one, or with tls-port turns plain text off. In a cluster at most 55535, because the peer port is port + 10000";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
+        SentinelPort "sentinel-port": PORT, "0", Node, Start, "Port on which a node of a plain group answers Sentinel clients; 0 means none";
+        SentinelAnnouncePort "sentinel-announce-port": PORT, "0", Node, Running, "Sentinel port announced to others; 0 means the real one";
+        SentinelAnonymous "sentinel-anonymous": Kind::YesNo, "no", Node, Running, "Whether the Sentinel port answers look-ups without a password; SENTINEL FAILOVER always needs one";
         AdminPort "admin-port": PORT, "0", Node, Start, "Second RESP port, the only one that accepts DFLYCLUSTER and REPLICAOF; 0 means none";
         AdminBind "admin-bind": Kind::Text, "", Node, Start, "Addresses that the admin port listens on; empty means those of bind";
         TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections waiting to be accepted";
@@ -166,8 +169,8 @@ rows! {
         AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Default channel permissions of an ACL user or selector created through this node";
         AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Maximum number of entries in ACL LOG";
         AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time limit for a client to authenticate, if a password is required; 0 disables it";
-        Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one";
-        ClusterEnabled "cluster-enabled": Kind::YesNo, "yes", Node, Start, "Whether the node answers CLUSTER commands; with no, a standalone node presents itself as a plain Redis. With a redis.conf or Ferrite's TOML and no meta group the default is no";
+        Databases "databases" | "cluster-databases": Kind::Int { min: 1, max: 16 }, "16", Cluster, Start, "Number of databases of a standalone node; a cluster always has one, and a plain group 16";
+        ClusterEnabled "cluster-enabled": Kind::YesNo, "yes", Node, Start, "Whether the node answers CLUSTER commands; with no, it presents itself as a plain Redis, alone or in a plain group. With a redis.conf or Ferrite's TOML and no meta group the default is no";
         ClusterMode "cluster-mode": one_of(&["auto", "emulated", "yes"]), "auto", Node, Start, "Dragonfly's flag: emulated is a standalone node that answers CLUSTER commands, yes expects a meta group, and auto follows meta";
         ClusterAnnounceIp "cluster-announce-ip": Kind::Text, "", Node, Running, "Address announced to clients and peers, if it differs from the node's own";
         ClusterAnnouncePort "cluster-announce-port": PORT, "0", Node, Running, "Client port announced to others; 0 means the real one";
@@ -231,7 +234,7 @@ rows! {
         CommandlogReplyLargerThan "commandlog-reply-larger-than": Kind::Int { min: -1, max: i64::MAX }, "1048576" in "bytes", Node, Running, "Minimum size of a command's reply for it to enter the log of large replies; -1 disables it";
         CommandlogLargeReplyMaxLen "commandlog-large-reply-max-len": SIZE, "128", Node, Running, "Number of entries in the log of large replies";
         LatencyMonitorThreshold "latency-monitor-threshold": SIZE, "0" in "ms", Node, Running, "Minimum duration of an event that LATENCY records; 0 disables it";
-        MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz and /readyz; 0 disables them";
+        MetricsPort "metrics-port": PORT, "0", Node, Start, "HTTP port of /metrics, /healthz, /readyz and /primary; 0 disables them";
         MetricsTls "metrics-tls": one_of(&["no", "yes", "mutual"]), "no", Node, Start, "TLS on the metrics port; mutual also requires a client certificate";
         MetricsBind "metrics-bind": Kind::Text, "", Node, Start, "Addresses of the metrics port, which requires no password; empty means those of bind";
         LatencyTracking "latency-tracking": Kind::YesNo, "no", Node, Running, "Whether every command is timed for `INFO latencystats` and LATENCY HISTOGRAM";
@@ -266,6 +269,7 @@ rows! {
         MigrationsPerNode "migrations-per-node";
         MinInSync "min-in-sync";
         RestartWait "restart-wait";
+        SentinelPrimaryName "sentinel-primary-name";
         StalledMemberTimeout "stalled-member-timeout";
         StrictReads "strict-reads";
         WriteSafety "write-safety";
@@ -287,6 +291,7 @@ impl Key {
                 | Self::MigrationsPerNode
                 | Self::MinInSync
                 | Self::RestartWait
+                | Self::SentinelPrimaryName
                 | Self::StalledMemberTimeout
                 | Self::StrictReads
                 | Self::WriteSafety
@@ -384,6 +389,7 @@ mod tests {
                 vec!["1k", "1kb", "16MB", "1tb", "x"],
             ),
             Form::YesNo => (vec!["yes".into(), "no".into(), "maybe".into()], vec!["YES", "1"]),
+            Form::Name => (vec!["cache-1".into(), "a b".into(), "x".repeat(65)], vec!["", "a,b"]),
             Form::Word(words) => (words.iter().map(ToString::to_string).collect(), vec!["no such word", ""]),
         }
     }

@@ -69,6 +69,12 @@ pub fn announced(core: &Engine) -> Addresses {
         tls_port: tls_port.filter(|_| can_be_stored).unwrap_or(0),
         hostname: config.text(Key::ClusterAnnounceHostname).as_ref().clone(),
         preferred,
+        is_plain: core.is_in_plain_group(),
+        sentinel_port: match (number(Key::SentinelPort), number(Key::SentinelAnnouncePort)) {
+            (0, _) => 0,
+            (real, 0) => real,
+            (_, announced) => announced,
+        },
         location: Location {
             zone: config.text(Key::Zone).as_ref().clone(),
             host: config.text(Key::PhysicalHost).as_ref().clone(),

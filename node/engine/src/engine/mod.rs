@@ -56,6 +56,9 @@ pub struct Engine {
     pub env: Env,
     /// Standalone or cluster.
     pub mode: Mode,
+    /// Whether the rules of Redis Cluster apply to clients: one database, one slot for each command, and
+    /// redirections. They apply neither to a standalone node nor to a plain group.
+    pub is_sharded: bool,
     pub config: Arc<Config>,
     pub lanes: Arc<Lanes>,
     /// Accounts for memory against `maxmemory`, and admits incoming data.
@@ -143,6 +146,7 @@ impl Engine {
         let config = Arc::new(config);
         Arc::new(Self {
             mode,
+            is_sharded: mode == Mode::Cluster && !config.is_plain(),
             memory: Arc::new(MemoryBudget::new(Arc::clone(&config), Arc::clone(&lanes))),
             config,
             lanes,
@@ -191,6 +195,13 @@ impl Engine {
             }
             None => Role::Primary,
         }
+    }
+
+    /// Returns whether this node belongs to a plain group.
+    #[inline]
+    #[must_use]
+    pub fn is_in_plain_group(&self) -> bool {
+        self.mode == Mode::Cluster && !self.is_sharded
     }
 
     pub fn has_keys(&self) -> bool {

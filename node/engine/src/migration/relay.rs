@@ -6,7 +6,7 @@
 //! already include them. Slot versions are omitted too, since each shard has its own.
 
 use crate::log::FrameError;
-use crate::store::effect::{KeyChange, NodeWide};
+use crate::store::effect::KeyChange;
 use crate::store::frame::{Frame, Kind};
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::SlotPiece;
@@ -23,6 +23,8 @@ pub(super) const FINAL_MARKER: u64 = u64::MAX;
 pub(crate) struct Relay {
     copy: u64,
     slots: Arc<SlotSet>,
+    /// The number of databases of this node.
+    databases: usize,
     begun: SlotSet,
     /// A piece that was taken, and whose marker has not appeared in the log yet.
     waiting: Option<SlotPiece>,
@@ -34,8 +36,8 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Creates a relay for the copy with id `copy`.
-    pub(crate) fn new(copy: u64, slots: Arc<SlotSet>) -> Self {
-        Self { copy, slots, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
+    pub(crate) fn new(copy: u64, slots: Arc<SlotSet>, databases: usize) -> Self {
+        Self { copy, slots, databases, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
     }
 
     /// Holds copied keys back until the relay reaches the log entry that marks when they were copied.
@@ -62,13 +64,10 @@ impl Relay {
     pub(crate) fn frame(&mut self, frame: &Frame, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match frame.kind() {
             Kind::EpochOpened => {}
-            Kind::NodeWide => match frame.node_wide_change()? {
-                NodeWide::FlushAll | NodeWide::FlushDb(_) => {
-                    self.begun.slots().for_each(|slot| clear(slot, out));
-                }
-                // A cluster has one database.
-                NodeWide::SwapDb(..) => {}
-            },
+            Kind::NodeWide => {
+                let change = frame.node_wide_change()?;
+                self.begun.slots().for_each(|slot| codec::encode(&change.on_slot(slot, self.databases), out));
+            }
             Kind::Effects => {
                 let mut rest = frame.body();
                 while !rest.is_empty() {

@@ -251,7 +251,7 @@ impl Session<'_> {
         self.send_message(MigrationMessage::Begin { keys, bytes }).await?;
         let copy = self.core.engine.env.random.u64();
         let mut course = SendProgress {
-            relay: Relay::new(copy, Arc::clone(&self.slots)),
+            relay: Relay::new(copy, Arc::clone(&self.slots), 1),
             hold: self.core.engine.log.hold(None, self.core.engine.config.output_limits().replica),
             position: self.core.engine.log.last(),
             ready: Vec::new(),

@@ -6,7 +6,6 @@
 
 use super::frozen::Frozen;
 use super::{Persistence, versions};
-use crate::config::Mode;
 use crate::rdb::file::RdbWriter;
 use crate::store::{Access, Entry, Lane, LaneGuard, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
@@ -155,7 +154,7 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let part = path.with_added_extension("part");
     let swept = || core.engine.lanes.lock(0).node_wide_changes();
-    let freezes = moment == DumpConsistency::PerSlot && core.engine.mode == Mode::Emulated;
+    let freezes = moment == DumpConsistency::PerSlot && !core.engine.is_sharded;
     let once = || {
         let before = swept();
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;

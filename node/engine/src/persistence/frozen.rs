@@ -1,4 +1,5 @@
-//! Preserves the old values of keys that a multi-key write changes while a standalone node writes a dump.
+//! Preserves the old values of keys that a multi-key write changes while a node writes a dump, if such a write
+//! can span slots: on a standalone node and in a plain group.
 //!
 //! A dump copies one slot after another, so RENAME could move a key from a slot not yet copied into one
 //! already copied. A multi-key write therefore first saves a copy of its keys that the dump has not reached.

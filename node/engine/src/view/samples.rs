@@ -40,7 +40,7 @@ pub fn node_row(byte: u8, of: Option<ShardId>) -> NodeRow {
             hostname: String::new(),
             preferred: EndpointType::Ip,
             tls_port: 0,
-            location: Default::default(),
+            ..Addresses::default()
         },
         shard: of,
         dead: false,

@@ -13,22 +13,21 @@
 
 pub mod counts;
 pub mod readers;
+mod serving;
+
+pub use serving::serve;
 
 use self::counts::EndConditions;
 use super::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
-use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
 use crate::resp::{Error, Reply, Resp};
 use crate::store::deferred_cleanup::{Interest, StaleInterest};
-use crate::store::log::{logged, take_logged};
 use crate::store::object::Kind;
-use crate::store::waiting::{self, Ready};
-use crate::store::{Access, Data, Entry, Lanes, Locked};
+use crate::store::waiting;
+use crate::store::{Access, Data, Lanes};
 use crate::view::LocalEndpoint;
 use crate::view::route::{self, Intent, ReadPreference};
-use crate::view::serving::Tenure;
-use capstan_proto::env::UnixMs;
 use capstan_proto::slot::Slot;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,6 +232,9 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Err
     if access.is_served() || access == Access::Paused {
         return None;
     }
+    if core.is_in_plain_group() {
+        return Some(role_changed());
+    }
     let view = core.view();
     let refusal =
         route::decide(view.for_redirects(), slot, access, Intent::Write, ReadPreference::PrimariesOnly)
@@ -332,79 +334,6 @@ async fn until_served(
     };
     // A sender is never dropped without an answer.
     served.unwrap_or_else(|_| ended(Ok(())))
-}
-
-/// Serves the clients that are blocked on keys to which the last command added elements, while its lanes are
-/// still locked. Then unlocks the lanes and sends the answers.
-#[cold]
-pub fn serve(lanes: &Arc<Lanes>, tenure: Tenure, mut data: Data<'_>) {
-    let (mut served, mut elsewhere) = (Vec::new(), Vec::new());
-    while let Some(ready) = data.take_ready() {
-        data.set_db(ready.db);
-        if let Some(target) = serve_key(&mut data, &ready, &mut served) {
-            elsewhere.push((ready, target));
-        }
-    }
-    let now = data.now();
-    drop(data);
-    // The batch that records the pops is known only after the lanes are released.
-    let conditions = ReplyConditions { batch: logged(), under_lease: true, tenure };
-    for (sender, reply) in served {
-        // If the client has just disconnected, the element is lost, as in Redis.
-        let _ = sender.send(Answer { reply: reply.map(Some), conditions });
-    }
-    for (ready, target) in elsewhere {
-        serve_across(lanes.clone(), tenure, ready, target, now);
-    }
-}
-
-/// An answer to send once the lanes are released.
-type PendingAnswer = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>);
-
-/// Serves the clients that are blocked on one key. If the next one writes to a destination key (as in BLMOVE)
-/// whose lane is not locked, stops and returns the destination's slot.
-fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) -> Option<Slot> {
-    let key = ready.key();
-    loop {
-        let kind = data.peek(key).map(Entry::kind)?;
-        if kind == Kind::Stream {
-            readers::serve_key(data, ready, served);
-            return None;
-        }
-        let waiter = data.lane(key.slot).waiting.first(ready.db, key.bytes, kind)?;
-        let waiter: Arc<Waiter> = Arc::downcast(waiter).ok()?;
-        let target = waiter.wanted.target.filter(|slot| !data.holds(*slot));
-        if target.is_some() {
-            return target;
-        }
-        data.lane(key.slot).waiting.remove(ready.db, key.bytes, &*waiter);
-        let Some(sender) = waiter.claim() else { continue };
-        let mut out = Reply::over(Vec::new(), waiter.resp);
-        match (waiter.wanted.attempt)(data, &mut out, key) {
-            Ok(true) => served.push((sender, Ok(out.into_bytes()))),
-            Err(error) => served.push((sender, Err(error))),
-            Ok(false) if !waiter.give_back(sender) => {}
-            Ok(false) => {
-                // The waiter stays first in the queue. The key has too little for it, so later waiters are
-                // not served either.
-                data.lane(key.slot).waiting.put_back(ready.db, key.bytes, waiter);
-                return None;
-            }
-        }
-    }
-}
-
-/// Serves a BLMOVE whose destination is in another lane, by locking both lanes on a thread that may block.
-/// This happens only on a standalone node, because in a cluster both keys are in one slot.
-fn serve_across(lanes: Arc<Lanes>, tenure: Tenure, ready: Ready, target: Slot, now: UnixMs) {
-    tokio::task::spawn_blocking(move || {
-        take_logged();
-        let wanted = [lanes.of(ready.slot), lanes.of(target)];
-        let held = lanes.lock_several(|lane| wanted.contains(&lane));
-        let mut data = Data::new(&lanes, Locked::Many(held), ready.db, now);
-        data.note_ready(ready.key());
-        serve(&lanes, tenure, data);
-    });
 }
 
 #[cfg(test)]

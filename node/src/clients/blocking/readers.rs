@@ -5,7 +5,8 @@
 //! receives an entry, the stream expires or is evicted, or a pending entry has been idle for long enough. The
 //! reader is then nudged, and checks its keys itself.
 
-use super::{Blocking, PendingAnswer, Waiter, Wanted, enqueue, until_served};
+use super::serving::PendingAnswer;
+use super::{Blocking, Waiter, Wanted, enqueue, until_served};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::engine::Engine;
 use crate::engine::outbox::ReplyConditions;

@@ -155,6 +155,11 @@ pub(crate) fn needs_login(core: &NodeCore, session: &Session) -> bool {
     !session.authenticated && !core.acl.admits(&core.acl.table().default, None, session.client.as_deref())
 }
 
+/// Like [`needs_login`], but respects that `sentinel-anonymous` opens the look-ups of the Sentinel port.
+pub(crate) fn needs_login_here(core: &NodeCore, session: &Session) -> bool {
+    needs_login(core, session) && !(session.is_sentinel && core.config().number(Key::SentinelAnonymous) != 0)
+}
+
 /// Logs in, for AUTH and for HELLO with AUTH. Returns `Ok(true)` on success, and `Ok(false)` for a failure
 /// whose error reply is deferred. A failure leaves the connection's user unchanged.
 pub(crate) fn log_in(ctx: &mut Ctx<'_>, args: Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, Error> {

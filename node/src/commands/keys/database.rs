@@ -1,7 +1,6 @@
 //! The commands for whole databases: DBSIZE, FLUSHALL, FLUSHDB and SWAPDB.
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Mode;
 use crate::resp::Error;
 use crate::store::NodeWide;
 
@@ -39,7 +38,7 @@ fn flush(ctx: &mut Ctx<'_>, args: Args<'_>, record: NodeWide) -> Outcome {
 
 /// `SWAPDB index1 index2`
 pub(super) fn swapdb(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if ctx.core.engine.mode == Mode::Cluster {
+    if ctx.core.engine.is_sharded {
         return Err(Error::err("SWAPDB is not allowed in cluster mode"));
     }
     let index = |i, error: &str| {

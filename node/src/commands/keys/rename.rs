@@ -4,7 +4,6 @@
 //! replaced in the same step.
 
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Mode;
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::Data;
@@ -60,7 +59,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         }
         i += 1;
     }
-    if ctx.core.engine.mode == Mode::Cluster && there != home {
+    if ctx.core.engine.is_sharded && there != home {
         return Err(Error::err("Copying to another database is not allowed in cluster mode"));
     }
     let (from, to) = (args.key(0), args.key(1));
@@ -87,7 +86,7 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `MOVE key db`
 pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if ctx.core.engine.mode == Mode::Cluster {
+    if ctx.core.engine.is_sharded {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
     let (home, there) = (ctx.data.db(), database(ctx, args, 2)?);

@@ -4,7 +4,7 @@ use crate::clients::line;
 use crate::commands::framework::login;
 use crate::commands::framework::session::ReplyMode;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::{Key, Mode};
+use crate::config::Key;
 use crate::resp::{Error, Resp};
 
 const ANYTIME: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST);
@@ -115,7 +115,7 @@ fn quit(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 
 fn select(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let index = args.int_between(1, i32::MIN.into(), i32::MAX.into())?;
-    if ctx.core.engine.mode == Mode::Cluster && index != 0 {
+    if ctx.core.engine.is_sharded && index != 0 {
         return Err(Error::err("SELECT is not allowed in cluster mode"));
     }
     let known = u64::try_from(index).is_ok_and(|index| index < ctx.core.config().databases());
@@ -212,7 +212,7 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     {
         return Ok(());
     }
-    if login::needs_login(ctx.core, ctx.session) {
+    if login::needs_login_here(ctx.core, ctx.session) {
         return Err(Error::Custom(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into(),
         ));
@@ -239,7 +239,11 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.bulk(b"id");
     ctx.out.int(client.map_or(0, |client| client.id as i64));
     ctx.out.bulk(b"mode");
-    ctx.out.bulk(if ctx.core.config().is_plain() { b"standalone" } else { b"cluster" });
+    ctx.out.bulk(match (ctx.session.is_sentinel, ctx.core.config().is_plain()) {
+        (true, _) => b"sentinel",
+        (false, true) => b"standalone",
+        (false, false) => b"cluster",
+    });
     ctx.out.bulk(b"role");
     ctx.out.bulk(ctx.core.engine.role().text().as_bytes());
     ctx.out.bulk(b"modules");

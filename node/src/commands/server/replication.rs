@@ -6,6 +6,7 @@ use crate::commands::cluster::dragonfly::replicaof;
 use crate::commands::session::sync::{Contents, RdbTransfer};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
+use crate::view::role::Role;
 
 const BASE: Spec = Spec {
     group: Group::Server,
@@ -94,7 +95,8 @@ pub(crate) static ROWS: &[Spec] = &[
 ];
 
 fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if ctx.core.config().is_plain() && args.is(1, "NO") && args.is(2, "ONE") {
+    let is_primary = ctx.core.engine.role() == Role::Primary;
+    if ctx.core.config().is_plain() && is_primary && args.is(1, "NO") && args.is(2, "ONE") {
         ctx.out.ok();
         return Ok(());
     }
@@ -105,6 +107,11 @@ fn follow(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// the error explains instead that only nodes of a cluster replicate.
 fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let name = String::from_utf8_lossy(args.at(0)).to_ascii_uppercase();
+    if ctx.core.engine.is_in_plain_group() {
+        return Err(Error::err(format!(
+            "{name} is not supported: the meta group assigns the roles. Use SENTINEL FAILOVER or `capstan failover`"
+        )));
+    }
     if ctx.core.config().is_plain() {
         return Err(Error::err(format!(
             "{name} is not supported: only nodes of a cluster replicate. `capstan import` copies from a Redis"

@@ -64,7 +64,8 @@ fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 /// `SAVE`. A standalone node dumps all slots at one instant, because a command there can change several
-/// slots, and the dump must not contain only part of it. A cluster node dumps slot by slot.
+/// slots, and the dump must not contain only part of it. A node with a meta group dumps slot by slot,
+/// because its lanes must stay free for a failover.
 fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let moment = match ctx.core.engine.mode {
         Mode::Emulated => DumpConsistency::PointInTime,

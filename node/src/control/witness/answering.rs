@@ -92,7 +92,10 @@ async fn serve(
             (&mut received).chain(&mut stream).read_exact(&mut frame).await?;
             let request = wire::decode_request(&frame);
             let promise = with_state(incarnation, states, |state, copy, now| {
-                state.answer(&request, copy, now).then(|| incarnation.users_stamp(copy))
+                state.answer(&request, copy, now).then(|| {
+                    incarnation.core.contact.promise.record(now);
+                    incarnation.users_stamp(copy)
+                })
             });
             stream.write_all(&wire::encode_answer(promise.flatten())).await?;
             stream.flush().await

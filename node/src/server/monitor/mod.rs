@@ -50,6 +50,10 @@ impl Source for Monitor {
         ready::reasons(&self.core)
     }
 
+    fn not_primary(&self) -> Option<Vec<Reason>> {
+        Some(ready::not_primary(&self.core))
+    }
+
     fn tick(&self) {
         let core = &self.core;
         core.sampled_times.adapt(core.gauges.rates().commands);

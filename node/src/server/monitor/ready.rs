@@ -1,10 +1,11 @@
-//! The reasons for which `/readyz` fails. A primary is ready while it serves, and a replica while it follows
-//! its primary with a complete copy.
+//! The reasons for which `/readyz` and `/primary` fail. A primary is ready while it serves, and a replica while
+//! it follows its primary with a complete copy.
 
 use crate::acl::Trust;
 use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::replication::facts::ReplicationFacts;
+use crate::view::role::Role;
 use capstan_io::metrics::Reason;
 
 pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
@@ -22,6 +23,17 @@ pub(super) fn reasons(core: &NodeCore) -> Vec<Reason> {
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// Returns why `/primary` fails. A primary passes while it has a lease, even if it is about to stop or refuses
+/// writes, because no other node could serve its clients.
+pub(super) fn not_primary(core: &NodeCore) -> Vec<Reason> {
+    let reason = loading(core).or_else(|| match core.engine.role() {
+        _ if core.engine.serving.covers(core.now()) => None,
+        Role::Replica { .. } => Some(Reason::new("replica", "this node is a replica")),
+        Role::Primary => Some(Reason::new("no-lease", "this node holds no lease: see `capstan check`")),
+    });
+    Vec::from_iter(reason)
 }
 
 fn loading(core: &NodeCore) -> Option<Reason> {

@@ -30,6 +30,8 @@
 //! | HashExpire | the field | 6 |
 //! | stream ops | see `object/stream/change.rs` | 6 |
 //! | array ops | see `object/array/change.rs` | 6 |
+//! | ClearDatabase | none, and no key | 8 |
+//! | SwapDatabases | the other database, in one byte; there is no key | 8 |
 //!
 //! An unknown op or flag, such as one from a newer version, is an error and is never skipped. Lengths are
 //! checked against the available input before anything is allocated (I12).
@@ -51,6 +53,8 @@ const OP_RENAME: u8 = 6;
 const OP_CLEAR: u8 = 7;
 const OP_ROOM: u8 = 8;
 const OP_VERSION: u8 = 9;
+const OP_CLEAR_DATABASE: u8 = 10;
+const OP_SWAP_DATABASES: u8 = 11;
 /// The op code of a marker. It is set apart from the ops that change data, which are numbered from 1.
 const OP_MARKER: u8 = 64;
 const OP_HASH_SET: u8 = 16;
@@ -169,6 +173,11 @@ impl<'a> Parts<'a> {
             KeyChange::Expire { at } => Self { expires: at, ..Self::new(OP_EXPIRE, b"") },
             KeyChange::Delete => Self::new(OP_DELETE, b""),
             KeyChange::Clear => Self::new(OP_CLEAR, b""),
+            KeyChange::ClearDatabase => Self::new(OP_CLEAR_DATABASE, b""),
+            KeyChange::SwapDatabases { other } => {
+                place[0] = other;
+                Self::new(OP_SWAP_DATABASES, &place[..1])
+            }
             KeyChange::Version(SlotVersion { released, acquired }) => {
                 place[..4].copy_from_slice(&released.to_le_bytes());
                 place[4..8].copy_from_slice(&acquired.to_le_bytes());
@@ -310,7 +319,10 @@ struct OptionalFields {
 
 fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Change<'a>, DecodeError> {
     let &OptionalFields { expires, number, score } = between;
-    let empty = matches!(op, OP_EXPIRE | OP_DELETE | OP_CLEAR | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT);
+    let empty = matches!(
+        op,
+        OP_EXPIRE | OP_DELETE | OP_CLEAR | OP_CLEAR_DATABASE | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT
+    );
     if empty && !value.is_empty() {
         return Err(DecodeError::Value(op));
     }
@@ -338,6 +350,10 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         }
         OP_RENAME => Change::Key(KeyChange::Rename { to: value }),
         OP_CLEAR => Change::Key(KeyChange::Clear),
+        OP_CLEAR_DATABASE => Change::Key(KeyChange::ClearDatabase),
+        OP_SWAP_DATABASES => Change::Key(KeyChange::SwapDatabases {
+            other: u8::from_le_bytes(value.try_into().map_err(|_| refused)?),
+        }),
         OP_VERSION => {
             let ([released, acquired], []) = value.as_chunks() else { return Err(refused) };
             let (released, acquired) = (u32::from_le_bytes(*released), u32::from_le_bytes(*acquired));

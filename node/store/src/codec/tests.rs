@@ -43,6 +43,8 @@ fn built<'a>(kind: u8, value: &'a [u8], at: Option<u64>, offset: u32) -> Change<
                 acquired: !offset,
             }))
         }
+        19 if offset.is_multiple_of(3) => Change::Key(KeyChange::ClearDatabase),
+        19 if offset % 3 == 1 => Change::Key(KeyChange::SwapDatabases { other: offset as u8 }),
         19 => Change::Key(KeyChange::Clear),
         _ => {
             const WHOLE: [(Kind, &[u8]); 4] = [

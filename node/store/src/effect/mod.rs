@@ -17,6 +17,7 @@ use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
 
 pub(super) mod places;
+mod slot_databases;
 
 use places::KeyLocation;
 
@@ -72,6 +73,10 @@ pub enum KeyChange<'a> {
     Delete,
     /// Deletes all keys in the slot. The effect has no key.
     Clear,
+    /// Deletes the slot's keys in the effect's database. Only backups contain it. The effect has no key.
+    ClearDatabase,
+    /// Swaps the effect's database with `other` in the slot. Only backups contain it. The effect has no key.
+    SwapDatabases { other: u8 },
     /// Sets the slot's `SlotVersion`, which decides whether a release frees its keys (rule
     /// `free-on-release`). The effect names no key and changes no keys.
     Version(SlotVersion),
@@ -131,6 +136,7 @@ impl<'a> Change<'a> {
     pub const fn level(&self) -> Level {
         match self {
             Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => Level::SIXTH,
+            Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::EIGHTH,
             Self::Stream(_) => Kind::Stream.level(),
             Self::Array(_) => Kind::Array.level(),
             Self::Key(KeyChange::Preallocate(room)) => room.kind.level(),
@@ -154,6 +160,8 @@ impl<'a> Change<'a> {
                 | KeyChange::Expire { .. }
                 | KeyChange::Delete
                 | KeyChange::Clear
+                | KeyChange::ClearDatabase
+                | KeyChange::SwapDatabases { .. }
                 | KeyChange::Version(_)
                 | KeyChange::Marker { .. },
             )
@@ -199,6 +207,19 @@ pub enum NodeWide {
     SwapDb(u8, u8),
 }
 
+impl NodeWide {
+    /// Returns the effect that this change has on `slot` of a node with `databases` databases.
+    #[must_use]
+    pub const fn on_slot(self, slot: Slot, databases: usize) -> Effect<'static> {
+        let (db, change) = match self {
+            Self::FlushDb(db) if databases > 1 => (db, KeyChange::ClearDatabase),
+            Self::FlushAll | Self::FlushDb(_) => (0, KeyChange::Clear),
+            Self::SwapDb(db, other) => (db, KeyChange::SwapDatabases { other }),
+        };
+        Effect { slot, db, key: b"", change: Change::Key(change) }
+    }
+}
+
 /// Applies an effect; `hash` is the key's hash in its slot's table.
 #[inline]
 pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
@@ -223,6 +244,10 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::Key(KeyChange::Expire { at }) => places::expire(lane, location, at),
         Change::Key(KeyChange::Delete) => places::delete(lane, location),
         Change::Key(KeyChange::Clear) => clear_slot(lane, effect.slot),
+        Change::Key(KeyChange::ClearDatabase) => slot_databases::clear(lane, effect.slot, effect.db),
+        Change::Key(KeyChange::SwapDatabases { other }) => {
+            slot_databases::swap(lane, effect.slot, effect.db, other)
+        }
         Change::Key(KeyChange::Version(version)) => lane.slot_mut(effect.slot).version = version,
         Change::Key(KeyChange::Marker { .. }) => {}
         Change::Hash(change) => places::change::<Hash>(lane, location, change),
@@ -309,14 +334,9 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
             *count = *count - removed;
         }
     };
-    let count_of = |entry: &Entry| DatabaseCount {
-        keys: 1,
-        expiring: entry.expires().is_some().into(),
-        expiry_sum: entry.expires().map_or(0, |at| at.0.into()),
-    };
     match one_database {
         true => count_out(0, whole_slot),
-        false => entries.iter().for_each(|entry| count_out(entry.db(), count_of(entry))),
+        false => entries.iter().for_each(|entry| count_out(entry.db(), DatabaseCount::of(entry))),
     }
     lane.publish_counts();
     lane.account(slot, -(gone as i64));

@@ -32,7 +32,12 @@ const fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
         Change::Key(KeyChange::Expire { at: None }) => (Class::GENERIC, "persist"),
         Change::Key(KeyChange::Delete) => (Class::GENERIC, "del"),
         Change::Key(
-            KeyChange::Preallocate(_) | KeyChange::Clear | KeyChange::Version(_) | KeyChange::Marker { .. },
+            KeyChange::Preallocate(_)
+            | KeyChange::Clear
+            | KeyChange::ClearDatabase
+            | KeyChange::SwapDatabases { .. }
+            | KeyChange::Version(_)
+            | KeyChange::Marker { .. },
         ) => return None,
         Change::Text(TextChange::Set { .. }) => (Class::STRING, "set"),
         Change::Text(TextChange::Write { .. }) => (Class::STRING, "setrange"),

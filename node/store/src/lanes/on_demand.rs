@@ -109,6 +109,7 @@ impl<'a> Data<'a> {
 
     /// Logs the effects of all held lanes in one batch. Otherwise each lane would log its effects when it is
     /// released, and they could be split over two batches.
+    #[inline]
     pub fn log_together(&mut self) {
         if let Locked::Many(all) = &mut self.locked {
             let changed = all.iter_mut().flatten().filter(|held| !held.lane.log.is_empty());

@@ -174,7 +174,7 @@ struct Routes {
     reporter: Arc<Reporter>,
     /// Limits `/metrics` to one request at a time.
     scraping: Arc<Semaphore>,
-    /// Limits `/readyz` to one request at a time. It is separate so that a probe does not wait for a scrape.
+    /// Limits `/readyz` and `/primary` to one request at a time, so that a probe does not wait for a scrape.
     probing: Arc<Semaphore>,
 }
 
@@ -188,6 +188,7 @@ impl Routes {
         match path {
             "/healthz" => verdict(&self.reporter.unhealthy()),
             "/readyz" => self.off_thread(&self.probing, |reporter| verdict(&reporter.unready())).await,
+            "/primary" => self.off_thread(&self.probing, primary).await,
             "/metrics" => self.off_thread(&self.scraping, metrics).await,
             _ => text(StatusCode::NOT_FOUND, PLAIN, "this port serves /metrics, /healthz and /readyz\n"),
         }
@@ -209,6 +210,13 @@ impl Routes {
         made.unwrap_or_else(|| {
             verdict(&[Reason::new("stalled", "the server's state could not be read in time")])
         })
+    }
+}
+
+fn primary(reporter: &Reporter) -> Answer {
+    match reporter.not_primary() {
+        Some(reasons) => verdict(&reasons),
+        None => text(StatusCode::NOT_FOUND, PLAIN, "only a data node serves /primary\n"),
     }
 }
 

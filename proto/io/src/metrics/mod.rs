@@ -43,6 +43,11 @@ pub trait Source: Send + Sync + 'static {
     fn collect(&self, page: &mut Page);
     /// Returns the reasons why the server is not ready; empty if it is ready.
     fn unready(&self) -> Vec<Reason>;
+    /// Returns the reasons why the server does not serve as a primary; empty if it does. `None` for a server
+    /// that has no such role.
+    fn not_primary(&self) -> Option<Vec<Reason>> {
+        None
+    }
     /// Called on a worker thread every [`TICK`].
     fn tick(&self) {}
 }
@@ -100,7 +105,7 @@ async fn tick(reporter: Arc<Reporter>) {
     }
 }
 
-/// Produces the contents of `/metrics`, `/healthz` and `/readyz`.
+/// Produces the contents of `/metrics`, `/healthz`, `/readyz` and `/primary`.
 struct Reporter {
     env: Env,
     source: Arc<dyn Source>,
@@ -122,6 +127,10 @@ impl Reporter {
 
     fn unready(&self) -> Vec<Reason> {
         [self.unhealthy(), self.source.unready()].concat()
+    }
+
+    fn not_primary(&self) -> Option<Vec<Reason>> {
+        Some([self.unhealthy(), self.source.not_primary()?].concat())
     }
 
     fn metrics(&self) -> prometheus::Result<String> {

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const HEADER_PREFIX: &str = "capstan backup 1 ";
+/// The header of a plain group's backup, whose files may have other databases and the effects on them.
+const PLAIN_HEADER_PREFIX: &str = "capstan backup 2 ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -106,11 +108,15 @@ impl Manifest {
 
     pub(super) fn write(&self) -> serde_json::Result<String> {
         let body = serde_json::to_string_pretty(self)? + "\n";
-        Ok(format!("{HEADER_PREFIX}{:08x}\n{body}", crc32c::crc32c(body.as_bytes())))
+        let prefix = if self.is_of_plain_group() { PLAIN_HEADER_PREFIX } else { HEADER_PREFIX };
+        Ok(format!("{prefix}{:08x}\n{body}", crc32c::crc32c(body.as_bytes())))
     }
 
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        let parts = text.strip_prefix(HEADER_PREFIX).and_then(|rest| rest.split_once('\n'));
+        let parts = text
+            .strip_prefix(HEADER_PREFIX)
+            .or_else(|| text.strip_prefix(PLAIN_HEADER_PREFIX))
+            .and_then(|rest| rest.split_once('\n'));
         let (sum, body) = parts.ok_or("it is damaged, or was written by a later capstan")?;
         if sum != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
             return Err("it is damaged: its checksum does not match".to_owned());
@@ -124,6 +130,10 @@ impl Manifest {
         let byte = |at| u8::from_str_radix(self.state.get(at..at + 2)?, 16).ok();
         let bytes: Vec<u8> = (0..self.state.len()).step_by(2).map(byte).collect::<Option<_>>()?;
         Some(saved::read(&bytes).ok()?.topology)
+    }
+
+    fn is_of_plain_group(&self) -> bool {
+        self.state().is_some_and(|state| state.is_plain())
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = &SlotRange> {

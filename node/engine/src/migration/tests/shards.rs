@@ -138,7 +138,7 @@ impl Shards {
             hostname: String::new(),
             preferred: EndpointType::Ip,
             tls_port: 0,
-            location: Default::default(),
+            ..Addresses::default()
         };
         self.topology.set(Row::Node(NodeRow {
             id: node(byte),

@@ -100,7 +100,7 @@ pub(super) fn row(byte: u8, peer_port: u16) -> Row {
         hostname: String::new(),
         preferred: EndpointType::Ip,
         tls_port: 0,
-        location: Default::default(),
+        ..Addresses::default()
     };
     Row::Node(NodeRow {
         id: node(byte),

@@ -15,7 +15,6 @@ use super::{hotkeys, monitor, pubsub, stopwatch, tracking};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::{Ctx, Flags, Group, Spec, acl_check, missing};
-use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::expiry;
 use crate::key::KeyAt;
@@ -72,18 +71,14 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Resu
 #[inline]
 fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
     let spec = command.spec;
-    if !spec.accepts_argc(call.args.len())
-        || (!spec.subcommands.is_empty() && !spec.runs_alone(call.args.len()))
-    {
-        return Err(arity_error(spec, call));
-    }
+    check_arity(spec, call)?;
     if !session.authenticated | session.login.is_checked {
         acl_check::admit(core, session, command, call.args)?;
     }
     if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);
     }
-    if core.engine.mode == Mode::Cluster
+    if core.engine.is_sharded
         && let [first, rest @ ..] = call.keys
         && rest.iter().any(|key| key.slot != first.slot)
     {
@@ -112,6 +107,14 @@ fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
         return Err(Error::NoReplicas);
     }
     Ok(())
+}
+
+/// Checks the number of arguments, and that a container has a known subcommand.
+#[inline]
+pub(crate) fn check_arity(spec: &'static Spec, call: &Call<'_>) -> Result<(), Error> {
+    let count = call.args.len();
+    let is_valid = spec.accepts_argc(count) && (spec.subcommands.is_empty() || spec.runs_alone(count));
+    if is_valid { Ok(()) } else { Err(arity_error(spec, call)) }
 }
 
 /// Builds the error for a wrong number of arguments, or for a missing or unknown subcommand.

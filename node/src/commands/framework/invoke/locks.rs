@@ -138,13 +138,17 @@ pub(crate) fn may_touch(
         | Access::Staged
         | Access::Importing
         | Access::Unassigned) => {
+            let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
+            if !core.engine.is_sharded {
+                super::plain::route(&core.engine.view(), access, intent_of(spec), is_too_stale)?;
+                return Ok(access);
+            }
             // A replica's copy of a slot may be empty because the slot has moved to another shard. The
             // replica must then not report the keys as missing, but redirect to its primary, which knows the
             // new owner.
             let table = lane.slot(key.slot);
             let may_have_left =
                 || table.is_freed || access == Access::Replica && core.engine.report.copy_may_be_ahead();
-            let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
             let access =
                 if is_too_stale || table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
             check_route(core, session, spec, key.slot, access)?;
@@ -267,10 +271,13 @@ fn check_route(
 ) -> Result<(), Error> {
     let view = core.engine.view();
     let request = if session.readonly { ReadPreference::ReadReplicas } else { ReadPreference::PrimariesOnly };
-    let intent = if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write };
     let own_ip = own_ip(session);
-    route::decide(view.for_redirects(), slot, access, intent, request)
+    route::decide(view.for_redirects(), slot, access, intent_of(spec), request)
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))
+}
+
+const fn intent_of(spec: &Spec) -> Intent {
+    if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write }
 }
 
 /// The clock readings that commands use for their checks. Commands that run back to back share one `Now`.

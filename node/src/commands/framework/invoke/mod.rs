@@ -7,6 +7,7 @@ pub(crate) mod hotkeys;
 pub(crate) mod locks;
 mod monitor;
 pub(crate) mod open_slot;
+pub(crate) mod plain;
 pub(crate) mod pubsub;
 pub(crate) mod relock;
 pub(crate) mod stopwatch;

@@ -5,7 +5,6 @@
 
 use crate::commands::framework::session::{Session, own_ip};
 use crate::commands::framework::{Args, Flags, Outcome, Spec};
-use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::pubsub::shards::Relation;
 use crate::resp::Error;
@@ -34,12 +33,16 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<
     if session.is_in_subscriber_mode()
         && !(spec.container.is_empty() && IN_SUBSCRIBER_MODE.contains(&spec.name))
     {
-        return Err(Error::err(format!(
-            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            spec.full_name()
-        )));
+        return Err(not_in_subscriber_mode(&spec.full_name()));
     }
     Ok(())
+}
+
+/// Returns the error for a `command` that a RESP2 subscriber may not send.
+pub(crate) fn not_in_subscriber_mode(command: &str) -> Error {
+    Error::err(format!(
+        "Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+    ))
 }
 
 /// Checks the shard channels of a command, if it has any.
@@ -58,7 +61,7 @@ pub(crate) fn check<'n>(
     channels: impl Iterator<Item = &'n [u8]>,
 ) -> Outcome {
     let mut slots = channels.map(Slot::of_key);
-    if core.engine.mode != Mode::Cluster {
+    if !core.engine.is_sharded {
         return Ok(());
     }
     let Some(slot) = slots.next() else { return Ok(()) };

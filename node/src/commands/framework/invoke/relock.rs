@@ -45,7 +45,8 @@ pub(crate) fn resume<T>(
     }
     let mut data = Data::new(core.lanes(), locked, db, now.wall);
     let done = act(&mut data);
-    // The effects get their batch number only when the lanes are released.
+    data.log_together();
+    // The effects of a single lane get their batch number only when it is released.
     drop(data);
     Ok((done, ReplyConditions { batch: take_logged(), under_lease: true, tenure }))
 }

@@ -25,6 +25,8 @@ pub struct Session {
     pub client: Option<Arc<Client>>,
     /// Whether the commands come from an append-only file, which an older Redis may have written.
     pub is_import: bool,
+    /// Whether the connection is to the Sentinel port.
+    pub is_sentinel: bool,
     /// The selected database.
     pub db: u8,
     /// The protocol version.
@@ -85,6 +87,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns the channels to which this connection can subscribe.
+    pub(crate) fn channels<'c>(&self, core: &'c crate::core::NodeCore) -> &'c crate::pubsub::PubSub {
+        if self.is_sentinel { &core.sentinel_channels } else { &core.pubsub }
+    }
+
     /// Returns the subscription to maintenance notifications, unless CLIENT REPLY or an open transaction
     /// suppresses them.
     #[inline]

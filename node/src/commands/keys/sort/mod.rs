@@ -10,7 +10,6 @@ use crate::commands::framework::acl_check;
 use crate::commands::framework::data_context::value_bytes_max;
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
-use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::numbers::text::parse_float;
 use crate::resp::Error;
@@ -154,7 +153,7 @@ impl<'a> Options<'a> {
 /// Checks that the command may read every key that the pattern of `option` can name. `slot` is the slot of
 /// those keys, if they all have the same.
 fn permit(ctx: &Ctx<'_>, args: Args<'_>, option: &str, slot: Option<Slot>) -> Outcome {
-    let reason = if ctx.core.engine.mode == Mode::Cluster && slot != Some(args.key(0).slot) {
+    let reason = if ctx.core.engine.is_sharded && slot != Some(args.key(0).slot) {
         "in Cluster mode when keys formed by the pattern may be in different slots"
     } else if !acl_check::may_read_any_key(ctx, args) {
         "due to insufficient ACL permissions"
@@ -164,7 +163,8 @@ fn permit(ctx: &Ctx<'_>, args: Args<'_>, option: &str, slot: Option<Slot>) -> Ou
     Err(Error::err(format!("{option} option of SORT denied {reason}.")))
 }
 
-/// Returns whether a command is a SORT on a standalone node with a pattern that can name keys in other slots.
+/// Returns whether a command is a SORT with a pattern that can name keys in other slots, where that is
+/// allowed.
 #[inline]
 pub(crate) fn needs_all_lanes(core: &NodeCore, spec: &Spec, args: Args<'_>) -> bool {
     let leaves_slot = |at: usize| {
@@ -173,7 +173,7 @@ pub(crate) fn needs_all_lanes(core: &NodeCore, spec: &Spec, args: Args<'_>) -> b
     };
     spec.flags.contains(Flags::LONG)
         && matches!(spec.name, "sort" | "sort_ro")
-        && core.engine.mode == Mode::Emulated
+        && !core.engine.is_sharded
         && (3..args.len()).any(leaves_slot)
 }
 

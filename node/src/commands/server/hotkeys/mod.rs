@@ -7,7 +7,6 @@ pub(crate) use rows::ROWS;
 
 use crate::commands::framework::invoke::hotkeys::{check_active, reading};
 use crate::commands::{Args, Ctx, Outcome};
-use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::metrics::hotkeys::{COUNT_MAX, Options};
 use crate::resp::Error;
@@ -53,16 +52,15 @@ fn metrics(args: Args<'_>) -> Result<(Options, usize), Error> {
 fn own_slots(core: &NodeCore) -> SlotSet {
     let (view, mut slots) = (core.engine.view_now(), SlotSet::default());
     let shard = view.shard().map(|shard| shard.id);
-    let is_own = |slot: &Slot| {
-        core.engine.mode != Mode::Cluster || shard.is_some() && view.topology().owner(*slot) == shard
-    };
+    let is_own =
+        |slot: &Slot| !core.engine.is_sharded || shard.is_some() && view.topology().owner(*slot) == shard;
     Slot::all().filter(is_own).for_each(|slot| slots.add(slot));
     slots
 }
 
 /// Parses `count slot ...`, starting at argument `at`.
 fn slots(core: &NodeCore, args: Args<'_>, at: usize) -> Result<SlotSet, Error> {
-    if core.engine.mode != Mode::Cluster {
+    if !core.engine.is_sharded {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
     }
     let count = positive(args, at, SLOTS.into(), "SLOTS count must be between 1 and 16384")? as usize;

@@ -12,6 +12,9 @@ use crate::pubsub::{self, Kind};
 use crate::resp::{Error, Reply};
 use std::sync::Arc;
 
+/// The limit for one connection to the Sentinel port, which may be anonymous.
+const SENTINEL_SUBSCRIPTIONS_BYTES_MAX: usize = 64 << 10;
+
 fn own_client(ctx: &mut Ctx<'_>) -> Result<Arc<Client>, Error> {
     ctx.session.receives_pushes = true;
     ctx.session.client.clone().ok_or_else(|| Error::err("subscriptions need a client connection"))
@@ -38,17 +41,21 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
         args.from(1).try_for_each(super::check_pattern)?;
     }
     let (core, client) = (ctx.core, own_client(ctx)?);
-    let size = core.pubsub.size_with(&client, kind, args.from(1));
+    let channels = ctx.session.channels(core);
+    let size = channels.size_with(&client, kind, args.from(1));
     if size as u64 > core.config().size(Key::ClientQueryBufferLimit) {
         return Err(Error::err("subscriptions exceed client-query-buffer-limit"));
     }
+    if ctx.session.is_sentinel && size > SENTINEL_SUBSCRIPTIONS_BYTES_MAX {
+        return Err(Error::err("subscriptions on the Sentinel port exceed 64 KiB"));
+    }
     for name in args.from(1) {
-        core.pubsub.subscribe(&client, kind, name, |count| {
+        channels.subscribe(&client, kind, name, |count| {
             confirm(ctx, &client, kind.subscribed(), Some(name), count);
         });
     }
     crate::commands::framework::acl_check::after_subscribing(ctx, &client);
-    ctx.session.has_subscribed = core.engine.mode == Mode::Cluster;
+    ctx.session.has_subscribed = core.engine.mode == Mode::Cluster && !ctx.session.is_sentinel;
     if kind == Kind::Shard
         && crate::commands::framework::invoke::pubsub::check(core, ctx.session, args.from(1)).is_err()
     {
@@ -61,14 +68,14 @@ pub(super) fn subscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcom
 
 /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
 pub(super) fn unsubscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outcome {
-    let (core, client) = (ctx.core, own_client(ctx)?);
-    let all = if args.len() == 1 { core.pubsub.names_of(&client, kind) } else { Vec::new() };
+    let (channels, client) = (ctx.session.channels(ctx.core), own_client(ctx)?);
+    let all = if args.len() == 1 { channels.names_of(&client, kind) } else { Vec::new() };
     if args.len() == 1 && all.is_empty() {
         confirm(ctx, &client, kind.unsubscribed(), None, kind.count(client.subscriptions()));
     }
     let was_in_subscriber_mode = client.is_in_subscriber_mode();
     for name in args.from(1).chain(all.iter().map(|name| &**name)) {
-        core.pubsub.unsubscribe(&client, kind, name, |count| {
+        channels.unsubscribe(&client, kind, name, |count| {
             confirm(ctx, &client, kind.unsubscribed(), Some(name), count);
         });
     }
@@ -83,7 +90,7 @@ pub(super) fn unsubscribe(ctx: &mut Ctx<'_>, args: Args<'_>, kind: Kind) -> Outc
 /// Ends all subscriptions for RESET. Pending messages are written before the reply to RESET.
 pub(crate) fn reset(ctx: &mut Ctx<'_>) {
     if let Some(client) = &ctx.session.client {
-        ctx.core.pubsub.forget(client);
+        ctx.session.channels(ctx.core).forget(client);
     }
     ctx.session.take_pushes(ctx.out);
 }

@@ -4,6 +4,9 @@
 //! are checked once for each slot, under its lane's lock (rule `check-under-lane-lock`). While a slot is
 //! paused or its keys are being moved, the script waits without holding that lane. A planned failover is the
 //! exception: it waits for any script that already holds a slot, so such a script continues.
+//!
+//! In a plain group, only the first slot is checked. All slots have the same owner there, and every change of
+//! role waits for a script that holds a lane, so a script that has begun on the primary always runs to its end.
 
 use super::long;
 use super::run::Run;
@@ -42,9 +45,9 @@ pub(super) struct Slots<'r, 'c> {
     /// The other slots accessed. `None` if the script may use only one slot: it has a `#!` line without
     /// `allow-cross-slot-keys`.
     others: Option<BTreeSet<Slot>>,
-    /// The slots in use that a planned failover has paused. They are marked as served in their lanes so that
-    /// the script can finish, and are paused again when it ends.
-    paused: Vec<Slot>,
+    /// The slots in use that a failover has taken from clients, each with its access. They are marked as served
+    /// in their lanes so that the script can finish, and get that access back when it ends.
+    borrowed: Vec<(Slot, Access)>,
     /// Holds the `Gate`, the lock that lets a script take lanes out of order. `None` if the script has not
     /// needed it, or if `dispatch` took it before the script started.
     gate: Option<GateGuard<'c>>,
@@ -56,7 +59,7 @@ impl Slots<'_, '_> {
             script: None,
             first: args.keys().next().map(|key| key.slot),
             others: may_cross.then(BTreeSet::new),
-            paused: Vec::new(),
+            borrowed: Vec::new(),
             gate: None,
         }
     }
@@ -116,12 +119,12 @@ fn is_still_ours(core: &NodeCore, lane: &LaneGuard<'_>, slot: Slot, has_slot: bo
 }
 
 impl<'c> Run<'_, 'c> {
-    /// Restores the pause on the slots that were unpaused only so that this script could finish. Called when
-    /// the script ends.
+    /// Restores the access to the slots that were marked as served only so that this script could finish.
+    /// Called when the script ends.
     #[inline]
-    pub(super) fn restore_paused_slots(&mut self) {
-        while let Some(slot) = self.slots.paused.pop() {
-            self.ctx.data.lane(slot).set_access(slot, Access::Paused);
+    pub(super) fn return_borrowed_slots(&mut self) {
+        while let Some((slot, access)) = self.slots.borrowed.pop() {
+            self.ctx.data.lane(slot).set_access(slot, access);
         }
     }
 
@@ -148,21 +151,35 @@ impl<'c> Run<'_, 'c> {
             }
             return Ok(());
         }
+        if !self.ctx.core.engine.is_sharded {
+            return keys.iter().try_for_each(|key| self.take_key(spec, args, key));
+        }
         if keys.iter().any(|key| key.slot != first.slot) {
             return Err(Error::err(format!(
                 "Command '{}' in script attempted to access keys that don't hash to the same slot",
                 spec.full_name()
             )));
         }
-        if self.slots.first != Some(first.slot) {
-            self.add_slot(spec, first)?;
+        self.take_key(spec, args, first)
+    }
+
+    /// Locks the lane of `key` on a node with a meta group, and checks that the command may access its slot.
+    #[inline]
+    fn take_key(&mut self, spec: &'static Spec, args: Args<'_>, key: &KeyAt) -> Result<(), Error> {
+        if self.slots.first != Some(key.slot) {
+            self.add_slot(spec, key)?;
         }
-        match access(self.ctx, first.slot) {
+        match access(self.ctx, key.slot) {
             Some(Access::Mine) => Ok(()),
             Some(access) if access.is_open() => self.may_touch_open(spec, args),
             _ if spec.flags.contains(Flags::WRITE) => Err(Error::ReadOnly),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the script has begun on the primary of a plain group, and needs no further check.
+    fn runs_to_its_end(&self) -> bool {
+        self.ctx.core.engine.is_in_plain_group() && self.slots.is_primary_for(self.ctx)
     }
 
     /// Checks the routing of SPUBLISH, which has a slot but no key.
@@ -188,11 +205,13 @@ impl<'c> Run<'_, 'c> {
             (None, _) => {}
         }
         self.take_slot(spec, key)?;
-        if access(self.ctx, key.slot) == Some(Access::Paused) {
-            // A paused slot does not remove expired keys, so a write would modify an expired value instead of
-            // starting afresh. Unpause the slot while the script runs.
+        let must_borrow =
+            |access: &Access| *access == Access::Paused || self.runs_to_its_end() && !access.is_served();
+        if let Some(access) = access(self.ctx, key.slot).filter(must_borrow) {
+            // A slot that is not served does not remove expired keys, so a write would modify an expired value
+            // instead of starting afresh.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
-            self.slots.paused.push(key.slot);
+            self.slots.borrowed.push((key.slot, access));
         }
         match (self.slots.first, &mut self.slots.others) {
             (Some(_), Some(others)) => _ = others.insert(key.slot),
@@ -229,8 +248,9 @@ impl<'c> Run<'_, 'c> {
         let core = self.ctx.core;
         let number = core.lanes().of(key.slot);
         let has_slot = self.slots.is_primary_for(self.ctx);
+        let is_unchecked = core.engine.mode == Mode::Emulated || self.runs_to_its_end();
         let check = |ctx: &Ctx<'_>, lane: &LaneGuard<'_>| {
-            if core.engine.mode == Mode::Emulated && lane.moving.is_empty() {
+            if is_unchecked && lane.moving.is_empty() {
                 return Ok(());
             }
             let now = Now::read(core);
@@ -285,6 +305,9 @@ impl<'c> Run<'_, 'c> {
                 self.add_lane(lane);
             }
         }
+        if self.runs_to_its_end() {
+            return Ok(());
+        }
         if spec.flags.contains(Flags::WRITE) {
             locks::may_write_node_wide(core, self.ctx.data.locked(), Now::read(core))
                 .map_err(script_error)?;
@@ -330,7 +353,7 @@ impl<'c> Run<'_, 'c> {
         lane
     }
 
-    /// Takes the gate, unless this thread already holds it, as it always does on a standalone node. Fails if
+    /// Takes the gate, unless this thread already holds it, as it always does without slot rules. Fails if
     /// the gate's holder is waiting for one of this script's lanes, which would be a deadlock.
     fn take_gate(&mut self) -> Result<(), Error> {
         let core = self.ctx.core;

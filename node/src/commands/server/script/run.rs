@@ -72,7 +72,7 @@ impl<'r, 'c> Run<'r, 'c> {
         let is_read_only = form == Form::ReadOnly || flags.contains(lua::Flags::NO_WRITES);
         let is_out_of_memory =
             !is_read_only && !flags.contains(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
-        if flags.contains(lua::Flags::NO_CLUSTER) && core.engine.mode == Mode::Cluster {
+        if flags.contains(lua::Flags::NO_CLUSTER) && core.engine.is_sharded {
             return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
         }
         if declared.is_some() && !flags.contains(lua::Flags::NO_WRITES) {
@@ -87,7 +87,9 @@ impl<'r, 'c> Run<'r, 'c> {
             }
             may_write(ctx, &[])?;
         }
-        let may_cross = declared.is_none() || flags.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
+        let may_cross = !core.engine.is_sharded
+            || declared.is_none()
+            || flags.contains(lua::Flags::ALLOW_CROSS_SLOT_KEYS);
         let now = core.now();
         Ok(Self {
             slots: Slots::new(args, may_cross),
@@ -113,7 +115,7 @@ impl<'r, 'c> Run<'r, 'c> {
         let mut out = std::mem::take(self.ctx.out);
         let before = out.len();
         let mut outcome = interpret(&mut self, &mut out);
-        self.restore_paused_slots();
+        self.return_borrowed_slots();
         if let (Some(why), Ok(lua::Outcome::Killed)) = (self.progress.killed_because, &outcome) {
             out.truncate(before);
             outcome = Err(Error::err(why));

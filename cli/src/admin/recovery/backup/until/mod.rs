@@ -167,8 +167,10 @@ impl<'a> BackupBuilder<'a> {
                 Ok(frames) => {
                     for frame in frames {
                         batch = frame.number();
-                        each_record(&frame, &mut |told| log.timeline.note(batch, told))
-                            .map_err(Ended::refused)?;
+                        each_record(&frame, self.view.topology.databases().into(), &mut |told| {
+                            log.timeline.note(batch, told)
+                        })
+                        .map_err(Ended::refused)?;
                     }
                 }
                 Err(_) if log.timeline.covers_target() => break,
@@ -265,12 +267,13 @@ impl<'a> BackupBuilder<'a> {
             let frames = fetch.frames_after(batch).await.map_err(|_| missing(&fetch, batch))?;
             for frame in frames.iter().take_while(|frame| frame.number() <= last) {
                 batch = frame.number();
-                let read = each_record(frame, &mut |told| match told {
-                    LogRecord::Emptied(slot, effect) | LogRecord::Changed(slot, effect) => {
-                        add(&mut block, slot, effect)
-                    }
-                    LogRecord::Stamp(_) => {}
-                });
+                let read =
+                    each_record(frame, self.view.topology.databases().into(), &mut |told| match told {
+                        LogRecord::Emptied(slot, effect) | LogRecord::Changed(slot, effect) => {
+                            add(&mut block, slot, effect)
+                        }
+                        LogRecord::Stamp(_) => {}
+                    });
                 read.map_err(Ended::refused)?;
                 if block.len() >= BLOCK_BYTES {
                     draft.append(place, &std::mem::take(&mut block)).await?;

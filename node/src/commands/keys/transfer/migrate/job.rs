@@ -6,7 +6,6 @@ use super::part::{Packed, Part};
 use crate::clients::deferred_reply::Answer;
 use crate::clients::outgoing::{Target, TargetIoError, refusal};
 use crate::commands::framework::invoke::relock::{self, ResumeError};
-use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::engine::outbox::ReplyConditions;
 use crate::key::Key;
@@ -225,10 +224,7 @@ impl MigrateJob {
 
     /// Sends the keys of `part` to the target, and reads the target's reply for each key.
     async fn send(&mut self, to: &mut Option<Target>, part: Part) -> Result<(), Error> {
-        let command = match self.core.engine.mode {
-            Mode::Cluster => "RESTORE-ASKING",
-            Mode::Emulated => "RESTORE",
-        };
+        let command = if self.core.engine.is_sharded { "RESTORE-ASKING" } else { "RESTORE" };
         let replace = self.order.replace;
         let packed = if part.is_heavy() {
             let packing = tokio::task::spawn_blocking(move || part.pack(command, replace));

@@ -1,0 +1,124 @@
+//! Serves blocked clients from the keys that a command has just filled.
+
+use super::{Waiter, readers};
+use crate::clients::deferred_reply::Answer;
+use crate::engine::Engine;
+use crate::engine::offload::Offload;
+use crate::engine::outbox::ReplyConditions;
+use crate::resp::{Error, Reply};
+use crate::store::log::{logged, take_logged};
+use crate::store::object::Kind;
+use crate::store::waiting::Ready;
+use crate::store::{Access, Data, Entry, Locked};
+use crate::view::serving::Tenure;
+use capstan_proto::slot::Slot;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How often a BLMOVE across lanes is tried again while clients are paused or the node has no lease.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Serves the clients that are blocked on keys to which the last command added elements, while its lanes are
+/// still locked. Then unlocks the lanes and sends the answers.
+#[cold]
+pub fn serve(engine: &Arc<Engine>, tenure: Tenure, mut data: Data<'_>) {
+    let (mut served, mut elsewhere) = (Vec::new(), Vec::new());
+    while let Some(ready) = data.take_ready() {
+        data.set_db(ready.db);
+        if let Some(target) = serve_key(&mut data, &ready, &mut served) {
+            elsewhere.push((ready, target));
+        }
+    }
+    data.log_together();
+    drop(data);
+    // The batch that records the pops is known only after the lanes are released.
+    let conditions = ReplyConditions { batch: logged(), under_lease: true, tenure };
+    for (sender, reply) in served {
+        // If the client has just disconnected, the element is lost, as in Redis.
+        let _ = sender.send(Answer { reply: reply.map(Some), conditions });
+    }
+    for (ready, target) in elsewhere {
+        engine.spawn(serve_across(Arc::clone(engine), ready, target));
+    }
+}
+
+/// An answer to send once the lanes are released.
+pub(super) type PendingAnswer = (oneshot::Sender<Answer>, Result<Vec<u8>, Error>);
+
+/// Serves the clients that are blocked on one key. If the next one writes to a destination key (as in BLMOVE)
+/// whose lane is not locked, stops and returns the destination's slot.
+fn serve_key(data: &mut Data<'_>, ready: &Ready, served: &mut Vec<PendingAnswer>) -> Option<Slot> {
+    let key = ready.key();
+    loop {
+        let kind = data.peek(key).map(Entry::kind)?;
+        if kind == Kind::Stream {
+            readers::serve_key(data, ready, served);
+            return None;
+        }
+        let waiter = data.lane(key.slot).waiting.first(ready.db, key.bytes, kind)?;
+        let waiter: Arc<Waiter> = Arc::downcast(waiter).ok()?;
+        let target = waiter.wanted.target.filter(|slot| !data.holds(*slot));
+        if target.is_some() {
+            return target;
+        }
+        data.lane(key.slot).waiting.remove(ready.db, key.bytes, &*waiter);
+        let Some(sender) = waiter.claim() else { continue };
+        let mut out = Reply::over(Vec::new(), waiter.resp);
+        match (waiter.wanted.attempt)(data, &mut out, key) {
+            Ok(true) => served.push((sender, Ok(out.into_bytes()))),
+            Err(error) => served.push((sender, Err(error))),
+            Ok(false) if !waiter.give_back(sender) => {}
+            Ok(false) => {
+                // The waiter stays first in the queue. The key has too little for it, so later waiters are
+                // not served either.
+                data.lane(key.slot).waiting.put_back(ready.db, key.bytes, waiter);
+                return None;
+            }
+        }
+    }
+}
+
+/// Serves a BLMOVE whose destination is in another lane, which a cluster does not allow. The command that
+/// filled the source has ended, so this write needs its own check of role and lease.
+async fn serve_across(engine: Arc<Engine>, ready: Ready, target: Slot) {
+    let (ready, offload) = (Arc::new(ready), Offload::of(&engine.env));
+    loop {
+        let (engine, ready) = (Arc::clone(&engine), Arc::clone(&ready));
+        if offload.run(move || try_across(&engine, &ready, target)).await != Some(Attempt::Postponed) {
+            return;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Attempt {
+    Finished,
+    Postponed,
+}
+
+/// Locks both lanes and serves the key's clients if this node may write (rule `check-under-lane-lock`).
+/// Blocking.
+fn try_across(engine: &Arc<Engine>, ready: &Ready, target: Slot) -> Attempt {
+    take_logged();
+    let (lanes, slots) = (&engine.lanes, [ready.slot, target]);
+    let locked = Locked::Many(lanes.lock_several(|lane| slots.iter().any(|slot| lanes.of(*slot) == lane)));
+    let now = engine.now();
+    let (tenure, mut may_write) = (engine.serving.tenure(now), engine.serving.covers(now));
+    for (slot, lane) in slots.into_iter().filter_map(|slot| Some((slot, locked.lane(lanes.of(slot))?))) {
+        match lane.slot(slot).access() {
+            Access::Paused => may_write = false,
+            access if access.is_served() => may_write &= !lane.is_stale(),
+            // The change of role ends the waits.
+            _ => return Attempt::Finished,
+        }
+    }
+    if !may_write {
+        return Attempt::Postponed;
+    }
+    let mut data = Data::new(lanes, locked, ready.db, engine.wall_time());
+    data.note_ready(ready.key());
+    serve(engine, tenure, data);
+    Attempt::Finished
+}

@@ -1,0 +1,41 @@
+//! Closes the connections to a primary of a plain group that has stopped serving.
+//!
+//! Clients that use Sentinel or a proxy look for the primary only when they connect. Without the close, idle,
+//! blocked and subscribed clients would stay with the former primary for ever.
+
+use super::Clients;
+use crate::engine::Engine;
+
+/// Closes all connections except those to the Sentinel port. Does nothing outside a plain group.
+pub(crate) fn send_clients_away(engine: &Engine, clients: &Clients, reason: &str) {
+    if !engine.is_in_plain_group() {
+        return;
+    }
+    let mut leaving = clients.list();
+    leaving.retain(|client| Some(client.to.port()) != engine.config.sentinel_port());
+    if !leaving.is_empty() {
+        tracing::info!(connections = leaving.len(), "{reason}: closing the clients' connections");
+    }
+    leaving.iter().for_each(|client| client.finish());
+}
+
+/// Notices that the lease of a primary has ended, and that clients no longer wait for it. A primary that is cut
+/// off from the meta group learns nothing else of a failover.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseWatch {
+    /// Whether the node has had a lease since its clients were last sent away.
+    has_served: bool,
+}
+
+impl LeaseWatch {
+    pub(crate) fn tick(&mut self, engine: &Engine, clients: &Clients) {
+        let now = engine.now();
+        if engine.serving.covers(now) {
+            self.has_served = true;
+        } else if engine.role() != crate::view::role::Role::Primary {
+            self.has_served = false;
+        } else if !engine.serving.is_worth_waiting(now) && std::mem::take(&mut self.has_served) {
+            send_clients_away(engine, clients, "this primary has lost its lease");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The refusals of a plain group, whose clients know neither redirections nor CLUSTERDOWN.
+//!
+//! A client of a plain Redis looks for another primary after READONLY or a closed connection, and some
+//! clients only after one of the two. So a node that cannot serve its clients gives them both.
+
+use crate::commands::framework::session::Session;
+use crate::resp::Error;
+use crate::store::Access;
+use crate::view::View;
+use crate::view::route::Intent;
+
+/// Decides whether a command may run on a node that does not serve as the primary.
+pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: bool) -> Result<(), Error> {
+    let is_replica = view.shard().is_some_and(|shard| shard.primary != view.me());
+    match intent {
+        _ if !is_replica => Err(Error::ClusterDown),
+        Intent::Write => Err(Error::ReadOnly),
+        // A replica without a complete copy would report existing keys as missing.
+        Intent::Read if access != Access::Replica || !view.is_synced_replica() => {
+            Err(Error::Custom("LOADING This replica has no complete copy of the data yet".into()))
+        }
+        Intent::Read if is_too_stale => Err(Error::Custom(
+            "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.".into(),
+        )),
+        Intent::Read => Ok(()),
+    }
+}
+
+/// Returns the error to send in place of `error`. Closes the connection if this node serves no data at all.
+#[cold]
+pub(crate) fn translate(session: &mut Session, error: Error) -> Error {
+    if !matches!(error, Error::ClusterDown | Error::ClusterDownReadsOnly | Error::SlotNotServed) {
+        return error;
+    }
+    session.closing = true;
+    Error::Custom("READONLY This node does not serve as the primary now: ask for the primary again".into())
+}

@@ -1,0 +1,36 @@
+//! FLUSHDB and SWAPDB for a single slot. A backup consists of effects on slots, so it records these commands
+//! once for each slot. Only a shadow receives them, so no client has to be notified.
+
+use super::places::{self, KeyLocation};
+use crate::lane::{DatabaseCount, Lane};
+use capstan_base::slot::Slot;
+
+/// Deletes the keys of database `db` in `slot`.
+pub(super) fn clear(lane: &mut Lane, slot: Slot, db: u8) {
+    let entries = lane.slot(slot).entries().filter(|entry| entry.db() == db);
+    let keys: Vec<Box<[u8]>> = entries.map(|entry| entry.key().into()).collect();
+    for key in &keys {
+        let hash = lane.hasher.hash(key);
+        places::delete(lane, KeyLocation { slot, hash, db, key });
+    }
+}
+
+/// Swaps the databases `first` and `second` in `slot`.
+pub(super) fn swap(lane: &mut Lane, slot: Slot, first: u8, second: u8) {
+    let (mut from_first, mut from_second) = (DatabaseCount::default(), DatabaseCount::default());
+    for entry in lane.slot_mut(slot).entries.iter_mut() {
+        if entry.db() == first {
+            from_first = from_first + DatabaseCount::of(entry);
+            entry.set_db(second);
+        } else if entry.db() == second {
+            from_second = from_second + DatabaseCount::of(entry);
+            entry.set_db(first);
+        }
+    }
+    for (db, left, arrived) in [(first, from_first, from_second), (second, from_second, from_first)] {
+        if let Some(count) = lane.count_mut(slot, db) {
+            *count = *count + arrived - left;
+        }
+    }
+    lane.publish_counts();
+}

@@ -1,0 +1,53 @@
+//! Backups of a plain group.
+
+use super::fixture::PlainGroup;
+use super::model::{Model, read_lists};
+use capstan_tests::dev::{DevCluster, Shape};
+use capstan_tests::talk::Talk;
+use capstan_tests::wait::eventually;
+
+/// Returns a time up to which `backup` can be restored with every write so far.
+fn restorable_time(group: &PlainGroup, backup: &str) -> String {
+    let now = || {
+        let dir = tempfile::tempdir().expect("a directory");
+        let taken = group.run(&format!("backup create {} --topology-only", dir.path().display()));
+        taken["backup"]["taken"].as_str().expect("a time").to_owned()
+    };
+    let written = now();
+    eventually("the log has a timestamp after the last write", || {
+        let time = now();
+        let dry_run = format!("backup restore {backup} --replace --dry-run --until {time}");
+        eventually("the log reaches that time", || (group.attempt(&dry_run).0 == 0).then_some(()));
+        (group.run(&dry_run)["backup"]["until"]["complete"].as_str() > Some(&written)).then_some(time)
+    })
+}
+
+#[test]
+fn backup_under_flushdb_swapdb_and_move_restores_to_a_point_in_time() {
+    let (group, mut model) = (PlainGroup::start(2, &["--log-retention=3600"]), Model::new());
+    let (mut primary, backup) = (Talk::to(group.primary()), group.fleet.path("backup").display().to_string());
+    model.write(&mut primary, 300);
+    let mut states_during_backup = vec![model.lists.clone()];
+    std::thread::scope(|scope| {
+        let taking = scope.spawn(|| group.run(&format!("backup create {backup} --timeout 60")));
+        while !taking.is_finished() {
+            model.write(&mut primary, 1);
+            states_during_backup.push(model.lists.clone());
+            // Each FLUSHDB and SWAPDB adds a record for every slot to the backup, which must catch up.
+            std::thread::sleep(std::time::Duration::from_millis(2));
+        }
+    });
+    model.write(&mut primary, 300);
+    let (time, state_at_time) = (restorable_time(&group, &backup), model.lists.clone());
+    model.write(&mut primary, 100);
+
+    group.run(&format!("backup restore {backup} --replace --yes --until {time}"));
+    assert_eq!(read_lists(group.primary()), state_at_time);
+    group.run(&format!("backup restore {backup} --replace --yes"));
+    assert!(states_during_backup.contains(&read_lists(group.primary())));
+    group.await_health();
+
+    let cluster = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("it starts");
+    let (code, _, error) = cluster.admin.run(&["backup", "restore", &backup, "--yes", "--keep-settings"]);
+    assert!(code == 1 && error.contains("restore it into a plain group"), "{code}: {error}");
+}

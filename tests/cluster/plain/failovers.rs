@@ -1,0 +1,129 @@
+//! Failovers of a plain group.
+
+use super::fixture::{PlainGroup, assert_closed, metrics};
+use super::model::{Model, read_lists};
+use crate::metrics::get;
+use capstan_tests::ports::local;
+use capstan_tests::process::{pause, signal, try_signal};
+use capstan_tests::talk::{Talk, ask};
+use capstan_tests::wait::until;
+use capstan_tests::wire::Wire;
+use rustix::process::Signal;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+#[test]
+fn all_databases_survive_a_full_sync_a_handover_a_crash_and_a_restart() {
+    let (mut group, mut model) = (PlainGroup::start(2, &["--write-safety=strict"]), Model::new());
+    let mut primary = Talk::to(group.primary());
+    model.write(&mut primary, 300);
+    let added = group.add_node();
+    std::thread::scope(|scope| {
+        let joining = scope.spawn(|| {
+            until("it joins", || group.attempt(&format!("add-node {} --shard 1", local(added))).0 == 0);
+        });
+        while !joining.is_finished() {
+            model.write(&mut primary, 20);
+        }
+    });
+    group.await_health();
+    assert_eq!(read_lists(added), model.lists);
+
+    group.fail_over();
+    group.await_health();
+    let crashed = group.primary();
+    model.write(&mut Talk::to(crashed), 300);
+    signal(*group.processes(crashed).last().expect("a worker"), Signal::KILL);
+    until("another node serves", || group.primary() != crashed);
+    assert_eq!(read_lists(group.primary()), model.lists);
+    group.await_health();
+    model.write(&mut Talk::to(group.primary()), 300);
+    group.await_health();
+
+    let nodes = group.nodes.clone();
+    nodes.iter().for_each(|port| _ = group.fleet.take_node(*port).stop(Signal::INT));
+    nodes.iter().for_each(|port| group.start_node(*port));
+    group.await_health();
+    nodes.iter().for_each(|port| assert_eq!(read_lists(*port), model.lists));
+}
+
+/// Adds 1 to forty counters in many lanes, which it does not declare.
+const COUNT_ALL: &str = "for i = 1, 40 do redis.call('INCR', 'counter-' .. i) end return 1";
+
+#[test]
+fn handovers_split_no_script_and_lose_no_acknowledged_write() {
+    let group = PlainGroup::start(2, &[]);
+    let (is_done, acknowledged, unknown) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let count = || {
+        while !is_done.load(Relaxed) {
+            let mut wire = Wire::connect(local(group.primary())).expect("it listens");
+            while !is_done.load(Relaxed) {
+                match wire.ask(&["EVAL", COUNT_ALL, "0"]) {
+                    Ok(reply) if reply == b":1\r\n" => _ = acknowledged.fetch_add(1, Relaxed),
+                    Ok(_) => break,
+                    Err(_) => {
+                        unknown.fetch_add(1, Relaxed);
+                        break;
+                    }
+                }
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        let _writers = [scope.spawn(count), scope.spawn(count)];
+        let handovers = scope.spawn(|| {
+            for _ in 0..5 {
+                let before = acknowledged.load(Relaxed);
+                until("scripts run", || acknowledged.load(Relaxed) > before + 20);
+                group.fail_over();
+            }
+        });
+        let ended = handovers.join();
+        is_done.store(true, Relaxed);
+        ended.expect("the handovers succeed");
+    });
+    let counters =
+        Vec::from_iter((1..=40).map(|number| ask(group.primary(), &format!("GET counter-{number}"))));
+    assert!(counters.iter().all(|counter| *counter == counters[0]), "{counters:?}");
+    let (counted, acknowledged) = (counters[0].parse().expect("a number"), acknowledged.into_inner());
+    assert!(
+        (acknowledged..=acknowledged + unknown.into_inner()).contains(&counted),
+        "{counted} of {acknowledged}"
+    );
+}
+
+/// Opens an idle, a subscribed and a blocked connection.
+fn waiting_clients(port: u16) -> [Talk; 3] {
+    let [mut idle, mut subscribed, mut blocked] = [port; 3].map(Talk::to);
+    assert_eq!(subscribed.ask("SUBSCRIBE news"), "*3 subscribe news :1");
+    blocked.say("BLPOP queue 0");
+    until("it blocks", || idle.ask("INFO clients").contains("blocked_clients:1"));
+    [idle, subscribed, blocked]
+}
+
+#[test]
+fn primary_closes_its_connections_when_it_is_demoted_or_loses_its_lease() {
+    let mut group = PlainGroup::start(2, &[]);
+    let demoted = group.primary();
+    let mut clients = waiting_clients(demoted);
+    group.fail_over();
+    clients.iter_mut().for_each(assert_closed);
+    assert_eq!(
+        get(metrics(demoted), "/primary").expect("an answer"),
+        (503, "replica: this node is a replica\n".into())
+    );
+    group.await_health();
+
+    // Without the meta group and its witness, the primary learns nothing but the end of its lease.
+    let (isolated, witness) = (group.primary(), group.processes(demoted));
+    let mut clients = waiting_clients(isolated);
+    group.fleet.pause_meta(1);
+    witness.iter().copied().for_each(pause);
+    clients.iter_mut().for_each(assert_closed);
+    let mut late = Talk::to(isolated);
+    assert!(late.ask("GET a").starts_with("-READONLY This node does not serve as the primary"));
+    assert_closed(&mut late);
+    assert!(get(metrics(isolated), "/primary").expect("an answer").1.starts_with("no-lease"));
+    witness.iter().for_each(|pid| try_signal(*pid, Signal::CONT).expect("it exists"));
+    group.fleet.resume_meta(1);
+    until("a primary writes again", || ask(group.primary(), "SET a 1") == "+OK");
+}

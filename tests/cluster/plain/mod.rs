@@ -1,0 +1,9 @@
+//! Plain groups: one shard under a meta group that serves as a Redis without cluster support.
+
+mod backups;
+mod commands;
+mod failovers;
+mod fixture;
+mod forming;
+mod model;
+mod sentinel;
