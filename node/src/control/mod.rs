@@ -64,7 +64,7 @@ use crate::services::Services;
 use crate::view::notices::Board;
 use adoption::AdoptionHandler;
 use capstan_proto::auth::Secret;
-use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
+use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken, Version};
 use capstan_proto::topology::{NodeRow, ProcessPlace, Row, Topology};
 use client::{BadList, MetaGroup};
 use incarnation::IncarnationContext;
@@ -227,7 +227,7 @@ async fn run_incarnation(
     tell(WorkerMessage::Node(node));
     let offload = Offload::of(&core.engine.env);
     let applicant = Registration { core: &core, group: &leader, dir: &dir, place, token, offload };
-    let incarnation = match applicant.register(&mut identity).await {
+    let (incarnation, listed_in) = match applicant.register(&mut identity).await {
         Err(RegisterError::Stopped) => return Ok(()),
         registered => registered?,
     };
@@ -263,7 +263,7 @@ async fn run_incarnation(
             core.engine.stopping.begin();
             Ok(())
         }
-        over = until_incarnation_ends(&context, obeyed, seen) => Err(over),
+        over = until_incarnation_ends(&context, (obeyed, listed_in), seen) => Err(over),
         lost = tasks.first_end() => Err(ControlError::TaskStopped(lost)),
     };
     tasks.stop();
@@ -371,13 +371,13 @@ fn random_token(core: &Control) -> SpawnToken {
 /// and only a new incarnation can register.
 async fn until_incarnation_ends(
     incarnation: &IncarnationContext,
-    registrar: GroupId,
+    (registrar, listed_in): (GroupId, Version),
     mut states: tokio::sync::watch::Receiver<Arc<Topology>>,
 ) -> ControlError {
     /// How often a forgotten node looks whether its keys would now survive a restart.
     const KEYS_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
     let (node, ours, engine) = (incarnation.node, incarnation.id, &incarnation.core.engine);
-    let mut was_listed = false;
+    let mut has_warned = false;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let is_adopters = state.group.is_some_and(|group| group != registrar)
@@ -389,10 +389,16 @@ async fn until_incarnation_ends(
             }
             Some((theirs, true)) if theirs == ours => return ControlError::DeclaredLost { node, ours },
             Some((theirs, _)) if is_adopters && theirs != ours => return ControlError::Unknown(ours),
-            Some((theirs, _)) => was_listed |= theirs == ours,
-            None if was_listed && state.group == Some(registrar) => {
+            Some(_) => {}
+            // The node may have received no state between its registration and its removal.
+            None if state.version >= listed_in && state.group == Some(registrar) => {
                 if !engine.has_keys() || engine.log.wal().is_on() {
                     return ControlError::Forgotten;
+                }
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(
+                        "the meta group has forgotten this node, which has keys and no WAL: save the keys that you need, and restart it"
+                    );
                 }
                 tokio::time::sleep(KEYS_POLL_INTERVAL).await;
                 continue;

@@ -14,7 +14,7 @@ use crate::engine::offload::Offload;
 use crate::persistence::identity::{DataDir, DataDirError, Identity};
 use bytes::Bytes;
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken};
+use capstan_proto::ids::{GroupId, Incarnation, NodeId, SpawnToken, Version};
 use capstan_proto::level::Level;
 use capstan_proto::rpc::convert::BadMessage;
 use capstan_proto::rpc::v1::nodes_client::NodesClient;
@@ -115,14 +115,17 @@ impl Waiting {
 }
 
 enum Next {
-    Registered(GroupId, Incarnation),
+    Registered(GroupId, Incarnation, Version),
     Again(Duration),
 }
 
 impl Registration<'_> {
     /// Retries until the incarnation is registered, without a time limit. Keeps `identity` up to date on
-    /// disk.
-    pub(crate) async fn register(&self, identity: &mut Identity) -> Result<Incarnation, RegisterError> {
+    /// disk. Returns the incarnation, and a version of the cluster state that lists it.
+    pub(crate) async fn register(
+        &self,
+        identity: &mut Identity,
+    ) -> Result<(Incarnation, Version), RegisterError> {
         identity.attempt(self.token);
         self.save_identity(identity).await?;
         let dir = self.dir.clone();
@@ -136,10 +139,10 @@ impl Registration<'_> {
                 () = self.core.engine.stopping.requested() => return Err(RegisterError::Stopped),
             };
             match next {
-                Next::Registered(group, incarnation) => {
+                Next::Registered(group, incarnation, version) => {
                     identity.registered(group, incarnation);
                     self.save_identity(identity).await?;
-                    return Ok(incarnation);
+                    return Ok((incarnation, version));
                 }
                 Next::Again(pause) => tokio::select! {
                     biased;
@@ -250,8 +253,9 @@ impl Registration<'_> {
             return Ok(Err(RegisterError::Refused { code: "PLAIN".to_owned(), why }));
         }
         let incarnation = reply.incarnation.ok_or(BadMessage::Missing("incarnation"))?.try_into()?;
+        let version = reply.version.ok_or(BadMessage::Missing("version"))?.try_into()?;
         self.core.acl.expect_users(reply.has_users);
-        Ok(Ok(Next::Registered(GroupId::from_slice(&reply.group)?, incarnation)))
+        Ok(Ok(Next::Registered(GroupId::from_slice(&reply.group)?, incarnation, version)))
     }
 
     /// Returns a retry after a jittered delay. Logs `why` if the registration is taking long.

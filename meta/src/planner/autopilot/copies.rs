@@ -71,7 +71,7 @@ fn domains<'a>(rows: impl IntoIterator<Item = &'a NodeRow>) -> Vec<FailureDomain
 }
 
 /// Returns whether `shard` is served. If it is not, adds that to the plan.
-fn require_served(round: &mut Round<'_>, shard: &ShardRow) -> bool {
+pub(super) fn require_served(round: &mut Round<'_>, shard: &ShardRow) -> bool {
     if round.is_served(shard) {
         return true;
     }
@@ -175,6 +175,15 @@ fn retire_primary<'a>(round: &mut Round<'a>, shard: &'a ShardRow, primary: &Node
                 format!("{why}, and a replica of shard {} has too little memory or no WAL", shard.number),
                 "give it the maxmemory and appendonly settings of the shard's primary",
             ),
+        None if round
+            .replicas(shard)
+            .any(|row| round.is_ready(row) && round.topology.drained.contains(&row.id)) =>
+        {
+            round.obstacle(
+                format!("{why}, and a replica of shard {} is drained", shard.number),
+                "end the drain with `capstan drain NODE --end`",
+            )
+        }
         None => round.wait(format!("{why}, and no replica of shard {} can take over yet", shard.number)),
     }
 }

@@ -65,14 +65,28 @@ pub(super) fn remove(round: &mut Round<'_>) {
             continue;
         }
         let Some(why) = why_removable(round, shard) else {
-            round.wait(format!(
-                "shard {} has no slots, and has not reported yet that it has no keys",
-                shard.number
-            ));
+            explain_delay(round, shard);
             continue;
         };
         if let Some(node) = round.members(shard).last() {
             round.remove_node(node, shard, why);
+        }
+    }
+}
+
+/// Adds to the plan why `shard`, which has no slots, cannot be removed.
+fn explain_delay(round: &mut Round<'_>, shard: &ShardRow) {
+    let number = shard.number;
+    if !copies::require_served(round, shard) {
+        return;
+    }
+    match round.facts.node(shard.primary).keys {
+        Some(keys) => round.obstacle(
+            format!("shard {number} has no slots, but still has keys ({keys})"),
+            "`capstan repair` moves them to the owners of their slots",
+        ),
+        None => {
+            round.wait(format!("shard {number} has no slots, and has not reported yet that it has no keys"))
         }
     }
 }

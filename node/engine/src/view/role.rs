@@ -213,7 +213,9 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
 /// it had become a replica, and then leaves as one.
 #[must_use]
 pub fn steps_in(topology: &Topology, node: NodeId, before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
-    let is_removed = topology.nodes.get(&node).is_some_and(|row| row.shard != before.shard());
+    // A restored cluster state may lack a node that was never removed.
+    let is_removed =
+        topology.nodes.get(&node).map_or(topology.version.generation == 0, |row| row.shard != before.shard());
     let shard_remains = before.shard().is_some_and(|shard| topology.shards.contains_key(&shard));
     let adjust = |step| match step {
         RoleStep::Leave(_) if is_removed && shard_remains => RoleStep::Leave(DataOnLeave::Dropped),
@@ -338,6 +340,8 @@ mod tests {
         assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)), "it is still a member");
         crate::view::samples::change(&mut topology, 1, |row| row.shard = None);
         assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Dropped)));
+        topology.set(Row::NodeGone(node(1)));
+        assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Dropped)), "it is forgotten");
         topology.set(Row::ShardGone(crate::view::samples::shard(1)));
         assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)));
     }

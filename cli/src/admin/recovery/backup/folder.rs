@@ -52,6 +52,14 @@ impl Folder {
         }
     }
 
+    /// Returns the same folder under its own name, if it was named by a link or by `.`.
+    pub(super) fn resolved(&self) -> Self {
+        match self {
+            Self::Directory(path) => Self::Directory(path.canonicalize().unwrap_or_else(|_| path.clone())),
+            Self::Bucket(_) => self.clone(),
+        }
+    }
+
     pub(super) fn is_symlink(&self) -> bool {
         matches!(self, Self::Directory(path) if path.is_symlink())
     }

@@ -20,6 +20,7 @@ pub(super) struct InUse {
 impl InUse {
     /// Marks `folder` if it is a scheduled backup. A restore may lack the right to write, so that only warns.
     pub(super) async fn mark(folder: &Folder, now: UnixMs) -> Option<Self> {
+        let folder = folder.resolved();
         if !is_reserved_name(folder.name()) || folder.entries().await.ok()?.files.is_empty() {
             return None;
         }
@@ -31,7 +32,7 @@ impl InUse {
             ));
             return None;
         }
-        Some(Self { folder: folder.clone(), name })
+        Some(Self { folder, name })
     }
 }
 

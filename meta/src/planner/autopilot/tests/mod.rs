@@ -322,6 +322,32 @@ fn meta_servers_are_replaced_added_and_removed() {
     assert_eq!(cluster.converge(), ["remove meta server 6", "remove meta server 5"]);
 }
 
+#[test]
+fn ending_shard_that_keeps_keys_or_is_stuck_is_an_obstacle() {
+    let mut cluster = three_shards();
+    let (first, last) = (cluster.shard(1).id, cluster.shard(3).id);
+    for run in cluster.0.topology.runs_of(last) {
+        cluster.0.topology.set(Row::Slots(SlotRun { owner: Some(first), ..run }));
+    }
+    cluster.aim().shape.shards = 2;
+    let primary = cluster.members(3).remove(0);
+    cluster.facts(&primary).keys = Some(7);
+    assert!(cluster.obstacle().contains("still has keys (7): `capstan repair`"));
+    (cluster.facts(&primary).is_ready, cluster.facts(&primary).unready_for) =
+        (false, Duration::from_secs(3600));
+    assert!(cluster.obstacle().contains("`capstan check`"));
+}
+
+#[test]
+fn retiring_primary_whose_replica_is_drained_is_an_obstacle() {
+    let mut cluster = Cluster::formed("a:1 b:1 c:1", 1, 2);
+    let shard = cluster.shard(1).clone();
+    cluster.aim().shape.replicas = 1;
+    cluster.aim().retiring.insert(shard.primary);
+    cluster.0.topology.drained.extend(shard.replicas);
+    assert!(cluster.obstacle().contains("`capstan drain NODE --end`"));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
