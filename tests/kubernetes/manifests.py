@@ -93,7 +93,7 @@ def variables(container: Any) -> dict[str, Any]:
     return {entry["name"]: entry.get("value", entry.get("valueFrom")) for entry in container["env"]}
 
 
-default, everything, smallest = RELEASES = [Release({}), Release(EVERYTHING), Release(SMALLEST)]
+default, everything, smallest, plain = RELEASES = [Release({}), Release(EVERYTHING), Release(SMALLEST), Release({"plain": True, "replicas": 2})]
 
 
 class Chart(unittest.TestCase):
@@ -123,7 +123,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(default.container("node")["image"], f"registry.example/capstan:{version}")
 
     def test_jobs_keep_exactly_the_pods_of_the_shape(self) -> None:
-        for release, shards, replicas, servers in [(default, 3, 1, 3), (everything, 5, 2, 5), (smallest, 1, 0, 1)]:
+        for release, shards, replicas, servers in [(default, 3, 1, 3), (everything, 5, 2, 5), (smallest, 1, 0, 1), (plain, 1, 2, 3)]:
             count = shards * (1 + replicas)
             self.assertEqual(release.one("StatefulSet", "data")["spec"]["replicas"], count)
             self.assertEqual(release.one("StatefulSet", "meta")["spec"]["replicas"], servers)
@@ -159,6 +159,11 @@ class Chart(unittest.TestCase):
             service = everything.one("Service", component)["spec"]
             self.assertEqual(everything.selected(service["selector"]), [pods])
             self.assertEqual(service.get("publishNotReadyAddresses", False), publishes)
+
+    def test_plain_group_is_reached_through_sentinel(self) -> None:
+        self.assertLessEqual({"--plain", "--sentinel-port=26379"}, set(plain.container("node")["args"]))
+        self.assertEqual(plain.one("Service", "client")["spec"]["ports"], [{"name": "sentinel", "port": 26379}])
+        self.assertNotIn("--plain", default.container("node")["args"])
 
     def test_each_statefulset_has_a_budget_and_keeps_its_claims(self) -> None:
         for component in ("meta", "data"):

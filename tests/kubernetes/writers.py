@@ -2,6 +2,7 @@
 
     writers.py SERVICE LEDGER [CA-FILE]
 
+With CAPSTAN_PLAIN=true, SERVICE leads to Sentinel ports, which name the primary.
 The password is in CAPSTAN_REQUIREPASS. The file LEDGER keeps the acknowledged keys between runs. The first line of output says that
 all writers have succeeded, and the second is the result in JSON. A writer follows MOVED, and never repeats a write.
 """
@@ -20,7 +21,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-PORT = 6379
+PORT, SENTINEL_PORT = 6379, 26379
 # One writer for each. Their slots lie about 1,365 apart, so every shard has a writer, and every change of shape moves some.
 TAGS = ["t3", "t464", "t608", "t332", "t742", "t454", "t404", "t699", "t362", "t219", "t352", "t722"]
 WRITE_INTERVAL_SECONDS = 0.1
@@ -33,8 +34,8 @@ class Refused(Exception):
 
 
 class Connection:
-    def __init__(self, host: str, address: str, tls: ssl.SSLContext | None) -> None:
-        plain = socket.create_connection((address, PORT), REPLY_TIMEOUT_SECONDS)
+    def __init__(self, host: str, address: str, port: int, tls: ssl.SSLContext | None) -> None:
+        plain = socket.create_connection((address, port), REPLY_TIMEOUT_SECONDS)
         self.stream = (tls.wrap_socket(plain, server_hostname=host) if tls else plain).makefile("rwb")
         self.ask("AUTH", os.environ["CAPSTAN_REQUIREPASS"])
 
@@ -68,13 +69,18 @@ class Writer(threading.Thread):
         self.errors: collections.Counter[str] = collections.Counter()
         self.last_success, self.longest_silence, self.is_stopped = 0.0, 0.0, False
 
-    def connect(self, host: str) -> Connection:
-        return Connection(host, random.choice(socket.gethostbyname_ex(host)[2]), self.tls)
+    def connect(self, host: str, port: int = PORT) -> Connection:
+        return Connection(host, random.choice(socket.gethostbyname_ex(host)[2]), port, self.tls)
+
+    def first_host(self) -> str:
+        if os.environ.get("CAPSTAN_PLAIN") != "true":
+            return self.service
+        return str(self.connect(self.service, SENTINEL_PORT).ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[0])
 
     def ask(self, *words: str) -> Any:
         try:
             for _ in range(5):
-                self.connection = self.connection or self.connect(self.service)
+                self.connection = self.connection or self.connect(self.first_host())
                 try:
                     return self.connection.ask(*words)
                 except Refused as error:

@@ -2,7 +2,7 @@
 //! retries.
 
 use crate::connection::Connection;
-use crate::layout::{self, Layout, Route};
+use crate::layout::{self, Layout, PLAIN_GROUP_EPOCH, Route};
 use crate::resp::{self, Reply};
 use crate::{Endpoint, Error, Result, now};
 use capstan_proto::env::BootInstant;
@@ -144,6 +144,8 @@ pub(crate) struct Client {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) layout: Layout,
     pub(crate) is_cluster: bool,
+    /// Whether the endpoint is a plain group, whose primary is followed through failovers.
+    pub(crate) is_plain_group: bool,
     /// The node whose CLUSTER NODES gave the current `layout`. It is asked first at the next refresh.
     layout_source: String,
     /// Whether the cluster sends its clients to host names (`cluster-preferred-endpoint-type`).
@@ -160,6 +162,7 @@ impl Client {
             endpoint: Arc::new(endpoint.clone()),
             layout: Layout::single(seed),
             is_cluster: false,
+            is_plain_group: false,
             layout_source: seed.clone(),
             prefers_host_names: false,
             connections: HashMap::new(),
@@ -180,6 +183,7 @@ impl Client {
         let seed = self.endpoint.address.clone();
         let info = self.ask(&seed, 0, &["INFO", "cluster"]).await?.text();
         self.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
+        self.is_plain_group = resp::field(&info, PLAIN_GROUP_EPOCH).is_some();
         self.refresh().await?;
         if !self.layout.host_names.is_empty() {
             let reply = self.call(&seed, 0, &resp::encode(&["CLUSTER", "SLOTS"])).await?;
@@ -226,18 +230,17 @@ impl Client {
         self.connections.get(&(node.to_owned(), db)).map_or("", |line| line.run_id.as_str())
     }
 
-    /// Fetches the nodes and their slots again, from the first node that answers with a usable CLUSTER NODES.
+    /// Fetches the nodes and their slots again, from the first node that answers with a usable layout.
     pub(crate) async fn refresh(&mut self) -> Result<()> {
-        if !self.is_cluster {
+        if !self.is_cluster && !self.is_plain_group {
             return Ok(());
         }
         let mut candidates = vec![self.layout_source.clone()];
         candidates.extend(self.layout.nodes.iter().filter(|node| **node != self.layout_source).cloned());
         let mut outcome = Ok(());
         for node in candidates {
-            match self.ask(&node, 0, &["CLUSTER", "NODES"]).await {
-                Ok(reply) => {
-                    let layout = Layout::parse(&reply.text(), &node, self.endpoint.tls.is_some());
+            match self.layout_at(&node).await {
+                Ok(layout) => {
                     // A node that was removed from its cluster knows no slots.
                     if !layout.serving().is_empty() || self.layout.nodes.len() == 1 {
                         (self.layout, self.layout_source) = (layout, node);
@@ -249,6 +252,16 @@ impl Client {
             }
         }
         outcome
+    }
+
+    async fn layout_at(&mut self, node: &str) -> Result<Layout> {
+        if self.is_plain_group {
+            let info = self.ask(node, 0, &["INFO", "cluster", "replication"]).await?.text();
+            let no_member = || Error::Unavailable(format!("{} is in no shard", self.label(node)));
+            return self.layout.of_plain_group(&info, node).ok_or_else(no_member);
+        }
+        let reply = self.ask(node, 0, &["CLUSTER", "NODES"]).await?;
+        Ok(Layout::parse(&reply.text(), node, self.endpoint.tls.is_some()))
     }
 
     /// Sends `pipelines` concurrently, and returns the results in the same order. Each must be for a

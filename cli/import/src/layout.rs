@@ -1,7 +1,11 @@
 //! The mapping from slots to primaries, as `CLUSTER NODES` reports it. A standalone server serves all slots.
 
+use crate::resp::field;
 use capstan_proto::slot::{SLOTS, Slot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The field of INFO that only the nodes of a plain group have.
+pub(crate) const PLAIN_GROUP_EPOCH: &str = "capstan_plain_group_epoch";
 
 /// The addresses at which a node is dialed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +36,23 @@ impl Layout {
         let nodes = vec![address.to_owned()];
         let owners = vec![Some(0); SLOTS.into()];
         Self { primaries: nodes.clone(), epochs: vec![0], owners, nodes, host_names: BTreeMap::new() }
+    }
+
+    /// Returns the layout of a plain group from the INFO of the node at `asked`, or `None` if that node is no
+    /// member of one. The nodes of `self` stay known, because a replica names only its primary.
+    pub(crate) fn of_plain_group(&self, info: &str, asked: &str) -> Option<Self> {
+        let epoch = field(info, PLAIN_GROUP_EPOCH)?.parse().ok().filter(|epoch| *epoch > 0)?;
+        let address = |host: &str, port: &str| complete(&format!("{host}:{port}"), asked);
+        let primary = field(info, "master_host").zip(field(info, "master_port"));
+        let primary = primary.map_or_else(|| asked.to_owned(), |(host, port)| address(host, port));
+        let replica = |line: &str| {
+            let (_, fields) = line.strip_prefix("slave")?.split_once(':')?;
+            let value = |name: &str| fields.split(',').find_map(|pair| pair.strip_prefix(name));
+            Some(address(value("ip=")?, value("port=")?))
+        };
+        let known = self.nodes.iter().cloned().chain(info.lines().filter_map(replica));
+        let nodes = Vec::from_iter(BTreeSet::from_iter(known.chain([primary.clone()])));
+        Some(Self { epochs: vec![epoch], nodes, ..Self::single(&primary) })
     }
 
     /// Parses the reply of the node at `asked`. With `prefers_names`, announced host names are used instead

@@ -7,7 +7,7 @@ use capstan_resp_client::{Value, encode_command};
 pub(crate) use capstan_resp_client::info_field as field;
 
 /// Errors after which the same command may succeed on the same or another node.
-const TRANSIENT: [&str; 9] = [
+const TRANSIENT: [&str; 10] = [
     "MOVED",
     "ASK",
     "TRYAGAIN",
@@ -17,6 +17,7 @@ const TRANSIENT: [&str; 9] = [
     "NOMASTERLINK",
     "BUSY",
     "NOREPLICAS",
+    "READONLY",
 ];
 /// The prefixes of transient errors that have no code of their own: `maxclients` is reached, or the fork for
 /// a snapshot has failed.

@@ -1,5 +1,7 @@
 # The cluster has shards * (1 + replicas) data pods. Change these numbers with `helm upgrade`, never with `kubectl scale`.
 shards: 3
+# For applications that cannot use Redis Cluster: one shard whatever `shards` says, found through Sentinel. Fixed at installation.
+plain: false
 # For each shard.
 replicas: 1
 # With strict, a failover loses no acknowledged write, and a shard refuses writes while it has no replica in sync.

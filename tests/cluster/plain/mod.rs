@@ -5,5 +5,6 @@ mod commands;
 mod failovers;
 mod fixture;
 mod forming;
+mod import;
 mod model;
 mod sentinel;

@@ -199,7 +199,8 @@ impl Writer<'_> {
         if copied > 0 {
             let keep =
                 "; a standalone server keeps them over a restart only after ACL SAVE or CONFIG REWRITE";
-            let keep = if self.target.client.is_cluster { "" } else { keep };
+            let keep =
+                if self.target.client.is_cluster || self.target.client.is_plain_group { "" } else { keep };
             self.shared.notice(format!("ACL users copied: {copied}{keep}"));
         }
         Ok(())

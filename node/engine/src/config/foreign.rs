@@ -35,13 +35,18 @@ const GROUPS: &[(Omission, &str)] = &[
     (Unsafe("modules cannot be loaded, and their commands and keys would be missing"), "loadmodule"),
     (
         Unsafe(
-            "the node would start as an empty primary. Remove the line: `capstan import` copies from Redis, and \
-             CLUSTER REPLICATE makes a replica in a cluster",
+            "the node would start as an empty primary. Remove the line. To replicate, start each node with --plain \
+             and --meta, and run `capstan create --plain`. `capstan import` copies from Redis",
         ),
         "replicaof=, slaveof=",
     ),
     (Unsafe("only a redis.conf can include files"), "include"),
-    (Unsafe("Capstan has no Sentinel: its meta group fails shards over"), "sentinel"),
+    (
+        Unsafe(
+            "this is the file of a Sentinel, which Capstan does not need: give the nodes of a plain group a sentinel-port",
+        ),
+        "sentinel",
+    ),
     (
         Unsafe(
             "this version lacks the TLS setting, and connections would be less protected than it asks for",

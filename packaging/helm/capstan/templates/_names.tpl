@@ -18,8 +18,12 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 helm.sh/chart: capstan-{{ (first .).Chart.Version | replace "+" "_" }}
 {{- end }}
 
+{{- define "capstan.shards" -}}
+{{ ternary 1 .Values.shards .Values.plain }}
+{{- end }}
+
 {{- define "capstan.dataPods" -}}
-{{ mul .Values.shards (add1 .Values.replicas) }}
+{{ mul (include "capstan.shards" .) (add1 .Values.replicas) }}
 {{- end }}
 
 {{/* The number of replicas without which a shard refuses writes. */}}

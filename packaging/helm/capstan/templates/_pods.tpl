@@ -127,7 +127,7 @@ env:
 - autopilot
 - set
 - --yes
-- --shards={{ .Values.shards }}
+- --shards={{ include "capstan.shards" . }}
 - --replicas={{ .Values.replicas }}
 - --meta-servers={{ .Values.meta.servers }}
 {{- $name := include "capstan.name" . }}

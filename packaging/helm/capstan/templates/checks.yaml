@@ -1,7 +1,7 @@
 {{- /* Refuses values that the schema cannot judge. This file renders nothing. */ -}}
 {{- $owned := list "port" "tls-port" "bind" "dir" "meta" "secret-file" "metrics-port" "metrics-tls" "physical-host" "zone" "availability-zone"
   "tls-cluster" "tls-cert-file" "tls-key-file" "tls-ca-cert-file" "tls-auth-clients"
-  "cluster-announce-hostname" "cluster-preferred-endpoint-type" "write-safety" -}}
+  "cluster-announce-hostname" "cluster-preferred-endpoint-type" "write-safety" "cluster-enabled" "sentinel-port" -}}
 {{- range $name := concat (keys .Values.nodeSettings) (keys .Values.clusterSettings) -}}
   {{- if has $name $owned -}}
     {{- fail (printf "the chart sets %s itself: remove it from nodeSettings and clusterSettings" $name) -}}
@@ -33,7 +33,7 @@
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-meta" (include "capstan.name" .)) -}}
   {{- $annotations := .metadata.annotations -}}
-  {{- range $value, $wanted := dict "meta.servers" $.Values.meta.servers "tls.enabled" $.Values.tls.enabled -}}
+  {{- range $value, $wanted := dict "meta.servers" $.Values.meta.servers "tls.enabled" $.Values.tls.enabled "plain" $.Values.plain -}}
     {{- $installed := get $annotations (printf "capstan/%s" $value) -}}
     {{- if ne $installed (toString $wanted) -}}
       {{- fail (printf "%s is %s, and cannot change after installation: install a new release, and restore a backup into it" $value $installed) -}}

@@ -44,6 +44,10 @@ spec:
             - --dir=/data/node
             - --cluster-announce-hostname=$(POD_NAME).{{ include "capstan.clientDomain" . }}
             - --cluster-preferred-endpoint-type=hostname
+            {{- if .Values.plain }}
+            - --plain
+            - --sentinel-port=26379
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --port=0
             - --tls-port=6379
@@ -69,6 +73,9 @@ spec:
             - {name: client, containerPort: 6379}
             - {name: peer, containerPort: 16379}
             - {name: metrics, containerPort: 9300}
+            {{- if .Values.plain }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
           {{- include "capstan.probes" . | nindent 10 }}
           resources: {{ toJson .Values.resources }}
   {{- include "capstan.claims" .Values.storage | nindent 2 }}

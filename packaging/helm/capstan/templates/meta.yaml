@@ -12,6 +12,7 @@ metadata:
     {{- include "capstan.labels" (list . "meta") | nindent 4 }}
   annotations:
     capstan/meta.servers: {{ quote .Values.meta.servers }}
+    capstan/plain: {{ quote .Values.plain }}
     capstan/tls.enabled: {{ quote .Values.tls.enabled }}
 spec:
   serviceName: {{ $name }}-meta

@@ -17,7 +17,8 @@ spec:
   selector:
     {{- include "capstan.selector" (list . "data") | nindent 4 }}
   ports:
-    - {name: client, port: 6379}
+    {{- /* In a plain group the client port would lead to replicas too. */}}
+    - {{ ternary "{name: sentinel, port: 26379}" "{name: client, port: 6379}" .Values.plain }}
 {{- range $component := list "meta" "data" }}
 ---
 apiVersion: v1
@@ -60,5 +61,8 @@ spec:
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
     - {name: client, port: 6379}
+    {{- if $.Values.plain }}
+    - {name: sentinel, port: 26379}
+    {{- end }}
 {{- end }}
 {{- end }}

@@ -108,6 +108,8 @@ pub(crate) struct Facts {
     pub uptime: Duration,
     pub redis_version: String,
     pub zone: String,
+    /// In a plain group: the shard epoch, which CLUSTER INFO cannot show there.
+    pub plain_group_epoch: Option<u64>,
     pub run_id: String,
     pub port: u16,
     pub config_file: String,
@@ -167,6 +169,10 @@ impl Facts {
             port: core.engine.port().unwrap_or(0),
             config_file: core.config().file().map(|path| path.display().to_string()).unwrap_or_default(),
             clustered: core.engine.mode == Mode::Cluster,
+            plain_group_epoch: core
+                .engine
+                .is_in_plain_group()
+                .then(|| core.engine.view().shard().map_or(0, |shard| shard.epoch.0)),
             is_plain: core.config().is_plain(),
             lease: (core.engine.mode == Mode::Cluster)
                 .then(|| LeaseFacts::collect(&core.engine.serving, &core.engine.view(), core.now())),

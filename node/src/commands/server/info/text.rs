@@ -35,6 +35,10 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
                 text.field("cluster_enabled", u8::from(!facts.is_plain));
                 let lease = facts.lease.iter().flat_map(|lease| lease.info_fields());
                 lease.for_each(|(name, value)| text.field(name, value));
+                facts
+                    .plain_group_epoch
+                    .iter()
+                    .for_each(|epoch| text.field("capstan_plain_group_epoch", epoch));
             }
             Section::Keyspace => keyspace(&mut text, facts),
         }

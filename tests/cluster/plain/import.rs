@@ -1,0 +1,38 @@
+//! An import into a plain group.
+
+use super::fixture::PlainGroup;
+use super::model::{Model, read_lists};
+use capstan_tests::ports::local;
+use capstan_tests::process::{Process, capstan, on_path, redis_server};
+use capstan_tests::talk::Talk;
+use capstan_tests::wait::until;
+use capstan_tests::wire::tell;
+
+#[test]
+fn import_keeps_the_databases_and_follows_a_failover_of_the_target() {
+    if !capstan_tests::skip::require(&["redis-server"]) {
+        return;
+    }
+    let source = redis_server(&on_path("redis-server").expect("it is installed"), &[]).expect("it starts");
+    let (group, mut model) = (PlainGroup::start(2, &[]), Model::new());
+    let mut writer = Talk::to(source.address().port());
+    model.write(&mut writer, 200);
+    let (from, to) = (source.address().to_string(), local(group.replicas()[0]).to_string());
+    let mut command = capstan(&["import", &from, &to, "--state"]);
+    let import = Process::logged(command.arg(group.fleet.path("import")), group.fleet.path("import.log"));
+    let _import = import.expect("it starts");
+    for round in 0..2 {
+        // The import copies keys in no fixed order, so wait for one before reading them all.
+        writer.ask("SELECT 0");
+        let key = format!("round-{round}");
+        writer.ask(&format!("RPUSH {key} x"));
+        model.lists.insert((0, key.clone()), vec!["x".to_owned()]);
+        until("the key arrives", || {
+            tell(local(group.primary()), &format!("LLEN {key}")).is_ok_and(|it| it == ":1")
+        });
+        until("all arrive", || capstan_tests::admin::run(&mut capstan(&["compare", &from, &to])).0 == 0);
+        assert_eq!(read_lists(group.primary()), model.lists);
+        group.fail_over();
+        model.write(&mut writer, 100);
+    }
+}
