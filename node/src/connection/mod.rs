@@ -9,12 +9,12 @@
 
 pub mod accept;
 mod paused;
+mod replication;
 mod socket;
 
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
 use crate::clients::{Activity, ClientGuard};
 use crate::commands::framework::session::Session;
-use crate::commands::framework::session::sync::RdbTransfer;
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::dispatch::input::Input;
@@ -378,6 +378,9 @@ impl Connection {
         if let Some(pouring) = self.session.rdb_transfer.take() {
             return self.send_rdb(pouring).await;
         }
+        if let Some(request) = self.session.feed.take() {
+            return Box::pin(self.send_feed(request)).await;
+        }
         let Some(DeferredReply { mut answer, on_disconnect: if_left }) = self.session.later.take() else {
             return Ok(());
         };
@@ -417,29 +420,9 @@ impl Connection {
         self.drain_output_to(PENDING_BYTES_MAX).await
     }
 
-    /// Streams an RDB file as fast as the client reads it, and then closes the connection.
-    async fn send_rdb(&mut self, mut transfer: Box<RdbTransfer>) -> Result<(), End> {
-        loop {
-            // Hold the permit for locking several lanes only while producing the next part of the file,
-            // because the client may take arbitrarily long to read it.
-            let permit = self.core.multi_lane_permits.acquire().await;
-            let next = transfer.next(self.core.clone()).await;
-            drop(permit);
-            let Some((piece, rest)) = next else { return Err(End::Closed) };
-            self.drain_output_to(0).await?;
-            if self.client_guard.client().is_killed() {
-                // Deleting the client's ACL user closes only the read side of the socket. This loop never
-                // reads and would not notice that, so it checks for a kill here.
-                return Err(End::Killed);
-            }
-            self.send(piece, ReplyConditions::default()).await?;
-            transfer = rest;
-        }
-    }
-
     /// Sends the replies in `out`, followed by the pushes that arrived while their commands were running.
     async fn end_turn(&mut self, out: Reply, ran: &RunSummary) -> Result<(), End> {
-        if self.session.closing || self.session.rdb_transfer.is_some() {
+        if self.session.closing || self.session.is_taken_over() {
             self.end_pushes();
         }
         if std::mem::take(&mut self.session.has_subscribed) {

@@ -8,6 +8,7 @@
 mod access_table;
 pub mod accounts;
 pub mod codec;
+pub mod command_stream;
 pub mod compaction;
 pub(crate) mod counters;
 pub mod deferred_cleanup;

@@ -1,4 +1,4 @@
-//! An import into a plain group.
+//! Imports into a plain group, and out of one.
 
 use super::fixture::PlainGroup;
 use super::model::{Model, read_lists};
@@ -7,6 +7,7 @@ use capstan_tests::process::{Process, capstan, on_path, redis_server};
 use capstan_tests::talk::Talk;
 use capstan_tests::wait::until;
 use capstan_tests::wire::tell;
+use rustix::process::Signal;
 
 #[test]
 fn import_keeps_the_databases_and_follows_a_failover_of_the_target() {
@@ -35,4 +36,31 @@ fn import_keeps_the_databases_and_follows_a_failover_of_the_target() {
         group.fail_over();
         model.write(&mut writer, 100);
     }
+}
+
+#[test]
+fn import_copies_back_to_redis_through_a_failover_and_cuts_over() {
+    if !capstan_tests::skip::require(&["redis-server"]) {
+        return;
+    }
+    let target = redis_server(&on_path("redis-server").expect("it is installed"), &[]).expect("it starts");
+    let (group, mut model) = (PlainGroup::start(2, &[]), Model::new());
+    model.write(&mut Talk::to(group.primary()), 200);
+    let (from, to) = (local(group.primary()).to_string(), target.address().to_string());
+    let import = |flags: &[&str]| {
+        let mut command = capstan(&["import", &from, &to, "--state"]);
+        command.arg(group.fleet.path("import")).args(flags);
+        command
+    };
+    let mut following = Process::logged(&mut import(&[]), group.fleet.path("import.log")).expect("it starts");
+    for _ in 0..2 {
+        model.write(&mut Talk::to(group.primary()), 200);
+        until("all arrive", || capstan_tests::admin::run(&mut capstan(&["compare", &from, &to])).0 == 0);
+        group.fail_over();
+    }
+    following.stop(Signal::INT);
+    model.write(&mut Talk::to(group.primary()), 200);
+    let (code, out, error) = capstan_tests::admin::run(&mut import(&["--cutover", "--max-pause", "60s"]));
+    assert_eq!(code, 0, "{out}{error}");
+    assert_eq!(read_lists(target.address().port()), model.lists);
 }

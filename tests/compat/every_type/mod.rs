@@ -5,6 +5,7 @@
 //! breaks ties in geo distance in no particular order.
 
 mod exceptions;
+mod follower;
 mod patterns;
 
 use crate::compare::{Check, same};

@@ -120,7 +120,8 @@ impl Backlog {
             (Change::Select(selected), _) => position.db = selected,
             (Change::Replayable(name), Some(db)) if selection.has(db, name) => {
                 let key = Key::new(db, name);
-                if self.large.contains(&key) {
+                // A command without an offset of its own cannot be ordered against the copy of its key.
+                if self.large.contains(&key) && !span.is_empty() {
                     let command = resp::encode(words);
                     self.work.bytes += command.len() + name.len() + ITEM_BYTES;
                     self.work.replays.push(Replay { key, stream: stream.clone(), offset, command });

@@ -45,6 +45,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYSCORE" | b"XADD" | b"XDEL"
         | b"XTRIM" | b"XACK" | b"XCLAIM" => replayable(0),
         b"XGROUP" => replayable(1),
+        // Only Capstan replicates scripts, and each has one key.
+        b"EVAL" if is(1, "1") => keys(2, 1, 1),
         b"SET" | b"SETNX" | b"SETEX" | b"PSETEX" | b"GETSET" | b"INCR" | b"DECR" | b"INCRBY" | b"DECRBY"
         | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"PERSIST" | b"RESTORE"
         | b"RESTORE-ASKING" | b"PFADD" | b"GEOADD" | b"HSETEX" | b"HPEXPIREAT" | b"HPERSIST" | b"XSETID"

@@ -66,7 +66,7 @@ impl Follower {
         let source = &mut self.copier.source;
         source.refresh().await?;
         let infos = source.ask_primaries(&["INFO", "replication"]).await?;
-        let is_cluster = source.layout.nodes.len() > 1;
+        let is_cluster = source.layout.nodes.len() > 1 || source.is_plain_group;
         let is_replica = |info: &resp::Reply| resp::field(&info.text(), "role") == Some("slave");
         let cuts_over = matches!(self.copier.shared.options.until, Until::Cutover(_));
         if cuts_over && !is_cluster && infos.iter().any(is_replica) {

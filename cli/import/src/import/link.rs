@@ -3,7 +3,7 @@
 //! does not grow while the snapshot is loaded.
 
 use super::backlog::Position;
-use super::{Shared, state};
+use super::{CAPSTAN_STREAM_ID, Shared, state};
 use crate::client::{check_reply, optional};
 use crate::connection::{Connection, Reader, Writer};
 use crate::layout::Route;
@@ -36,6 +36,13 @@ const ANNOUNCE_VERSION: [&str; 3] = ["REPLCONF", "version", "9.1.0"];
 /// reply, because a primary drops a replica whose command has one.
 const LOWER_VERSION: [&str; 5] = ["REPLCONF", "version", "7.2.0", "GETACK", "*"];
 
+/// Makes a Capstan source say `PING "batch N"` when it has sent the commands up to batch N.
+const ASK_FOR_BATCHES: [&str; 3] = ["REPLCONF", "capa", "capstan-batches"];
+
+fn is_capstan(info: &str) -> bool {
+    resp::field(info, CAPSTAN_STREAM_ID).is_some()
+}
+
 /// Why a link ended.
 pub(super) enum LinkError {
     /// The primary does not allow PSYNC. The text includes its error reply.
@@ -57,19 +64,22 @@ pub(super) async fn run(
 ) -> std::result::Result<Infallible, LinkError> {
     let mut connection = shared.options.source.connect(route).await?;
     connection.reader.timeout = connection.reader.timeout.max(READ_TIMEOUT_MIN);
-    let (stream, offset) = synchronize(shared, address, &mut connection).await?;
+    let label = connection.reader.label.clone();
+    let info = check_reply(connection.call(&["INFO", "replication"]).await?, "INFO", &label)?.text();
+    let (stream, offset) = synchronize(shared, (address, &info), &mut connection).await?;
     shared.backlog.lock().linked.insert(address.to_owned(), stream.clone());
     shared.received.notify_one();
     let Connection { reader, writer } = &mut connection;
     tokio::select! {
-        ended = receive(shared, reader, &stream, offset) => Ok(ended?),
+        ended = receive(shared, reader, (&stream, is_capstan(&info)), offset) => Ok(ended?),
         ended = acknowledge(writer) => Ok(ended?),
     }
 }
 
 /// Returns the id and offset of a stream that the primary with this `info` may be able to continue.
 async fn position_for(shared: &Shared, info: &str) -> Option<(String, u64)> {
-    let ids = ["master_replid", "master_replid2"].map(|name| resp::field(info, name).unwrap_or_default());
+    let own_id = if is_capstan(info) { CAPSTAN_STREAM_ID } else { "master_replid" };
+    let ids = [own_id, "master_replid2"].map(|name| resp::field(info, name).unwrap_or_default());
     let is_linked = |id: &str| shared.backlog.lock().linked.values().any(|stream| **stream == *id);
     // After a failover, the link to the former primary may not have ended yet.
     let began = now();
@@ -84,17 +94,18 @@ async fn position_for(shared: &Shared, info: &str) -> Option<(String, u64)> {
 /// of its next byte.
 async fn synchronize(
     shared: &Shared,
-    address: &str,
+    (address, info): (&str, &str),
     connection: &mut Connection,
 ) -> std::result::Result<(Arc<str>, u64), LinkError> {
     let label = connection.reader.label.clone();
-    let info = check_reply(connection.call(&["INFO", "replication"]).await?, "INFO", &label)?.text();
-    let known = position_for(shared, &info).await;
+    let known = position_for(shared, info).await;
     // No listening port is announced, so Sentinel cannot promote this replica.
     let mut reply = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
     let mut has_stated_version = false;
     if !matches!(reply, Reply::Error(_)) {
-        has_stated_version = !matches!(optional(connection, &ANNOUNCE_VERSION).await?, Reply::Error(_));
+        let option = if is_capstan(info) { &ASK_FOR_BATCHES } else { &ANNOUNCE_VERSION };
+        has_stated_version =
+            !matches!(optional(connection, option).await?, Reply::Error(_)) && !is_capstan(info);
         let (id, next) = known.as_ref().map_or(("?", "-1".into()), |(id, at)| (&**id, (at + 1).to_string()));
         reply = connection.call(&["PSYNC", id, &next]).await?;
     }
@@ -176,14 +187,18 @@ async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<O
 async fn receive(
     shared: &Shared,
     reader: &mut Reader,
-    stream: &Arc<str>,
+    (stream, counts_batches): (&Arc<str>, bool),
     mut offset: u64,
 ) -> Result<Infallible> {
     loop {
         let start = reader.consumed();
         let Reply::Array(command) = reader.reply().await? else { return Err(reader.malformed()) };
         let words: Vec<&[u8]> = command.iter().map(Reply::bytes).collect();
-        let end = offset + (reader.consumed() - start);
+        let end = match (counts_batches, &words[..]) {
+            (false, _) => offset + (reader.consumed() - start),
+            (true, [b"PING", text]) => text.strip_prefix(b"batch ").and_then(resp::number).unwrap_or(offset),
+            (true, _) => offset,
+        };
         shared.backlog.lock().add(stream, &words, offset..end, &shared.options.selection)?;
         offset = end;
         shared.received.notify_one();

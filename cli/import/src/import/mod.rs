@@ -230,10 +230,13 @@ impl Shared {
     }
 }
 
+/// The field of INFO with the id of a Capstan node's replication stream. Its offsets are batch numbers.
+const CAPSTAN_STREAM_ID: &str = "psync_replid";
+
 /// Returns the id and offset of a server's replication stream, from its INFO.
 fn head(info: &str) -> Option<(String, u64)> {
     Some((
-        resp::field(info, "master_replid")?.to_owned(),
+        resp::field(info, CAPSTAN_STREAM_ID).or_else(|| resp::field(info, "master_replid"))?.to_owned(),
         resp::field(info, "master_repl_offset")?.parse().ok()?,
     ))
 }

@@ -44,7 +44,7 @@ pub(crate) async fn serve(core: &Arc<Backups>, stream: Stream) -> io::Error {
 
 async fn count_readers(core: &Arc<Backups>, more: isize) -> Result<(), Refusal> {
     let counting = run_blocking(core, move |core| {
-        core.engine.log.adjust_readers(more);
+        core.engine.log.adjust_readers(core.engine.mode, more);
         Ok(())
     });
     counting.await

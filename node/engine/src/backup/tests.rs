@@ -20,7 +20,7 @@ fn primary() -> Arc<Services> {
     let core = Services::bare(Env::real(), Config::default());
     core.engine.log.open_epoch(ShardEpoch(1));
     core.engine.log.begin(LogWanted::No);
-    core.engine.log.adjust_readers(1);
+    core.engine.log.adjust_readers(core.engine.mode, 1);
     tokio::spawn(run_batcher(Arc::clone(&core.engine)));
     core
 }

@@ -270,12 +270,12 @@ impl Log {
         self.reset_contact(wanted);
     }
 
-    /// Adds `more`, which may be negative, to the number of backups that read the log. Effects are recorded
-    /// while that number is above zero. Blocking; not for worker threads.
-    pub(crate) fn adjust_readers(&self, more: isize) {
+    /// Adds `more`, which may be negative, to the number of backups and feeds that read the log. Effects are
+    /// recorded while that number is above zero. Blocking; not for worker threads.
+    pub(crate) fn adjust_readers(&self, mode: Mode, more: isize) {
         self.with_all_sealed(|drain| {
             drain.readers = drain.readers.saturating_add_signed(more);
-            if self.primary_epoch().0 != 0 {
+            if mode == Mode::Emulated || self.primary_epoch().0 != 0 {
                 self.update_recording(drain, drain.wanted);
             } else {
                 self.set_unread(false);

@@ -6,6 +6,7 @@
 
 use super::frozen::Frozen;
 use super::{Persistence, versions};
+use crate::rdb::Origin;
 use crate::rdb::file::RdbWriter;
 use crate::store::{Access, Entry, Lane, LaneGuard, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
@@ -57,12 +58,23 @@ pub struct Dump {
     /// Whether a slot was released and then refilled after the header was written. The header then has the
     /// slot's old version number, so a node that loads this dump would wrongly free the new keys.
     is_outdated: bool,
+    /// For a feed: the id of the markers that record in the log when each slot was copied.
+    markers: Option<u64>,
 }
 
 impl Dump {
     /// Starts a dump without this node's WAL position and slot versions, as SYNC sends it.
     pub fn new(now: UnixMs) -> Self {
-        Self::with(now, &[(versions::FIELD, versions::NONE)], Arc::default())
+        Self::with(now, Origin::Redis, &[(versions::FIELD, versions::NONE)], Arc::default())
+    }
+
+    /// Starts the dump of a feed, in the format of `origin`. After each slot it logs a marker of `copy`, whose
+    /// piece is the number of the lane's next slot, or `u64::MAX` after its last.
+    pub(crate) fn for_feed(now: UnixMs, copy: u64, origin: Origin) -> Self {
+        Self {
+            markers: Some(copy),
+            ..Self::with(now, origin, &[(versions::FIELD, versions::NONE)], Arc::default())
+        }
     }
 
     /// Starts a dump for the node's own data directory. Blocking.
@@ -73,7 +85,7 @@ impl Dump {
             own.as_ref().map_or(versions::NONE.to_owned(), |(shard, all)| versions::write(*shard, all));
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((LOG_FIELD, &*ends)));
         facts.push((versions::FIELD, &field));
-        let dump = Self::with(core.engine.wall_time(), &facts, Arc::clone(&core.saves.frozen));
+        let dump = Self::with(core.engine.wall_time(), Origin::Redis, &facts, Arc::clone(&core.saves.frozen));
         Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.engine.libraries.load())
     }
 
@@ -93,7 +105,7 @@ impl Dump {
         self
     }
 
-    fn with(now: UnixMs, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {
+    fn with(now: UnixMs, origin: Origin, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {
         let seconds = (now.0 / 1000).to_string();
         let about = [
             ("redis-ver", REDIS_VERSION),
@@ -101,8 +113,8 @@ impl Dump {
             ("redis-bits", "64"),
             ("ctime", &seconds),
         ];
-        let writing = Some(RdbWriter::new(&[&about, facts].concat()));
-        Self { writing, lane: 0, slot: 0, keys: 0, frozen, versions: None, is_outdated: false }
+        let writing = Some(RdbWriter::in_format_of(origin, &[&about, facts].concat()));
+        Self { writing, lane: 0, slot: 0, keys: 0, frozen, versions: None, is_outdated: false, markers: None }
     }
 
     /// Whether the last piece was taken.
@@ -117,13 +129,22 @@ impl Dump {
         while writing.size() < PIECE_BYTES {
             let entries = match held.get(self.lane) {
                 Some(lane) => self.copy(lane),
-                None if self.lane < lanes.count() => self.copy(&lanes.lock_long(self.lane)),
+                None if self.lane < lanes.count() => self.copy_and_mark(&mut lanes.lock_long(self.lane)),
                 None => return writing.finish(),
             };
             entries.iter().for_each(|entry| writing.key(entry));
             self.keys += entries.len() as u64;
         }
         self.writing.insert(writing).take()
+    }
+
+    fn copy_and_mark(&mut self, lane: &mut Lane) -> Vec<Entry> {
+        let entries = self.copy(lane);
+        if let (Some(copy), Some((first, _))) = (self.markers, lane.slot_at(0)) {
+            let next = lane.slot_at(self.slot).filter(|_| self.lane == lane.number());
+            lane.mark(first, copy, next.map_or(u64::MAX, |(slot, _)| slot.number().into()));
+        }
+        entries
     }
 
     /// Copies the lane's next non-empty slot. If there is none, advances to the next lane and returns no

@@ -41,6 +41,9 @@ pub struct ReplicationFacts {
     pub backlog_size: u64,
     /// The connected replicas, ordered by node id.
     pub followers: Vec<FollowerFacts>,
+    /// The id that PSYNC replies with, and the clients that it feeds.
+    pub feed_id: String,
+    pub feeds: Vec<super::feed::FeedFacts>,
     /// On a replica: the link is up and the replica serves reads. It requires both, because clients that wait
     /// for the link to be up expect reads to work then.
     pub link_up: bool,
@@ -75,6 +78,8 @@ impl ReplicationFacts {
                 Some(_) | None => core.engine.run_id().to_owned(),
             },
             offset: core.engine.log.last().batch.0,
+            feed_id: super::feed::id(&core.engine),
+            feeds: core.feeds.facts(),
             is_strict: in_sync.is_of_strict_shard(),
             in_sync: in_sync.is_strict().then(|| {
                 let members = view.shard().map_or(0, |shard| shard.safety.in_sync.members.len());

@@ -18,6 +18,7 @@
 pub(crate) mod admission;
 pub(crate) mod apply;
 pub mod facts;
+pub mod feed;
 mod full_sync_primary;
 mod full_sync_replica;
 mod intake;

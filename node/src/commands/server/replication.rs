@@ -1,10 +1,11 @@
-//! Redis' replication commands. In Capstan the cluster state assigns replicas, and they replicate over a
-//! different protocol, so most of these commands only reply with an error. SYNC sends the RDB file that
-//! Redis' protocol starts with, for backups. REPLICAOF works on the admin port.
+//! Redis' replication commands. SYNC and PSYNC let tools and Redis replicas copy from this node. A Capstan node
+//! follows only the primary that the cluster state assigns, so REPLICAOF works on the admin port alone.
 
 use crate::commands::cluster::dragonfly::replicaof;
-use crate::commands::session::sync::{Contents, RdbTransfer};
+use crate::commands::session::sync::{Contents, FeedRequest, RdbTransfer};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
+use crate::rdb::Origin;
+use crate::replication::feed::{self, Dialect};
 use crate::resp::Error;
 use crate::view::role::Role;
 
@@ -14,11 +15,7 @@ const BASE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-const STREAM: Spec = Spec {
-    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI),
-    run: Handler::Node(no_stream),
-    ..BASE
-};
+const STREAM: Spec = Spec { flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI), ..BASE };
 
 const FOLLOW: Spec = Spec {
     arity: 3,
@@ -56,7 +53,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "psync",
         arity: -3,
         since: "2.8.0",
-        summary: "Fails: Redis' replication protocol is not supported",
+        summary: "Sends all data as an RDB file, and then every change as commands",
         args: &[Arg::string("replicationid"), Arg::integer("offset")],
         run: Handler::Node(psync),
         ..STREAM
@@ -66,7 +63,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: -1,
         flags: BASE.flags.union(Flags::LOADING).union(Flags::ALLOW_BUSY).union(Flags::SYSTEM),
         since: "3.0.0",
-        summary: "Accepts options for SYNC; the rest of Redis' replication is not supported",
+        summary: "Accepts options for SYNC and PSYNC",
         run: Handler::Node(replconf),
         ..STREAM
     },
@@ -120,34 +117,65 @@ fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     Err(Error::err(format!("{name} not allowed in cluster mode.")))
 }
 
-fn no_stream(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    Err(Error::err(
-        "this node does not speak Redis' replication protocol: a replica is a Capstan node of the same cluster",
-    ))
-}
-
-/// `REPLCONF`: accepts the options that `redis-cli --rdb` and `--functions-rdb` send before SYNC. `capa` and
-/// `rdb-only` need no action, because SYNC always sends an EOF-delimited RDB file and no replication stream.
+/// `REPLCONF`: accepts the options that replicas and `redis-cli --rdb` send before SYNC or PSYNC.
 fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    if args.len() < 3 {
-        return no_stream(ctx, args);
+    if args.len().is_multiple_of(2) {
+        return Err(Error::Syntax);
     }
     for at in (1..args.len()).step_by(2) {
-        if args.is(at, "rdb-filter-only") {
-            ctx.session.sync_contents = Contents::parse(args.get(at + 1).ok_or(Error::Syntax)?)?;
-        } else if !args.is(at, "capa") && !args.is(at, "rdb-only") {
-            return no_stream(ctx, args);
+        let (value, handshake) = (args.at(at + 1), &mut ctx.session.handshake);
+        match &args.at(at).to_ascii_lowercase()[..] {
+            b"rdb-filter-only" => ctx.session.sync_contents = Contents::parse(value)?,
+            b"listening-port" => {
+                handshake.listening_port = Some(u16::try_from(args.int(at + 1)?).map_err(|_| Error::Syntax)?)
+            }
+            b"capa" => {
+                handshake.reads_to_end_mark |= value.eq_ignore_ascii_case(b"eof");
+                handshake.wants_batches |= value.eq_ignore_ascii_case(b"capstan-batches");
+            }
+            // Only Valkey states its version.
+            b"version" => {
+                let major =
+                    value.split(|byte| *byte == b'.').next().and_then(crate::numbers::text::parse_int);
+                handshake.is_valkey = major.is_some_and(|major| major >= 9);
+            }
+            b"ip-address" | b"rdb-only" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
+            other => {
+                return Err(Error::err(format!(
+                    "Unrecognized REPLCONF option: {}",
+                    other[..other.len().min(128)].escape_ascii()
+                )));
+            }
         }
     }
     ctx.out.ok();
     Ok(())
 }
 
-/// Refuses PSYNC and closes the connection. A Redis replica would otherwise fall back to SYNC, and load one
-/// RDB file after another.
-fn psync(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    ctx.session.closing = true;
-    no_stream(ctx, args)
+/// `PSYNC replicationid offset`, which always gets a full sync. A refusal closes the connection, because a Redis
+/// replica would otherwise fall back to SYNC, and load one RDB file after another.
+fn psync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let request = accept_feed(ctx).inspect_err(|_| ctx.session.closing = true)?;
+    ctx.session.feed = Some(Box::new(request));
+    Ok(())
+}
+
+fn accept_feed(ctx: &Ctx<'_>) -> Result<FeedRequest, Error> {
+    let handshake = ctx.session.handshake;
+    // The import of release 0.3.0 names no port. It would take the batch number in INFO for an offset in bytes,
+    // and believe that it has caught up.
+    let port = handshake.listening_port.or(handshake.wants_batches.then_some(0));
+    let (Some(port), Some(client), true) = (port, &ctx.session.client, handshake.reads_to_end_mark) else {
+        return Err(Error::err("PSYNC needs REPLCONF listening-port PORT capa eof first"));
+    };
+    // Replicas take this code for a reason to try again later.
+    let later =
+        |why: &dyn std::fmt::Display| Error::Custom(format!("NOMASTERLINK Can't SYNC now: {why}").into());
+    feed::check_available(&ctx.core.engine).map_err(|why| later(&why))?;
+    let progress = ctx.core.replication.feeds.add((client.from.ip(), port).into());
+    let progress = progress.ok_or_else(|| later(&"too many clients of PSYNC are connected"))?;
+    let origin = if handshake.is_valkey { Origin::Valkey } else { Origin::Redis };
+    Ok(FeedRequest { dialect: Dialect { origin, wants_batches: handshake.wants_batches }, progress })
 }
 
 /// `SYNC`
@@ -162,15 +190,10 @@ mod tests {
     use crate::commands::test_harness::TestNode;
 
     #[test]
-    fn redis_replication_commands_are_known_and_refused() {
+    fn psync_needs_a_handshake_and_replicaof_is_refused() {
         let mut node = TestNode::new();
-        for words in ["psync ? -1", "replconf listening-port 1"] {
-            let told = node.run_line(words);
-            assert!(
-                told.starts_with("-ERR this node does not speak Redis\\' replication"),
-                "{words}: {told}"
-            );
-        }
+        assert!(node.run_line("replconf speed 1").starts_with("-ERR Unrecognized REPLCONF option: speed"));
+        assert!(node.run_line("psync ? -1").starts_with("-ERR PSYNC needs REPLCONF listening-port"));
         assert!(node.session.closing, "a Redis that wants to follow does not go on with SYNC");
         assert_eq!(node.run_line("replconf capa eof rdb-only 1"), "+OK\\r\\n");
         for (words, name) in

@@ -81,6 +81,30 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends the type byte, the key and the value, for a file of Valkey 9. Valkey cannot load an array, or a
+/// stream with released entries.
+pub(crate) fn entry_for_valkey(entry: &Entry, out: &mut Vec<u8>) {
+    match Value::of(entry) {
+        Value::Hash(hash) if hash.earliest().is_some() => {
+            out.push(form::HASH_EXPIRING_AMBIGUOUS);
+            output::text(out, entry.key());
+            output::number(out, hash.len() as u64);
+            for field in hash.fields() {
+                output::text(out, field.name);
+                output::text(out, field.value);
+                out.extend_from_slice(&field.deadline.map_or(-1, |at| at.0.cast_signed()).to_le_bytes());
+            }
+        }
+        // This drops the tokens of idempotent XADD.
+        Value::Stream(it) if stream::oldest_form(it) == form::STREAM_4 => {
+            out.push(form::STREAM_2);
+            output::text(out, entry.key());
+            stream::write(it, form::STREAM_2, out);
+        }
+        _ => self::entry(entry, Some(entry.key()), out),
+    }
+}
+
 /// Returns whether a collection of `len` elements with these `texts` is small enough for a listpack.
 fn is_small<'t, I: Iterator<Item = &'t [u8]>>(len: usize, texts: impl FnOnce() -> I) -> bool {
     len <= PACKED_ELEMENTS_MAX && texts().all(|text| text.len() <= PACKED_TEXT_MAX)

@@ -77,6 +77,10 @@ pub struct Session {
     pub sync_contents: sync::Contents,
     /// The RDB file that SYNC streams after the last reply. Nothing else is sent after it.
     pub rdb_transfer: Option<Box<RdbTransfer>>,
+    /// What the client has said with REPLCONF, for PSYNC.
+    pub handshake: sync::Handshake,
+    /// Set by PSYNC, whose feed follows the last reply. Nothing else is sent after it.
+    pub feed: Option<Box<sync::FeedRequest>>,
     /// The number of consecutive times that the next command could not run because a lane was locked.
     pub lock_attempts: u32,
     /// The position of the newest batch that contains a write of this connection. WAIT waits for this
@@ -111,7 +115,7 @@ impl Session {
     pub(crate) fn take_pushes(&self, out: &mut Reply) {
         if self.receives_pushes
             && !self.closing
-            && self.rdb_transfer.is_none()
+            && !self.is_taken_over()
             && let Some(outbox) = self.client.as_ref().and_then(|client| client.outbox())
         {
             outbox.take_pushes(out);
@@ -122,7 +126,13 @@ impl Session {
     #[inline]
     #[must_use]
     pub const fn answers_later(&self) -> bool {
-        self.later.is_some() || self.rdb_transfer.is_some()
+        self.later.is_some() || self.is_taken_over()
+    }
+
+    /// Returns whether SYNC or PSYNC is about to take the connection over.
+    #[inline]
+    pub(crate) const fn is_taken_over(&self) -> bool {
+        self.rdb_transfer.is_some() || self.feed.is_some()
     }
 
     /// Records that `batch` contains a write of this connection. A `batch` of 0 means that nothing was

@@ -1,10 +1,12 @@
-//! SYNC: sends the node's data as an RDB file, for `redis-cli --rdb` and backups.
+//! SYNC: sends the node's data as an RDB file, for `redis-cli --rdb` and backups. Also the session's part of
+//! PSYNC, which `replication/feed/` answers.
 //!
 //! No lock is held while the client reads, and the file is produced piece by piece, only as fast as the
 //! client reads it. No replication stream follows the file: the connection closes after it.
 
 use crate::core::NodeCore;
 use crate::persistence::dump::Dump;
+use crate::replication::feed::{Dialect, Progress};
 use crate::resp::{Error, Reply};
 use capstan_proto::env::UnixMs;
 use std::sync::Arc;
@@ -49,12 +51,35 @@ impl Contents {
     }
 }
 
+/// What a client has said about itself with REPLCONF.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Handshake {
+    pub(crate) listening_port: Option<u16>,
+    /// Whether it reads an RDB file of unknown length.
+    pub(crate) reads_to_end_mark: bool,
+    /// Whether it is Valkey 9 or later.
+    pub(crate) is_valkey: bool,
+    pub(crate) wants_batches: bool,
+}
+
+/// An accepted PSYNC.
+#[derive(Debug)]
+pub struct FeedRequest {
+    pub(crate) dialect: Dialect,
+    pub(crate) progress: Progress,
+}
+
+/// Returns a new delimiter for an RDB file of unknown length.
+pub(crate) fn end_mark(core: &NodeCore) -> String {
+    let mut random_bytes = [0; EOF_MARK_LEN / 2];
+    core.engine.env.random.fill(&mut random_bytes);
+    random_bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 impl RdbTransfer {
     /// Starts a file with `contents` as of `now`, and writes its header to `out`.
     pub(crate) fn begin(core: &NodeCore, contents: Contents, now: UnixMs, out: &mut Reply) -> Self {
-        let mut random_bytes = [0; EOF_MARK_LEN / 2];
-        core.engine.env.random.fill(&mut random_bytes);
-        let mark: String = random_bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let mark = end_mark(core);
         out.raw(format!("$EOF:{mark}\r\n").as_bytes());
         let (dump, libraries) = (Dump::new(now), core.engine.libraries.load());
         let dump = match contents {

@@ -35,6 +35,17 @@ pub(super) fn print(text: &mut Text, facts: &ReplicationFacts) {
     text.field("repl_backlog_size", facts.backlog_size);
     text.field("repl_backlog_first_byte_offset", facts.backlog.0);
     text.field("repl_backlog_histlen", facts.backlog.1);
+    text.field("psync_replid", &facts.feed_id);
+    text.field("psync_clients", facts.feeds.len());
+    for (number, feed) in facts.feeds.iter().enumerate() {
+        let (ip, port) = (feed.address.ip(), feed.address.port());
+        let state = if feed.is_online { "online" } else { "send_bulk" };
+        let (batches, bytes) = (facts.offset.saturating_sub(feed.batch), feed.unacknowledged_bytes);
+        let value = format_args!(
+            "ip={ip},port={port},state={state},unsent_batches={batches},unacknowledged_bytes={bytes}"
+        );
+        text.field(&format!("psync_client{number}"), value);
+    }
     text.field("write_safety", if facts.is_strict { "strict" } else { "async" });
     if let Some((replicas, offset)) = facts.in_sync {
         text.field("in_sync_replicas", replicas);

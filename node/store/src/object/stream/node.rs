@@ -60,6 +60,11 @@ impl<'a> Fields<'a> {
         self.0.bytes()
     }
 
+    /// Returns each field's name, followed by its value.
+    pub(crate) fn texts(self) -> impl Iterator<Item = &'a [u8]> {
+        self.0.iter()
+    }
+
     fn names(self) -> impl Iterator<Item = &'a [u8]> {
         self.0.iter().step_by(2)
     }

@@ -1,7 +1,8 @@
 //! Writes an RDB file incrementally, so that the caller need not hold all of it in memory.
 
-use super::{AUX, DATABASE, END, EXPIRES, REDIS};
+use super::{AUX, DATABASE, END, EXPIRES, REDIS, VALKEY};
 use crate::Entry;
+use crate::rdb::Origin;
 use crate::rdb::{VERSION, crc64, encode, functions, output, stream};
 
 /// An incremental writer of an RDB file.
@@ -11,20 +12,29 @@ pub struct RdbWriter {
     /// The checksum of all bytes that `take` has returned.
     sum: u64,
     db: Option<u8>,
+    origin: Origin,
 }
 
 impl RdbWriter {
     /// Starts a file with these auxiliary fields, each a name and a value.
     #[must_use]
     pub fn new(about: &[(&str, &str)]) -> Self {
-        let mut out = REDIS.to_vec();
-        out.extend_from_slice(format!("{VERSION:04}").as_bytes());
+        Self::in_format_of(Origin::Redis, about)
+    }
+
+    /// Like [`Self::new`], in the format of the given server. They differ in hashes with expiring fields.
+    #[must_use]
+    pub fn in_format_of(origin: Origin, about: &[(&str, &str)]) -> Self {
+        let mut out = match origin {
+            Origin::Redis => [REDIS, format!("{VERSION:04}").as_bytes()].concat(),
+            Origin::Valkey => [VALKEY, format!("{:03}", Origin::VALKEY.start()).as_bytes()].concat(),
+        };
         for (name, fact) in about {
             out.push(AUX);
             output::text(&mut out, name.as_bytes());
             output::text(&mut out, fact.as_bytes());
         }
-        Self { out, sum: 0, db: None }
+        Self { out, sum: 0, db: None, origin }
     }
 
     /// Appends the source of a function library. Redis writes libraries before the first key.
@@ -48,7 +58,10 @@ impl RdbWriter {
             out.push(EXPIRES);
             out.extend_from_slice(&at.0.to_le_bytes());
         }
-        encode::entry(entry, Some(entry.key()), out);
+        match self.origin {
+            Origin::Redis => encode::entry(entry, Some(entry.key()), out),
+            Origin::Valkey => encode::entry_for_valkey(entry, out),
+        }
     }
 
     /// Returns the number of buffered bytes.

@@ -1,0 +1,81 @@
+//! Turns the frames of the log into the commands that follow a feed's RDB file. It does no I/O.
+
+use super::{Dialect, FeedError};
+use crate::engine::Engine;
+use crate::log::{Frame, Kind};
+use crate::store::command_stream::CommandWriter;
+use crate::store::effect::KeyChange;
+use crate::store::{Change, Effect};
+
+pub(super) struct Translator {
+    writer: CommandWriter,
+    dialect: Dialect,
+    /// The id in the markers of the RDB file.
+    copy: u64,
+    /// For each lane, the slot number below which the log has passed the markers. The effects on higher slots
+    /// are in the RDB file.
+    copied_below: Vec<u64>,
+    libraries_version: u64,
+}
+
+impl Translator {
+    /// Must be called before the libraries are read for the RDB file.
+    pub(super) fn new(engine: &Engine, copy: u64, dialect: Dialect) -> Self {
+        let writer = CommandWriter::new([engine.env.random.u64(), engine.env.random.u64()]);
+        let (copied_below, libraries_version) = (vec![0; engine.lanes.count()], engine.libraries.version());
+        Self { writer, dialect, copy, copied_below, libraries_version }
+    }
+
+    pub(super) fn translate(&mut self, frames: &[Frame]) -> Result<Vec<u8>, FeedError> {
+        let mut commands = Vec::new();
+        for frame in frames {
+            match frame.kind() {
+                Kind::EpochOpened => {}
+                Kind::Effects => frame.entries().try_for_each(|effect| self.effect(&effect?))?,
+                Kind::NodeWide if self.copied_below.iter().all(|below| *below == u64::MAX) => {
+                    self.writer.node_wide(frame.node_wide_change()?);
+                }
+                // The whole file is newer.
+                Kind::NodeWide if self.copied_below.iter().all(|below| *below == 0) => {}
+                Kind::NodeWide => return Err(FeedError::FileOutdated),
+            }
+            self.writer.end_batch(&mut commands);
+        }
+        if let Some(last) = frames.last().filter(|_| self.dialect.wants_batches) {
+            self.writer.command(&[b"PING", format!("batch {}", last.number()).as_bytes()]);
+            self.writer.end_batch(&mut commands);
+        }
+        Ok(commands)
+    }
+
+    fn effect(&mut self, effect: &Effect<'_>) -> Result<(), FeedError> {
+        let lane = effect.slot.index() % self.copied_below.len();
+        let is_copied = u64::from(effect.slot.number()) < self.copied_below[lane];
+        match effect.change {
+            Change::Key(KeyChange::Marker { copy, piece }) if copy == self.copy => {
+                self.copied_below[lane] = piece
+            }
+            // The file lacks a slot that a migration is filling, so its `Clear` counts wherever it is.
+            change if is_copied || change == Change::Key(KeyChange::Clear) => self.writer.effect(effect)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Appends the commands that replace the function libraries, if those have changed.
+    pub(super) fn follow_libraries(&mut self, engine: &Engine, commands: &mut Vec<u8>) {
+        let version = engine.libraries.version();
+        if std::mem::replace(&mut self.libraries_version, version) != version {
+            self.writer.command(&[b"FUNCTION", b"FLUSH"]);
+            for library in engine.libraries.load().iter() {
+                self.writer.command(&[b"FUNCTION", b"LOAD", &library.code]);
+            }
+            self.writer.end_batch(commands);
+        }
+    }
+
+    pub(super) fn ping(&mut self, commands: &mut Vec<u8>) {
+        self.writer.command(&[b"PING"]);
+        self.writer.end_batch(commands);
+    }
+}

@@ -1,0 +1,75 @@
+//! The commands for the effects on hashes, lists, sets, sorted sets and arrays.
+
+use super::output::{Output, decimal};
+use crate::numbers::double;
+use crate::object::{End, array, hash, list, set, zset};
+
+/// Inserts `ARGV[2]` before index `ARGV[1]`. LINSERT finds its place by value, so the element there is
+/// replaced by the placeholder `ARGV[3]` meanwhile.
+const INSERT_AT_INDEX: &[u8] = b"local next = redis.call('LINDEX', KEYS[1], ARGV[1]) \
+    if not next then return redis.call('RPUSH', KEYS[1], ARGV[2]) end \
+    redis.call('LSET', KEYS[1], ARGV[1], ARGV[3]) \
+    redis.call('LINSERT', KEYS[1], 'AFTER', ARGV[3], next) \
+    redis.call('LSET', KEYS[1], ARGV[1], ARGV[2])";
+
+pub(super) fn hash(out: &mut Output, key: &[u8], change: hash::Change<'_>) {
+    match change {
+        hash::Change::Set { field, value } => out.command(&[b"HSET", key, field, value]),
+        hash::Change::SetExpiring { field, value, at } => {
+            out.command(&[b"HSET", key, field, value]);
+            hash(out, key, hash::Change::Expire { field, at: Some(at) });
+        }
+        hash::Change::Expire { field, at: Some(at) } => {
+            out.command(&[b"HPEXPIREAT", key, &decimal(at.0), b"FIELDS", b"1", field]);
+        }
+        hash::Change::Expire { field, at: None } => out.command(&[b"HPERSIST", key, b"FIELDS", b"1", field]),
+        hash::Change::Delete { field } => out.command(&[b"HDEL", key, field]),
+    }
+}
+
+pub(super) fn list(out: &mut Output, key: &[u8], change: list::Change<'_>, placeholder: &[u8]) {
+    match change {
+        list::Change::Push { end: End::Left, value } => out.command(&[b"LPUSH", key, value]),
+        list::Change::Push { end: End::Right, value } => out.command(&[b"RPUSH", key, value]),
+        list::Change::Pop { end: End::Left, count } => out.command(&[b"LPOP", key, &decimal(count)]),
+        list::Change::Pop { end: End::Right, count } => out.command(&[b"RPOP", key, &decimal(count)]),
+        list::Change::Set { index, value } => out.command(&[b"LSET", key, &decimal(index), value]),
+        list::Change::Insert { index, value } => {
+            out.command(&[b"EVAL", INSERT_AT_INDEX, b"1", key, &decimal(index), value, placeholder]);
+        }
+        list::Change::Remove { indices } => {
+            indices.iter().for_each(|index| out.command(&[b"LSET", key, &decimal(index), placeholder]));
+            out.command(&[b"LREM", key, &decimal(indices.iter().count()), placeholder]);
+        }
+    }
+}
+
+pub(super) fn set(out: &mut Output, key: &[u8], change: set::Change<'_>) {
+    match change {
+        set::Change::Add { member } => out.command(&[b"SADD", key, member]),
+        set::Change::Remove { member } => out.command(&[b"SREM", key, member]),
+    }
+}
+
+pub(super) fn zset(out: &mut Output, key: &[u8], change: zset::Change<'_>) {
+    match change {
+        zset::Change::Set { member, score } => {
+            out.command(&[b"ZADD", key, &double::text(score.value()), member])
+        }
+        zset::Change::Remove { member } => out.command(&[b"ZREM", key, member]),
+    }
+}
+
+pub(super) fn array(out: &mut Output, key: &[u8], change: array::Change<'_>) {
+    match change {
+        array::Change::Set { index, value } => out.command(&[b"ARSET", key, &decimal(index), value]),
+        array::Change::Insert { index, value } => {
+            array(out, key, array::Change::Set { index, value });
+            array(out, key, array::Change::Seek(index.saturating_add(1)));
+        }
+        array::Change::Delete { from, to } => {
+            out.command(&[b"ARDELRANGE", key, &decimal(from), &decimal(to)])
+        }
+        array::Change::Seek(index) => out.command(&[b"ARSEEK", key, &decimal(index)]),
+    }
+}

@@ -1,0 +1,119 @@
+//! Redis and Valkey follow a Capstan primary by PSYNC, under random commands on every type that they have.
+
+use super::patterns::{self, Group};
+use super::{Command, Generator};
+use crate::random;
+use capstan_tests::admin;
+use capstan_tests::newer::Newer;
+use capstan_tests::process::{Server, capstan, capstan_node, redis_server};
+use capstan_tests::wait::until;
+use capstan_tests::wire::{Wire, tell};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+/// Commands about databases, which the generator leaves out.
+const DATABASES: Group =
+    (&["SWAPDB 0 [1|2]", "COPY <any> <any> DB [0|1|2] REPLACE", "RENAME <any> <any>"], "key");
+const ARRAYS: Group = (
+    &[
+        "ARSET unwatched:[0|1] [0|3|900] a [b|]",
+        "ARINSERT unwatched:[0|1] a [b|]",
+        "ARRING unwatched:[0|1] 4 a b",
+        "ARDELRANGE unwatched:[0|1] [0|2] [2|1000]",
+        "ARSEEK unwatched:[0|1] [0|7]",
+    ],
+    "unwatched",
+);
+
+fn info(server: &Server, section: &str) -> String {
+    tell(server.address(), &format!("INFO {section}")).unwrap_or_default()
+}
+
+fn has_caught_up(primary: &Server) -> bool {
+    info(primary, "replication").contains("state=online,unsent_batches=0,unacknowledged_bytes=0")
+}
+
+/// Sends `count` random commands that `is_known` accepts.
+fn write(
+    primary: &mut Wire,
+    generator: &mut Generator,
+    (groups, is_known): (&[Group], fn(&Command) -> bool),
+    count: usize,
+) {
+    for _ in 0..count {
+        let command = generator.command(groups);
+        if is_known(&command) {
+            primary.ask(&command).expect("a reply");
+        }
+        if generator.rng.gen_ratio(1, 300) {
+            primary.tell(&format!("SELECT {}", generator.rng.gen_range(0..3))).expect("a reply");
+        }
+    }
+}
+
+fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
+    let Some(program) = newer.program("server") else { return };
+    let seed = random::number("COMPAT_SEED").unwrap_or(1);
+    println!("COMPAT_SEED={seed}");
+    let mut generator = Generator { rng: SmallRng::seed_from_u64(seed), clock: 1 };
+    let primary = capstan_node(&[]).expect("it starts");
+    let follower = redis_server(&program, &[]).expect("it starts");
+    let mut writer = primary.connect().expect("it listens");
+    writer
+        .ask(&["FUNCTION", "LOAD", "#!lua name=early\nredis.register_function('a', function() end)"])
+        .expect("a reply");
+    write(&mut writer, &mut generator, (groups, is_known), 2000);
+    let (host, port) = (primary.address().ip(), primary.address().port());
+    assert_eq!(tell(follower.address(), &format!("REPLICAOF {host} {port}")).expect("a reply"), "+OK");
+    until("the follower has loaded the file", || {
+        write(&mut writer, &mut generator, (groups, is_known), 200);
+        info(&follower, "replication").contains("master_link_status:up")
+    });
+    writer
+        .ask(&["FUNCTION", "LOAD", "#!lua name=late\nredis.register_function('b', function() end)"])
+        .expect("a reply");
+    let groups = [groups, &[DATABASES]].concat();
+    for round in 0..random::number("COMPAT_ROUNDS").unwrap_or(4) {
+        write(&mut writer, &mut generator, (&groups, is_known), 2500);
+        until("the follower catches up", || has_caught_up(&primary));
+        let [source, target] = [&primary, &follower].map(|server| server.address().to_string());
+        let (code, report, error) = admin::run(&mut capstan(&["compare", &source, &target]));
+        assert_eq!(code, 0, "round {round}: {report}{error}\n{}", follower.output());
+        writer.tell(if round % 2 == 0 { "FLUSHDB" } else { "FLUSHALL" }).expect("a reply");
+    }
+    assert!(info(&follower, "stats").contains("unexpected_error_replies:0\r"), "{}", follower.output());
+    assert_eq!(primary.output().matches("gets a full sync").count(), 1, "{}", primary.output());
+    assert_eq!(writer.tell("WAIT 1 1").expect("a reply"), ":0");
+    let libraries = tell(follower.address(), "FUNCTION LIST").expect("a reply");
+    assert!(libraries.contains("early") && libraries.contains("late"), "{libraries}");
+}
+
+#[test]
+fn redis_8_follows_a_primary() {
+    follow(Newer::Redis, &[patterns::REDIS, &[ARRAYS]].concat(), |_| true);
+}
+
+#[test]
+fn valkey_follows_a_primary() {
+    follow(Newer::Valkey, patterns::REDIS, |command| {
+        // Valkey has no arrays, released entries or idempotent XADD.
+        !command.iter().any(|word| {
+            [&b"XNACK"[..], b"XCFGSET", b"XIDMPRECORD", b"IDMP", b"IDMPAUTO"].contains(&&word[..])
+        }) && !command[0].starts_with(b"AR")
+    });
+}
+
+#[test]
+fn follower_that_does_not_read_is_disconnected_at_the_buffer_limit() {
+    let limits = ["--repl-backlog-size", "1mb", "--client-output-buffer-limit", "replica 2mb 0 0"];
+    let primary = capstan_node(&limits).expect("it starts");
+    let (mut writer, mut follower) =
+        (primary.connect().expect("it listens"), primary.connect().expect("it listens"));
+    assert_eq!(follower.tell("REPLCONF listening-port 1 capa eof").expect("a reply"), "+OK");
+    assert!(follower.tell("PSYNC ? -1").expect("a reply").starts_with("+FULLRESYNC "));
+    let value = "x".repeat(100_000);
+    (0..100).for_each(|_| assert_eq!(writer.ask(&["SET", "key", &value]).expect("a reply"), b"+OK\r\n"));
+    follower.send(b"REPLCONF ACK 0\r\n").expect("it is connected");
+    until("the feed ends", || info(&primary, "replication").contains("psync_clients:0"));
+    assert!(primary.output().contains("it reads too slowly"), "{}", primary.output());
+}
