@@ -72,6 +72,19 @@ fn follow(newer: Newer, groups: &[Group], is_known: fn(&Command) -> bool) {
     writer
         .ask(&["FUNCTION", "LOAD", "#!lua name=late\nredis.register_function('b', function() end)"])
         .expect("a reply");
+    // These commands empty a collection and refill it.
+    for line in [
+        "RPUSH lone a",
+        "EXPIRE lone 9000",
+        "LMOVE lone lone LEFT RIGHT",
+        "ARRING ring 3 a b c",
+        "EXPIRE ring 9000",
+        "ARRING ring 2 d",
+    ] {
+        if is_known(&line.split(' ').map(Vec::from).collect()) {
+            writer.tell(line).expect("a reply");
+        }
+    }
     let groups = [groups, &[DATABASES]].concat();
     for round in 0..random::number("COMPAT_ROUNDS").unwrap_or(4) {
         write(&mut writer, &mut generator, (&groups, is_known), 2500);

@@ -130,7 +130,8 @@ pub(super) fn arring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let size = size.ok_or_else(|| Error::err("size must be positive"))?;
     ctx.require_level(Level::SIXTH, "arrays")?;
     let mut array = ctx.data.edit::<Array>(args.key(0))?;
-    if array.view().is_some_and(|array| needs_resize(array, size)) {
+    let is_resized = array.view().is_some_and(|array| needs_resize(array, size));
+    if is_resized {
         resize(&mut array, size);
     }
     let (mut cursor, mut index) = (array.view().map_or(0, Array::cursor), 0);
@@ -140,6 +141,10 @@ pub(super) fn arring(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
         cursor = index + 1;
     }
     drop(array);
+    if is_resized && let Some(at) = ctx.data.peek(args.key(0)).and_then(|entry| entry.expires()) {
+        // The array was empty in between, so a client of PSYNC has deleted it with its expiry.
+        ctx.data.apply(args.key(0), crate::store::Change::expire(Some(at)));
+    }
     ctx.data.notify(Class::ARRAY, "arring", args.key(0));
     write_index(ctx.out, index);
     Ok(())

@@ -41,9 +41,9 @@ pub(super) fn move_one(
     };
     let (pop, push) = (Change::Pop { end: from, count: 1 }, Change::Push { end: to, value: &element });
     if source.bytes == target.bytes {
-        // Use a single edit, so that a one-element list is not deleted in between and keeps its expiry.
-        list.apply(pop);
-        list.apply(push);
+        // A list of one element must not become empty in between, or a client of PSYNC would drop its expiry.
+        let changes = if list.view().is_some_and(|list| list.len() == 1) { [push, pop] } else { [pop, push] };
+        changes.into_iter().for_each(|change| _ = list.apply(change));
         drop(list);
     } else {
         drop(list);
