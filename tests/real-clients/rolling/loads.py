@@ -92,16 +92,15 @@ INSTALL = {"redis-py": install_redis_py, "ioredis": install_ioredis, "go-redis":
 
 
 class Load:
-    """A running client program."""
+    """A running client program. The path of its record is added to `command`."""
 
-    def __init__(self, name, command, addresses, shape, out):
+    def __init__(self, name, command, out):
         self.name, self.version = name, ""
         self.record, self.log = out / f"{name}.tsv", out / f"{name}.log"
         self.record.unlink(missing_ok=True)
-        words = [",".join(addresses), shape.rate, shape.workers, shape.keys, shape.seed, self.record]
         with open(self.log, "wb") as log:
             self.process = subprocess.Popen(
-                [*command, *map(str, words)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
+                [*map(str, command), self.record], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
             )
 
     def await_ready(self, wait):
