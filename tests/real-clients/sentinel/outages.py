@@ -13,12 +13,10 @@ class Outcome:
 
     # None if the client did not work again.
     outage_ms: int | None
-    # None for the worker of a queue: lost jobs are in the row of their producer.
-    lost: int | None
+    lost: int
 
     def __str__(self) -> str:
-        outage = "no recovery" if self.outage_ms is None else str(self.outage_ms)
-        return outage if self.lost is None else f"{outage} / {self.lost}"
+        return f"{'no recovery' if self.outage_ms is None else self.outage_ms} / {self.lost}"
 
 
 # The outcomes of one group, by client and then by fault.

@@ -4,11 +4,14 @@ A writer is called with `HOST:PORT,... NAME PAUSE_MS RECORD`. It prints `ready V
 for N = 1, 2, ..., with a pause between two writes, until its standard input closes. No key is written twice, so a later
 write or a retry cannot hide a loss. Each write is at once a line of RECORD, in the format of ../rolling/loads.py.
 
-The writer of a queue enqueues a job instead. A worker runs the job, which appends the key, the value and the time to the
-file that WORKER_RECORD names. A job is lost if it was acknowledged and does not get there.
+The writer of a queue enqueues a job instead. Jobs with an even N go to the queue `backlog`, which has no worker, so they
+must all be in the store. A worker runs the other jobs, each of which appends its key, its value and the time to the file
+that WORKER_RECORD names. The two halves tell a job that the store lost from one that the worker dropped.
 """
 
+import base64
 import contextlib
+import json
 import os
 import pathlib
 import signal
@@ -20,10 +23,12 @@ import servers
 from installation import Command
 from loads import Load
 
-WRITE_PAUSE_MS = 20
-JOB_PAUSE_MS = 50
+PAUSE_MS = 20
 # How long a job may take to run after a newer job has run.
 STRAGGLER_LIMIT_S = 5
+# How many jobs a worker may drop in one fault. Celery pops a job with BRPOP, and then notes it as unacknowledged in a separate
+# transaction. If the connection breaks between the two, it forgets the job, which no server can prevent.
+DROPPED_JOBS_MAX = {"celery worker": 1}
 
 
 def complete_lines(path: pathlib.Path) -> list[str]:
@@ -32,8 +37,8 @@ def complete_lines(path: pathlib.Path) -> list[str]:
 
 
 class Writer(Load):
-    def __init__(self, name: str, command: Command, addresses: str, out: pathlib.Path, pause_ms: int = WRITE_PAUSE_MS) -> None:
-        super().__init__(name, [*command, addresses, name, pause_ms], out)
+    def __init__(self, name: str, command: Command, addresses: str, out: pathlib.Path) -> None:
+        super().__init__(name, [*command, addresses, name, PAUSE_MS], out)
 
     def operations(self) -> list[ledger.Operation]:
         return ledger.read(complete_lines(self.record))
@@ -49,15 +54,12 @@ class Writer(Load):
         """Returns the times of the successes, in microseconds, for each row that the client has in the report."""
         return {self.name: [operation.ended for operation in self.acknowledged()]}
 
-    def stored(self, keys: list[str], primary: int) -> dict[str, str]:
-        """Returns the values of those `keys` that exist."""
-        values = resp.ask(primary, "MGET", *keys) if keys else []
-        return {key: value.decode() for key, value in zip(keys, values, strict=True) if value is not None}
-
-    def judge(self, primary: int) -> ledger.Verdict:
-        """Compares all acknowledged writes so far with the data of the node on the port `primary`."""
+    def judge(self, primary: int) -> dict[str, ledger.Verdict]:
+        """Compares all acknowledged writes so far with the data of the node on the port `primary`, for each row."""
         operations = self.acknowledged()
-        return ledger.judge(operations, self.stored([operation.key for operation in operations], primary).get)
+        keys = [operation.key for operation in operations]
+        values = zip(keys, resp.ask(primary, "MGET", *keys), strict=True)
+        return {self.name: ledger.judge(operations, {key: value.decode() for key, value in values if value is not None}.get)}
 
 
 class Queue(Writer):
@@ -71,7 +73,7 @@ class Queue(Writer):
             self.worker = subprocess.Popen(
                 worker, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
-        super().__init__(name, command, addresses, out, JOB_PAUSE_MS)
+        super().__init__(name, command, addresses, out)
 
     def jobs_run(self) -> list[list[str]]:
         return [line.split("\t") for line in complete_lines(self.worker_record)]
@@ -84,13 +86,23 @@ class Queue(Writer):
     def progress(self) -> dict[str, list[int]]:
         return {**super().progress(), f"{self.name} worker": sorted(int(time_us) for _, _, time_us in self.jobs_run())}
 
-    def stored(self, keys: list[str], primary: int) -> dict[str, str]:
-        def values() -> dict[str, str]:
-            return {key: value for key, value, _ in self.jobs_run()}
+    def backlog(self, primary: int) -> dict[str, str]:
+        """Returns the arguments, a key and a value, of the jobs in the queue that has no worker."""
+        if self.name == "sidekiq":
+            return dict(json.loads(job)["args"] for job in resp.ask(primary, "LRANGE", "queue:backlog", 0, -1))
+        bodies = (json.loads(job)["body"] for job in resp.ask(primary, "LRANGE", "backlog", 0, -1))
+        return dict(json.loads(base64.b64decode(body))[0] for body in bodies)
+
+    def judge(self, primary: int) -> dict[str, ledger.Verdict]:
+        jobs = self.acknowledged()
+        waiting, running = ([job for job in jobs if int(job.argument) % 2 == parity] for parity in (0, 1))
+
+        def judge_worker() -> ledger.Verdict:
+            return ledger.judge(running, {key: value for key, value, _ in self.jobs_run()}.get)
 
         with contextlib.suppress(servers.Timeout):
-            servers.wait_for("all jobs have run", STRAGGLER_LIMIT_S, lambda: values().keys() >= set(keys))
-        return values()
+            servers.wait_for("all jobs have run", STRAGGLER_LIMIT_S, lambda: judge_worker().lost == 0)
+        return {self.name: ledger.judge(waiting, self.backlog(primary).get), f"{self.name} worker": judge_worker()}
 
     def kill(self) -> None:
         super().kill()

@@ -20,4 +20,4 @@ if "WORKER_RECORD" in os.environ:
     # The default is one process for each core.
     app.worker_main(["worker", "--concurrency", "2"])
 else:
-    writes.run(celery.__version__, note.delay)
+    writes.run(celery.__version__, lambda key, value: note.apply_async((key, value), queue=None if int(value) % 2 else "backlog"))

@@ -20,7 +20,7 @@ class Note
 end
 
 def enqueue(key, value)
-  Note.perform_async(key, value)
+  Note.set(queue: Integer(value).odd? ? 'default' : 'backlog').perform_async(key, value)
   ['ok', '']
 rescue StandardError => e
   ['error', "#{e.class}: #{e.message}".split.join(' ')]
