@@ -135,7 +135,7 @@ fn an_error_names_file_and_line_and_shows_no_password() {
         ("port 1\nloadmodule a.so", "modules cannot be loaded"),
         ("port 1\nslaveof 127.0.0.1 1", "empty primary"),
         ("unixsocket s\nport 0", "TCP only"),
-        ("meta a:1\ncluster-enabled no", "names a meta group"),
+        ("meta a:1\ncluster-mode emulated", "names a meta group"),
         ("port = 1\nrequirepass = hunter2", "not valid TOML"),
         ("port = 1\ntimeout\u{a0}= 1", "not valid TOML"),
         ("[cluster]\nenabled = ''", "must be true or false"),

@@ -3,14 +3,19 @@
 //! Clients that use Sentinel or a proxy look for the primary only when they connect. Without the close, idle,
 //! blocked and subscribed clients would stay with the former primary for ever.
 
-use super::Clients;
+use super::{Client, Clients};
 use crate::engine::Engine;
+use std::time::Duration;
+
+/// For how long after a demotion new clients may still take this node for the primary.
+const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Closes all connections except those to the Sentinel port. Does nothing outside a plain group.
 pub(crate) fn send_clients_away(engine: &Engine, clients: &Clients, reason: &str) {
     if !engine.is_in_plain_group() {
         return;
     }
+    *clients.sent_away_at.lock() = Some(engine.now());
     let mut leaving = clients.list();
     leaving.retain(|client| Some(client.to.port()) != engine.config.sentinel_port());
     if !leaving.is_empty() {
@@ -19,8 +24,14 @@ pub(crate) fn send_clients_away(engine: &Engine, clients: &Clients, reason: &str
     leaving.iter().for_each(|client| client.finish());
 }
 
-/// Notices that the lease of a primary has ended, and that clients no longer wait for it. A primary that is cut
-/// off from the meta group learns nothing else of a failover.
+/// Returns whether `client` connected so soon after a demotion that it may have looked the primary up before
+/// it.
+pub(crate) fn may_have_stale_address(clients: &Clients, client: &Client) -> bool {
+    clients.sent_away_at.lock().is_some_and(|at| client.since < at.after(STALE_ADDRESS_PERIOD))
+}
+
+/// Notices that the lease of a primary has ended, and that clients no longer wait for it. A primary that is
+/// cut off from the meta group learns nothing else of a failover.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseWatch {
     /// Whether the node has had a lease since its clients were last sent away.

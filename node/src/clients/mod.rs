@@ -274,6 +274,8 @@ pub struct Clients {
     last: AtomicU64,
     count: AtomicU32,
     left: Notify,
+    /// When a primary of a plain group last closed its clients' connections, or `None` if it never has.
+    sent_away_at: Mutex<Option<BootInstant>>,
 }
 
 /// A connection's entry in `Clients`, which is removed on drop.

@@ -91,7 +91,10 @@ impl Connection {
             FeedEnd::TimedOut => {
                 tracing::warn!(%client, "a client of PSYNC is silent: the connection is closed")
             }
-            FeedEnd::Connection(end) => tracing::info!(%client, ?end, "a client of PSYNC has left"),
+            FeedEnd::Connection(End::Failed(error)) => {
+                tracing::info!(%client, "a client of PSYNC has left: {error}")
+            }
+            FeedEnd::Connection(_) => tracing::info!(%client, "a client of PSYNC has left"),
         }
         Err(End::Killed)
     }

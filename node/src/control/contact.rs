@@ -31,6 +31,8 @@ impl LastSeen {
 pub(crate) struct Contact {
     /// The meta leader has replied to a heartbeat.
     pub(crate) leader_reply: LastSeen,
+    /// This node has sent a heartbeat whose reply showed that the cluster state in force was the newest.
+    pub(crate) state_confirmed: LastSeen,
     /// This node has given a promise to a primary, as its witness.
     pub(crate) promise: LastSeen,
     /// Wakes one task when a cluster state has come into force.

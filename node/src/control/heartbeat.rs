@@ -302,14 +302,23 @@ impl<'a> Stream<'a> {
             );
         }
         let newest = newest.or(grant.map(|grant| grant.version));
-        if reply.sequence >= self.full_syncs.1
-            && newest.is_some_and(|newest| *self.incarnation.in_force.borrow() >= newest)
-        {
-            self.incarnation.report.set_current_after(self.full_syncs.0);
+        if newest.is_some_and(|newest| *self.incarnation.in_force.borrow() >= newest) {
+            self.record_current_state(reply.sequence);
         }
         let seen = self.seen.borrow().version;
         if self.lag.check(seen, newest.unwrap_or_default(), now) {
             self.incarnation.watch_lagging.send_replace(());
+        }
+    }
+
+    /// Records that the reply to heartbeat `sequence` knew no newer cluster state than the one in force.
+    fn record_current_state(&self, sequence: u64) {
+        if sequence >= self.full_syncs.1 {
+            self.incarnation.report.set_current_after(self.full_syncs.0);
+        }
+        // The send time counts, because the reply may have waited while this process was suspended.
+        if let Some(sent) = self.sent.time_of(sequence) {
+            self.incarnation.core.contact.state_confirmed.record(sent);
         }
     }
 }

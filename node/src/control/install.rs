@@ -109,18 +109,21 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             .unrecorded
             .lock()
             .follow(&topology, topology.nodes.get(&incarnation.node).and_then(|node| node.shard));
-        let over = before.attempt().filter(|_| duty.attempt() != before.attempt());
-        let unseen = over.filter(|attempt| attempt.id.0 != incarnation.handing_over.load(SeqCst));
-        if let Some(attempt) = unseen {
-            // The failover attempt ended before the handover task saw it. That task normally ends the
-            // clients' pause, so end it here.
-            incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
-        }
+        end_pause_of_unseen_attempt(&incarnation, &before, &duty);
         incarnation.in_force.send_replace(version);
         incarnation.core.contact.state_changed.notify_one();
         if is_new_role {
             incarnation.heartbeat_now.notify_one();
         }
+    }
+}
+
+/// Ends the clients' pause if a failover attempt has ended before the handover task saw it. That task
+/// normally ends the pause.
+fn end_pause_of_unseen_attempt(incarnation: &IncarnationContext, before: &ShardRole, duty: &ShardRole) {
+    let ended = before.attempt().filter(|_| duty.attempt() != before.attempt());
+    if let Some(attempt) = ended.filter(|attempt| attempt.id.0 != incarnation.handing_over.load(SeqCst)) {
+        incarnation.core.engine.pauses.end(PauseUntil::HandedOver(attempt.id));
     }
 }
 

@@ -66,11 +66,15 @@ impl SentHeartbeats {
         self.0.push_back((sequence, now));
     }
 
+    /// Returns when heartbeat `sequence` was sent, if it is one of the most recent.
+    pub(super) fn time_of(&self, sequence: u64) -> Option<BootInstant> {
+        self.0.iter().find(|(number, _)| *number == sequence).map(|(_, sent)| *sent)
+    }
+
     /// Handles the reply to heartbeat `sequence`. The reply confirms that the ACL users of `version` are
     /// current, for one failure timeout from the time that the heartbeat was sent.
     pub(super) fn on_reply(&self, incarnation: &IncarnationContext, sequence: u64, version: Option<Version>) {
-        if let Some(((_, sent), version)) = self.0.iter().find(|(number, _)| *number == sequence).zip(version)
-        {
+        if let Some((sent, version)) = self.time_of(sequence).zip(version) {
             incarnation.core.acl.confirm(version, sent.after(incarnation.failure_timeout()));
         }
     }

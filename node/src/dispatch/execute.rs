@@ -137,8 +137,11 @@ pub(super) fn run_command(
             return Err(stop);
         }
         Err(Refused::Error(error)) => {
-            let error =
-                if core.engine.is_in_plain_group() { plain::translate(session, error) } else { error };
+            let error = if core.engine.is_in_plain_group() {
+                plain::translate(&core.clients, session, error)
+            } else {
+                error
+            };
             call::refuse(core, session, out, call.command, &error);
             // ASK and TRYAGAIN reveal that a key is missing, so in strict mode they are treated like replies
             // with data (I8).

@@ -4,7 +4,7 @@ use super::fixture::PlainGroup;
 use super::model::{Model, read_lists};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::talk::Talk;
-use capstan_tests::wait::eventually;
+use capstan_tests::wait::{eventually, until};
 
 /// Returns a time up to which `backup` can be restored with every write so far.
 fn restorable_time(group: &PlainGroup, backup: &str) -> String {
@@ -30,12 +30,12 @@ fn backup_under_flushdb_swapdb_and_move_restores_to_a_point_in_time() {
     let mut states_during_backup = vec![model.lists.clone()];
     std::thread::scope(|scope| {
         let taking = scope.spawn(|| group.run(&format!("backup create {backup} --timeout 60")));
-        while !taking.is_finished() {
+        // Each FLUSHDB and SWAPDB adds a record for every slot, so the backup needs the pauses to catch up.
+        until("the backup is complete", || {
             model.write(&mut primary, 1);
             states_during_backup.push(model.lists.clone());
-            // Each FLUSHDB and SWAPDB adds a record for every slot to the backup, which must catch up.
-            std::thread::sleep(std::time::Duration::from_millis(2));
-        }
+            taking.is_finished()
+        });
     });
     model.write(&mut primary, 300);
     let (time, state_at_time) = (restorable_time(&group, &backup), model.lists.clone());

@@ -1,6 +1,6 @@
 //! Failovers of a plain group.
 
-use super::fixture::{PlainGroup, assert_closed, metrics};
+use super::fixture::{PlainGroup, assert_closed, metrics, sentinel};
 use super::model::{Model, read_lists};
 use crate::metrics::get;
 use capstan_tests::ports::local;
@@ -105,8 +105,11 @@ fn primary_closes_its_connections_when_it_is_demoted_or_loses_its_lease() {
     let mut group = PlainGroup::start(2, &[]);
     let demoted = group.primary();
     let mut clients = waiting_clients(demoted);
-    group.fail_over();
+    assert_eq!(ask(sentinel(demoted), "SENTINEL FAILOVER mymaster"), "+OK");
     clients.iter_mut().for_each(assert_closed);
+    let mut misdirected = Talk::to(demoted);
+    assert!(misdirected.ask("SET a 1").starts_with("-READONLY"));
+    assert_closed(&mut misdirected);
     assert_eq!(
         get(metrics(demoted), "/primary").expect("an answer"),
         (503, "replica: this node is a replica\n".into())

@@ -1,6 +1,7 @@
 //! The Sentinel port.
 
 use super::fixture::{PlainGroup, assert_closed, sentinel};
+use capstan_proto::env::{Clock, RealClock};
 use capstan_tests::ports::local;
 use capstan_tests::process::{pause, try_signal};
 use capstan_tests::talk::{Talk, ask};
@@ -129,4 +130,26 @@ fn without_the_meta_group_only_the_primary_and_its_witness_answer() {
     processes.iter().for_each(|pid| try_signal(*pid, Signal::CONT).expect("it exists"));
     group.fleet.resume_meta(1);
     until("all answer again", || group.nodes.iter().all(|node| names_primary(*node, group.primary())));
+}
+
+#[test]
+fn primary_that_was_replaced_while_frozen_never_names_itself() {
+    let group = PlainGroup::start(2, &[]);
+    let (old_primary, successor) = (group.primary(), group.replicas()[0]);
+    let processes = group.processes(old_primary);
+    processes.iter().copied().for_each(pause);
+    let frozen_at = RealClock.boot();
+    until("the replica is promoted", || names_primary(successor, successor));
+    until("the lease and the failure timeout have passed", || {
+        RealClock.boot().since(frozen_at).as_secs() >= 10
+    });
+    processes.iter().for_each(|pid| try_signal(*pid, Signal::CONT).expect("it exists"));
+    until("the old primary names its successor", || {
+        // A wrong answer would last only from the meta leader's first reply until the new state arrives.
+        (0..200).any(|_| {
+            let reply = tell(local(sentinel(old_primary)), LOOK_UP).unwrap_or_default();
+            assert!(!reply.contains(&old_primary.to_string()), "{reply}");
+            reply.contains(&successor.to_string())
+        })
+    });
 }

@@ -77,7 +77,7 @@ impl Group {
     /// Returns the group, or `None` if this node cannot tell who the primary is.
     ///
     /// A primary can tell while its clients are served or wait for its lease. Any other node needs a recent
-    /// reply from the meta leader, or a recent request from the primary whose witness it is.
+    /// confirmation of its state by the meta leader, or a recent request from the primary whose witness it is.
     pub(crate) fn current(core: &NodeCore) -> Option<Self> {
         let (view, now) = (core.engine.view_snapshot(), core.now());
         let (serving, contact) = (&core.engine.serving, &core.control.contact);
@@ -85,9 +85,11 @@ impl Group {
             true if serving.covers(now) || serving.is_worth_waiting(now) => true,
             // A newly promoted primary has had no lease yet.
             true => {
-                contact.leader_reply.is_within(Duration::from_millis(view.topology().lease_ttl_ms()), now)
+                contact.state_confirmed.is_within(Duration::from_millis(view.topology().lease_ttl_ms()), now)
             }
-            false => has_meta_leader(core) || contact.promise.is_within(contact_limit(core), now),
+            false => [&contact.state_confirmed, &contact.promise]
+                .iter()
+                .any(|seen| seen.is_within(contact_limit(core), now)),
         };
         (is_certain && view.source() == ViewSource::Live).then(|| Self::of(view.topology(), view.me()))?
     }

@@ -317,16 +317,16 @@ struct OptionalFields {
     score: f64,
 }
 
+const fn takes_value(op: u8) -> bool {
+    !matches!(op, OP_EXPIRE | OP_DELETE | OP_CLEAR | OP_CLEAR_DATABASE | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT)
+}
+
 fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Change<'a>, DecodeError> {
     let &OptionalFields { expires, number, score } = between;
-    let empty = matches!(
-        op,
-        OP_EXPIRE | OP_DELETE | OP_CLEAR | OP_CLEAR_DATABASE | OP_LIST_POP_LEFT | OP_LIST_POP_RIGHT
-    );
-    if empty && !value.is_empty() {
-        return Err(DecodeError::Value(op));
-    }
     let refused = DecodeError::Value(op);
+    if !takes_value(op) && !value.is_empty() {
+        return Err(refused);
+    }
     Ok(match op {
         OP_SET => Change::set(value, expires),
         OP_WRITE => Change::write(number, value),

@@ -139,7 +139,7 @@ pub(crate) fn may_touch(
         | Access::Importing
         | Access::Unassigned) => {
             let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
-            if !core.engine.is_sharded {
+            if core.engine.is_in_plain_group() {
                 super::plain::route(&core.engine.view(), access, intent_of(spec), is_too_stale)?;
                 return Ok(access);
             }

@@ -3,6 +3,7 @@
 //! A client of a plain Redis looks for another primary after READONLY or a closed connection, and some
 //! clients only after one of the two. So a node that cannot serve its clients gives them both.
 
+use crate::clients::{Clients, departure};
 use crate::commands::framework::session::Session;
 use crate::resp::Error;
 use crate::store::Access;
@@ -26,9 +27,13 @@ pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: b
     }
 }
 
-/// Returns the error to send in place of `error`. Closes the connection if this node serves no data at all.
+/// Returns the error to send in place of `error`. Closes the connection if this node serves no data at all,
+/// or if the client probably took this replica for the primary.
 #[cold]
-pub(crate) fn translate(session: &mut Session, error: Error) -> Error {
+pub(crate) fn translate(clients: &Clients, session: &mut Session, error: Error) -> Error {
+    if let (Error::ReadOnly, Some(client)) = (&error, &session.client) {
+        session.closing |= departure::may_have_stale_address(clients, client);
+    }
     if !matches!(error, Error::ClusterDown | Error::ClusterDownReadsOnly | Error::SlotNotServed) {
         return error;
     }
