@@ -117,6 +117,27 @@ fn valkey_follows_a_primary() {
 }
 
 #[test]
+fn value_that_valkey_lacks_harms_no_other_key() {
+    let Some(program) = Newer::Valkey.program("server") else { return };
+    let primary = capstan_node(&[]).expect("it starts");
+    let follower = redis_server(&program, &[]).expect("it starts");
+    let (host, port) = (primary.address().ip(), primary.address().port());
+    assert_eq!(tell(follower.address(), &format!("REPLICAOF {host} {port}")).expect("a reply"), "+OK");
+    until("the follower is online", || has_caught_up(&primary));
+    let mut writer = primary.connect().expect("it listens");
+    let lines =
+        "SET kept 1,SELECT 1,MULTI,ARSET array 0 a b,SET other 1,EXEC,XADD old IDMP p t * f v,RENAME old new";
+    lines.split(',').for_each(|line| _ = writer.tell(line).expect("a reply"));
+    until("the follower catches up", || has_caught_up(&primary));
+    let keyspace = info(&follower, "keyspace");
+    assert!(keyspace.contains("db0:keys=1,") && keyspace.contains("db1:keys=2,"), "{keyspace}");
+
+    tell(follower.address(), "CLIENT KILL TYPE master").expect("a reply");
+    until("the full sync is refused", || primary.output().contains("Valkey cannot load arrays"));
+    assert_eq!(tell(follower.address(), "EXISTS kept").expect("a reply"), ":1");
+}
+
+#[test]
 fn follower_that_does_not_read_is_disconnected_at_the_buffer_limit() {
     let limits = ["--repl-backlog-size", "1mb", "--client-output-buffer-limit", "replica 2mb 0 0"];
     let primary = capstan_node(&limits).expect("it starts");

@@ -2,7 +2,7 @@
 //!
 //! Each slot is copied under its lane lock, so it appears as it was at one instant, with no partial
 //! transactions. Different slots are from different instants. Memory use is one piece, the copy of one slot
-//! and, on a standalone node, the keys that `frozen.rs` preserves.
+//! and, on a standalone node and in a plain group, the keys that `frozen.rs` preserves.
 
 use super::frozen::Frozen;
 use super::{Persistence, versions};
@@ -60,6 +60,7 @@ pub struct Dump {
     is_outdated: bool,
     /// For a feed: the id of the markers that record in the log when each slot was copied.
     markers: Option<u64>,
+    is_loadable: bool,
 }
 
 impl Dump {
@@ -68,8 +69,8 @@ impl Dump {
         Self::with(now, Origin::Redis, &[(versions::FIELD, versions::NONE)], Arc::default())
     }
 
-    /// Starts the dump of a feed, in the format of `origin`. After each slot it logs a marker of `copy`, whose
-    /// piece is the number of the lane's next slot, or `u64::MAX` after its last.
+    /// Starts the dump of a feed, in the format of `origin`. After each slot it logs a marker of `copy`,
+    /// whose piece is the number of the lane's next slot, or `u64::MAX` after its last.
     pub(crate) fn for_feed(now: UnixMs, copy: u64, origin: Origin) -> Self {
         Self {
             markers: Some(copy),
@@ -114,12 +115,27 @@ impl Dump {
             ("ctime", &seconds),
         ];
         let writing = Some(RdbWriter::in_format_of(origin, &[&about, facts].concat()));
-        Self { writing, lane: 0, slot: 0, keys: 0, frozen, versions: None, is_outdated: false, markers: None }
+        Self {
+            writing,
+            lane: 0,
+            slot: 0,
+            keys: 0,
+            frozen,
+            versions: None,
+            is_outdated: false,
+            markers: None,
+            is_loadable: true,
+        }
     }
 
     /// Whether the last piece was taken.
     pub const fn has_ended(&self) -> bool {
         self.writing.is_none()
+    }
+
+    /// Returns whether the server whose format this is can load all pieces so far.
+    pub(crate) const fn is_loadable(&self) -> bool {
+        self.is_loadable
     }
 
     /// Returns the next chunk of the RDB file. `held` has the guards of all lanes if the caller has locked
@@ -133,6 +149,7 @@ impl Dump {
                 None => return writing.finish(),
             };
             entries.iter().for_each(|entry| writing.key(entry));
+            self.is_loadable = writing.is_loadable();
             self.keys += entries.len() as u64;
         }
         self.writing.insert(writing).take()

@@ -20,9 +20,11 @@ pub(super) fn hash(out: &mut Output, key: &[u8], change: hash::Change<'_>) {
             hash(out, key, hash::Change::Expire { field, at: Some(at) });
         }
         hash::Change::Expire { field, at: Some(at) } => {
-            out.command(&[b"HPEXPIREAT", key, &decimal(at.0), b"FIELDS", b"1", field]);
+            out.newer_command(&[b"HPEXPIREAT", key, &decimal(at.0), b"FIELDS", b"1", field]);
         }
-        hash::Change::Expire { field, at: None } => out.command(&[b"HPERSIST", key, b"FIELDS", b"1", field]),
+        hash::Change::Expire { field, at: None } => {
+            out.newer_command(&[b"HPERSIST", key, b"FIELDS", b"1", field])
+        }
         hash::Change::Delete { field } => out.command(&[b"HDEL", key, field]),
     }
 }
@@ -62,14 +64,14 @@ pub(super) fn zset(out: &mut Output, key: &[u8], change: zset::Change<'_>) {
 
 pub(super) fn array(out: &mut Output, key: &[u8], change: array::Change<'_>) {
     match change {
-        array::Change::Set { index, value } => out.command(&[b"ARSET", key, &decimal(index), value]),
+        array::Change::Set { index, value } => out.newer_command(&[b"ARSET", key, &decimal(index), value]),
         array::Change::Insert { index, value } => {
             array(out, key, array::Change::Set { index, value });
             array(out, key, array::Change::Seek(index.saturating_add(1)));
         }
         array::Change::Delete { from, to } => {
-            out.command(&[b"ARDELRANGE", key, &decimal(from), &decimal(to)])
+            out.newer_command(&[b"ARDELRANGE", key, &decimal(from), &decimal(to)])
         }
-        array::Change::Seek(index) => out.command(&[b"ARSEEK", key, &decimal(index)]),
+        array::Change::Seek(index) => out.newer_command(&[b"ARSEEK", key, &decimal(index)]),
     }
 }

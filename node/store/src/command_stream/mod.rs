@@ -33,11 +33,26 @@ pub struct CommandWriter {
 }
 
 impl CommandWriter {
-    /// Creates a writer. `random` must be unpredictable.
+    /// Creates a writer. `random` must be unpredictable. `is_replica_current` says that the replica has all
+    /// commands and encodings of Redis 8.8. Call [`Self::set_room`] before the first effect.
     #[must_use]
-    pub fn new(random: [u64; 2]) -> Self {
+    pub fn new(random: [u64; 2], is_replica_current: bool) -> Self {
+        let mut out = Output::default();
+        out.is_replica_current = is_replica_current;
         let placeholder = format!("capstan-{:016x}{:016x}", random[0], random[1]);
-        Self { out: Output::default(), placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
+        Self { out, placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
+    }
+
+    /// Limits the following commands to about `bytes`. They can be far larger than their effects, because
+    /// each repeats its key.
+    pub const fn set_room(&mut self, bytes: usize) {
+        self.out.room_bytes = bytes;
+    }
+
+    /// Returns whether the room is used up, so that commands may be missing.
+    #[must_use]
+    pub const fn is_full(&self) -> bool {
+        self.out.room_bytes == 0
     }
 
     /// Adds the commands for `effect` to the current batch.
@@ -111,14 +126,9 @@ impl CommandWriter {
     fn finish_rebuilding(&mut self) {
         if let Some(entry) = self.rebuilding.take() {
             let expires = decimal(entry.expires().map_or(0, |at| at.0));
-            self.out.command(&[
-                b"RESTORE",
-                entry.key(),
-                &expires,
-                &payload::write(&entry),
-                b"REPLACE",
-                b"ABSTTL",
-            ]);
+            let write =
+                if self.out.is_replica_current { payload::write } else { payload::write_without_tokens };
+            self.out.command(&[b"RESTORE", entry.key(), &expires, &write(&entry), b"REPLACE", b"ABSTTL"]);
         }
     }
 

@@ -48,8 +48,22 @@ pub(super) fn write(out: &mut Output, key: &[u8], change: Change<'_>, placeholde
             with_ids(out, &[b"XCLAIM", key, group, owner, b"0"], ids, &options);
         }
         Change::Deliver { group, owner: None, delivery, ids } => {
-            let options: [&[u8]; 3] = [b"RETRYCOUNT", &decimal(delivery.count), b"FORCE"];
-            with_ids(out, &[b"XNACK", key, group, b"FAIL", b"IDS", &decimal(ids.len())], ids, &options);
+            // One command for each id, because a script cannot pass on thousands of arguments.
+            let count = decimal(delivery.count);
+            for id in ids.iter().map(|id| text(Id::of_raw(*id))) {
+                out.newer_command(&[
+                    b"XNACK",
+                    key,
+                    group,
+                    b"FAIL",
+                    b"IDS",
+                    b"1",
+                    &id,
+                    b"RETRYCOUNT",
+                    &count,
+                    b"FORCE",
+                ]);
+            }
         }
         Change::Acknowledge { group, ids } => with_ids(out, &[b"XACK", key, group], ids, &[]),
         Change::IndexByTime(_) | Change::Idempotency(_) | Change::Token { .. } | Change::ForgetTokens => {}

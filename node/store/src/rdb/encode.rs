@@ -81,8 +81,7 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the type byte, the key and the value, for a file of Valkey 9. Valkey cannot load an array, or a
-/// stream with released entries.
+/// Appends the type byte, the key and the value, for a file of Valkey 9.
 pub(crate) fn entry_for_valkey(entry: &Entry, out: &mut Vec<u8>) {
     match Value::of(entry) {
         Value::Hash(hash) if hash.earliest().is_some() => {
@@ -95,13 +94,28 @@ pub(crate) fn entry_for_valkey(entry: &Entry, out: &mut Vec<u8>) {
                 out.extend_from_slice(&field.deadline.map_or(-1, |at| at.0.cast_signed()).to_le_bytes());
             }
         }
-        // This drops the tokens of idempotent XADD.
+        _ => entry_without_tokens(entry, Some(entry.key()), out),
+    }
+}
+
+/// Like [`entry`], but drops the tokens of idempotent XADD if that allows an older encoding.
+pub(crate) fn entry_without_tokens(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
+    match Value::of(entry) {
         Value::Stream(it) if stream::oldest_form(it) == form::STREAM_4 => {
             out.push(form::STREAM_2);
-            output::text(out, entry.key());
+            key.into_iter().for_each(|key| output::text(out, key));
             stream::write(it, form::STREAM_2, out);
         }
-        _ => self::entry(entry, Some(entry.key()), out),
+        _ => self::entry(entry, key, out),
+    }
+}
+
+/// Returns whether Valkey 9 can load `entry`. It has no arrays, and no released entries in streams.
+pub(crate) fn can_valkey_load(entry: &Entry) -> bool {
+    match Value::of(entry) {
+        Value::Array(_) => false,
+        Value::Stream(it) => stream::oldest_form(it) != form::STREAM_5,
+        _ => true,
     }
 }
 

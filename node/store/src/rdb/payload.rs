@@ -32,6 +32,16 @@ pub fn write(entry: &Entry) -> Vec<u8> {
     out
 }
 
+/// Like [`write()`], but a stream loses the tokens of idempotent XADD, which Valkey and older Redis cannot
+/// load.
+#[must_use]
+pub fn write_without_tokens(entry: &Entry) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode::entry_without_tokens(entry, None, &mut out);
+    seal(&mut out);
+    out
+}
+
 /// Encodes the value of `entry` for another server as quickly as possible, without the version and checksum.
 /// The caller must add them with [`seal`], after releasing its locks.
 #[must_use]

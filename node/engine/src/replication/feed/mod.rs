@@ -39,6 +39,12 @@ pub enum FeedError {
     Untranslatable(#[from] crate::store::command_stream::Untranslatable),
     #[error("a database was flushed or swapped while the RDB file was being written")]
     FileOutdated,
+    #[error(
+        "Valkey cannot load arrays, or stream entries that XNACK has released: delete them, or use Redis 8.8"
+    )]
+    NotLoadable,
+    #[error("the commands for one batch are too large")]
+    TooLarge,
     #[error("it reads too slowly ({0}): raise the replica class of client-output-buffer-limit")]
     TooSlow(#[from] BacklogError),
     #[error("the log cannot be read: {0}")]
@@ -52,7 +58,8 @@ pub enum FeedError {
 pub struct Dialect {
     /// The server whose RDB format it reads.
     pub origin: Origin,
-    /// Whether it wants `PING batch N` after the commands of each batch, to compare with `master_repl_offset`.
+    /// Whether it wants `PING batch N` after the commands of each batch, to compare with
+    /// `master_repl_offset`. Only `capstan import` does.
     pub wants_batches: bool,
 }
 
@@ -146,6 +153,8 @@ impl Feed {
         let engine = Arc::clone(&self.engine);
         let copying = Offload::of(&self.engine.env).run(move || (dump.piece(&engine.lanes, &[]), dump));
         let (piece, dump) = copying.await.ok_or(FeedError::Stopping)?;
+        // A replica exits if it cannot load a file that has arrived whole.
+        dump.is_loadable().then_some(()).ok_or(FeedError::NotLoadable)?;
         self.dump = Some(dump);
         self.check_epoch()?;
         Ok(Some(piece))

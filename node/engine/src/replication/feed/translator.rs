@@ -7,6 +7,9 @@ use crate::store::command_stream::CommandWriter;
 use crate::store::effect::KeyChange;
 use crate::store::{Change, Effect};
 
+/// By how many bytes the commands for the frames of one read may exceed the frames.
+const GROWTH_BYTES_MAX: usize = 256 << 20;
+
 pub(super) struct Translator {
     writer: CommandWriter,
     dialect: Dialect,
@@ -21,13 +24,16 @@ pub(super) struct Translator {
 impl Translator {
     /// Must be called before the libraries are read for the RDB file.
     pub(super) fn new(engine: &Engine, copy: u64, dialect: Dialect) -> Self {
-        let writer = CommandWriter::new([engine.env.random.u64(), engine.env.random.u64()]);
+        let writer =
+            CommandWriter::new([engine.env.random.u64(), engine.env.random.u64()], dialect.wants_batches);
         let (copied_below, libraries_version) = (vec![0; engine.lanes.count()], engine.libraries.version());
         Self { writer, dialect, copy, copied_below, libraries_version }
     }
 
     pub(super) fn translate(&mut self, frames: &[Frame]) -> Result<Vec<u8>, FeedError> {
         let mut commands = Vec::new();
+        self.writer
+            .set_room(frames.iter().map(|frame| frame.bytes().len()).sum::<usize>() + GROWTH_BYTES_MAX);
         for frame in frames {
             match frame.kind() {
                 Kind::EpochOpened => {}
@@ -40,7 +46,11 @@ impl Translator {
                 Kind::NodeWide => return Err(FeedError::FileOutdated),
             }
             self.writer.end_batch(&mut commands);
+            if self.writer.is_full() {
+                return Err(FeedError::TooLarge);
+            }
         }
+        self.writer.set_room(usize::MAX);
         if let Some(last) = frames.last().filter(|_| self.dialect.wants_batches) {
             self.writer.command(&[b"PING", format!("batch {}", last.number()).as_bytes()]);
             self.writer.end_batch(&mut commands);

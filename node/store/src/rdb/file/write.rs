@@ -13,6 +13,7 @@ pub struct RdbWriter {
     sum: u64,
     db: Option<u8>,
     origin: Origin,
+    is_loadable: bool,
 }
 
 impl RdbWriter {
@@ -34,7 +35,7 @@ impl RdbWriter {
             output::text(&mut out, name.as_bytes());
             output::text(&mut out, fact.as_bytes());
         }
-        Self { out, sum: 0, db: None, origin }
+        Self { out, sum: 0, db: None, origin, is_loadable: true }
     }
 
     /// Appends the source of a function library. Redis writes libraries before the first key.
@@ -60,8 +61,17 @@ impl RdbWriter {
         }
         match self.origin {
             Origin::Redis => encode::entry(entry, Some(entry.key()), out),
-            Origin::Valkey => encode::entry_for_valkey(entry, out),
+            Origin::Valkey => {
+                self.is_loadable &= encode::can_valkey_load(entry);
+                encode::entry_for_valkey(entry, out);
+            }
         }
+    }
+
+    /// Returns whether the server whose format this is can load all keys so far.
+    #[must_use]
+    pub const fn is_loadable(&self) -> bool {
+        self.is_loadable
     }
 
     /// Returns the number of buffered bytes.
