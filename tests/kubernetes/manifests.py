@@ -93,7 +93,8 @@ def variables(container: Any) -> dict[str, Any]:
     return {entry["name"]: entry.get("value", entry.get("valueFrom")) for entry in container["env"]}
 
 
-default, everything, smallest, plain = RELEASES = [Release({}), Release(EVERYTHING), Release(SMALLEST), Release({"plain": True, "replicas": 2})]
+PLAIN = {"plain": True, "replicas": 2}
+default, everything, smallest, plain = RELEASES = [Release({}), Release(EVERYTHING), Release(SMALLEST), Release(PLAIN)]
 
 
 class Chart(unittest.TestCase):

@@ -32,6 +32,13 @@ pub(super) enum NodeError {
     Duplicates { at: String, key: String },
 }
 
+impl NodeError {
+    /// Returns whether this is a plain node's refusal of a CLUSTER command.
+    pub(super) fn is_from_plain_node(&self) -> bool {
+        matches!(self, Self::Failed { why, .. } if why.contains("cluster support disabled"))
+    }
+}
+
 /// A reply's values with nested arrays flattened, or the text of an error reply.
 pub(super) type RespReply = Result<Vec<Vec<u8>>, String>;
 

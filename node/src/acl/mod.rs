@@ -245,9 +245,12 @@ impl Acl {
     }
 
     /// Disconnects subscribers and monitors, which would otherwise keep receiving data without sending a
-    /// command that could be checked.
+    /// command that could be checked. The Sentinel port publishes no data.
     fn disconnect_listeners(&self) {
-        self.clients.list().iter().filter(|client| client.is_listening()).for_each(|client| client.kill());
+        let receives_data = |client: &&Arc<Client>| {
+            client.is_listening() && Some(client.to.port()) != self.engine.config.sentinel_port()
+        };
+        self.clients.list().iter().filter(receives_data).for_each(|client| client.kill());
     }
 
     /// Returns whether `users` differ from the cluster's ACL users that are in force here, so that

@@ -15,6 +15,7 @@ use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::{Error, Reply};
 use crate::store::{Locked, WaitPolicy};
+use capstan_proto::slot::Slot;
 
 /// Adds a command that has passed `call::admit` to the open transaction. Whether this node serves its keys is
 /// checked now, and again by EXEC.
@@ -63,6 +64,15 @@ pub(super) fn lanes(core: &NodeCore, session: &Session) -> LaneSet {
         set.add(core.lanes().of(key.slot));
     }
     set
+}
+
+/// Returns the first slot that [`lock`] checks for the session's transaction, if there is any.
+pub(super) fn first_checked_slot(session: &Session) -> Option<Slot> {
+    session.multi.iter().flat_map(|multi| &multi.queue).find_map(|(command, args)| {
+        let writes_everywhere = command.spec.flags.contains(Flags::WHOLE_NODE.union(Flags::WRITE));
+        let first_key = args.args().keys().next();
+        first_key.map(|key| key.slot).or_else(|| writes_everywhere.then(|| Slot::of_key(b"")))
+    })
 }
 
 /// Locks the lanes for EXEC and checks the keys of all queued commands. If any command may not run on this

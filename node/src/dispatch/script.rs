@@ -57,6 +57,7 @@ pub(super) fn before<'c>(
         return Ok((Some(core.running_scripts.gate.claim(wait_policy)?), spec));
     }
     if !core.engine.is_sharded {
+        session.scripts.checked_slot = super::queue::first_checked_slot(session);
         // As on a Redis replica, a script without flags starts, and fails at its first write.
         let may_read = !spec.flags.contains(Flags::EXEC)
             && script::declared_flags(core, spec, call.args)

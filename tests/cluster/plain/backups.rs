@@ -48,6 +48,30 @@ fn backup_under_flushdb_swapdb_and_move_restores_to_a_point_in_time() {
     group.await_health();
 
     let cluster = DevCluster::start(Shape { shards: 1, replicas: 0, meta: 1 }, &[]).expect("it starts");
-    let (code, _, error) = cluster.admin.run(&["backup", "restore", &backup, "--yes", "--keep-settings"]);
+    let (code, _, error) = cluster.admin.run(&["backup", "restore", &backup, "--yes"]);
     assert!(code == 1 && error.contains("restore it into a plain group"), "{code}: {error}");
+    assert!(error.contains("nothing was changed"), "{error}");
+}
+
+#[test]
+fn dump_of_a_replica_has_a_renamed_key_exactly_once() {
+    let group = PlainGroup::start(2, &[]);
+    let (mut primary, mut replica) = (Talk::to(group.primary()), Talk::to(group.replicas()[0]));
+    assert_eq!(primary.ask("SET first unique-value"), "+OK");
+    assert_eq!(primary.ask("WAIT 1 0"), ":1");
+    let dump =
+        std::path::Path::new(replica.ask("CONFIG GET dir").trim_start_matches("*2 dir ")).join("dump.rdb");
+    std::thread::scope(|scope| {
+        let saving = scope.spawn(|| {
+            for _ in 0..10 {
+                assert_eq!(replica.ask("SAVE"), "+OK");
+                let file = std::fs::read(&dump).expect("a dump");
+                assert_eq!(String::from_utf8_lossy(&file).matches("unique-value").count(), 1);
+            }
+        });
+        while !saving.is_finished() {
+            assert_eq!(primary.ask("RENAME first second"), "+OK");
+            assert_eq!(primary.ask("RENAME second first"), "+OK");
+        }
+    });
 }

@@ -91,6 +91,25 @@ fn handovers_split_no_script_and_lose_no_acknowledged_write() {
     );
 }
 
+#[test]
+fn handover_splits_no_transaction_whose_later_script_declares_no_key() {
+    let group = PlainGroup::start(2, &[]);
+    let demoted = group.primary();
+    let mut wire = Wire::connect(local(demoted)).expect("it listens");
+    let slow = "redis.call('SET', KEYS[1], 1) for _ = 1, 30000000 do end";
+    let undeclared = "redis.call('SET', 'second', 1)";
+    for command in
+        [&["MULTI"][..], &["EVAL", slow, "1", "first"], &["EVAL", undeclared, "0"], &["SET", "third", "1"]]
+    {
+        wire.ask(command).expect("a reply");
+    }
+    wire.send(b"EXEC\r\n").expect("it is connected");
+    until("the failover begins", || ask(sentinel(demoted), "SENTINEL FAILOVER mymaster") == "+OK");
+    until("another node serves", || group.primary() != demoted);
+    let written = ask(group.primary(), "EXISTS first second third");
+    assert!(written == ":3" || written == ":0", "{written}");
+}
+
 /// Opens an idle, a subscribed and a blocked connection.
 fn waiting_clients(port: u16) -> [Talk; 3] {
     let [mut idle, mut subscribed, mut blocked] = [port; 3].map(Talk::to);
@@ -104,6 +123,8 @@ fn waiting_clients(port: u16) -> [Talk; 3] {
 fn primary_closes_its_connections_when_it_is_demoted_or_loses_its_lease() {
     let mut group = PlainGroup::start(2, &[]);
     let demoted = group.primary();
+    // With ACL users, a node without the meta group refuses commands for a second reason.
+    assert_eq!(ask(demoted, "ACL SETUSER reader on nopass +get"), "+OK");
     let mut clients = waiting_clients(demoted);
     assert_eq!(ask(sentinel(demoted), "SENTINEL FAILOVER mymaster"), "+OK");
     clients.iter_mut().for_each(assert_closed);

@@ -154,7 +154,7 @@ async fn ask_through(credentials: &NodeCredentials, seeds: &[String]) -> Result<
 async fn primaries_known_to(credentials: &NodeCredentials, seed: &str) -> Result<Vec<String>, NodeError> {
     let port = ClientPort::at(seed);
     match credentials.ask(&port, &[b"CLUSTER", b"NODES"], ANSWER_TIMEOUT).await {
-        Err(why) if why.to_string().contains("cluster support disabled") => {
+        Err(why) if why.is_from_plain_node() => {
             let info = credentials.ask(&port, &[b"INFO", b"replication"], ANSWER_TIMEOUT).await?;
             let primary = info_field(&info, "master_host").zip(info_field(&info, "master_port"));
             Ok(vec![primary.map_or_else(|| seed.to_owned(), |(host, port)| joined(host, port))])

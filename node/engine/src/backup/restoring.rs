@@ -81,7 +81,7 @@ impl Restoring {
         while !load.is_empty() {
             let (effect, rest) = codec::decode(load)?;
             self.slots.has(effect.slot).then_some(()).ok_or(Refusal::UnexpectedRequest)?;
-            let highest_db = highest_database(&effect);
+            let highest_db = effect.highest_database();
             (usize::from(highest_db) < core.engine.lanes.databases())
                 .then_some(())
                 .ok_or(Refusal::Database(highest_db))?;
@@ -211,15 +211,6 @@ impl Restoring {
             self.bucket = 0;
         }
         Ok(bytes)
-    }
-}
-
-/// Returns the highest number among the databases that `effect` changes.
-fn highest_database(effect: &Effect<'_>) -> u8 {
-    if let Change::Key(KeyChange::SwapDatabases { other }) = effect.change {
-        effect.db.max(other)
-    } else {
-        effect.db
     }
 }
 

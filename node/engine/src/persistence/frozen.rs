@@ -1,14 +1,17 @@
-//! Preserves the old values of keys that a multi-key write changes while a node writes a dump, if such a write
-//! can span slots: on a standalone node and in a plain group.
+//! Preserves the old values of keys that a multi-key write changes while a node writes a dump, if such a
+//! write can span slots: on a standalone node and in a plain group.
 //!
 //! A dump copies one slot after another, so RENAME could move a key from a slot not yet copied into one
 //! already copied. A multi-key write therefore first saves a copy of its keys that the dump has not reached.
-//! The dump then contains none of that command's changes.
+//! The dump then contains none of that command's changes. A replica cannot tell the commands of a batch
+//! apart, so it saves every key of the batch before it applies any effect.
 
 use crate::key::Key;
-use crate::store::{Entry, Lane, Lanes, Locked, WaitPolicy};
+use crate::store::effect::KeyChange;
+use crate::store::frame::Frame;
+use crate::store::{Change, Entry, Lane, Lanes, Locked, WaitPolicy};
 use capstan_proto::slot::Slot;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
@@ -40,12 +43,73 @@ struct Kept {
 pub struct Frozen {
     is_wanted: AtomicBool,
     kept: Mutex<Option<Kept>>,
+    batches: Mutex<BatchCounts>,
+    batch_ended: Condvar,
+}
+
+/// The numbers of replicated batches that have begun, and that have ended.
+#[derive(Debug, Default)]
+struct BatchCounts {
+    begun: u64,
+    ended: u64,
+}
+
+/// Keeps a dump from beginning in the middle of a replicated batch.
+#[derive(Debug)]
+pub(crate) struct BatchInProgress<'a>(&'a Frozen);
+
+impl Drop for BatchInProgress<'_> {
+    fn drop(&mut self) {
+        self.0.batches.lock().ended += 1;
+        self.0.batch_ended.notify_all();
+    }
 }
 
 impl Frozen {
+    /// Starts keeping old values for a dump. Blocking.
     pub(super) fn begin(&self) {
+        // The current batch may still be saving values for the previous dump.
+        self.wait_for_current_batch();
         *self.kept.lock() = Some(Kept::default());
         self.is_wanted.store(true, SeqCst);
+        // The current batch may have saved no values.
+        self.wait_for_current_batch();
+    }
+
+    fn wait_for_current_batch(&self) {
+        let mut batches = self.batches.lock();
+        let begun = batches.begun;
+        self.batch_ended.wait_while(&mut batches, |batches| batches.ended < begun);
+    }
+
+    /// Announces a replicated batch. If `is_wanted` is true afterwards, call [`Self::keep_batch`] before
+    /// applying the batch.
+    pub(crate) fn begin_batch(&self) -> BatchInProgress<'_> {
+        self.batches.lock().begun += 1;
+        BatchInProgress(self)
+    }
+
+    /// Returns whether a running dump needs old values.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.is_wanted.load(SeqCst)
+    }
+
+    /// Saves the current values of the keys that `frame` changes. Blocking.
+    pub(crate) fn keep_batch(&self, lanes: &Lanes, frame: &Frame) {
+        // Applying the batch reports an entry that cannot be decoded.
+        for effect in frame.entries().map_while(Result::ok).take_while(|_| self.is_wanted()) {
+            let new_name =
+                if let Change::Key(KeyChange::Rename { to }) = effect.change { Some(to) } else { None };
+            let (lane, mut room) = (lanes.lock_long(lanes.of(effect.slot)), usize::MAX);
+            for bytes in [effect.key].into_iter().chain(new_name) {
+                self.keep_one(
+                    lanes,
+                    &lane,
+                    Key { bytes, slot: effect.slot, hash: lanes.hash(bytes) },
+                    &mut room,
+                );
+            }
+        }
     }
 
     /// Stops keeping the old values of changed keys for the dump, and frees them. Returns `false` if the

@@ -248,6 +248,14 @@ impl<'a> Intake<'a> {
                 applied.ok_or(LinkError::Stopping)
             }
             Kind::Effects => {
+                let frozen = &self.core.disk.saves.frozen;
+                let batch = self.core.engine.is_in_plain_group().then(|| frozen.begin_batch());
+                if batch.is_some() && frozen.is_wanted() {
+                    let (frozen, lanes, frame) = (Arc::clone(frozen), Arc::clone(lanes), frame.clone());
+                    let keeping =
+                        Offload::of(&self.core.engine.env).run(move || frozen.keep_batch(&lanes, &frame));
+                    keeping.await.ok_or(LinkError::Stopping)?;
+                }
                 let applied = match Offload::of(&self.core.engine.env) {
                     Offload::Threads if frame.bytes().len() >= HUGE_FRAME_BYTES => {
                         apply::off_workers(lanes, frame).await

@@ -31,6 +31,18 @@ pub struct Effect<'a> {
     pub change: Change<'a>,
 }
 
+impl Effect<'_> {
+    /// Returns the highest number among the databases that the effect changes.
+    #[must_use]
+    pub fn highest_database(&self) -> u8 {
+        if let Change::Key(KeyChange::SwapDatabases { other }) = self.change {
+            self.db.max(other)
+        } else {
+            self.db
+        }
+    }
+}
+
 /// What an effect does to its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {

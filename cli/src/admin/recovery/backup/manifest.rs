@@ -132,7 +132,7 @@ impl Manifest {
         Some(saved::read(&bytes).ok()?.topology)
     }
 
-    fn is_of_plain_group(&self) -> bool {
+    pub(super) fn is_of_plain_group(&self) -> bool {
         self.state().is_some_and(|state| state.is_plain())
     }
 

@@ -70,7 +70,7 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
     descriptions.iter().for_each(|line| StatusLines::new(options.json).print(line));
     if args.steps.dry_run {
         if keys.is_some() {
-            check(folder, &manifest, options.json).await?;
+            check_restorable(folder, &manifest, &view, options).await?;
         }
         print_summary(
             &manifest,
@@ -87,7 +87,7 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
         "settings and layout were applied, but no key was changed"
     };
     if keys.is_some() && !requests.is_empty() {
-        check(folder, &manifest, options.json).await?;
+        check_restorable(folder, &manifest, &view, options).await?;
     }
     for verb in requests {
         change::ask(&mut client, None, verb).await?;
@@ -104,6 +104,22 @@ async fn restore(folder: &Folder, args: &RestoreArgs, options: &AdminOptions) ->
         options.json,
     );
     Ok(())
+}
+
+/// Verifies the backup, and fails if it uses a database that the cluster does not have.
+async fn check_restorable(
+    folder: &Folder,
+    manifest: &Manifest,
+    view: &View,
+    options: &AdminOptions,
+) -> Result<(), Ended> {
+    match check(folder, manifest, options.json).await? {
+        highest_db if highest_db == 0 || shape::has_plain_nodes(view) => Ok(()),
+        highest_db => Err(Ended::refused(format!(
+            "nothing was changed: the backup uses database {highest_db}, and a cluster has only database 0: restore it \
+             into a plain group"
+        ))),
+    }
 }
 
 /// Restores the keys and returns the primaries' warnings. `changed` says what the restore has changed before

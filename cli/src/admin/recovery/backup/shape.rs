@@ -24,9 +24,22 @@ pub(super) fn is_formed(manifest: &Manifest, view: &View) -> bool {
     manifest.slots().flat_map(SlotRange::slots).all(|slot| view.topology.owner(slot).is_some())
 }
 
+/// Returns whether the cluster is a plain group, or would be one if it were formed of its running nodes.
+pub(super) fn has_plain_nodes(view: &View) -> bool {
+    let topology = &view.topology;
+    let mut running = topology.nodes.values().filter(|row| !row.dead);
+    topology.is_plain() || topology.shards.is_empty() && running.any(|row| row.addresses.is_plain)
+}
+
 /// Returns the members of each shard, primary first. They are the nodes at the backup's addresses if all of
 /// those are running. Otherwise all running nodes are spread over the shards by zone and host.
 pub(super) fn members(manifest: &Manifest, view: &View) -> Result<Vec<Vec<NodeId>>, String> {
+    if manifest.shards.len() > 1 && has_plain_nodes(view) {
+        return Err(format!(
+            "the backup has {} shards, and a plain group only one: run `capstan create --plain` first",
+            manifest.shards.len()
+        ));
+    }
     let living = view.topology.nodes.values().filter(|row| !row.dead);
     let living: BTreeMap<String, &NodeRow> = living.map(|row| (address(&row.addresses), row)).collect();
     let same =

@@ -5,17 +5,28 @@ use super::manifest::Manifest;
 use super::stored::Reader;
 use crate::output::{self, Ended};
 use crate::progress::Meter;
+use capstan_node::store::codec;
 use serde_json::json;
 
-/// Verifies the backup by reading every block and every effect.
-pub(super) async fn check(folder: &Folder, manifest: &Manifest, json: bool) -> Result<(), Ended> {
-    let (mut meter, mut read) = (Meter::new("read", manifest.bytes(), json), 0);
+/// Verifies the backup by reading every block and every effect. Returns the highest database that it uses.
+pub(super) async fn check(folder: &Folder, manifest: &Manifest, json: bool) -> Result<u8, Ended> {
+    let (mut meter, mut read, mut highest_db) = (Meter::new("read", manifest.bytes(), json), 0, 0);
+    let may_have_databases = manifest.is_of_plain_group();
     for mut reader in Reader::all(folder, manifest).await? {
-        while reader.next(|_, effect| read += effect.len() as u64).await? {
+        loop {
+            let count = |_, effect: &[u8]| {
+                read += effect.len() as u64;
+                if may_have_databases && let Ok((effect, _)) = codec::decode(effect) {
+                    highest_db = effect.highest_database().max(highest_db);
+                }
+            };
+            if !reader.next(count).await? {
+                break;
+            }
             meter.at(read);
         }
     }
-    Ok(())
+    Ok(highest_db)
 }
 
 /// Prints the final line about a backup, ending in `what`. JSON output has the fields of `more` instead.

@@ -34,7 +34,12 @@ pub(crate) fn translate(clients: &Clients, session: &mut Session, error: Error) 
     if let (Error::ReadOnly, Some(client)) = (&error, &session.client) {
         session.closing |= departure::may_have_stale_address(clients, client);
     }
-    if !matches!(error, Error::ClusterDown | Error::ClusterDownReadsOnly | Error::SlotNotServed) {
+    let is_down = match &error {
+        Error::ClusterDown | Error::ClusterDownReadsOnly | Error::SlotNotServed => true,
+        Error::Custom(text) => text.starts_with("CLUSTERDOWN"),
+        _ => false,
+    };
+    if !is_down {
         return error;
     }
     session.closing = true;

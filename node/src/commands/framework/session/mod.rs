@@ -198,6 +198,8 @@ pub struct ScriptState {
     /// Whether a script has locked, while running, a further slot that this node serves as the primary. The
     /// reply may then be sent only while the lease is valid.
     pub(crate) under_lease: bool,
+    /// In a plain group: a slot whose check the current transaction, or one of its scripts, has passed.
+    pub(crate) checked_slot: Option<capstan_proto::slot::Slot>,
     /// The time of a script's last reading of the clock.
     pub(crate) last_clock_read: BootInstant,
     /// The digest of the current EVAL's source, if `dispatch` has computed it.

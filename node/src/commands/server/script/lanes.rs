@@ -6,7 +6,8 @@
 //! exception: it waits for any script that already holds a slot, so such a script continues.
 //!
 //! In a plain group, only the first slot is checked. All slots have the same owner there, and every change of
-//! role waits for a script that holds a lane, so a script that has begun on the primary always runs to its end.
+//! role waits for a script that holds a lane, so a script or transaction that has begun on the primary always
+//! runs to its end.
 
 use super::long;
 use super::run::Run;
@@ -45,8 +46,8 @@ pub(super) struct Slots<'r, 'c> {
     /// The other slots accessed. `None` if the script may use only one slot: it has a `#!` line without
     /// `allow-cross-slot-keys`.
     others: Option<BTreeSet<Slot>>,
-    /// The slots in use that a failover has taken from clients, each with its access. They are marked as served
-    /// in their lanes so that the script can finish, and get that access back when it ends.
+    /// The slots in use that a failover has taken from clients, each with its access. They are marked as
+    /// served in their lanes so that the script can finish, and get that access back when it ends.
     borrowed: Vec<(Slot, Access)>,
     /// Holds the `Gate`, the lock that lets a script take lanes out of order. `None` if the script has not
     /// needed it, or if `dispatch` took it before the script started.
@@ -177,9 +178,12 @@ impl<'c> Run<'_, 'c> {
         }
     }
 
-    /// Returns whether the script has begun on the primary of a plain group, and needs no further check.
+    /// Returns whether the script, or its transaction, has begun on the primary of a plain group, and needs
+    /// no further check.
     fn runs_to_its_end(&self) -> bool {
-        self.ctx.core.engine.is_in_plain_group() && self.slots.is_primary_for(self.ctx)
+        let checked_slot = self.ctx.session.scripts.checked_slot.or(self.slots.first);
+        self.ctx.core.engine.is_in_plain_group()
+            && checked_slot.and_then(|slot| access(self.ctx, slot)).is_some_and(Access::is_served)
     }
 
     /// Checks the routing of SPUBLISH, which has a slot but no key.
@@ -208,14 +212,18 @@ impl<'c> Run<'_, 'c> {
         let must_borrow =
             |access: &Access| *access == Access::Paused || self.runs_to_its_end() && !access.is_served();
         if let Some(access) = access(self.ctx, key.slot).filter(must_borrow) {
-            // A slot that is not served does not remove expired keys, so a write would modify an expired value
-            // instead of starting afresh.
+            // A slot that is not served does not remove expired keys, so a write would modify an expired
+            // value instead of starting afresh.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
             self.slots.borrowed.push((key.slot, access));
         }
         match (self.slots.first, &mut self.slots.others) {
             (Some(_), Some(others)) => _ = others.insert(key.slot),
             _ => self.slots.first = Some(key.slot),
+        }
+        if self.ctx.core.engine.is_in_plain_group() {
+            self.ctx.session.scripts.checked_slot =
+                self.ctx.session.scripts.checked_slot.or(self.slots.first);
         }
         self.ctx.session.scripts.under_lease |= access(self.ctx, key.slot).is_some_and(Access::is_served);
         Ok(())
