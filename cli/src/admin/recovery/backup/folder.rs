@@ -52,7 +52,7 @@ impl Folder {
         }
     }
 
-    /// Returns the same folder under its own name, if it was named by a link or by `.`.
+    /// Returns this folder with a canonical path: absolute, and without symbolic links or `.`.
     pub(super) fn resolved(&self) -> Self {
         match self {
             Self::Directory(path) => Self::Directory(path.canonicalize().unwrap_or_else(|_| path.clone())),
