@@ -10,12 +10,18 @@ use std::time::Duration;
 /// For how long after a demotion new clients may still take this node for the primary.
 const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
 
-/// Closes all connections except those to the Sentinel port. Does nothing outside a plain group.
+/// Like [`close_connections`], on a node that has served as the primary, and whose address clients may
+/// therefore still hold.
 pub(crate) fn send_clients_away(engine: &Engine, clients: &Clients, reason: &str) {
+    *clients.sent_away_at.lock() = Some(engine.now());
+    close_connections(engine, clients, reason);
+}
+
+/// Closes all connections except those to the Sentinel port. Does nothing outside a plain group.
+pub(crate) fn close_connections(engine: &Engine, clients: &Clients, reason: &str) {
     if !engine.is_in_plain_group() {
         return;
     }
-    *clients.sent_away_at.lock() = Some(engine.now());
     let mut leaving = clients.list();
     leaving.retain(|client| Some(client.to.port()) != engine.config.sentinel_port());
     if !leaving.is_empty() {

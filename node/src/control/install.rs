@@ -1,6 +1,6 @@
 //! Applies each new cluster state to this node, in the only safe order (rule `check-under-lane-lock`).
 //!
-//! The lease is updated first, and ends if the node loses its role. Then the steps from `view/role.rs` run.
+//! The lease is updated first, and ends if the node loses its role. Then the steps from `view/role/` run.
 //! After that the state is *in force*: any command that locks a lane sees it, and grants that waited for this
 //! version become valid (rule `grant-waits-for-version`). Commands that locked their lanes earlier may still
 //! run for long. Neither the lease nor the next state waits for them. [`settle`] does, and then confirms the
@@ -12,6 +12,7 @@
 use super::incarnation::IncarnationContext;
 use crate::clients::blocking::{self, ReleaseReason};
 use crate::clients::departure;
+use crate::config::Key;
 use crate::control::Control;
 use crate::engine::{announcements, slot_handoff};
 use crate::log::MinReplicas;
@@ -21,7 +22,7 @@ use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
 use crate::view::local_view::{LocalView, ViewChange};
-use crate::view::role::{self, DataOnLeave, RoleStep, ShardRole};
+use crate::view::role::{self, DataOnLeave, Role, RoleStep, ShardRole, Slots};
 use crate::view::slot_pause::PauseUntil;
 use crate::view::{View, ViewSource};
 use capstan_proto::ids::{Position, Version};
@@ -39,7 +40,14 @@ const FIRST_LEASE_LIMIT: Duration = Duration::from_millis(500);
 /// commands.
 pub(crate) fn publish_view(core: &Control, view: View) {
     follow_settings(core, view.topology());
-    core.engine.install(view);
+    let was_primary = core.engine.role() == Role::Primary;
+    core.engine.publish_view(view);
+    if was_primary && core.engine.role() != Role::Primary {
+        // ROLE has said `master` until now, also after a restart or outside a shard. A client that has seen
+        // that must be gone before reads are served as a replica.
+        departure::close_connections(&core.engine, &core.clients, "this node is now a replica");
+    }
+    core.engine.enforce_view();
 }
 
 fn follow_settings(core: &Control, topology: &Topology) {
@@ -70,6 +78,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.core.engine.libraries.follow(&topology, incarnation.node);
         let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
         let before = *incarnation.duty.borrow();
+        let slots = account_for_slots(&incarnation.core, &before);
         let primary_role = duty.primary_role();
         let is_new_role = incarnation.with_lease(|lease, _| {
             let before = lease.primary_role();
@@ -91,7 +100,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         }
         slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
         incarnation.core.promoting.store(is_new_role && primary_role.is_some(), SeqCst);
-        let steps = role::steps_in(&topology, incarnation.node, &before, &duty);
+        let steps = role::steps_in(&topology, incarnation.node, (&before, slots), &duty);
         let is_installed = installer.run_steps(&topology, &steps).await;
         incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
@@ -115,6 +124,19 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         if is_new_role {
             incarnation.heartbeat_now.notify_one();
         }
+    }
+}
+
+/// Returns what a node in `role` knows about its slots. Must be called before the next state ends the lease.
+fn account_for_slots(core: &Control, role: &ShardRole) -> Slots {
+    let engine = &core.engine;
+    let lapsed_role = role.primary_role().filter(|_| !engine.serving.covers(engine.now()));
+    let owned_slots = lapsed_role.is_some_and(|role| !engine.topology().runs_of(role.shard).is_empty());
+    // Its keys may be the only copy, so a node that would not set them aside keeps them.
+    if owned_slots && engine.config.number(Key::SetAside) != 0 {
+        Slots::Unaccounted
+    } else {
+        Slots::Accounted
     }
 }
 

@@ -5,7 +5,7 @@
 //!    contains. Registration runs while the data loads, because it may be the proof of death that a failover
 //!    waits for. The node takes no role until the data is loaded.
 //! 3. `watch.rs` keeps a copy of the cluster state. `install.rs` applies each version (rule
-//!    `check-under-lane-lock`), and `topology_cache.rs` saves it to disk. `view/role.rs` defines the safe
+//!    `check-under-lane-lock`), and `topology_cache.rs` saves it to disk. `view/role/` defines the safe
 //!    order of steps for a role change, and `handover/mod.rs` hands the shard over in a planned failover
 //!    (rule `commit-ends-attempt`).
 //! 4. `heartbeat.rs` requests the lease, and `view/lease/mod.rs` decides whether a grant is valid (rules

@@ -46,6 +46,19 @@ fn all_databases_survive_a_full_sync_a_handover_a_crash_and_a_restart() {
     nodes.iter().for_each(|port| assert_eq!(read_lists(*port), model.lists));
 }
 
+#[test]
+fn node_that_called_itself_a_primary_closes_its_connections_when_it_becomes_a_replica() {
+    let mut group = PlainGroup::start(1, &[]);
+    let added = group.add_node();
+    until("the node registers", || group.attempt("nodes").1.contains(&local(added).to_string()));
+    let mut talk = Talk::to(added);
+    assert!(talk.ask("ROLE").contains("master"));
+    until("it joins", || group.attempt(&format!("add-node {} --shard 1", local(added))).0 == 0);
+    group.await_health();
+    let reply = talk.0.ask(&["GET", "a"]);
+    assert!(reply.is_err(), "a replica has served a client that took it for the primary: {reply:?}");
+}
+
 /// Adds 1 to forty counters in many lanes, which it does not declare.
 const COUNT_ALL: &str = "for i = 1, 40 do redis.call('INCR', 'counter-' .. i) end return 1";
 

@@ -36,6 +36,12 @@ fn one_seed() {
     seeds::run_wanted(run::run);
 }
 
+/// In this seed a primary is cut off and replaced, and returns after its shard has been drained.
+#[test]
+fn primary_whose_shard_was_removed_in_its_absence_becomes_a_spare() {
+    AUTOPILOT.assert_sound(&AUTOPILOT.many([1313].into_iter(), None, |_| false));
+}
+
 #[test]
 fn every_seed_keeps_every_acknowledged_write_and_reaches_the_wanted_shape() {
     let count = seeds::number("CAPSTAN_SIM_AUTOPILOT").unwrap_or(SEEDS);

@@ -241,6 +241,11 @@ impl Engine {
     /// lane may still be running; `Lanes::settle_access` waits for those (rule `check-under-lane-lock`).
     pub fn install(&self, view: View) {
         self.publish_view(view);
+        self.enforce_view();
+    }
+
+    /// Makes the published view decide which slots commands may access.
+    pub fn enforce_view(&self) {
         match self.mode {
             Mode::Emulated => {}
             Mode::Cluster => {

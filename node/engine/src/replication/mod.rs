@@ -13,7 +13,7 @@
 //!    tracks the acknowledgements (`log/follower/`).
 //!
 //! This module does not decide which node is the primary. Roles come from the cluster state, and
-//! `view/role.rs` decides when the receiver starts and stops.
+//! `view/role/` decides when the receiver starts and stops.
 
 pub(crate) mod admission;
 pub(crate) mod apply;

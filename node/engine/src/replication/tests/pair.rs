@@ -171,7 +171,7 @@ impl Shard {
         &self.nodes[usize::from(byte) - 1].core
     }
 
-    /// Makes node `byte` the primary of `epoch`, in the order of steps of `view/role.rs`. All other nodes
+    /// Makes node `byte` the primary of `epoch`, in the order of steps of `view/role/`. All other nodes
     /// follow it.
     pub(crate) async fn promote(&mut self, byte: u8, epoch: u64) {
         self.decide(byte, epoch);
