@@ -18,6 +18,7 @@ mod machine;
 mod manual;
 mod notify;
 mod output;
+mod pid_file;
 mod progress;
 mod secret;
 mod servers;

@@ -4,6 +4,7 @@
 use crate::admin::console;
 use crate::args::{self, MetaServer, NodeArgs, Settings};
 use crate::output::Ended;
+use crate::pid_file::PidFile;
 use crate::supervisor::{Announce, Respawn, Supervisor};
 use crate::{config_file, logging, notify, output, secret, stops};
 use capstan_io::metrics::Endpoint;
@@ -99,7 +100,12 @@ pub(crate) fn program() -> PathBuf {
 /// worker that serves.
 pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended {
     let started = settings(&args, flags).and_then(|config| {
-        logging::configure(&config);
+        capstan_node::server::check_settings(&config).map_err(Ended::usage)?;
+        if let Some(dir) = config.path(Key::Dir).filter(|dir| has_files_in(&config, dir)) {
+            // The node reports a failure when it opens the directory.
+            let _ = std::fs::create_dir_all(dir);
+        }
+        logging::configure(&config, args.supervised);
         let named = config.text(Key::SecretFile);
         let named = (!named.is_empty()).then(|| Path::new(named.as_str()));
         let secret = secret::read(args.secret_file.as_deref().or(named))?;
@@ -113,6 +119,7 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         let text = "a node of a cluster needs --dir: without a data directory each start would be a new node";
         return Ended::usage(text);
     }
+    let _pid_file = config.path(Key::Pidfile).filter(|_| !args.supervised).and_then(PidFile::create);
     if config.in_cluster() && !args.supervised {
         let meta = config.text(Key::Meta).as_ref().clone();
         let respawn = if args.no_respawn { Respawn::Never } else { Respawn::Yes };
@@ -158,6 +165,11 @@ pub(crate) fn node(args: NodeArgs, flags: Settings, announce: Announce) -> Ended
         logging::follow_loglevel(Arc::clone(server.core()));
         server.serve(stop).await.map_err(Ended::refused)
     })
+}
+
+/// Returns whether the log file or the pid file is in `dir`. Both are written before the node creates it.
+fn has_files_in(config: &Config, dir: &Path) -> bool {
+    [Key::Logfile, Key::Pidfile].iter().any(|key| config.path(*key).is_some_and(|path| path.starts_with(dir)))
 }
 
 /// A second SIGTERM within this time is ignored. When systemd stops a whole service, the worker gets the
@@ -391,6 +403,7 @@ enum StopSignal {
 
 impl Signals {
     fn new() -> io::Result<Self> {
+        logging::reopen_on_hangup()?;
         Ok(Self {
             interrupt: stops::listen(SignalKind::interrupt())?,
             terminate: stops::listen(SignalKind::terminate())?,

@@ -18,6 +18,11 @@ pub(super) const MANAGED_SETTINGS: &[&str] = &[
     "cluster-announce-port",
     "cluster-announce-tls-port",
     "cluster-announce-bus-port",
+    // Its nodes cannot share these files.
+    "logfile",
+    "pidfile",
+    "unixsocket",
+    "unixsocketperm",
 ];
 
 #[derive(Args)]

@@ -37,8 +37,9 @@ struct State {
 
 impl LineQueue {
     /// Writes queued lines to `out` in order, forever. Each line is a separate write, because several
-    /// processes may share the output. `tick` is called at least every [`TICK`], and may log.
-    pub(crate) fn write_to(&self, mut out: impl Write, tick: impl Fn()) {
+    /// processes may share the output. `tick` is called at least every [`TICK`], and may log. `reopen` is
+    /// called as often and before each group of lines, and may return another output.
+    pub(crate) fn write_to<W: Write>(&self, mut out: W, tick: impl Fn(), reopen: impl Fn() -> Option<W>) {
         let mut is_writable = true;
         loop {
             tick();
@@ -48,6 +49,7 @@ impl LineQueue {
                 // dropped.
                 tracing::warn!(lost, "the log could not be written for a while: lines are missing here");
             }
+            out = reopen().unwrap_or(out);
             for line in lines {
                 is_writable = out.write_all(&line).is_ok();
                 self.state.lock().lost += u64::from(!is_writable);

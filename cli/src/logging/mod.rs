@@ -1,11 +1,14 @@
-//! Logging and the panic hook. Each event is one line on stderr.
+//! Logging and the panic hook. Each event is one line on stderr, or in a data node's [`mod@file`].
 //!
 //! Servers write their log from a dedicated thread ([`lines`]), while admin subcommands write directly. A
 //! server's identical lines are rate-limited ([`repeats`]). A data node's level and format follow its
 //! settings.
 
+mod file;
 mod lines;
 mod repeats;
+
+pub(crate) use file::{has_file, reopen_on_hangup};
 
 use crate::args::{Cli, LogFormat};
 use crate::output;
@@ -38,6 +41,8 @@ type Output = Box<dyn Layer<Registry> + Send + Sync>;
 struct Controls {
     /// `--log`, if it is valid.
     directives: String,
+    /// `--log-format`.
+    format: LogFormat,
     set_filter: Box<dyn Fn(EnvFilter) + Send + Sync>,
     output: reload::Handle<Output, Registry>,
 }
@@ -66,7 +71,7 @@ pub(crate) fn start(cli: &Cli) {
     // been dropped.
     let _ = Registry::default().with(output).with(repeats).with(filter).try_init();
     let set_filter = Box::new(move |filter: EnvFilter| drop(filter_handle.reload(filter)));
-    let _ = CONTROLS.set(Controls { directives, set_filter, output: output_handle });
+    let _ = CONTROLS.set(Controls { directives, format: cli.log_format, set_filter, output: output_handle });
     if serves {
         std::panic::set_hook(Box::new(on_panic));
     }
@@ -80,17 +85,22 @@ fn output(format: LogFormat) -> Output {
     // A line that cannot be written cannot be reported either.
     let layer = tracing_subscriber::fmt::layer().with_writer(writer).log_internal_errors(false);
     match format {
-        LogFormat::Text => layer.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Text => layer.with_ansi(io::stderr().is_terminal() && !has_file()).boxed(),
         LogFormat::Json => layer.json().flatten_event(true).boxed(),
     }
 }
 
-/// Applies a data node's `log-format` and `loglevel` settings to the logger. If `loglevel` is not configured,
-/// it is instead set to match the global level in `--log`.
-pub(crate) fn configure(config: &Config) {
+/// Applies a data node's `log-format`, `logfile` and `loglevel` settings to the logger. If `loglevel` is not
+/// configured, it is instead set to match the global level in `--log`. A worker leaves it to its supervisor
+/// to say where the log goes.
+pub(crate) fn configure(config: &Config, is_worker: bool) {
     let Some(controls) = CONTROLS.get() else { return };
-    if config.shown(Key::LogFormat) == "json" {
-        let _ = controls.output.reload(output(LogFormat::Json));
+    let format = if config.shown(Key::LogFormat) == "json" { LogFormat::Json } else { controls.format };
+    let _ = controls.output.reload(output(format));
+    if let Some(path) = config.path(Key::Logfile) {
+        file::switch_to(path, !is_worker);
+        // A file gets no colours.
+        let _ = controls.output.reload(output(format));
     }
     if config.is_configured(Key::Loglevel) {
         return set_level(&config.shown(Key::Loglevel));
@@ -141,18 +151,21 @@ fn spawn_writer(repeats: Repeats) -> io::Result<Arc<LineQueue>> {
     let writer = Arc::clone(&lines);
     std::thread::Builder::new()
         .name("log".into())
-        .spawn(move || writer.write_to(out, || repeats.report()))?;
+        .spawn(move || writer.write_to(out, || repeats.report(), file::reopen))?;
     Ok(lines)
 }
 
-/// Prints an error message to stderr. In a server, it is queued after the pending log lines.
+/// Prints an error message to stderr. In a server, it is queued after the pending log lines, and goes to
+/// the log file too.
 pub(crate) fn error(text: &str) {
     let text = format!("capstan: {text}\n");
     let text = if io::stderr().is_terminal() { output::wrap(&text, output::WIDTH) } else { text };
-    match LINES.get() {
-        Some(lines) => lines.push(text.as_bytes()),
+    if let Some(lines) = LINES.get() {
+        lines.push(text.as_bytes());
+    }
+    if LINES.get().is_none() || file::reopen().is_some() {
         // There is nowhere left to report a write failure.
-        None => drop(io::stderr().write_all(text.as_bytes())),
+        let _ = io::stderr().write_all(text.as_bytes());
     }
 }
 

@@ -1,10 +1,10 @@
 //! The signals that a supervisor forwards to its worker.
 //!
 //! A process started with SIGHUP ignored, as by `nohup`, is meant to outlive its terminal. A handler would
-//! override that, so none is installed in that case.
+//! override that, so none is installed in that case. With a `logfile`, SIGHUP only reopens that file.
 
 use super::restart_policy::StopRequest;
-use crate::stops;
+use crate::{logging, stops};
 use rustix::process::Signal;
 use std::future::pending;
 use std::io;
@@ -13,14 +13,16 @@ use tokio::signal::unix::{self, SignalKind};
 pub(crate) struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// `None` if SIGHUP is ignored.
+    /// `None` if SIGHUP does not stop the process.
     hang_up: Option<unix::Signal>,
 }
 
 impl Signals {
     pub(crate) fn new() -> io::Result<Self> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let hang_up = (!ignored(&status, Signal::HUP)).then(|| stops::listen(SignalKind::hangup()));
+        logging::reopen_on_hangup()?;
+        let is_stop = !ignored(&status, Signal::HUP) && !logging::has_file();
+        let hang_up = is_stop.then(|| stops::listen(SignalKind::hangup()));
         Ok(Self {
             interrupt: stops::listen(SignalKind::interrupt())?,
             terminate: stops::listen(SignalKind::terminate())?,

@@ -1,6 +1,9 @@
 //! Tests that start real servers from a redis.conf, from Ferrite's TOML, and from the configuration files of
 //! `meta` and `machine`.
 
+mod process_files;
+mod renames;
+
 use capstan_testkit::ports::{free_port, free_ports, local};
 use capstan_testkit::process::{Process, capstan, redis_server};
 use capstan_testkit::skip;
@@ -121,8 +124,8 @@ fn a_node_that_expects_a_cluster_and_has_no_meta_group_says_how_to_start_one() {
 
 #[test]
 fn packaged_redis_conf_keeps_data_and_changed_settings() {
-    let text = "# packaged\nbind 127.0.0.1 -::1\nport 6379\ndaemonize yes\nsupervised auto\npidfile /run/x.pid\n\
-        logfile /var/log/x.log\nunixsocket /run/x.sock\nmasterauth hunter2\nhz 10\nhz 20\nlazyfree-lazy-eviction no\n\
+    let text = "# packaged\nbind 127.0.0.1 -::1\nport 6379\ndaemonize yes\nsupervised auto\npidfile none/x.pid\n\
+        logfile none/x.log\nunixsocket none/x.sock\nmasterauth hunter2\nhz 10\nhz 20\nlazyfree-lazy-eviction no\n\
         appendonly no\ndir ./\n";
     let (dir, port) = (Dir::with("redis.conf", text), port());
     let line =
@@ -253,7 +256,8 @@ fn debians_file_starts_a_node() {
         return skip::skip("needs /etc/redis/redis.conf, which only root and the group redis may read");
     };
     let (dir, port) = (Dir::with("redis.conf", &text), port());
-    let _node = dir.ready(&format!("node redis.conf --port {port} --dir ."));
+    // The file's own paths belong to this machine.
+    let _node = dir.ready(&format!("node redis.conf --port {port} --dir . --logfile= --pidfile=pid"));
     assert_eq!(ask(port, "PING"), "+PONG");
 }
 

@@ -146,11 +146,17 @@ impl<'a> Args<'a> {
     /// thread.
     #[must_use]
     pub fn to_owned(self) -> OwnedArgs {
-        let total: usize = self.spans.iter().map(|s| s.len as usize).sum();
+        self.to_owned_with_name(self.at(0))
+    }
+
+    /// Like [`Self::to_owned`], with `name` as argument 0.
+    #[must_use]
+    pub fn to_owned_with_name(self, name: &[u8]) -> OwnedArgs {
+        let total = name.len() + self.spans.iter().skip(1).map(|s| s.len as usize).sum::<usize>();
         let mut bytes = Vec::with_capacity(total);
         let mut spans = Vec::with_capacity(self.spans.len());
         for i in 0..self.len() {
-            let arg = self.at(i);
+            let arg = if i == 0 { name } else { self.at(i) };
             spans.push(Span { at: bytes.len() as u32, len: arg.len() as u32 });
             bytes.extend_from_slice(arg);
         }

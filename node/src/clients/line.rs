@@ -19,6 +19,7 @@ pub(crate) fn of(client: &Client, now: BootInstant, command: impl Fn(usize) -> O
         (client.monitor.load(Relaxed), 'O'),
         (client.is_subscriber(), 'P'),
         (client.killed.load(Relaxed), 'A'),
+        (client.unix_socket.is_some(), 'U'),
         (client.readonly.load(Relaxed), 'r'),
         (multi >= 0, 'x'),
         (client.no_evict.load(Relaxed), 'e'),
@@ -41,8 +42,8 @@ pub(crate) fn of(client: &Client, now: BootInstant, command: impl Fn(usize) -> O
          qbuf={query} qbuf-free={free} argv-mem=0 multi-mem={queued} rbs={free} rbp={free} obl={waiting} oll=0 omem={waiting} \
          tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
         client.id,
-        client.from,
-        client.to,
+        client.shown_address(),
+        client.shown_local_address(),
         client.descriptor,
         names.name,
         seconds(client.since),

@@ -9,6 +9,7 @@
 pub mod blocking;
 pub mod deferred_reply;
 pub(crate) mod departure;
+pub(crate) mod endpoints;
 pub(crate) mod line;
 pub(crate) mod memory;
 pub mod monitors;
@@ -22,6 +23,7 @@ pub mod tracking;
 
 use crate::resp::Resp;
 use capstan_proto::env::BootInstant;
+use endpoints::Endpoints;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -84,6 +86,8 @@ pub struct Client {
     pub from: SocketAddr,
     /// The local address that the client connected to.
     pub to: SocketAddr,
+    /// The path of the Unix socket, if the client connected through it.
+    pub unix_socket: Option<Arc<str>>,
     /// The file descriptor number, for CLIENT LIST.
     pub descriptor: i32,
     /// When the client connected.
@@ -310,27 +314,15 @@ impl Clients {
         max_clients: u64,
         now: BootInstant,
     ) -> Result<ClientGuard, TooManyClients> {
-        self.register_with_tls((socket, None), descriptor, max_clients, now)
+        let endpoints = Endpoints::of_tcp(&socket);
+        self.add(Some((socket, None)), endpoints, descriptor, max_clients, now)
     }
 
-    /// Like `register`, for a connection that may have completed a TLS handshake.
-    pub(crate) fn register_with_tls(
-        self: &Arc<Self>,
-        (socket, tls): Socket,
-        descriptor: i32,
-        max_clients: u64,
-        now: BootInstant,
-    ) -> Result<ClientGuard, TooManyClients> {
-        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
-        let from = socket.peer_addr().unwrap_or(nowhere);
-        let to = socket.local_addr().unwrap_or(nowhere);
-        self.add(Some((socket, tls)), (from, to), descriptor, max_clients, now)
-    }
-
-    fn add(
+    /// Like `register`, for a connection of any kind.
+    pub(crate) fn add(
         self: &Arc<Self>,
         socket: Option<Socket>,
-        (from, to): (SocketAddr, SocketAddr),
+        Endpoints { from, to, unix_socket }: Endpoints,
         descriptor: i32,
         max_clients: u64,
         now: BootInstant,
@@ -343,6 +335,7 @@ impl Clients {
             id: self.last.fetch_add(1, Relaxed) + 1,
             from,
             to,
+            unix_socket,
             descriptor,
             since: now,
             tracking: tracking::TrackingInfo::default(),
@@ -413,7 +406,13 @@ pub(crate) mod tests {
         now: BootInstant,
     ) -> Result<ClientGuard, TooManyClients> {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        clients.add(None, (address(5000), address(6379)), 8, most, now)
+        clients.add(
+            None,
+            Endpoints { from: address(5000), to: address(6379), unix_socket: None },
+            8,
+            most,
+            now,
+        )
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! No accept error stops the listener. An error concerns either one connection that is already gone, or a
 //! system limit, in which case the listener backs off.
 
+use crate::clients::endpoints::Endpoints;
 use crate::clients::{ClientGuard, TooManyClients};
 use crate::config::Key;
 use crate::connection::{self, paused};
@@ -13,13 +14,12 @@ use capstan_proto::auth::AuthError;
 use capstan_proto::rpc::authenticator::Handshakes;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 /// The first delay after `accept` fails for lack of descriptors or memory. The delay doubles with each
@@ -29,31 +29,68 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts clients until the future is dropped.
 pub async fn clients(core: Arc<NodeCore>, listener: TcpListener) {
+    accept_all(
+        &core,
+        |context| listener.poll_accept(context),
+        |(stream, _)| {
+            prepare(&core, &stream)?;
+            Ok((Endpoints::of_tcp(&stream), stream))
+        },
+    )
+    .await;
+}
+
+/// Accepts clients on the Unix socket until the future is dropped.
+pub(crate) async fn unix_clients(core: Arc<NodeCore>, listener: UnixListener) {
+    let path: Arc<str> = core.config().text(Key::Unixsocket).as_str().into();
+    accept_all(
+        &core,
+        |context| listener.poll_accept(context),
+        |(stream, _)| Ok((Endpoints::of_unix_socket(path.clone()), into_client_stream(stream)?)),
+    )
+    .await;
+}
+
+/// Gives a Unix socket the type of all other client sockets. A connection only receives, sends, polls and
+/// shuts down, which works alike on both, so the hot path needs no second kind of socket.
+fn into_client_stream(stream: UnixStream) -> io::Result<TcpStream> {
+    TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())
+}
+
+/// Admits each connection that `poll_accept` returns, after `set_up` has prepared it.
+async fn accept_all<T>(
+    core: &Arc<NodeCore>,
+    poll_accept: impl Fn(&mut Context<'_>) -> Poll<io::Result<T>>,
+    set_up: impl Fn(T) -> io::Result<(Endpoints, TcpStream)>,
+) {
     let serving = &core.engine.serving;
     // A connection in the listener's queue may have waited through any gap in the lease since the queue was
     // last empty. Its client may have sent commands and given up meanwhile.
     let mut empty_in_tenure = serving.tenure_count();
     loop {
         let tenure_count = serving.tenure_count();
-        let stream = match accept_queued(&listener).await {
-            Some(stream) => stream,
+        let accepted = match accept_queued(&poll_accept).await {
+            Some(accepted) => accepted,
             None => {
-                let (stream, _) = accept(&listener).await;
-                empty_in_tenure = paused::tenure_of_fresh_input(&core, tenure_count);
-                stream
+                let accepted = accept(&poll_accept).await;
+                empty_in_tenure = paused::tenure_of_fresh_input(core, tenure_count);
+                accepted
             }
         };
-        admit(&core, stream, empty_in_tenure);
+        match set_up(accepted) {
+            Ok((endpoints, stream)) => admit(core, stream, endpoints, empty_in_tenure),
+            Err(error) => tracing::debug!(%error, "a client was gone before it was served"),
+        }
         tokio::task::coop::consume_budget().await;
     }
 }
 
 /// Returns a connection that is already in the listener's queue, if there is one.
-async fn accept_queued(listener: &TcpListener) -> Option<TcpStream> {
+async fn accept_queued<T>(poll_accept: impl Fn(&mut Context<'_>) -> Poll<io::Result<T>>) -> Option<T> {
     // Without `unconstrained`, an exhausted budget would look like an empty queue.
-    let polled = tokio::task::unconstrained(poll_fn(|context| Poll::Ready(listener.poll_accept(context))));
+    let polled = tokio::task::unconstrained(poll_fn(|context| Poll::Ready(poll_accept(context))));
     match polled.await {
-        Poll::Ready(Ok((stream, _))) => Some(stream),
+        Poll::Ready(Ok(accepted)) => Some(accepted),
         Poll::Ready(Err(_)) | Poll::Pending => None,
     }
 }
@@ -65,7 +102,7 @@ pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls:
     // has begun to stop.
     let mut tasks = JoinSet::new();
     loop {
-        let (stream, from) = accept(&listener).await;
+        let (stream, from) = accept(|context| listener.poll_accept(context)).await;
         let place = handshakes.reserve().await;
         while tasks.try_join_next().is_some() {}
         let (core, handshakes, tls) = (core.clone(), handshakes.clone(), tls.clone());
@@ -83,10 +120,10 @@ pub(crate) async fn tls_clients(core: Arc<NodeCore>, listener: TcpListener, tls:
 }
 
 /// Waits for the next connection.
-async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+async fn accept<T>(poll_accept: impl Fn(&mut Context<'_>) -> Poll<io::Result<T>>) -> T {
     let mut pause = BACK_OFF_FIRST;
     loop {
-        match listener.accept().await {
+        match poll_fn(&poll_accept).await {
             Ok(accepted) => return accepted,
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
@@ -109,15 +146,11 @@ fn is_about_one_connection(error: &io::Error) -> bool {
 }
 
 /// Registers a connection and spawns its task, or rejects it if `maxclients` is reached.
-fn admit(core: &Arc<NodeCore>, stream: TcpStream, connected_in_tenure: u64) {
-    if let Err(error) = prepare(core, &stream) {
-        tracing::debug!(%error, "a client was gone before it was served");
-        return;
-    }
+fn admit(core: &Arc<NodeCore>, stream: TcpStream, endpoints: Endpoints, connected_in_tenure: u64) {
     let stream = Arc::new(stream);
     let most = core.config().size(Key::Maxclients);
     let now = core.now();
-    match core.clients.register(stream.clone(), stream.as_raw_fd(), most, now) {
+    match core.clients.add(Some((stream.clone(), None)), endpoints, stream.as_raw_fd(), most, now) {
         Ok(guard) => start(core, stream, guard, connected_in_tenure),
         Err(full @ TooManyClients) => {
             core.engine.stats.connections_rejected.fetch_add(1, Relaxed);
@@ -137,7 +170,7 @@ fn admit_tls(core: &Arc<NodeCore>, stream: Arc<TcpStream>, session: Session) {
         return session.close(&stream);
     }
     let socket = (stream.clone(), Some(Box::new(session)));
-    match core.clients.register_with_tls(socket, stream.as_raw_fd(), most, core.now()) {
+    match core.clients.add(Some(socket), Endpoints::of_tcp(&stream), stream.as_raw_fd(), most, core.now()) {
         // The client has just completed its handshake, so none of its commands has waited yet.
         Ok(guard) => start(core, stream, guard, core.engine.serving.tenure_count()),
         // Another client has just reached `maxclients`. This connection is closed without an error message.

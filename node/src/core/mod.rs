@@ -2,6 +2,7 @@
 //! depends on it.
 
 pub(crate) mod eviction;
+pub(crate) mod renames;
 
 use crate::clients::Clients;
 use crate::clients::blocking::Blocking;
@@ -47,6 +48,8 @@ pub struct NodeCore {
     pub clients: Arc<Clients>,
     /// The ACL users and their permissions.
     pub acl: Arc<crate::acl::Acl>,
+    /// The commands that `rename-command` has renamed or removed.
+    pub(crate) renames: renames::Renames,
     /// Held by a CONFIG SET from loading certificates until its settings are in force.
     pub(crate) changing_tls: parking_lot::Mutex<()>,
     /// The clients that use client-side caching.

@@ -8,8 +8,10 @@ use super::input::Input;
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::key_specs::Shape;
 use crate::commands::framework::lookup::{Command, CommandTable};
+use crate::commands::framework::session::Session;
 use crate::commands::{Group, table};
 use crate::core::NodeCore;
+use crate::core::renames::{Renames, Translated};
 use crate::key::{KeyAt, Span};
 use crate::resp::args::Args;
 use crate::resp::parse::{Limits, Parsed, ProtocolError};
@@ -73,13 +75,21 @@ impl Scratch {
 
     /// Parses up to `CHUNK_COMMANDS_MAX` complete commands from the start of `input`. Returns the number of
     /// bytes that they and any empty commands occupy, and why parsing stopped.
-    pub fn read(&mut self, core: &NodeCore, input: &mut Input, limits: &Limits) -> (usize, End) {
+    pub fn read(
+        &mut self,
+        core: &NodeCore,
+        session: &Session,
+        input: &mut Input,
+        limits: &Limits,
+    ) -> (usize, End) {
         self.clear();
         // A successful AUTH raises the size limits for the next command, so commands are parsed one at a time
         // before authentication.
         let most = if limits.authenticated { CHUNK_COMMANDS_MAX } else { 1 };
         let (parser, bytes) = input.parts();
         let (table, lanes) = (table(), core.lanes());
+        // The Sentinel port has its own commands.
+        let has_renames = !core.renames.is_empty() && !session.is_sentinel;
         let (mut at, mut end, mut needs) = (0, End::Full, 0);
         while self.requests.len() < most {
             let first = self.spans.len();
@@ -101,7 +111,10 @@ impl Scratch {
                 }
             };
             at = source.end;
-            self.push(table, lanes, first, source);
+            match has_renames {
+                true => self.push_translated(&core.renames, lanes, first, source),
+                false => self.push(Some(table), lanes, first, source),
+            }
         }
         input.expect(needs);
         (at, end)
@@ -120,12 +133,33 @@ impl Scratch {
         self.inline.shrink_to(RETAINED_CAPACITY);
     }
 
-    /// Adds the command whose arguments begin at index `first` of `spans`.
+    /// Like `push`, on a node with renamed commands. A call under a new name is copied to `inline` with its
+    /// original name.
+    #[inline(never)]
+    fn push_translated(&mut self, renames: &Renames, lanes: &Lanes, first: usize, source: Source<'_>) {
+        let bytes = if source.is_inline { &self.inline[..] } else { source.bytes };
+        let (table, source) =
+            match renames.translate(Args::new(&bytes[source.base..], &self.spans[first..], &[])) {
+                Translated::Unchanged => (Some(table()), source),
+                Translated::Unknown => (None, source),
+                Translated::Renamed(call) => {
+                    let base = self.inline.len();
+                    for (span, arg) in self.spans[first..].iter_mut().zip(call.args().from(0)) {
+                        *span = Span { at: (self.inline.len() - base) as u32, len: arg.len() as u32 };
+                        self.inline.extend_from_slice(arg);
+                    }
+                    (Some(table()), Source { base, is_inline: true, ..source })
+                }
+            };
+        self.push(table, lanes, first, source);
+    }
+
+    /// Adds the command whose arguments begin at index `first` of `spans`. Without a `table` it is unknown.
     #[inline(always)]
-    fn push(&mut self, table: &CommandTable, lanes: &Lanes, first: usize, source: Source<'_>) {
+    fn push(&mut self, table: Option<&CommandTable>, lanes: &Lanes, first: usize, source: Source<'_>) {
         let bytes = if source.is_inline { &self.inline[..] } else { source.bytes };
         let args = Args::new(&bytes[source.base..], &self.spans[first..], &[]);
-        let command = resolve(table, args);
+        let command = table.and_then(|table| resolve(table, args));
         let keys = self.keys.len();
         if let Some(command) = command
             && command.spec.accepts_argc(args.len())

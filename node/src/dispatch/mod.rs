@@ -138,7 +138,7 @@ pub fn run(
             return NextStep::Close;
         }
         let limits = limits(core, session);
-        let (read, end) = scratch.read(core, input, &limits);
+        let (read, end) = scratch.read(core, session, input, &limits);
         let chunk = scratch.chunk(input.pending());
         let all = chunk.len();
         let (done, step) = if all == 0 { (0, None) } else { run_chunk(core, session, out, chunk, ran) };

@@ -1,9 +1,11 @@
 //! Builds the layers of a node from the bottom up, and wires them.
 
 use crate::commands::Flags;
-use crate::config::Config;
+use crate::commands::framework::missing;
+use crate::config::{Config, Key};
 use crate::control::Control;
 use crate::core::NodeCore;
+use crate::core::renames::{Listed, Renames};
 use crate::engine::Engine;
 use crate::engine::stats::Stats;
 use crate::metrics::cgroup;
@@ -31,6 +33,8 @@ impl NodeCore {
         config.set_available_memory(cgroup::available_memory().unwrap_or_else(cgroup::physical_memory));
         let table = crate::commands::table();
         let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.contains(Flags::WRITE)));
+        // `Server::bind` has rejected an invalid value.
+        let renames = renames(&config).unwrap_or_default();
         let engine = Engine::new(env, config, stats);
         crate::eviction::follow_settings(&engine);
         crate::notifications::follow_settings(&engine);
@@ -68,6 +72,7 @@ impl NodeCore {
                 clients: control.clients.clone(),
                 blocking: control.blocking.clone(),
                 control,
+                renames,
                 changing_tls: Default::default(),
                 trackers: Arc::default(),
                 held_events: Default::default(),
@@ -87,6 +92,15 @@ impl NodeCore {
             }
         })
     }
+}
+
+/// Parses the setting `rename-command`.
+pub(super) fn renames(config: &Config) -> Result<Renames, String> {
+    let look_up = |name: &[u8]| match crate::commands::table().command(name) {
+        Some(command) => Listed::Command(command.spec.name),
+        None => missing::reason(name).map_or(Listed::Nothing, |_| Listed::OnlyInRedis),
+    };
+    Renames::parse(look_up, &config.text(Key::RenameCommand))
 }
 
 impl Frontend for NodeCore {

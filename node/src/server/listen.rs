@@ -37,6 +37,9 @@ pub enum ListenError {
     /// An error on the Sentinel port.
     #[error("the Sentinel port cannot be opened (read --sentinel-port for --port): {0}")]
     Sentinel(Box<ListenError>),
+    /// An error on the Unix socket.
+    #[error("unixsocket {} cannot be opened: {error}", path.display())]
+    UnixSocket { path: std::path::PathBuf, error: io::Error },
     /// Any other error.
     #[error("{address}: {error}")]
     Other { address: SocketAddr, error: io::Error },
@@ -67,7 +70,8 @@ pub(super) async fn sentinel(config: &Config) -> Result<Vec<TcpListener>, Listen
 /// Listens on all addresses, first for plain text and then for TLS. With port 0 the first address picks the
 /// port and the others follow.
 pub(super) async fn all(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
-    let plain = config.has_plain_port().then(|| u16::try_from(config.number(Key::Port)).unwrap_or(0));
+    let plain = (config.has_plain_port() && !config.has_only_unix_socket())
+        .then(|| u16::try_from(config.number(Key::Port)).unwrap_or(0));
     let mut listeners = Vec::new();
     for port in plain.into_iter().chain(config.tls_port()) {
         listeners.extend(on(config, port, config.bind_addresses()).await?);

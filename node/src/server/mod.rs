@@ -14,6 +14,7 @@ mod readiness;
 mod resident;
 mod sentinel;
 mod standby;
+mod unix_socket;
 mod usage;
 
 pub use readiness::ServiceState;
@@ -36,7 +37,7 @@ use capstan_proto::env::{Env, Listener, RealNet};
 use capstan_proto::ids::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 
 /// The reason that a node failed to start or stopped with an error.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +65,7 @@ pub enum NodeError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The configured ACL users cannot be used.
+    /// The configured ACL users or renamed commands cannot be used.
     #[error("{0}")]
     Users(String),
     /// A background task failed, or the data could not be saved at shutdown.
@@ -92,6 +93,7 @@ pub struct Server {
     listeners: Vec<TcpListener>,
     /// The listeners of the admin port and the Sentinel port.
     other_listeners: Vec<TcpListener>,
+    unix_socket: Option<(UnixListener, unix_socket::SocketFile)>,
     peers: Vec<Box<dyn Listener>>,
     control: ControlConfig,
     /// The data directory of a standalone node, locked until the node has stopped. In a cluster the control
@@ -117,6 +119,7 @@ impl Server {
     /// Binds the node's ports. On a standalone node, first opens and locks the data directory.
     pub async fn bind(env: Env, config: NodeConfig) -> Result<Self, NodeError> {
         let settings = config.settings;
+        check_settings(&settings).map_err(NodeError::Users)?;
         let env = with_tls(env, &settings)?;
         let standalone =
             if settings.in_cluster() { None } else { Some(open_standalone(&env, &settings).await?) };
@@ -129,6 +132,7 @@ impl Server {
         let mut other_listeners = listen::admin(core.config()).await?;
         other_listeners.extend(listen::sentinel(core.config()).await?);
         let listeners = listen::all(core.config()).await?;
+        let unix_socket = unix_socket::listen(core.config()).await?;
         if let Some(trace) = config.trace {
             let _ = core.trace.set(trace);
         }
@@ -160,7 +164,17 @@ impl Server {
         let supervisor = config.supervisor.map(Arc::new);
         let control = ControlConfig { secret, supervisor, dir: Arc::default() };
         let _metrics = monitor::start(&core).await?;
-        Ok(Self { core, listeners, other_listeners, peers, control, dir, observer: |_| {}, _metrics })
+        Ok(Self {
+            core,
+            listeners,
+            other_listeners,
+            unix_socket,
+            peers,
+            control,
+            dir,
+            observer: |_| {},
+            _metrics,
+        })
     }
 
     /// Sets a function that is called with each change of the node's state. It must not block. A supervisor
@@ -202,6 +216,9 @@ impl Server {
         let mut tasks = tokio::task::JoinSet::new();
         for listener in self.listeners.into_iter().chain(self.other_listeners) {
             tasks.spawn(accept_clients(core.clone(), listener));
+        }
+        if let Some((listener, file)) = self.unix_socket {
+            tasks.spawn(accept_unix_clients(core.clone(), listener, file));
         }
         // Replicas are served until the last client has finished, so that they receive every acknowledged
         // write.
@@ -282,6 +299,11 @@ async fn end_incarnation(core: &NodeCore, dir: Option<&DataDir>, is_disk_busy: b
     !is_disk_busy
 }
 
+/// Checks the settings that depend on the command table, which `config::load` does not know.
+pub fn check_settings(settings: &Config) -> Result<(), String> {
+    build::renames(settings).map(drop)
+}
+
 /// Returns `env` with the node's certificates added, if it uses TLS.
 pub fn with_tls(env: Env, settings: &Config) -> Result<Env, TlsError> {
     let Some(files) = settings.tls_settings(&[]) else { return Ok(env) };
@@ -295,6 +317,11 @@ async fn accept_clients(core: Arc<NodeCore>, listener: TcpListener) {
         Some(tls) => accept::tls_clients(core, listener, tls).await,
         None => accept::clients(core, listener).await,
     }
+}
+
+async fn accept_unix_clients(core: Arc<NodeCore>, listener: UnixListener, _file: unix_socket::SocketFile) {
+    core.disk.until_accepting_clients(core.engine.mode).await;
+    accept::unix_clients(core, listener).await;
 }
 
 /// Writes the final dump, if one is wanted. Fails if a script that has written does not finish: it cannot be

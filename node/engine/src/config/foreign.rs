@@ -5,7 +5,7 @@
 
 use super::rows;
 
-pub(super) const LOG: &str = "the log goes to standard error";
+pub(super) const LOG: &str = "the log goes to standard error, or to logfile";
 pub(super) const PEER_PORT: &str = "the peer port is always the client port + 10000";
 pub(super) const CLUSTER_STATE: &str = "the meta group keeps the cluster state";
 const CLUSTER_SECRET: &str = "nodes authenticate each other with the cluster secret (secret-file)";
@@ -28,10 +28,6 @@ use Omission::{Harmless, Unsafe};
 /// them. An item is `name=value` if CONFIG GET shows it, and `name` otherwise. The value is Redis 7.2's
 /// default, unless that would promise a protection that Capstan does not provide.
 const GROUPS: &[(Omission, &str)] = &[
-    (
-        Unsafe("the command would stay available. Remove the line, and deny the command with an ACL rule"),
-        "rename-command",
-    ),
     (Unsafe("modules cannot be loaded, and their commands and keys would be missing"), "loadmodule"),
     (
         Unsafe(
@@ -57,10 +53,10 @@ const GROUPS: &[(Omission, &str)] = &[
          tls-key-file-pass=, tls-prefer-server-ciphers=no, tls-protocols=, tls-replication=no, \
          tls-session-cache-size=20480, tls-session-cache-timeout=300, tls-session-caching=yes",
     ),
-    (Harmless(LOG), "logfile=, syslog-enabled=no"),
-    (Harmless("no pid file is written"), "pidfile="),
+    (Harmless(LOG), "syslog-enabled=no"),
     (Harmless("systemd is notified whenever it sets NOTIFY_SOCKET"), "supervised=no"),
-    (Harmless("the node listens on TCP only"), "unixsocket=, rdma-port"),
+    (Harmless("the node has no RDMA listener"), "rdma-port"),
+    (Harmless("the Unix socket belongs to the group of the process"), "unixsocketgroup"),
     (Harmless(PEER_PORT), "cluster-port=0"),
     (Harmless(CLUSTER_STATE), "cluster-config-file=nodes.conf"),
     (Harmless(CLUSTER_SECRET), "masterauth=, masteruser=, primaryauth, primaryuser"),
@@ -109,7 +105,7 @@ const INTERNALS: &str = "\
     replica-lazy-flush=no, replica-serve-stale-data=yes, sanitize-dump-payload=no, server_cpulist=, set-proc-title=yes, \
     shutdown-timeout=10, slave-ignore-maxmemory=yes, \
     slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, \
-    stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis, unixsocketperm=0";
+    stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis";
 
 /// Ignored directives that `CONFIG GET *` does not list in Redis 7.2: its hidden ones, and those of older
 /// Redis releases, of Redis up to 8.8 and of Valkey up to 9.1.
@@ -125,7 +121,7 @@ const OTHER_VERSIONS: &str = "\
     max-new-connections-per-cycle, max-new-tls-connections-per-cycle, mptcp, prefetch-batch-max-size, rdb-key-save-delay, \
     rdb-version-check, rdma-bind, rdma-completion-vector, rdma-rx-size, repl-mptcp, repl-rdb-channel, \
     replica-full-sync-buffer-limit, server-cpulist, slot-migration-max-failover-repl-bytes, slowlog-entry-max-argc, \
-    slowlog-entry-max-string-len, stream-idmp-duration, stream-idmp-maxsize, unixsocketgroup, use-exit-on-panic, \
+    slowlog-entry-max-string-len, stream-idmp-duration, stream-idmp-maxsize, use-exit-on-panic, \
     vset-force-single-threaded-execution, watchdog-period";
 
 /// A Redis or Valkey directive that is not a Capstan setting.

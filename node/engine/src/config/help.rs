@@ -25,6 +25,7 @@ impl Row {
             Kind::Fixed(_) => self.default.to_owned(),
             Kind::Int { .. } | Kind::PowerOfTwo { .. } | Kind::Floored { .. } => unit.to_owned(),
             Kind::Memory { .. } | Kind::Maxmemory => "BYTES".to_owned(),
+            Kind::Secret if self.key == Key::RenameCommand => "COMMAND NEW-NAME".to_owned(),
             Kind::Secret => "PASSWORD".to_owned(),
             Kind::Text | Kind::Checked(_) | Kind::OutputLimits => {
                 let named = [
@@ -32,6 +33,9 @@ impl Row {
                     (Key::Meta, "HOST:PORT,..."),
                     (Key::Dbfilename, "FILE"),
                     (Key::SecretFile, "FILE"),
+                    (Key::Logfile, "FILE"),
+                    (Key::Pidfile, "FILE"),
+                    (Key::Unixsocket, "FILE"),
                 ];
                 named.iter().find(|(key, _)| *key == self.key).map_or("TEXT", |(_, name)| name).to_owned()
             }

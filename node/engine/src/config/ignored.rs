@@ -8,7 +8,7 @@ use super::{Config, memory};
 const VALUE_BYTES_MAX: usize = 1024;
 
 /// Directives that Redis reads only at its start.
-const IMMUTABLE: [&str; 12] = [
+const IMMUTABLE: [&str; 10] = [
     "always-show-logo",
     "disable-thp",
     "enable-module-command",
@@ -19,8 +19,6 @@ const IMMUTABLE: [&str; 12] = [
     "set-proc-title",
     "syslog-facility",
     "syslog-ident",
-    "unixsocketgroup",
-    "unixsocketperm",
 ];
 
 /// Validates a CONFIG SET of a Redis directive that has no effect in Capstan. The directive must be

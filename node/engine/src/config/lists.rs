@@ -5,10 +5,10 @@ use super::{Config, Kind, Row, Value};
 
 /// Settings that are lists: each occurrence in the configuration adds one line to the value. CONFIG GET does
 /// not show them.
-const LISTS: [&str; 1] = ["user"];
+const LISTS: [&str; 2] = ["rename-command", "user"];
 
 /// Directives that take more than one argument, in addition to those in `LISTS`.
-const SEVERAL_WORDS: [&str; 11] = [
+const SEVERAL_WORDS: [&str; 10] = [
     "admin-bind",
     "bind",
     "client-output-buffer-limit",
@@ -16,7 +16,6 @@ const SEVERAL_WORDS: [&str; 11] = [
     "loadmodule",
     "metrics-bind",
     "oom-score-adj-values",
-    "rename-command",
     "replicaof",
     "save",
     "slaveof",

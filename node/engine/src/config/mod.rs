@@ -28,6 +28,7 @@ mod sentinel_port;
 mod tls;
 mod toml;
 pub mod units;
+mod unix_socket;
 
 pub use kind::{Kind, Value};
 pub use output_limits::{Limit, LimitVerdict, OutputLimits};
@@ -164,6 +165,12 @@ impl Config {
     #[must_use]
     pub fn text(&self, key: Key) -> Arc<String> {
         self.cells[key as usize].text.load_full()
+    }
+
+    /// Returns a setting that names a file, or `None` if it is empty.
+    #[must_use]
+    pub fn path(&self, key: Key) -> Option<PathBuf> {
+        Some(self.text(key)).filter(|text| !text.is_empty()).map(|text| text.as_str().into())
     }
 
     /// Returns the current `client-output-buffer-limit`.

@@ -4,7 +4,7 @@
 use super::dumps::REDIS_SAVE;
 use super::file::{Contents, Format, Place};
 use super::load::{LoadError, Source};
-use super::{Config, Key, ROWS, Value, lists};
+use super::{Config, Key, ROWS, Value};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +36,7 @@ impl Origin {
     pub(super) fn of(file: &Contents) -> Self {
         let is_included = |place: &Place| place.file != file.name;
         let included =
-            file.entries.iter().find(|entry| lists::is_list(&entry.name) && is_included(&entry.place));
+            file.entries.iter().find(|entry| entry.name == Key::User.row().name && is_included(&entry.place));
         Self {
             format: file.format,
             ignored: file.ignored.iter().cloned().collect(),
@@ -71,7 +71,8 @@ pub(super) fn take_defaults(config: &Config, format: Format, working_dir: &Path)
         }
     }
     let is_path = |name: &str| {
-        name == "aclfile" || name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir"))
+        ["aclfile", "logfile", "pidfile", "unixsocket"].contains(&name)
+            || name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir"))
     };
     for row in ROWS.iter().filter(|row| is_path(row.name) && !config.text(row.key).is_empty()) {
         if config.book.lock().configured.get(&row.key).is_some_and(|it| it.source == Source::File) {
@@ -92,8 +93,6 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
     let mode = config.shown(Key::ClusterMode);
     let standalone =
         "it asks for a standalone node, but --meta, CAPSTAN_META or the file names a meta group: remove one";
-    let has_socket = config.book.lock().origin.ignored.get("unixsocket").is_some_and(|why| !why.is_empty());
-    let has_tls = super::rows::find("tls-port").is_some_and(|row| config.number(row.key) != 0);
     let dump_at_exit = config.book.lock().origin.dumps_at_exit.values().next().cloned();
     if let Some(place) = dump_at_exit.filter(|_| config.is_persistence_off()) {
         let why = "it is not supported, and the data would be lost at shutdown: add a rule such as \
@@ -103,8 +102,11 @@ pub(super) fn check(config: &Config) -> Result<(), LoadError> {
         refuse(Key::ClusterMode, standalone)
     } else if config.is_plain() && mode != "auto" {
         refuse(Key::ClusterEnabled, &format!("it contradicts cluster-mode {mode}: remove one"))
-    } else if has_socket && !has_tls && config.number(Key::Port) == 0 {
-        refuse(Key::Port, "0 asks for a Unix socket alone, but a node listens on TCP only: set a port")
+    } else if config.in_cluster() && config.has_only_unix_socket() {
+        refuse(
+            Key::Port,
+            "0 asks for a Unix socket alone, but a node with a meta group needs a port: set one",
+        )
     } else {
         Ok(())
     }

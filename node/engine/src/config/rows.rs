@@ -131,7 +131,7 @@ const fn one_of(words: &'static [&'static str]) -> Kind {
 
 rows! {
     of the node {
-        Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one, or with tls-port turns plain text off. In a cluster at most 55535, because the peer port is port + 10000";
+        Port "port": PORT, "6379", Node, Start, "Client port; 0 picks a free one, or with tls-port or unixsocket turns it off. In a cluster at most 55535, because the peer port is port + 10000";
         Bind "bind": Kind::Text, "127.0.0.1 -::1", Node, Start, "Addresses to listen on, separated by spaces; one with a leading '-' is skipped if the host does not have it";
         ProtectedMode "protected-mode": Kind::Fixed("without a password a node listens on loopback addresses only"), "yes", Node, Running, "Without requirepass the node listens on loopback only";
         SentinelPort "sentinel-port": PORT, "0", Node, Start, "Port on which a node of a plain group answers Sentinel clients; 0 means none";
@@ -139,6 +139,8 @@ rows! {
         SentinelAnonymous "sentinel-anonymous": Kind::YesNo, "no", Node, Running, "Whether the Sentinel port answers look-ups without a password; SENTINEL FAILOVER always needs one";
         AdminPort "admin-port": PORT, "0", Node, Start, "Second RESP port, the only one that accepts DFLYCLUSTER and REPLICAOF; 0 means none";
         AdminBind "admin-bind": Kind::Text, "", Node, Start, "Addresses that the admin port listens on; empty means those of bind";
+        Unixsocket "unixsocket": Kind::Text, "", Node, Start, "Unix socket for clients on this host; empty means none. With port 0, a standalone node listens only there";
+        Unixsocketperm "unixsocketperm": Kind::Checked(super::unix_socket::check_mode), "0", Node, Start, "Permissions of the Unix socket, in octal; 0 leaves them to the umask";
         TcpBacklog "tcp-backlog": Kind::Int { min: 1, max: INT_MAX }, "511", Node, Start, "Length of the queue of connections waiting to be accepted";
         Dir "dir": Kind::Text, "", Node, Start, "Data directory; without one the node stores nothing, not even its id";
         Meta "meta": Kind::Text, "", Node, Start, "Meta servers as HOST:PORT,...; without them the node is standalone and owns all slots";
@@ -166,6 +168,7 @@ rows! {
         Requirepass "requirepass": Kind::Secret, "", Node, Running, "Password of the default user on this node; empty means none";
         Aclfile "aclfile": Kind::Text, "", Node, Start, "File with ACL users, read at startup and by ACL LOAD; a relative path starts at the data directory";
         User "user": Kind::Secret, "", Node, Start, "Name and rules of an ACL user, one entry per user. A cluster applies these entries only if it has never had users";
+        RenameCommand "rename-command": Kind::Secret, "", Node, Start, "A command and the name that clients must use for it, one entry per command; an empty name removes the command";
         AclPubsubDefault "acl-pubsub-default": one_of(&["resetchannels", "allchannels"]), "resetchannels", Node, Running, "Default channel permissions of an ACL user or selector created through this node";
         AcllogMaxLen "acllog-max-len": SIZE, "128", Node, Running, "Maximum number of entries in ACL LOG";
         AuthTimeout "auth-timeout": SECONDS, "30" in "s", Node, Running, "Time limit for a client to authenticate, if a password is required; 0 disables it";
@@ -197,7 +200,9 @@ rows! {
         SetAsideLimit "set-aside-limit": Kind::Memory { min: 0, max: i64::MAX }, "17179869184", Node, Running, "Maximum size of set-aside data; a node that needs more waits for an operator";
         SetAsideTailAge "set-aside-tail-age": Kind::Int { min: 0, max: INT_MAX }, "604800" in "s", Node, Running, "Age at which writes lost in a failover are deleted from aside/; 0 keeps them";
         Loglevel "loglevel": one_of(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", Node, Running, "Verbosity of the server log";
-        LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log, which goes to standard error";
+        LogFormat "log-format": one_of(&["text", "json"]), "text", Node, Start, "Format of the server log";
+        Logfile "logfile": Kind::Text, "", Node, Start, "File that the server log is appended to; empty means standard error";
+        Pidfile "pidfile": Kind::Text, "", Node, Start, "File that holds the id of the node's process, or of its supervisor, while it runs; empty means none";
         SecretFile "secret-file": Kind::Text, "", Node, Start, "File with the cluster secret";
         TlsPort "tls-port": PORT, "0", Node, Start, "Client port for TLS; 0 means none";
         TlsCluster "tls-cluster": one_of(capstan_io::tls::ClusterMode::WORDS), "no", Node, Start, "Mutual TLS on the peer port, to the meta group and for MIGRATE; optional also allows plain text, for a rolling switch";

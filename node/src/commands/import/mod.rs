@@ -159,7 +159,10 @@ impl Importer<'_> {
         match item {
             Item::Found(found) => self.put(found),
             Item::Commands => self.db = 0,
-            Item::Command(args) => self.replay_command(args)?,
+            // Redis logs a renamed command under its new name.
+            Item::Command(args) => {
+                self.replay_command(self.ctx.core.renames.translate(args).args(args).unwrap_or(args))?
+            }
             Item::Bytes(bytes) => self.ctx.core.disk.loaded(bytes as u64),
         }
         Ok(())

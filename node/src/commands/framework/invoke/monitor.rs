@@ -35,9 +35,10 @@ fn show(ctx: &Ctx<'_>, spec: &Spec, args: Args<'_>) {
     let mut line = Vec::with_capacity(128);
     // Writing to a vector cannot fail.
     let _ = write!(line, "+{}.{:03}000 [{db} ", now / 1000, now % 1000);
-    let _ = match ctx.within {
-        Within::Script => write!(line, "lua]"),
-        Within::Connection | Within::Exec => write!(line, "{}]", client.from),
+    let _ = match (ctx.within, &client.unix_socket) {
+        (Within::Script, _) => write!(line, "lua]"),
+        (Within::Connection | Within::Exec, Some(path)) => write!(line, "unix:{path}]"),
+        (Within::Connection | Within::Exec, None) => write!(line, "{}]", client.from),
     };
     let secrets = secrets::positions(spec, args);
     let shown = |(at, arg)| if secrets.binary_search(&at).is_ok() { b"(redacted)".as_slice() } else { arg };

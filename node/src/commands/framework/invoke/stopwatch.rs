@@ -96,7 +96,7 @@ impl Stopwatch {
 
 /// Returns the address and the name of the session's client.
 pub(crate) fn client_of(session: &Session) -> (String, String) {
-    session.client.as_ref().map(|client| (client.from.to_string(), client.names().name)).unwrap_or_default()
+    session.client.as_ref().map(|client| (client.shown_address(), client.names().name)).unwrap_or_default()
 }
 
 /// Builds the record of a command for SLOWLOG and LATENCY. `others` is the number of commands that were timed

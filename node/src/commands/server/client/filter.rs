@@ -85,8 +85,8 @@ impl Filter {
         !self.matches_none
             && self.is_subscriber.is_none_or(|wanted| wanted == client.is_subscriber())
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
-            && self.from.as_ref().is_none_or(|from| *from == client.from.to_string())
-            && self.to.as_ref().is_none_or(|to| *to == client.to.to_string())
+            && self.from.as_ref().is_none_or(|from| *from == client.shown_address())
+            && self.to.as_ref().is_none_or(|to| *to == client.shown_local_address())
             && self.user.as_ref().is_none_or(|user| *user == client.names().user)
     }
 

@@ -3,7 +3,6 @@
 mod describe;
 
 use crate::commands::framework::help;
-use crate::commands::framework::lookup::CommandTable;
 use crate::commands::framework::table::{Categories, KeyUse};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
 use crate::resp::Error;
@@ -115,18 +114,25 @@ static SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-/// Iterates over the rows of all commands, without their subcommands.
-fn top_level(table: &CommandTable) -> impl Iterator<Item = &'static Spec> + Clone {
-    table.all().iter().map(|command| command.spec).filter(|spec| spec.container.is_empty())
+/// Returns the rows of the commands and subcommands that `rename-command` has not removed.
+fn available(ctx: &Ctx<'_>) -> Vec<&'static Spec> {
+    let top_name = |spec: &Spec| if spec.container.is_empty() { spec.name } else { spec.container };
+    let specs = ctx.table.all().iter().map(|command| command.spec);
+    specs.filter(|spec| ctx.core.renames.is_available(top_name(spec))).collect()
+}
+
+/// Returns the rows of the available commands, without their subcommands.
+fn top_level(ctx: &Ctx<'_>) -> Vec<&'static Spec> {
+    available(ctx).into_iter().filter(|spec| spec.container.is_empty()).collect()
 }
 
 /// Looks up the row for a name such as `get` or `client|kill`.
-fn named(table: &CommandTable, name: &[u8]) -> Option<&'static Spec> {
+fn named(ctx: &Ctx<'_>, name: &[u8]) -> Option<&'static Spec> {
     let mut parts = name.splitn(2, |&b| b == b'|');
-    let command = table.command(parts.next()?)?;
+    let command = ctx.table.command(ctx.core.renames.original(parts.next()?)?)?;
     match parts.next() {
         None => Some(command.spec),
-        Some(sub) => table.subcommand(command, sub).map(|command| command.spec),
+        Some(sub) => ctx.table.subcommand(command, sub).map(|command| command.spec),
     }
 }
 
@@ -136,12 +142,13 @@ fn command(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 }
 
 fn all_entries(ctx: &mut Ctx<'_>) {
-    ctx.out.array(top_level(ctx.table).count());
-    top_level(ctx.table).for_each(|spec| describe::entry(ctx.out, spec));
+    let specs = top_level(ctx);
+    ctx.out.array(specs.len());
+    specs.iter().for_each(|spec| describe::entry(ctx.out, spec));
 }
 
 fn count(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.out.count(top_level(ctx.table).count());
+    ctx.out.count(top_level(ctx).len());
     Ok(())
 }
 
@@ -152,7 +159,7 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     ctx.out.array(args.len() - 2);
     for name in args.from(2) {
-        match named(ctx.table, name) {
+        match named(ctx, name) {
             Some(spec) => describe::entry(ctx.out, spec),
             None => ctx.out.null(),
         }
@@ -162,8 +169,8 @@ fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn docs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let wanted: Vec<&Spec> = match args.len() {
-        2 => top_level(ctx.table).collect(),
-        _ => args.from(2).filter_map(|name| named(ctx.table, name)).collect(),
+        2 => top_level(ctx),
+        _ => args.from(2).filter_map(|name| named(ctx, name)).collect(),
     };
     ctx.out.map(wanted.len());
     wanted.iter().for_each(|spec| describe::docs(ctx.out, spec));
@@ -171,7 +178,7 @@ fn docs(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 }
 
 fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let all = ctx.table.all().iter().map(|command| command.spec);
+    let all = available(ctx).into_iter();
     let matching: Vec<&Spec> = match args.len() {
         2 => all.collect(),
         5 if args.is(2, "filterby") && args.is(3, "module") => Vec::new(),
@@ -192,9 +199,10 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// Returns the position and use of each key in the command line that starts at argument 2. Positions are
 /// relative to that command line.
-fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
-    let line = args.tail(2);
-    let command = table.command(line.at(0)).ok_or_else(|| Error::err("Invalid command specified"))?;
+fn keys_of(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, Error> {
+    let (table, line) = (ctx.table, args.tail(2));
+    let command = ctx.core.renames.original(line.at(0)).and_then(|name| table.command(name));
+    let command = command.ok_or_else(|| Error::err("Invalid command specified"))?;
     let command = match command.spec.subcommands {
         [] => command,
         _ => table.subcommand(command, line.at(1)).unwrap_or(command),
@@ -214,14 +222,14 @@ fn keys_of(table: &CommandTable, args: Args<'_>) -> Result<Vec<(u32, KeyUse)>, E
 }
 
 fn getkeys(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let keys = keys_of(ctx.table, args)?;
+    let keys = keys_of(ctx, args)?;
     ctx.out.array(keys.len());
     keys.iter().for_each(|&(at, _)| ctx.out.bulk(args.at(at as usize + 2)));
     Ok(())
 }
 
 fn getkeysandflags(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    let keys = keys_of(ctx.table, args)?;
+    let keys = keys_of(ctx, args)?;
     ctx.out.array(keys.len());
     for (at, usage) in keys {
         ctx.out.array(2);

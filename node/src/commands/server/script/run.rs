@@ -214,13 +214,15 @@ impl<'r, 'c> Run<'r, 'c> {
 
 impl Host for Run<'_, '_> {
     fn call(&mut self, command: &lua::Command, reply: &mut Reply) {
-        let (core, args) = (self.ctx.core, command.args());
-        let row = row_of(self.ctx.table, args);
+        let (core, sent) = (self.ctx.core, command.args());
+        let translated = core.renames.translate(sent);
+        let found = translated.args(sent).and_then(|args| Some((row_of(self.ctx.table, args)?, args)));
+        let row = found.map(|(row, _)| row);
         let mut key_buffers = std::mem::take(&mut self.key_buffers);
         self.ctx.session.resp = reply.resp();
         std::mem::swap(self.ctx.out, reply);
-        let outcome = match row {
-            Some(row) => {
+        let outcome = match found {
+            Some((row, args)) => {
                 key_buffers.find(self.ctx, row.spec, args, self.args);
                 self.attempt(row, args.with_keys(&key_buffers.keys), &key_buffers.keys)
             }
@@ -241,8 +243,9 @@ impl Host for Run<'_, '_> {
     }
 
     fn acl_check(&mut self, command: &lua::Command) -> Option<bool> {
-        row_of(self.ctx.table, command.args())
-            .map(|row| acl_check::may_run(self.ctx.session, row, command.args()))
+        let translated = self.ctx.core.renames.translate(command.args());
+        let args = translated.args(command.args())?;
+        row_of(self.ctx.table, args).map(|row| acl_check::may_run(self.ctx.session, row, args))
     }
 }
 
