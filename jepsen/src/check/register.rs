@@ -146,6 +146,14 @@ fn explain<'h>(
     // doubt.
     let may_be_lost = |call: &Call| window_of(ops[call.op], windows).is_some();
     let Some(missed) = others.max_by_key(|call| (may_be_lost(call), call.start)) else {
+        // The search has forgotten the writes before an earlier violation. Two servers that both take
+        // writes then show as reads that disagree.
+        let is_written =
+            |call: &Call| call.sets == read.expects && call.start <= read.end && call.end != OPEN;
+        if proof.len() > 1 && (read.expects == Some(0) || all.iter().any(is_written)) {
+            let text = format!("{saw} was read after another value, with no write in between.");
+            return Anomaly::stale(text, ops[read.op], &shown);
+        }
         let text = format!("{saw} was read, and no write that can have taken effect explains it.");
         return Anomaly::corruption("phantom", text, &shown);
     };

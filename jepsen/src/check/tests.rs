@@ -32,6 +32,14 @@ fn names(history: &History) -> Vec<&'static str> {
 }
 
 #[test]
+fn reads_from_two_servers_that_both_take_writes_are_stale_and_no_phantoms() {
+    let (write, read) = (|value| Action::Write { value }, |value| Action::Read { value: Some(value) });
+    let found = names(&in_turn([write(1), write(2), read(1), read(2), read(1)]));
+    assert_eq!(found, ["stale-read", "stale-read"]);
+    assert_eq!(names(&in_turn([write(1), write(2), read(1), read(2), read(3)])), ["stale-read", "phantom"]);
+}
+
+#[test]
 fn a_correct_store_has_no_anomaly_and_its_history_survives_a_file() {
     for (model, seed) in
         Model::value_variants().iter().flat_map(|model| (0..60).map(move |seed| (*model, seed)))

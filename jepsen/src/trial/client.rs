@@ -1,7 +1,9 @@
-//! The cluster client and the naive client. Neither resends a request, and both distinguish a request that
-//! had no effect from one that may have had one.
+//! The cluster client, the Sentinel client and the naive client. None resends a request, and all distinguish
+//! a request that had no effect from one that may have had one.
 
+use super::cluster::Cluster;
 use super::secure::{NodeConnection, TLS};
+use super::sentinel;
 use capstan_jepsen::cluster::is_refusal;
 use capstan_jepsen::connection::Options;
 use capstan_jepsen::resp::{Decoder, Value, encode_command};
@@ -65,8 +67,23 @@ pub(super) struct Client {
 }
 
 enum Kind {
-    Cluster { seeds: Vec<String>, connection: Option<ClusterConnection>, opened: BootInstant },
-    Naive { node: String, link: Option<Box<Link>> },
+    Cluster {
+        seeds: Vec<String>,
+        connection: Option<ClusterConnection>,
+        opened: BootInstant,
+    },
+    /// A client that asks a Sentinel for the primary whenever it connects. `node` is the last answer.
+    Sentinel {
+        sentinels: Vec<String>,
+        node: String,
+        link: Option<Box<Link>>,
+    },
+    /// A client that stays with `node`. If replicas serve reads, it connects only while `node` is a primary.
+    Naive {
+        node: String,
+        link: Option<Box<Link>>,
+        checks_role: bool,
+    },
 }
 
 /// A connection that stays open after a timeout, as in a multiplexing client. A node that resumes after being
@@ -80,18 +97,28 @@ struct Link {
 }
 
 impl Client {
-    pub(super) fn cluster(seeds: Vec<String>, options: Options) -> Self {
-        Self { options, kind: Kind::Cluster { seeds, connection: None, opened: BootInstant(0) } }
+    /// Returns a client that finds the primaries of `cluster` as an application's client does.
+    pub(super) fn following(cluster: &Cluster, options: Options) -> Self {
+        let kind = match cluster.is_plain() {
+            true => Kind::Sentinel { sentinels: cluster.sentinels.clone(), node: String::new(), link: None },
+            false => Kind::Cluster { seeds: cluster.nodes.clone(), connection: None, opened: BootInstant(0) },
+        };
+        Self { options, kind }
     }
 
-    pub(super) fn naive(node: String, options: Options) -> Self {
-        Self { options, kind: Kind::Naive { node, link: None } }
+    pub(super) fn naive(node: String, checks_role: bool, options: Options) -> Self {
+        Self { options, kind: Kind::Naive { node, link: None, checks_role } }
+    }
+
+    /// Whether this client only waits while it cannot connect, because its node is usually a replica.
+    pub(super) fn waits_for_promotion(&self) -> bool {
+        matches!(self.kind, Kind::Naive { checks_role: true, .. })
     }
 
     pub(super) fn node(&self) -> Option<&str> {
         match &self.kind {
             Kind::Cluster { .. } => None,
-            Kind::Naive { node, .. } => Some(node),
+            Kind::Sentinel { node, .. } | Kind::Naive { node, .. } => Some(node),
         }
     }
 
@@ -106,10 +133,18 @@ impl Client {
                     *connection = Some(connect_cluster(seeds, options).await.map_err(|why| why.to_string())?);
                     *opened = RealClock.boot();
                 }
-                Kind::Naive { node, link } if link.is_none() => {
+                Kind::Sentinel { sentinels, node, link } if link.is_none() => {
+                    sentinels.rotate_left(1);
+                    *node = sentinel::look_up(&sentinels[0], options).await?;
+                    *link = Some(Box::new(Link::open_to_primary(node, options).await?));
+                }
+                Kind::Naive { node, link, checks_role: true } if link.is_none() => {
+                    *link = Some(Box::new(Link::open_to_primary(node, options).await?));
+                }
+                Kind::Naive { node, link, .. } if link.is_none() => {
                     *link = Some(Box::new(Link::open(node, options).await.map_err(|why| why.to_string())?));
                 }
-                Kind::Cluster { .. } | Kind::Naive { .. } => {}
+                Kind::Cluster { .. } | Kind::Sentinel { .. } | Kind::Naive { .. } => {}
             }
             Ok(())
         };
@@ -136,6 +171,13 @@ impl Client {
                     }
                 });
                 reply
+            }
+            Kind::Sentinel { link, .. } => {
+                let reply = timeout(wait, link.as_mut().ok_or_else(closed)?.call(request)).await;
+                let is_refused =
+                    |reply: &Value| reply.error().is_some_and(|error| error.contains("READONLY"));
+                link.take_if(|_| !matches!(&reply, Ok(Ok(reply)) if !is_refused(reply)));
+                reply.map_or_else(|_| late(), |reply| reply.map_err(|why| Failure::Unknown(why.to_string())))
             }
             Kind::Naive { link, .. } => {
                 let reply = timeout(wait, link.as_mut().ok_or_else(closed)?.call(request)).await;
@@ -220,6 +262,15 @@ impl Link {
         Ok(Self { stream, decoder: Decoder::default(), owed: usize::from(!bytes.is_empty()), unanswered: 0 })
     }
 
+    /// Connects, and fails unless ROLE says that `node` is a primary. The server must close the connection
+    /// before it serves the reads of a replica.
+    async fn open_to_primary(node: &str, options: &Options) -> Result<Self, String> {
+        let mut link = Self::open(node, options).await.map_err(|why| why.to_string())?;
+        let reply = link.call(&Request::One(vec!["ROLE".to_owned()])).await.map_err(|why| why.to_string())?;
+        let role = reply.items().and_then(|items| items.first()?.text());
+        if role.as_deref() == Some("master") { Ok(link) } else { Err(format!("{node} is no primary")) }
+    }
+
     /// The reply to the request's last command.
     async fn call(&mut self, request: &Request) -> io::Result<Value> {
         let mut bytes = Vec::new();
@@ -248,7 +299,9 @@ impl Link {
                 }
                 Some(reply) => {
                     self.owed -= 1;
-                    redirect = reply.error().is_some_and(|error| error.starts_with("MOVED")).then_some(reply);
+                    let is_redirect =
+                        |error: String| error.starts_with("MOVED") || error.starts_with("READONLY");
+                    redirect = reply.error().is_some_and(is_redirect).then_some(reply);
                 }
                 None if self.stream.read_buf(self.decoder.buffer()).await? == 0 => {
                     return Err(io::Error::other("the server closed the connection"));
@@ -277,7 +330,7 @@ mod tests {
     async fn the_naive_client_does_not_take_a_late_reply_for_that_of_its_next_request() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let options = Options { reply_timeout: Duration::from_millis(20), ..Options::default() };
-        let mut client = Client::naive(listener.local_addr().unwrap().to_string(), options);
+        let mut client = Client::naive(listener.local_addr().unwrap().to_string(), false, options);
         let request = Request::One(vec!["INCR".into(), "k".into()]);
         while client.connect().await.is_err() {}
         assert!(matches!(client.call("k", &request).await, Err(Failure::Unknown(_))));

@@ -101,6 +101,8 @@ pub(super) struct Owner {
 pub(super) struct Cluster {
     /// The client addresses of the data nodes.
     pub(super) nodes: Vec<String>,
+    /// The addresses of the Sentinels. Empty unless the nodes have no cluster support.
+    pub(super) sentinels: Vec<String>,
     pub(super) options: Options,
     /// Set only for a Capstan cluster that this run started.
     pub(super) admin: Option<Admin>,
@@ -146,8 +148,20 @@ impl Cluster {
         }
     }
 
+    pub(super) fn is_plain(&self) -> bool {
+        !self.sentinels.is_empty()
+    }
+
     /// The nodes, if all agree on them, all serve, and every replica is in sync.
     pub(super) async fn health(&self) -> Result<Vec<Node>, String> {
+        let nodes = if self.is_plain() { self.plain_health().await? } else { self.sharded_health().await? };
+        if let Some(admin) = &self.admin {
+            admin.run(&["status", "--check"]).await?;
+        }
+        Ok(nodes)
+    }
+
+    async fn sharded_health(&self) -> Result<Vec<Node>, String> {
         let (mut agreed, mut replicas) = (None, 0);
         for node in &self.nodes {
             let [view, info, state] = self.condition(node).await?;
@@ -165,9 +179,6 @@ impl Cluster {
         }
         if replicas + self.shards != self.nodes.len() {
             return Err(format!("only {replicas} replicas are in sync"));
-        }
-        if let Some(admin) = &self.admin {
-            admin.run(&["status", "--check"]).await?;
         }
         agreed.ok_or_else(|| "there is no node".to_owned())
     }
@@ -206,7 +217,9 @@ impl Cluster {
 
     pub(super) async fn failover(&self, owner: &Owner) -> Result<String, String> {
         let replica = &owner.replicas.first().ok_or("the shard has no replica")?.address;
-        if let Some(admin) = &self.admin {
+        if self.is_plain() {
+            self.request_failover(&owner.primary.address).await?;
+        } else if let Some(admin) = &self.admin {
             admin.run(&["failover", &Self::shard_number(admin, owner.slot).await?]).await?;
         } else {
             self.call(replica, &["CLUSTER", "FAILOVER"]).await?;

@@ -19,6 +19,8 @@ const REPLICATION_LAG: u64 = SECOND;
 const FSYNC_LAG: u64 = 2 * SECOND;
 /// A failover is attributed to a fault for this long after the fault, and the wait for a silent primary, end.
 const ATTRIBUTION_WINDOW: u64 = 5 * SECOND;
+/// Sentinel demotes a former primary when it has reported that role for 8 s, and asks for it every 10 s.
+const SENTINEL_DEMOTION_DELAY: u64 = 20 * SECOND;
 
 /// Number of cluster state versions that are fetched concurrently.
 const VERSIONS_AT_ONCE: usize = 3;
@@ -46,10 +48,12 @@ pub(super) fn all_slots(start: u64, end: u64, why: String) -> Window {
     Window { start, end, slots: vec![(0, SLOTS - 1)], why, unacknowledged_only: false }
 }
 
-/// Redis promises nothing around any fault, and to lose nothing by a planned change.
+/// Redis promises nothing around any fault. Redis Cluster promises to lose nothing by a planned change, and
+/// Sentinel does not.
 pub(super) fn of_redis(flags: &Flags, hosts: &[Host], history: &mut History) {
-    for fault in history.faults.iter().filter(|fault| !fault.planned) {
-        let end = fault.end + flags.node_timeout_ms() * MILLISECOND + ATTRIBUTION_WINDOW;
+    let aftermath = if flags.plain { SENTINEL_DEMOTION_DELAY } else { ATTRIBUTION_WINDOW };
+    for fault in history.faults.iter().filter(|fault| flags.plain || !fault.planned) {
+        let end = fault.end + flags.node_timeout_ms() * MILLISECOND + aftermath;
         history.windows.push(all_slots(
             fault.start.saturating_sub(FSYNC_LAG),
             end,
@@ -57,7 +61,8 @@ pub(super) fn of_redis(flags: &Flags, hosts: &[Host], history: &mut History) {
         ));
     }
     let logs = hosts.iter().filter_map(|host| fs::read_to_string(host.dir.join("log")).ok());
-    history.run.failovers = logs.map(|log| log.matches("Failover election won").count()).sum();
+    let promotion = if flags.plain { "+promoted-slave" } else { "Failover election won" };
+    history.run.failovers = logs.map(|log| log.matches(promotion).count()).sum();
 }
 
 /// The index of the newest event.

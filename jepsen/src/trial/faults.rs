@@ -75,6 +75,7 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Capabilities {
     pub(crate) is_capstan: bool,
+    pub(crate) is_plain: bool,
     pub(crate) has_namespaces: bool,
     /// Whether the binary is a debug build of Capstan, which supports disk fault injection.
     pub(crate) has_disk_faults: bool,
@@ -134,6 +135,10 @@ impl Kind {
             (
                 self == Self::DiskFull && !means.has_disk_faults && !means.has_namespaces,
                 "it needs namespaces or a debug build of Capstan",
+            ),
+            (
+                self == Self::Membership && means.is_plain && !means.is_capstan,
+                "Sentinel has no way to remove a replica",
             ),
             (self == Self::CutMove && !means.is_capstan, "the target cannot resume a slot move"),
             (

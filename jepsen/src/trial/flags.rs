@@ -2,8 +2,8 @@
 
 use super::faults::Choice;
 use super::workload::Workload;
-use crate::history::Promise;
-use clap::value_parser;
+use crate::history::{Promise, name_of};
+use clap::{ValueEnum, value_parser};
 use std::path::PathBuf;
 
 /// A history is kept in memory, so the rate times the duration may not exceed this.
@@ -32,7 +32,7 @@ pub(crate) enum Hosts {
 pub(crate) enum Clients {
     /// One third cluster clients, two thirds naive ones
     Both,
-    /// The cluster client of the `redis` crate
+    /// The cluster client of the `redis` crate; with --plain, a client that asks Sentinel
     Cluster,
     /// A client that stays with one node and follows no redirect
     Naive,
@@ -43,6 +43,10 @@ pub(crate) struct Flags {
     /// The kind of cluster to start
     #[arg(long, value_enum, default_value_t = Product::Capstan)]
     pub(crate) target: Product,
+    /// Start one primary with replicas and without cluster support: a plain group of Capstan, or Redis or
+    /// Valkey with three Sentinels
+    #[arg(long, conflicts_with_all = ["nodes", "shards"])]
+    pub(crate) plain: bool,
     /// The server program [default: capstan beside this program, else capstan, redis-server or valkey-server
     /// on the PATH]
     #[arg(long, value_name = "FILE")]
@@ -75,16 +79,16 @@ pub(crate) struct Flags {
     /// Where the servers run
     #[arg(long, value_enum, default_value_t = Hosts::Auto)]
     pub(crate) hosts: Hosts,
-    /// On loopback, the first of two ports per server; ports 10000 higher are used too [default: free ones]
+    /// On loopback, the first of two ports per server, or three with --plain; ports 10000 higher are used too [default: free ones]
     #[arg(long, value_parser = value_parser!(u16).range(1024..55_000))]
     pub(crate) port: Option<u16>,
     /// Number of shards
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=16))]
-    pub(crate) shards: u8,
+    shards: u8,
     /// Replicas per shard [default: 2 in the first shard, 1 in the others]
     #[arg(long, value_parser = value_parser!(u8).range(1..=4))]
     replicas: Option<u8>,
-    /// cluster-node-timeout of the cluster [default: Capstan's own from feature level 7 on, else 2000]
+    /// cluster-node-timeout of the cluster, or Sentinel's down-after-milliseconds [default: Capstan's own from feature level 7 on, else 2000]
     #[arg(long, value_name = "MILLISECONDS", value_parser = value_parser!(u64).range(500..=60_000))]
     pub(crate) node_timeout: Option<u64>,
     /// A cluster-wide setting; may be repeated
@@ -96,9 +100,9 @@ pub(crate) struct Flags {
     /// An environment variable of each server; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     pub(crate) env: Vec<(String, String)>,
-    /// The workloads, which run side by side [default: all]
+    /// The workloads, which run side by side [default: all that the target can run]
     #[arg(long, value_enum, value_delimiter = ',')]
-    pub(crate) workloads: Vec<Workload>,
+    workloads: Vec<Workload>,
     /// Faults and planned changes by name, or all, planned or none; `capstan-jepsen faults` lists them
     #[arg(long, value_delimiter = ',', default_value = "all", value_parser = Choice::parse)]
     pub(crate) faults: Vec<Choice>,
@@ -152,10 +156,25 @@ impl Flags {
                 "--rate times --seconds exceeds {OPERATIONS_MAX} operations; lower one, or use `soak`"
             ));
         }
-        if self.target != Product::Capstan && self.shards < 3 {
+        if self.target != Product::Capstan && !self.plain && self.shards < 3 {
             return Err("a Redis Cluster needs three shards to fail over; raise --shards".to_owned());
         }
-        Ok(())
+        match self.workloads.iter().find(|workload| workload.needs_databases() && !self.plain) {
+            Some(workload) => {
+                Err(format!("the workload {} uses several databases; add --plain", name_of(workload)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn shards(&self) -> u8 {
+        if self.plain { 1 } else { self.shards }
+    }
+
+    /// The chosen workloads, or all that the target can run.
+    pub(crate) fn workloads(&self) -> Vec<Workload> {
+        let chosen = if self.workloads.is_empty() { Workload::value_variants() } else { &self.workloads };
+        chosen.iter().copied().filter(|workload| self.plain || !workload.needs_databases()).collect()
     }
 
     /// The replicas that every shard has, and how many more the first one has.

@@ -2,12 +2,12 @@
 
 use super::client::{Client, Failure, Request};
 use super::flags::{Clients, Flags};
+use super::moves;
 use super::workload::{self, Answer, Workload};
 use super::{Stopwatch, cluster::Cluster};
 use crate::history::{Action, Op, Outcome, SECOND, name_of};
 use crate::synthetic;
 use capstan_proto::env::{Random, RealRandom};
-use clap::ValueEnum;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
@@ -33,7 +33,9 @@ type Keys = BTreeSet<(Workload, String)>;
 struct Shared {
     stopwatch: Stopwatch,
     prefix: String,
-    tags: Vec<(String, u16)>,
+    /// The parts of the keys that decide their slots. Without cluster support they have no braces, so that
+    /// the keys of one operation lie in different slots.
+    tags: Vec<String>,
     workloads: Vec<Workload>,
     key_lifetime: u64,
     /// The mean time between two operations of a client, in nanoseconds.
@@ -57,15 +59,16 @@ pub(super) struct Recorded {
 
 impl Load {
     pub(super) fn start(flags: &Flags, cluster: &Cluster, seed: u64, stopwatch: Stopwatch) -> Self {
-        let workloads =
-            if flags.workloads.is_empty() { Workload::value_variants() } else { &flags.workloads };
+        let workloads = flags.workloads();
+        let tag =
+            |(tag, _): &(String, u16)| if cluster.is_plain() { tag.clone() } else { format!("{{{tag}}}") };
         let keys = (cluster.tags.len() * workloads.len()) as u64;
         let shared = Arc::new(Shared {
             stopwatch,
             // Not from the seed: a repeated run must not meet the keys of an earlier one.
             prefix: format!("{}:{:012x}:", flags.prefix, RealRandom.u64() >> 16),
-            tags: cluster.tags.clone(),
-            workloads: workloads.to_vec(),
+            tags: cluster.tags.iter().map(tag).collect(),
+            workloads,
             key_lifetime: (OPERATIONS_PER_KEY * keys * SECOND / flags.rate).min(10 * SECOND),
             interval: u64::from(flags.clients) * SECOND / flags.rate,
             next_value: AtomicI64::new(1),
@@ -81,8 +84,8 @@ impl Load {
             let is_naive =
                 flags.client == Clients::Naive || flags.client == Clients::Both && !process.is_multiple_of(3);
             let client = match is_naive.then(|| nodes.next()).flatten() {
-                Some(node) => Client::naive(node.clone(), options.clone()),
-                None => Client::cluster(cluster.nodes.clone(), options.clone()),
+                Some(node) => Client::naive(node.clone(), cluster.is_plain(), options.clone()),
+                None => Client::following(cluster, options.clone()),
             };
             clients.spawn(work(client, process, SmallRng::seed_from_u64(rng.r#gen()), Arc::clone(&shared)));
         }
@@ -117,6 +120,9 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
         due = now + rng.gen_range(0..=2 * shared.interval);
         if client.connect().await.is_err() {
             sleep(RETRY_PAUSE).await;
+            if client.waits_for_promotion() {
+                continue;
+            }
         }
         let Some(tag) =
             (0..shared.tags.len()).filter(|tag| !has_moved[*tag] || avoid_until <= now).choose(&mut rng)
@@ -125,9 +131,9 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
         };
         let workload = shared.workloads[rng.gen_range(0..shared.workloads.len())];
         let key = format!(
-            "{}{{{}}}:{}:{}",
+            "{}{}:{}:{}",
             shared.prefix,
-            shared.tags[tag].0,
+            shared.tags[tag],
             name_of(&workload),
             now / shared.key_lifetime
         );
@@ -148,6 +154,10 @@ async fn work(mut client: Client, process: u32, mut rng: SmallRng, shared: Arc<S
             Some("MOVED") => avoid_until = op.end + MOVED_PAUSE_INTERVALS * shared.interval,
             Some("NOGROUP") => drop(client.call(&key, &workload::create_group(&key)).await),
             _ => {}
+        }
+        if workload == Workload::ListMove && op.is_ok() {
+            // The queue is the same whether or not the move happens.
+            let _ = client.call(&key, &moves::random_move(&key, &mut rng)).await;
         }
         if matches!(op.action, Action::Remove { .. } | Action::Ack { .. }) {
             memory.remove(&key);
@@ -177,9 +187,9 @@ fn learned(op: &Op) -> Option<i64> {
 /// Sends a request, and fills in the operation's times, outcome and result. Also returns the id of a
 /// delivered entry.
 async fn perform(client: &mut Client, mut op: Op, request: &Request, stopwatch: Stopwatch) -> (Op, String) {
-    op.node = client.node().map(str::to_owned);
     op.start = stopwatch.now();
     let reply = client.call(&op.key, request).await;
+    op.node = client.node().map(str::to_owned);
     op.end = stopwatch.now();
     let mut entry = String::new();
     (op.outcome, op.error) = match reply {
@@ -204,7 +214,7 @@ async fn perform(client: &mut Client, mut op: Op, request: &Request, stopwatch: 
 impl Recorded {
     /// Reads every key that was used.
     pub(super) async fn read_all(&mut self, cluster: &Cluster, process: u32) -> Result<(), String> {
-        let mut client = Client::cluster(cluster.nodes.clone(), cluster.options.clone());
+        let mut client = Client::following(cluster, cluster.options.clone());
         for (workload, key) in &self.keys {
             let deadline = self.stopwatch.now() + FINAL_READ_TIMEOUT;
             loop {

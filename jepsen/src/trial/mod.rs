@@ -7,9 +7,11 @@ mod evidence;
 pub(crate) mod faults;
 pub(crate) mod flags;
 mod load;
+mod moves;
 mod nemesis;
 pub(crate) mod redis_cluster;
 mod secure;
+mod sentinel;
 mod sequences;
 mod site;
 mod target;
@@ -135,7 +137,9 @@ async fn with_own_cluster(
     let (kinds, unavailable) = faults::select(&flags.faults, means)?;
     let place = if means.has_namespaces { "in namespaces" } else { "on loopback behind a proxy" };
     history.run.target = target::version(&cluster).await?;
-    history.run.hosts = format!("{} shards on {} data nodes, {place}", cluster.shards, cluster.nodes.len());
+    let shape =
+        if flags.plain { "a group with Sentinel".to_owned() } else { format!("{} shards", cluster.shards) };
+    history.run.hosts = format!("{shape} on {} data nodes, {place}", cluster.nodes.len());
     history.run.unavailable = unavailable;
     let first_event = match &cluster.admin {
         Some(admin) => evidence::newest_event(admin).await?,

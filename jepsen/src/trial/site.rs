@@ -28,6 +28,8 @@ pub(super) struct Host {
     /// The port that the server listens on. Others connect to `port`.
     pub(super) listen_port: u16,
     pub(super) port: u16,
+    /// The Sentinel port of a node of Capstan, or 0 if it has none. Only clients use it, so it has no proxy.
+    pub(super) sentinel_port: u16,
     /// The directory with the host's log, its serving trace and its `data` directory.
     pub(super) dir: PathBuf,
     pub(super) arguments: Vec<String>,
@@ -44,6 +46,7 @@ impl Host {
             ip,
             listen_port: listens,
             port,
+            sentinel_port: 0,
             dir,
             arguments: Vec::new(),
             env: Vec::new(),
@@ -124,12 +127,13 @@ fn free_ports(wanted: Option<u16>, count: u16) -> io::Result<u16> {
 }
 
 impl Site {
-    /// Hosts with these names, none of them running. They are namespaces if this process is inside a bed.
+    /// Hosts with these names, none of them running. They are namespaces if this process is inside a bed. The
+    /// first `sentinel_ports` of them get a Sentinel port.
     pub(super) fn new(
         names: Vec<String>,
         program: PathBuf,
         dir: &Path,
-        port: Option<u16>,
+        (port, sentinel_ports): (Option<u16>, usize),
     ) -> io::Result<Self> {
         if !Path::new("/proc/thread-self/children").exists() {
             return Err(io::Error::other(
@@ -141,7 +145,9 @@ impl Site {
             None => Network::Namespaces(TestBed::new()?),
             Some(proxy) => Network::Loopback(Arc::clone(proxy)),
         };
-        let first = if hosts::is_isolated() { 7000 } else { free_ports(port, 2 * names.len() as u16)? };
+        let main_ports = 2 * names.len() as u16;
+        let first =
+            if hosts::is_isolated() { 7000 } else { free_ports(port, main_ports + sentinel_ports as u16)? };
         let mut all = Vec::new();
         for (at, name) in names.into_iter().enumerate() {
             let host = match &proxy {
@@ -155,7 +161,8 @@ impl Site {
                 }
             };
             fs::create_dir_all(host.data())?;
-            all.push(host);
+            let sentinel_port = if at < sentinel_ports { first + main_ports + at as u16 } else { 0 };
+            all.push(Host { sentinel_port, ..host });
         }
         Ok(Self { hosts: all, program, network, cuts: Vec::new(), shaped: None })
     }

@@ -3,6 +3,7 @@
 use super::cluster::{Admin, Cluster, eventually, parse_nodes};
 use super::faults::{Capabilities, Choice, Kind};
 use super::flags::{Flags, Product};
+use super::sentinel::{self, SENTINELS};
 use super::site::{self, BUS_OFFSET, Host, Site};
 use super::timing::Timing;
 use super::workload::{tags, words};
@@ -75,11 +76,12 @@ pub(super) fn means(flags: &Flags, program: &Path, dir: &Path) -> Capabilities {
         || site::run(std::process::Command::new("grep").args(["-qF", DISK_FAULTS]).arg(program)).is_ok();
     Capabilities {
         is_capstan,
+        is_plain: flags.plain,
         has_namespaces: hosts::is_isolated(),
         has_disk_faults: is_capstan && knows_disk_faults(),
         has_faketime: may_step_clock && !is_capstan && can_hide_files && runs_under_faketime(program),
         has_witnesses: is_capstan,
-        shards: flags.shards,
+        shards: flags.shards(),
         replicas_max: flags.replicas().0 + flags.replicas().1,
     }
 }
@@ -95,6 +97,7 @@ pub(super) async fn find(flags: &Flags) -> Result<Cluster, String> {
     let tls = flags.tls.then(|| Connector::new(&trust)).transpose().map_err(|why| why.to_string())?;
     let mut cluster = Cluster {
         nodes: Vec::new(),
+        sentinels: Vec::new(),
         options: Options { auth, tls, ..Options::default() },
         admin: None,
         shards: 0,
@@ -156,15 +159,23 @@ pub(super) fn start(
 ) -> io::Result<(Site, Cluster)> {
     let program = program(flags).map_err(io::Error::other)?;
     let (replicas, more) = flags.replicas();
-    let count = usize::from(flags.shards) * (replicas + 1) + more;
+    let shards = usize::from(flags.shards());
+    let count = shards * (replicas + 1) + more;
     let metas = (1..=META_SERVERS).filter(|_| means.is_capstan).map(|number| format!("meta-{number}"));
-    let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).collect();
-    let mut site = Site::new(names, program.clone(), dir, flags.port)?;
-    let (nodes, metas) = site.hosts.split_at_mut(count);
-    let shards = usize::from(flags.shards);
+    let sentinels = (1..=SENTINELS)
+        .filter(|_| flags.plain && !means.is_capstan)
+        .map(|number| format!("sentinel-{number}"));
+    let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).chain(sentinels).collect();
+    let sentinel_ports = if flags.plain && means.is_capstan { count } else { 0 };
+    let mut site = Site::new(names, program.clone(), dir, (flags.port, sentinel_ports))?;
+    let (nodes, others) = site.hosts.split_at_mut(count);
     let addresses = nodes.iter().map(Host::address).collect();
     let mut cluster = Cluster {
         nodes: addresses,
+        sentinels: nodes[..sentinel_ports]
+            .iter()
+            .map(|node| format!("{}:{}", node.ip, node.sentinel_port))
+            .collect(),
         options: Options::default(),
         admin: None,
         shards,
@@ -172,13 +183,15 @@ pub(super) fn start(
     };
     let mut shared = Vec::new();
     if means.is_capstan {
-        shared = prepare_meta_group(metas, dir)?;
+        shared = prepare_meta_group(others, dir)?;
         cluster.admin = Some(Admin { program, options: shared.clone() });
         // Beyond loopback a node needs a password.
         cluster.options.auth = means.has_namespaces.then(|| ("default".to_owned(), token()));
+    } else if flags.plain {
+        cluster.sentinels = prepare_sentinels(flags, nodes, others)?;
     }
     for node in nodes {
-        node.arguments = node_arguments(flags, node, &shared);
+        node.arguments.extend(node_arguments(flags, node, &shared));
         node.env.extend(
             cluster
                 .options
@@ -193,6 +206,18 @@ pub(super) fn start(
         site.start(at)?;
     }
     Ok((site, cluster))
+}
+
+/// Gives Redis or Valkey servers and their Sentinels configuration files, with the first node as the primary.
+/// Returns the addresses of the Sentinels.
+fn prepare_sentinels(flags: &Flags, nodes: &mut [Host], sentinels: &mut [Host]) -> io::Result<Vec<String>> {
+    for at in 0..nodes.len() {
+        nodes[at].arguments = vec![sentinel::prepare_node(&nodes[at], &nodes[0])?];
+    }
+    for host in &mut *sentinels {
+        host.arguments = sentinel::prepare_process(flags, host, &nodes[0])?;
+    }
+    Ok(sentinels.iter().map(Host::address).collect())
 }
 
 /// Writes the cluster secret and gives the meta servers their arguments. Returns the options that lead others
@@ -247,15 +272,23 @@ fn node_arguments(flags: &Flags, node: &Host, shared: &[String]) -> Vec<String> 
     if flags.target == Product::Capstan {
         arguments = [&["node".to_owned()], shared].concat();
         settings.push(("trace-serving", node.dir.join(TRACE_FILE).display().to_string()));
+        if flags.plain {
+            arguments.push("--plain".to_owned());
+            settings.push(("sentinel-port", node.sentinel_port.to_string()));
+        }
     } else {
         let fixed = [
-            ("cluster-enabled", "yes"),
+            ("cluster-enabled", if flags.plain { "no" } else { "yes" }),
             ("protected-mode", "no"),
             ("save", ""),
             ("repl-diskless-sync-delay", "0"),
         ];
         settings.extend(fixed.map(|(name, value)| (name, value.to_owned())));
         settings.push(("cluster-node-timeout", flags.node_timeout_ms().to_string()));
+        if flags.plain {
+            settings.push(("replica-announce-ip", node.ip.to_string()));
+            settings.push(("replica-announce-port", node.port.to_string()));
+        }
         // The default of 10 s exceeds the short node timeout, and replicas would think their data too old.
         settings.push(("repl-ping-replica-period", "1".to_owned()));
         given.extend(flags.setting.iter().cloned());
@@ -307,6 +340,8 @@ pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> R
     }
     let timing = match &cluster.admin {
         Some(admin) => form_capstan(flags, admin, cluster).await?,
+        // The configuration files have formed the group.
+        None if flags.plain => Timing::of_redis(flags),
         None => form_redis(cluster).await.map(|()| Timing::of_redis(flags))?,
     };
     eventually(async || cluster.health().await).await.map(|_| timing)
@@ -315,10 +350,9 @@ pub(super) async fn form(flags: &Flags, site: &mut Site, cluster: &Cluster) -> R
 async fn form_capstan(flags: &Flags, admin: &Admin, cluster: &Cluster) -> Result<Timing, String> {
     let replicas = flags.replicas().0.to_string();
     let (even, more) = cluster.nodes.split_at(cluster.nodes.len() - flags.replicas().1);
-    let create: Vec<&str> = ["create", "--yes", "--replicas", &replicas]
-        .into_iter()
-        .chain(even.iter().map(String::as_str))
-        .collect();
+    let shape = if flags.plain { vec!["--plain"] } else { vec!["--replicas", &replicas] };
+    let create: Vec<&str> =
+        ["create", "--yes"].into_iter().chain(shape).chain(even.iter().map(String::as_str)).collect();
     eventually(async || admin.run(&create).await).await?;
     for node in more {
         eventually(async || admin.run(&["add-node", node, "--shard", "1"]).await).await?;

@@ -1,6 +1,7 @@
 //! The workloads: builds the commands for each action, and parses the result from each reply. Pure.
 
 use super::client::Request;
+use super::moves;
 use crate::history::{Action, Model, Step};
 use capstan_jepsen::resp::Value;
 use capstan_proto::slot::{SLOTS, Slot};
@@ -20,7 +21,7 @@ const TRANSACTION: &str = "local out = {} for i, key in ipairs(KEYS) do \
 pub(crate) enum Workload {
     /// GET, SET, and compare-and-set by script
     Register,
-    /// RPUSH and LRANGE on three lists of one slot, between MULTI and EXEC
+    /// RPUSH and LRANGE on three lists between MULTI and EXEC; only with --plain are they in different slots
     AppendMulti,
     /// Like append-multi, but in a script
     AppendScript,
@@ -32,18 +33,26 @@ pub(crate) enum Workload {
     Queue,
     /// XADD, XREADGROUP and XACK
     Stream,
+    /// Like append-multi, with each list in another database; needs --plain
+    AppendDatabases,
+    /// A queue whose elements cross slots and databases by LMOVE, BLMOVE, MOVE and scripts; needs --plain
+    ListMove,
 }
 
 impl Workload {
     pub(super) fn model(self) -> Model {
         match self {
             Self::Register => Model::Register,
-            Self::AppendMulti | Self::AppendScript => Model::Append,
+            Self::AppendMulti | Self::AppendScript | Self::AppendDatabases => Model::Append,
             Self::Set => Model::Set,
             Self::Counter => Model::Counter,
-            Self::Queue => Model::Queue,
+            Self::Queue | Self::ListMove => Model::Queue,
             Self::Stream => Model::Stream,
         }
+    }
+
+    pub(super) fn needs_databases(self) -> bool {
+        matches!(self, Self::AppendDatabases | Self::ListMove)
     }
 
     /// The keys in the store for a key of the history.
@@ -81,21 +90,9 @@ pub(super) fn request(workload: Workload, key: &str, action: &Action, entry: &st
             let from = from.map(|from| from.to_string()).unwrap_or_default();
             words(&["EVAL", COMPARE_AND_SET, "1", key, &from, &to.to_string()])
         }
-        Action::Txn { steps } => {
-            let steps = steps.iter().map(|step| match step {
-                Step::Append(list, value) => (format!("{key}:{list}"), value.to_string()),
-                Step::Read(list, _) => (format!("{key}:{list}"), String::new()),
-            });
-            if workload == Workload::AppendMulti {
-                let command = |(list, value): (String, String)| match value.is_empty() {
-                    true => words(&["LRANGE", &list, "0", "-1"]),
-                    false => words(&["RPUSH", &list, &value]),
-                };
-                return Request::Transaction(steps.map(command).collect());
-            }
-            let (lists, values): (Vec<_>, Vec<_>) = steps.unzip();
-            [words(&["EVAL", TRANSACTION, &lists.len().to_string()]), lists, values].concat()
-        }
+        Action::Txn { steps } => return transaction(workload, key, steps),
+        Action::Pop { .. } if workload == Workload::ListMove => moves::pop(key),
+        Action::Rest { .. } if workload == Workload::ListMove => moves::read(key),
         Action::Add { value } => words(&["SADD", key, &value.to_string()]),
         Action::Remove { value } => words(&["SREM", key, &value.to_string()]),
         Action::Members { .. } => words(&["SMEMBERS", key]),
@@ -117,6 +114,29 @@ pub(super) fn request(workload: Workload, key: &str, action: &Action, entry: &st
             ]);
         }
     })
+}
+
+fn transaction(workload: Workload, key: &str, steps: &[Step]) -> Request {
+    let steps = steps.iter().map(|step| match step {
+        Step::Append(list, value) => (*list, value.to_string()),
+        Step::Read(list, _) => (*list, String::new()),
+    });
+    let name = |list: u32| format!("{key}:{list}");
+    let command = |(list, value): (u32, String)| match value.is_empty() {
+        true => words(&["LRANGE", &name(list), "0", "-1"]),
+        false => words(&["RPUSH", &name(list), &value]),
+    };
+    let select = |database: u32| words(&["SELECT", &database.to_string()]);
+    if workload == Workload::AppendScript {
+        let (lists, values): (Vec<_>, Vec<_>) = steps.map(|(list, value)| (name(list), value)).unzip();
+        Request::One([words(&["EVAL", TRANSACTION, &lists.len().to_string()]), lists, values].concat())
+    } else if workload == Workload::AppendDatabases {
+        Request::Transaction(
+            steps.flat_map(|step| [select(step.0), command(step)]).chain([select(0)]).collect(),
+        )
+    } else {
+        Request::Transaction(steps.map(command).collect())
+    }
 }
 
 /// Information in a reply besides the action's result.
@@ -147,7 +167,9 @@ pub(super) fn interpret(action: &mut Action, reply: &Value) -> Option<Answer> {
         Action::Remove { .. } | Action::Ack { .. } => {}
         Action::Members { values } | Action::Rest { values } => *values = numbers(reply)?,
         Action::Txn { steps } => {
-            let replies = reply.items().filter(|replies| replies.len() == steps.len())?;
+            // OK is the reply to SELECT.
+            let replies = Vec::from_iter(reply.items()?.iter().filter(|reply| !reply.is_ok()));
+            (replies.len() == steps.len()).then_some(())?;
             for (step, reply) in steps.iter_mut().zip(replies) {
                 match step {
                     Step::Append(..) => reply.integer().map(drop)?,
