@@ -2,49 +2,56 @@
 //!
 //! As in Redis, a node starts even if the file cannot be written.
 
-use std::io;
+use std::fs::{File, TryLockError};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// A pid file that this process has written. It is removed on drop.
-pub(crate) struct PidFile(PathBuf);
+pub(crate) struct PidFile {
+    path: PathBuf,
+    /// The open file, whose lock shows another Capstan that this one still runs.
+    _locked: File,
+}
 
 impl PidFile {
     /// Writes this process' id to `path`, or logs why it does not.
     pub(crate) fn create(path: PathBuf) -> Option<Self> {
-        let written = match read_pid(&path).filter(|pid| is_another_server(*pid)) {
-            // The file belongs to a Redis that runs from the same redis.conf, or this node was started twice.
-            Some(pid) => Err(io::Error::other(format!("it names another running server, process {pid}"))),
-            None => std::fs::write(&path, format!("{}\n", std::process::id())),
-        };
-        if let Err(error) = &written {
-            tracing::warn!("pidfile {} is not written: {error}", path.display());
-        }
-        written.ok().map(|()| Self(path))
+        let written = write(&path)
+            .inspect_err(|error| tracing::warn!("pidfile {} is not written: {error}", path.display()));
+        written.ok().map(|file| Self { path, _locked: file })
     }
 }
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        if read_pid(&self.0) == Some(std::process::id()) {
+        if read_pid(&self.path) == Some(std::process::id()) {
             // If this fails, the next start overwrites the file.
-            let _ = std::fs::remove_file(&self.0);
+            let _ = std::fs::remove_file(&self.path);
         }
     }
+}
+
+fn write(path: &Path) -> io::Result<File> {
+    let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
+    // This node may have been started twice, or beside a Redis that runs from the same redis.conf.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+        || read_pid(path).is_some_and(is_running_redis)
+    {
+        return Err(io::Error::other("it names another running server"));
+    }
+    file.set_len(0)?;
+    file.write_all(format!("{}\n", std::process::id()).as_bytes())?;
+    Ok(file)
 }
 
 fn read_pid(path: &Path) -> Option<u32> {
     path.is_file().then(|| std::fs::read_to_string(path).ok()?.trim().parse().ok())?
 }
 
-/// Returns whether `pid` is another running Capstan, Redis or Valkey. After a crash the file may name an id
-/// that an unrelated process, or a thread of this one, has got since.
-fn is_another_server(pid: u32) -> bool {
+/// Returns whether `pid` is a running Redis or Valkey. These do not lock their pid files.
+fn is_running_redis(pid: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let field =
         |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
-    let is_server = ["capstan", "redis", "valkey"].iter().any(|name| field("Name:").starts_with(name));
-    is_server
-        && !field("State:").starts_with('Z')
-        && field("Tgid:") == pid.to_string()
-        && pid != std::process::id()
+    ["redis-server", "valkey-server"].contains(&field("Name:")) && !field("State:").starts_with('Z')
 }

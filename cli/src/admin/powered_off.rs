@@ -109,6 +109,11 @@ fn objection(
     if on_peer_port.is_none() && myid.as_ref().is_err_and(NodeError::is_from_plain_node) {
         return Some("may not be powered off: a plain node answers on its client port. Stop it first");
     }
+    if on_peer_port.is_none() && myid.as_ref().is_err_and(NodeError::is_unknown_command) {
+        return Some(
+            "may not be powered off: a server without the command CLUSTER answers there. Stop it first",
+        );
+    }
     (on_peer_port.is_none() && matches!(myid, Err(NodeError::Password { .. }))).then_some(
         "may not be powered off: a server answers there, and needs a password to say which node it is. Stop \
          it, or set CAPSTAN_REQUIREPASS",
@@ -131,7 +136,11 @@ mod tests {
         assert!(refuses(None, locked()));
         assert!(!refuses(Some(REPLICA), locked()), "another node has taken over the address");
         assert!(!refuses(None, Ok(REPLICA.to_string())));
-        let why = "ERR This instance has cluster support disabled".to_owned();
-        assert!(refuses(None, Err(NodeError::Failed { at: String::new(), why })));
+        for why in ["ERR This instance has cluster support disabled", "ERR unknown command 'CLUSTER'"] {
+            assert!(
+                refuses(None, Err(NodeError::Failed { at: String::new(), why: why.to_owned() })),
+                "{why}"
+            );
+        }
     }
 }

@@ -61,7 +61,8 @@ fn flags(command: &Command, given: &ArgMatches, entries: &[Entry]) -> Result<Vec
         }
         let source = given.value_source(arg.get_id().as_str());
         let is_variable = setting(arg).is_some_and(|row| std::env::var_os(row.variable()).is_some());
-        if !is_variable && source.is_none_or(|source| source == ValueSource::DefaultValue) {
+        let is_overridden = is_variable || source.is_some_and(|source| source != ValueSource::DefaultValue);
+        if !is_overridden || setting(arg).is_some_and(rows::Row::adds_up_over_sources) {
             added.push((arg, word));
         }
     }

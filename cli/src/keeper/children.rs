@@ -11,6 +11,7 @@
 use super::process::{self, Process};
 use crate::output::{self, Code};
 use crate::{notify, servers};
+use capstan_node::config::Key;
 use capstan_proto::env::Env;
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::RefCell;
@@ -285,12 +286,23 @@ async fn read_reports(said: Option<pipe::Receiver>, port: u16, mut programs: u64
     }
 }
 
+/// The settings that name a file of one node. The children do not inherit their variables.
+const UNSHARED_FILES: [Key; 3] = [Key::Logfile, Key::Pidfile, Key::Unixsocket];
+
+/// Returns the value of the environment variable `name` that the children inherit.
+pub(crate) fn inherited_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|_| UNSHARED_FILES.iter().all(|key| key.row().variable() != name))
+}
+
 fn spawn(server: &Server) -> io::Result<Process> {
     let log = std::fs::OpenOptions::new().create(true).append(true).open(&server.log)?;
     let die_with = format!("--die-with={}", std::process::id());
     let variables = server.variables.iter().cloned();
     let mut command = Command::new(servers::program());
     command.env_remove(notify::SOCKET).envs(variables);
+    for key in UNSHARED_FILES {
+        command.env_remove(key.row().variable());
+    }
     Process::start(command.args(&server.args).arg(die_with).stderr(log))
 }
 

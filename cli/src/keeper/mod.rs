@@ -9,7 +9,7 @@ mod metrics;
 mod process;
 pub(crate) mod ready;
 
-pub(crate) use children::{Kind, Server};
+pub(crate) use children::{Kind, Server, inherited_variable};
 pub(crate) use metrics::MetricsPorts;
 
 use crate::notify;

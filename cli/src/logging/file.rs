@@ -7,7 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The setting `logfile`, if it is not empty.
@@ -18,15 +18,18 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Sends all further lines to `path`. While the file cannot be opened, they go where they went before.
-pub(super) fn switch_to(path: PathBuf, is_announced: bool) {
+pub(super) fn switch_to(path: PathBuf, logs_the_switch: bool) {
     match open(&path) {
-        Ok(_) if is_announced => tracing::info!(logfile = %path.display(), "the log continues in a file"),
-        Err(error) if is_announced => tracing::warn!(
+        Ok(_) if logs_the_switch => tracing::info!(logfile = %path.display(), "the log continues in a file"),
+        Err(error) if logs_the_switch => tracing::warn!(
             "logfile {} cannot be opened, so the log goes to standard error: {error}",
             path.display()
         ),
         Ok(_) | Err(_) => {}
     }
+    // SIGHUP must not stop the process before `reopen_on_hangup` has a runtime. This fails only for a signal
+    // that cannot be handled.
+    let _ = signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default());
     super::flush();
     let _ = PATH.set(path);
 }

@@ -15,7 +15,7 @@ use crate::admin::plan::Step;
 use crate::admin::view::View;
 use crate::args::keepers::SENTINEL_OFFSET;
 use crate::args::{Host, MachineArgs, Settings, TlsArgs};
-use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, ready};
+use crate::keeper::{Extent, Keeper, Kind, MetricsPorts, Server, inherited_variable, ready};
 use crate::output::{self, Ended};
 use crate::secret;
 use capstan_node::config::{self, Key, load, rows};
@@ -130,7 +130,14 @@ impl Machine {
         settings.push(("meta".to_owned(), layout.meta_addresses().join(",")));
         let with_dir = settings.iter().cloned().chain([("dir".to_owned(), args.dir.display().to_string())]);
         let with_dir = with_dir.chain([("port".to_owned(), "0".to_owned())]);
-        let config = load::load(None, |name| std::env::var(name).ok(), with_dir).map_err(Ended::usage)?;
+        let config = load::load(None, inherited_variable, with_dir).map_err(Ended::usage)?;
+        capstan_node::server::check_settings(&config).map_err(Ended::usage)?;
+        for (name, value) in &mut settings {
+            // The nodes get such a setting in its variable, which must keep the inherited entries.
+            if let Some(row) = rows::find(name).filter(|row| row.adds_up_over_sources()) {
+                *value = config.shown(row.key);
+            }
+        }
         if config.is_plain() != layout.is_plain {
             return Err(Ended::usage("cluster-enabled no cannot be set here: use --plain, on every machine"));
         }

@@ -335,13 +335,19 @@ fn the_flags_of_meta_and_machine_are_the_keys_of_their_files() {
     let port = free_ports(&[0, 1, 50, 10_000, 10_001]).expect("ports");
     let text = format!(
         "machines = ['127.0.0.1', '127.0.0.2', '127.0.0.3']\nbind = '127.0.0.1'\nport = {port}\n\
-         timeout = 11\nmaxclients = 11\ntcp_keepalive = 11\n"
+         timeout = 11\nmaxclients = 11\ntcp_keepalive = 11\nrename-command = ['FLUSHALL \"\"']\n"
     );
     let dir = Dir::with("machine.toml", &text);
-    let mut machine = dir.run("machine --config machine.toml --timeout 22", &[("CAPSTAN_MAXCLIENTS", "33")]);
+    let variables =
+        [("CAPSTAN_MAXCLIENTS", "33"), ("CAPSTAN_RENAME_COMMAND", "KEYS"), ("CAPSTAN_UNIXSOCKET", "s")];
+    let mut machine = dir.run("machine --config machine.toml --timeout 22 --rename-command TIME", &variables);
     until("a node listens", || std::net::TcpStream::connect(local(port)).is_ok());
     for (name, value) in [("tcp-keepalive", 11), ("timeout", 22), ("maxclients", 33)] {
         assert_eq!(ask(port, &format!("CONFIG GET {name}")), format!("*2 {name} {value}"));
     }
+    for removed in ["FLUSHALL", "KEYS *", "TIME"] {
+        assert!(ask(port, removed).starts_with("-ERR unknown command"), "{removed}");
+    }
+    assert!(!dir.path("s").exists());
     machine.stop(Signal::INT);
 }

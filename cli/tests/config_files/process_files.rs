@@ -44,6 +44,15 @@ fn unix_socket_serves_local_clients_and_is_replaced_after_a_crash() {
 }
 
 #[test]
+fn node_does_not_remove_a_socket_that_another_server_has_taken_over() {
+    let dir = Dir::with("redis.conf", "port 0\nunixsocket s");
+    let mut node = dir.ready("node redis.conf");
+    std::fs::remove_file(dir.path("s")).expect("removed");
+    let _other = std::os::unix::net::UnixListener::bind(dir.path("s")).expect("it listens");
+    assert!(node.stop(Signal::TERM).success() && dir.path("s").exists());
+}
+
+#[test]
 fn unix_socket_needs_the_password() {
     let dir = Dir::with("redis.conf", "port 0\nunixsocket s\nrequirepass x");
     let _node = dir.ready("node redis.conf");

@@ -122,9 +122,8 @@ impl Cluster {
     /// Sends SENTINEL FAILOVER, and waits until the Sentinel names another primary than `primary`.
     pub(super) async fn request_failover(&self, primary: &str) -> Result<(), String> {
         // In Capstan a Sentinel is part of the node with the same index, and a fault may hit the primary.
-        let sentinels = self.sentinels.iter().zip(&self.nodes);
-        let (sentinel, _) =
-            sentinels.into_iter().find(|(_, node)| *node != primary).ok_or("there is no replica")?;
+        let mut sentinels = self.sentinels.iter().zip(&self.nodes);
+        let (sentinel, _) = sentinels.find(|(_, node)| *node != primary).ok_or("there is no replica")?;
         self.call(sentinel, &["SENTINEL", "FAILOVER", PRIMARY_NAME]).await?;
         let has_changed = async || {
             let named = look_up(sentinel, &self.options).await?;

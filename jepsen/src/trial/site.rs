@@ -133,7 +133,8 @@ impl Site {
         names: Vec<String>,
         program: PathBuf,
         dir: &Path,
-        (port, sentinel_ports): (Option<u16>, usize),
+        port: Option<u16>,
+        sentinel_ports: usize,
     ) -> io::Result<Self> {
         if !Path::new("/proc/thread-self/children").exists() {
             return Err(io::Error::other(

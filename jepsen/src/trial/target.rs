@@ -167,7 +167,7 @@ pub(super) fn start(
         .map(|number| format!("sentinel-{number}"));
     let names = (1..=count).map(|number| format!("node-{number}")).chain(metas).chain(sentinels).collect();
     let sentinel_ports = if flags.plain && means.is_capstan { count } else { 0 };
-    let mut site = Site::new(names, program.clone(), dir, (flags.port, sentinel_ports))?;
+    let mut site = Site::new(names, program.clone(), dir, flags.port, sentinel_ports)?;
     let (nodes, others) = site.hosts.split_at_mut(count);
     let addresses = nodes.iter().map(Host::address).collect();
     let mut cluster = Cluster {

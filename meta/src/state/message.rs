@@ -284,9 +284,9 @@ fn update(node: &NodeId, incarnation: &Incarnation, what: &NodeUpdate) -> Option
 
 /// Returns the feature level that is needed to read `addresses`.
 fn level_of(addresses: &Addresses) -> Level {
-    let has_new_fields =
+    let needs_eighth_level =
         addresses.location != Location::default() || addresses.is_plain || addresses.sentinel_port != 0;
-    if has_new_fields { Level::EIGHTH } else { Level::SECOND }
+    if needs_eighth_level { Level::EIGHTH } else { Level::SECOND }
 }
 
 impl Register {

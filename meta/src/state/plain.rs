@@ -13,7 +13,7 @@ fn refusal(text: &str) -> Rejection {
 fn mismatch(node_is_plain: bool) -> Rejection {
     refusal(match node_is_plain {
         true => {
-            "the node is plain, but its cluster has slots: start it without --plain or cluster-enabled no"
+            "the node is plain, but the cluster is not a plain group: start it without --plain or `cluster-enabled no`"
         }
         false => "the cluster is a plain group, but the node is not plain: start it with --plain",
     })

@@ -12,8 +12,8 @@ const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Like [`close_connections`], on a node that has served as the primary, and whose address clients may
 /// therefore still hold.
-pub(crate) fn send_clients_away(engine: &Engine, clients: &Clients, reason: &str) {
-    *clients.sent_away_at.lock() = Some(engine.now());
+pub(crate) fn close_after_demotion(engine: &Engine, clients: &Clients, reason: &str) {
+    *clients.demoted_at.lock() = Some(engine.now());
     close_connections(engine, clients, reason);
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn close_connections(engine: &Engine, clients: &Clients, reason: &str
 /// Returns whether `client` connected so soon after a demotion that it may have looked the primary up before
 /// it.
 pub(crate) fn may_have_stale_address(clients: &Clients, client: &Client) -> bool {
-    clients.sent_away_at.lock().is_some_and(|at| client.since < at.after(STALE_ADDRESS_PERIOD))
+    clients.demoted_at.lock().is_some_and(|at| client.since < at.after(STALE_ADDRESS_PERIOD))
 }
 
 /// Notices that the lease of a primary has ended, and that clients no longer wait for it. A primary that is
@@ -52,7 +52,7 @@ impl LeaseWatch {
         } else if engine.role() != crate::view::role::Role::Primary {
             self.has_served = false;
         } else if !engine.serving.is_worth_waiting(now) && std::mem::take(&mut self.has_served) {
-            send_clients_away(engine, clients, "this primary has lost its lease");
+            close_after_demotion(engine, clients, "this primary has lost its lease");
         }
     }
 }

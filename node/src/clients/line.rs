@@ -17,6 +17,7 @@ pub(crate) fn of(client: &Client, now: BootInstant, command: impl Fn(usize) -> O
     let mut flags = String::new();
     for (set, letter) in [
         (client.monitor.load(Relaxed), 'O'),
+        (client.has_feed(), 'S'),
         (client.is_subscriber(), 'P'),
         (client.killed.load(Relaxed), 'A'),
         (client.unix_socket.is_some(), 'U'),

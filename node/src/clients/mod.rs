@@ -101,6 +101,8 @@ pub struct Client {
     no_evict: AtomicBool,
     no_touch: AtomicBool,
     monitor: AtomicBool,
+    /// Whether PSYNC has taken the connection over.
+    has_feed: AtomicBool,
     blocked: AtomicBool,
     awaits_reply: AtomicBool,
     readonly: AtomicBool,
@@ -250,6 +252,16 @@ impl Client {
         self.is_subscriber() || self.monitor.load(Relaxed)
     }
 
+    /// Records that PSYNC has taken the connection over, which makes it a client of type `replica`.
+    pub fn note_feed(&self) {
+        self.has_feed.store(true, Relaxed);
+    }
+
+    #[must_use]
+    pub fn has_feed(&self) -> bool {
+        self.has_feed.load(Relaxed)
+    }
+
     /// Updates the client's names.
     pub fn rename(&self, change: impl FnOnce(&mut Names)) {
         change(&mut self.names.lock());
@@ -279,7 +291,7 @@ pub struct Clients {
     count: AtomicU32,
     left: Notify,
     /// When a primary of a plain group last closed its clients' connections, or `None` if it never has.
-    sent_away_at: Mutex<Option<BootInstant>>,
+    demoted_at: Mutex<Option<BootInstant>>,
 }
 
 /// A connection's entry in `Clients`, which is removed on drop.
@@ -346,6 +358,7 @@ impl Clients {
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             monitor: AtomicBool::new(false),
+            has_feed: AtomicBool::new(false),
             blocked: AtomicBool::new(false),
             awaits_reply: AtomicBool::new(false),
             readonly: AtomicBool::new(false),

@@ -33,6 +33,10 @@ pub(crate) fn judge(
     idle_max: Duration,
     clock: &AwakeClock,
 ) -> Option<Reason> {
+    if client.has_feed() {
+        // A feed has its own timeout, and its own limit on the log that waits for it.
+        return None;
+    }
     let waiting = client.waiting() as u64;
     let since = Some(BootInstant(client.above_since.load(Relaxed))).filter(|since| since.0 != u64::MAX);
     // Apply the pub/sub limit also to a client whose unsent output is mostly pushes, such as invalidations or

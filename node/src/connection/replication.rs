@@ -81,6 +81,7 @@ impl Connection {
 
     /// Answers PSYNC, until the feed or the connection ends.
     pub(super) async fn send_feed(&mut self, request: Box<FeedRequest>) -> Result<(), End> {
+        self.client_guard.client().note_feed();
         let client = request.progress.lock().address;
         tracing::info!(%client, "a client of PSYNC gets a full sync");
         let Err(end) = self.run_feed(&request).await;
@@ -89,7 +90,7 @@ impl Connection {
                 tracing::warn!(%client, "a client of PSYNC is disconnected, and needs a full sync: {why}")
             }
             FeedEnd::TimedOut => {
-                tracing::warn!(%client, "a client of PSYNC is silent: the connection is closed")
+                tracing::warn!(%client, "a client of PSYNC has not read or sent anything for 60 s: the connection is closed")
             }
             FeedEnd::Connection(End::Failed(error)) => {
                 tracing::info!(%client, "a client of PSYNC has left: {error}")
@@ -109,7 +110,7 @@ impl Connection {
         .await?;
         loop {
             let permit = core.multi_lane_permits.acquire().await;
-            let Some(piece) = feed.next_of_file().await? else { break };
+            let Some(piece) = feed.next_file_piece().await? else { break };
             drop(permit);
             self.send_in_time(piece).await?;
         }

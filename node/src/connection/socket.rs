@@ -23,7 +23,8 @@ pub(super) async fn wait_for_socket(
     let (limits, waiting) = (core.config().output_limits(), outbox.waiting());
     let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
     let now = core.now();
-    if let LimitVerdict::Disconnect = limit.check(waiting as u64, None, now) {
+    // A feed buffers one piece at a time, which may be a large value.
+    if !client.has_feed() && limit.check(waiting as u64, None, now) == LimitVerdict::Disconnect {
         core.gauges.output_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         return Err(End::Killed);
     }

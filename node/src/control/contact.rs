@@ -26,7 +26,7 @@ impl LastSeen {
     }
 }
 
-/// This node's latest contact with those who decide who serves.
+/// The times of this node's latest contact with the meta leader and with its primary.
 #[derive(Debug, Default)]
 pub(crate) struct Contact {
     /// The meta leader has replied to a heartbeat.

@@ -22,7 +22,7 @@ use crate::migration::Imports;
 use crate::replication::{Receiver, replaced};
 use crate::store::NodeWide;
 use crate::view::local_view::{LocalView, ViewChange};
-use crate::view::role::{self, DataOnLeave, Role, RoleStep, ShardRole, Slots};
+use crate::view::role::{self, DataOnLeave, Role, RoleStep, ShardRole, Succession};
 use crate::view::slot_pause::PauseUntil;
 use crate::view::{View, ViewSource};
 use capstan_proto::ids::{Position, Version};
@@ -78,7 +78,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         incarnation.core.engine.libraries.follow(&topology, incarnation.node);
         let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
         let before = *incarnation.duty.borrow();
-        let slots = account_for_slots(&incarnation.core, &before);
+        let succession = succession_of(&incarnation.core, &before);
         let primary_role = duty.primary_role();
         let is_new_role = incarnation.with_lease(|lease, _| {
             let before = lease.primary_role();
@@ -90,7 +90,11 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         if before.primary_role().is_some() && primary_role.is_none() {
             // This comes before the steps, so that paused commands are neither run nor refused.
             let core = &incarnation.core;
-            departure::send_clients_away(&core.engine, &core.clients, "this node is no longer the primary");
+            departure::close_after_demotion(
+                &core.engine,
+                &core.clients,
+                "this node is no longer the primary",
+            );
         }
         if is_new_role {
             primary_role.iter().for_each(|primary_role| {
@@ -100,7 +104,7 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         }
         slot_handoff::begin(&incarnation.core.engine, &topology, incarnation.node);
         incarnation.core.promoting.store(is_new_role && primary_role.is_some(), SeqCst);
-        let steps = role::steps_in(&topology, incarnation.node, (&before, slots), &duty);
+        let steps = role::steps_in(&topology, incarnation.node, &before, &duty, succession);
         let is_installed = installer.run_steps(&topology, &steps).await;
         incarnation.core.promoting.store(false, SeqCst);
         if !is_installed {
@@ -127,16 +131,17 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
     }
 }
 
-/// Returns what a node in `role` knows about its slots. Must be called before the next state ends the lease.
-fn account_for_slots(core: &Control, role: &ShardRole) -> Slots {
+/// Returns whether a node in `role` may have had a successor. Must be called before the next cluster state
+/// ends the lease.
+fn succession_of(core: &Control, role: &ShardRole) -> Succession {
     let engine = &core.engine;
     let lapsed_role = role.primary_role().filter(|_| !engine.serving.covers(engine.now()));
     let owned_slots = lapsed_role.is_some_and(|role| !engine.topology().runs_of(role.shard).is_empty());
-    // Its keys may be the only copy, so a node that would not set them aside keeps them.
+    // With `set-aside no`, the node keeps its keys in memory, because they may be the only copy.
     if owned_slots && engine.config.number(Key::SetAside) != 0 {
-        Slots::Unaccounted
+        Succession::Possible
     } else {
-        Slots::Accounted
+        Succession::Impossible
     }
 }
 

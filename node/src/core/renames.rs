@@ -54,14 +54,15 @@ impl Translated {
 }
 
 impl Renames {
-    /// Parses the setting, which has one `COMMAND NEW-NAME` per line. The lines apply in order. An error
-    /// names a line by its position, because a new name may be a secret.
-    pub(crate) fn parse(look_up: LookUp, setting: &str) -> Result<Self, String> {
-        let mut renames = Self::default();
+    /// Parses the setting, which has one `COMMAND NEW-NAME` per line. The valid lines apply in order. Also
+    /// returns the first error, which names its line by position, because a new name may be a secret.
+    pub(crate) fn parse(look_up: LookUp, setting: &str) -> (Self, Result<(), String>) {
+        let (mut renames, mut outcome) = (Self::default(), Ok(()));
         for (number, line) in (1..).zip(setting.lines()) {
-            renames.add(look_up, line).map_err(|why| format!("rename-command, entry {number}: {why}"))?;
+            let added = renames.add(look_up, line);
+            outcome = outcome.and(added.map_err(|why| format!("rename-command, entry {number}: {why}")));
         }
-        Ok(renames)
+        (renames, outcome)
     }
 
     fn add(&mut self, look_up: LookUp, line: &str) -> Result<(), &'static str> {
@@ -137,7 +138,8 @@ mod tests {
     #[test]
     fn lines_apply_in_order_so_that_two_commands_can_swap_names() {
         let setting = "GET tmp\nSET GET\nTMP set\nKEYS \"\"\nFLUSHALL\nVADD \"\"\nPING ping";
-        let renames = Renames::parse(look_up, setting).expect("valid");
+        let (renames, outcome) = Renames::parse(look_up, setting);
+        assert_eq!(outcome, Ok(()));
         let original = |name: &'static str| renames.original(name.as_bytes()).map(<[u8]>::to_ascii_lowercase);
         for (name, expected) in [("Get", "set"), ("SET", "get"), ("PING", "ping"), ("DEL", "del"), ("", "")] {
             assert_eq!(original(name), Some(expected.into()), "{name}");
@@ -155,7 +157,7 @@ mod tests {
             ("CONFIG SET hunter2", "COMMAND NEW-NAME"),
             ("KEYS \"hunter2", "unbalanced"),
         ] {
-            let error = Renames::parse(look_up, &format!("CONFIG hunter2\n{line}")).expect_err(line);
+            let error = Renames::parse(look_up, &format!("CONFIG hunter2\n{line}")).1.expect_err(line);
             assert!(
                 error.contains("entry 2") && error.contains(expected) && !error.contains("hunter2"),
                 "{error}"

@@ -138,7 +138,7 @@ pub(super) fn run_command(
         }
         Err(Refused::Error(error)) => {
             let error = if core.engine.is_in_plain_group() {
-                plain::translate(&core.clients, session, error)
+                plain::refuse_as_plain_redis(&core.clients, session, error)
             } else {
                 error
             };

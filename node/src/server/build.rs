@@ -33,8 +33,10 @@ impl NodeCore {
         config.set_available_memory(cgroup::available_memory().unwrap_or_else(cgroup::physical_memory));
         let table = crate::commands::table();
         let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.contains(Flags::WRITE)));
-        // `Server::bind` has rejected an invalid value.
-        let renames = renames(&config).unwrap_or_default();
+        let (renames, outcome) = renames(&config);
+        if let Err(why) = outcome {
+            tracing::error!("{why}: the entry is ignored");
+        }
         let engine = Engine::new(env, config, stats);
         crate::eviction::follow_settings(&engine);
         crate::notifications::follow_settings(&engine);
@@ -95,7 +97,7 @@ impl NodeCore {
 }
 
 /// Parses the setting `rename-command`.
-pub(super) fn renames(config: &Config) -> Result<Renames, String> {
+pub(super) fn renames(config: &Config) -> (Renames, Result<(), String>) {
     let look_up = |name: &[u8]| match crate::commands::table().command(name) {
         Some(command) => Listed::Command(command.spec.name),
         None => missing::reason(name).map_or(Listed::Nothing, |_| Listed::OnlyInRedis),

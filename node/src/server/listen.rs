@@ -35,7 +35,7 @@ pub enum ListenError {
     )]
     Admin(Box<ListenError>),
     /// An error on the Sentinel port.
-    #[error("the Sentinel port cannot be opened (read --sentinel-port for --port): {0}")]
+    #[error("the Sentinel port cannot be opened (where the advice says --port, use --sentinel-port): {0}")]
     Sentinel(Box<ListenError>),
     /// An error on the Unix socket.
     #[error("unixsocket {} cannot be opened: {error}", path.display())]
@@ -70,10 +70,10 @@ pub(super) async fn sentinel(config: &Config) -> Result<Vec<TcpListener>, Listen
 /// Listens on all addresses, first for plain text and then for TLS. With port 0 the first address picks the
 /// port and the others follow.
 pub(super) async fn all(config: &Config) -> Result<Vec<TcpListener>, ListenError> {
-    let plain = (config.has_plain_port() && !config.has_only_unix_socket())
+    let plaintext_port = (config.has_plaintext_port() && !config.has_only_unix_socket())
         .then(|| u16::try_from(config.number(Key::Port)).unwrap_or(0));
     let mut listeners = Vec::new();
-    for port in plain.into_iter().chain(config.tls_port()) {
+    for port in plaintext_port.into_iter().chain(config.tls_port()) {
         listeners.extend(on(config, port, config.bind_addresses()).await?);
     }
     Ok(listeners)

@@ -301,7 +301,7 @@ async fn end_incarnation(core: &NodeCore, dir: Option<&DataDir>, is_disk_busy: b
 
 /// Checks the settings that depend on the command table, which `config::load` does not know.
 pub fn check_settings(settings: &Config) -> Result<(), String> {
-    build::renames(settings).map(drop)
+    build::renames(settings).1
 }
 
 /// Returns `env` with the node's certificates added, if it uses TLS.

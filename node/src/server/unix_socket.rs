@@ -5,18 +5,31 @@ use crate::config::{Config, Key};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::net::UnixListener;
 
 /// The file of a socket on which this process listens. It is removed on drop.
 #[derive(Debug)]
-pub(super) struct SocketFile(PathBuf);
+pub(super) struct SocketFile {
+    path: PathBuf,
+    id: Option<FileId>,
+}
+
+/// A file's device and inode. The inode of a socket is not reused while the socket is open.
+type FileId = (u64, u64);
+
+fn file_id(path: &Path) -> Option<FileId> {
+    std::fs::symlink_metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
+}
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // If this fails, the next start replaces the file.
-        let _ = std::fs::remove_file(&self.0);
+        // Redis takes over the path of a running server's socket.
+        if file_id(&self.path) == self.id {
+            // If this fails, the next start replaces the file.
+            let _ = std::fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -48,10 +61,10 @@ fn bind(path: PathBuf, mode: Option<u32>, backlog: i32) -> io::Result<(Socket, S
     remove_if_abandoned(&path, &address)?;
     let socket = new_socket()?;
     socket.bind(&address)?;
-    let file = SocketFile(path);
+    let file = SocketFile { id: file_id(&path), path };
     // No client can connect before `listen`, so none gets in under the umask's permissions.
     if let Some(mode) = mode {
-        std::fs::set_permissions(&file.0, Permissions::from_mode(mode))?;
+        std::fs::set_permissions(&file.path, Permissions::from_mode(mode))?;
     }
     socket.listen(backlog)?;
     Ok((socket, file))

@@ -138,6 +138,23 @@ fn value_that_valkey_lacks_harms_no_other_key() {
 }
 
 #[test]
+fn older_redis_loads_a_stream_with_tokens_and_is_a_client_of_type_replica() {
+    let Some(program) = capstan_tests::skip::program("redis-server") else { return };
+    let primary = capstan_node(&["--client-output-buffer-limit", "normal 1kb 0 0"]).expect("it starts");
+    let mut writer = primary.connect().expect("it listens");
+    writer.tell("XADD stream IDMP p t * f v").expect("a reply");
+    writer.tell("SETRANGE large 20000000 x").expect("a reply");
+    let follower = redis_server(&program, &["--repl-diskless-sync-delay", "0"]).expect("it starts");
+    let (host, port) = (primary.address().ip(), primary.address().port());
+    assert_eq!(tell(follower.address(), &format!("REPLICAOF {host} {port}")).expect("a reply"), "+OK");
+    until("the follower is online", || has_caught_up(&primary));
+    assert_eq!(tell(follower.address(), "XLEN stream").expect("a reply"), ":1");
+    assert!(writer.tell("CLIENT LIST TYPE replica").expect("a reply").contains(" flags=S "));
+    assert!(!writer.tell("CLIENT LIST TYPE normal").expect("a reply").contains(" flags=S "));
+    assert_eq!(writer.tell("CLIENT KILL TYPE replica").expect("a reply"), ":1");
+}
+
+#[test]
 fn follower_that_does_not_read_is_disconnected_at_the_buffer_limit() {
     let limits = ["--repl-backlog-size", "1mb", "--client-output-buffer-limit", "replica 2mb 0 0"];
     let primary = capstan_node(&limits).expect("it starts");
@@ -149,5 +166,5 @@ fn follower_that_does_not_read_is_disconnected_at_the_buffer_limit() {
     (0..100).for_each(|_| assert_eq!(writer.ask(&["SET", "key", &value]).expect("a reply"), b"+OK\r\n"));
     follower.send(b"REPLCONF ACK 0\r\n").expect("it is connected");
     until("the feed ends", || info(&primary, "replication").contains("psync_clients:0"));
-    assert!(primary.output().contains("it reads too slowly"), "{}", primary.output());
+    assert!(primary.output().contains("the client reads too slowly"), "{}", primary.output());
 }

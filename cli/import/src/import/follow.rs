@@ -66,10 +66,10 @@ impl Follower {
         let source = &mut self.copier.source;
         source.refresh().await?;
         let infos = source.ask_primaries(&["INFO", "replication"]).await?;
-        let is_cluster = source.layout.nodes.len() > 1 || source.is_plain_group;
+        let finds_primary_itself = source.layout.nodes.len() > 1 || source.is_plain_group;
         let is_replica = |info: &resp::Reply| resp::field(&info.text(), "role") == Some("slave");
         let cuts_over = matches!(self.copier.shared.options.until, Until::Cutover(_));
-        if cuts_over && !is_cluster && infos.iter().any(is_replica) {
+        if cuts_over && !finds_primary_itself && infos.iter().any(is_replica) {
             return Err(Error::Refused(format!(
                 "the source {} has become a replica; a cutover needs its primary, and the same --state",
                 source.endpoint.address
@@ -77,7 +77,7 @@ impl Follower {
         }
         let heads = infos.iter().map(|info| {
             let info = info.text();
-            head(&info).filter(|_| !is_cluster || resp::field(&info, "role") == Some("master"))
+            head(&info).filter(|_| !finds_primary_itself || resp::field(&info, "role") == Some("master"))
         });
         heads.collect::<Option<_>>().ok_or_else(|| Error::Unavailable("the source is failing over".into()))
     }

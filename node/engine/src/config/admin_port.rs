@@ -25,7 +25,7 @@ impl Config {
     #[must_use]
     pub fn uses_tls_on(&self, port: u16) -> bool {
         Some(port) == self.tls_port()
-            || [self.admin_port(), self.sentinel_port()].contains(&Some(port)) && !self.has_plain_port()
+            || [self.admin_port(), self.sentinel_port()].contains(&Some(port)) && !self.has_plaintext_port()
     }
 
     /// The former name of [`Self::uses_tls_on`].

@@ -1,7 +1,7 @@
 //! The settings that take several words, and those whose repeated lines accumulate. For any other setting the
 //! last line wins.
 
-use super::{Config, Kind, Row, Value};
+use super::{Config, Key, Kind, Row, Value};
 
 /// Settings that are lists: each occurrence in the configuration adds one line to the value. CONFIG GET does
 /// not show them.
@@ -31,6 +31,15 @@ pub fn is_list(name: &str) -> bool {
 #[must_use]
 pub fn takes_several_words(name: &str) -> bool {
     is_list(name) || SEVERAL_WORDS.contains(&name)
+}
+
+impl Row {
+    /// Returns whether the environment and the flags add to this setting instead of replacing it. A flag must
+    /// not bring back a command that the file has removed.
+    #[must_use]
+    pub fn adds_up_over_sources(&self) -> bool {
+        self.key == Key::RenameCommand
+    }
 }
 
 impl Config {

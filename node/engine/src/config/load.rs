@@ -78,7 +78,7 @@ pub fn load_from(
     }
     let flags: Vec<(String, String)> = flags.into_iter().collect();
     let is_flag = |key| flags.iter().any(|(name, _)| rows::find(name).is_some_and(|row| row.key == key));
-    for row in ROWS.iter().filter(|row| !is_flag(row.key) || adds_up_over_sources(row)) {
+    for row in ROWS.iter().filter(|row| !is_flag(row.key) || row.adds_up_over_sources()) {
         // Ignore a port variable that Kubernetes has injected: if a service is named capstan (or
         // capstan-metrics), every pod in its namespace gets CAPSTAN_PORT=tcp://... (or CAPSTAN_METRICS_PORT).
         let is_ours = |value: &String| !row.name.ends_with("port") || !value.starts_with("tcp://");
@@ -106,12 +106,6 @@ pub fn load_from(
     Ok(config)
 }
 
-/// Returns whether a later source adds to a setting instead of replacing it. A flag must not bring back a
-/// command that the file has removed.
-fn adds_up_over_sources(row: &Row) -> bool {
-    row.key == Key::RenameCommand
-}
-
 fn set(config: &Config, (source, place): (Source, String), name: &str, text: &str) -> Result<(), LoadError> {
     let Some(row) = rows::find(name) else { return ignore_or_reject(config, place, name, text) };
     if let Kind::Fixed(why) = row.kind {
@@ -131,7 +125,7 @@ fn set(config: &Config, (source, place): (Source, String), name: &str, text: &st
         .lock()
         .configured
         .remove(&row.key)
-        .filter(|it| it.source == source || adds_up_over_sources(row));
+        .filter(|it| it.source == source || row.adds_up_over_sources());
     let value = config.read_after(row, earlier.as_ref().map(|it| it.value.as_str()), text);
     let value = value.map_err(|why| LoadError::Value { place: place.clone(), why })?;
     let shown = row.kind.show(&value);

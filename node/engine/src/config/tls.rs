@@ -15,7 +15,7 @@ impl Config {
     /// Returns whether clients may connect without TLS. If a TLS port is set, `port 0` disables the plain
     /// port instead of picking a free one.
     #[must_use]
-    pub fn has_plain_port(&self) -> bool {
+    pub fn has_plaintext_port(&self) -> bool {
         self.number(Key::Port) != 0 || self.tls_port().is_none()
     }
 
@@ -80,7 +80,7 @@ impl Config {
             ));
         }
         let highest = u16::MAX - PEER_PORT_OFFSET;
-        if self.in_cluster() && !self.has_plain_port() && port > highest {
+        if self.in_cluster() && !self.has_plaintext_port() && port > highest {
             let why = format!(
                 "it must be {highest} at most, because the peer port is tls-port + {PEER_PORT_OFFSET}"
             );

@@ -39,7 +39,7 @@ pub fn announced(core: &Engine) -> Addresses {
         0 => bound,
         announced => announced,
     });
-    let port = match (tls_port.filter(|_| !config.has_plain_port()), number(Key::ClusterAnnouncePort)) {
+    let port = match (tls_port.filter(|_| !config.has_plaintext_port()), number(Key::ClusterAnnouncePort)) {
         (Some(only), _) => only,
         (None, 0) => bound_port,
         (None, announced) => announced,

@@ -71,11 +71,13 @@ impl Dump {
 
     /// Starts the dump of a feed, in the format of `origin`. After each slot it logs a marker of `copy`,
     /// whose piece is the number of the lane's next slot, or `u64::MAX` after its last.
-    pub(crate) fn for_feed(now: UnixMs, copy: u64, origin: Origin) -> Self {
-        Self {
-            markers: Some(copy),
-            ..Self::with(now, origin, &[(versions::FIELD, versions::NONE)], Arc::default())
+    pub(crate) fn for_feed(now: UnixMs, copy: u64, origin: Origin, keeps_tokens: bool) -> Self {
+        let mut dump = Self::with(now, origin, &[(versions::FIELD, versions::NONE)], Arc::default());
+        dump.markers = Some(copy);
+        if !keeps_tokens {
+            dump.writing.iter_mut().for_each(RdbWriter::omit_tokens);
         }
+        dump
     }
 
     /// Starts a dump for the node's own data directory. Blocking.

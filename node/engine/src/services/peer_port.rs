@@ -51,7 +51,7 @@ pub struct BindError {
 pub async fn bind(core: &Services, secret: &Secret) -> Result<Vec<Box<dyn Listener>>, BindError> {
     let client = core.engine.port().unwrap_or_default();
     let wanted = client.checked_add(PEER_PORT_OFFSET).unwrap_or(0);
-    let picked = core.engine.config.number(Key::Port) == 0 && core.engine.config.has_plain_port();
+    let picked = core.engine.config.number(Key::Port) == 0 && core.engine.config.has_plaintext_port();
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     let all = addresses(core, secret);
     let has_any_v6 = all.contains(&Ipv6Addr::UNSPECIFIED.into());

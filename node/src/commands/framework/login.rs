@@ -156,7 +156,7 @@ pub(crate) fn needs_login(core: &NodeCore, session: &Session) -> bool {
 }
 
 /// Like [`needs_login`], but respects that `sentinel-anonymous` opens the look-ups of the Sentinel port.
-pub(crate) fn needs_login_here(core: &NodeCore, session: &Session) -> bool {
+pub(crate) fn needs_login_on_this_port(core: &NodeCore, session: &Session) -> bool {
     needs_login(core, session) && !(session.is_sentinel && core.config().number(Key::SentinelAnonymous) != 0)
 }
 

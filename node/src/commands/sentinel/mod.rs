@@ -65,7 +65,7 @@ fn unknown(args: Args<'_>) -> Error {
 }
 
 fn check_may_look_up(ctx: &Ctx<'_>) -> Outcome {
-    if login::needs_login_here(ctx.core, ctx.session) { Err(Error::NoAuth) } else { Ok(()) }
+    if login::needs_login_on_this_port(ctx.core, ctx.session) { Err(Error::NoAuth) } else { Ok(()) }
 }
 
 /// Checks that the client has logged in as a user who may run FAILOVER.

@@ -174,7 +174,7 @@ fn check_quorum(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let usable = 1 + group.other_sentinels.iter().filter(|sentinel| !sentinel.is_down).count();
     if !group::has_meta_leader(ctx.core) {
         let text = format!(
-            "NOQUORUM {usable} usable Sentinels. The meta group has no leader, so no failover is possible"
+            "NOQUORUM {usable} usable Sentinels. This node has not heard from a meta leader, so a failover may be impossible"
         );
         return Err(Error::Custom(text.into()));
     }

@@ -212,7 +212,7 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     {
         return Ok(());
     }
-    if login::needs_login_here(ctx.core, ctx.session) {
+    if login::needs_login_on_this_port(ctx.core, ctx.session) {
         return Err(Error::Custom(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into(),
         ));

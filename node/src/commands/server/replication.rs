@@ -35,7 +35,7 @@ pub(crate) static ROWS: &[Spec] = &[
         name: "failover",
         arity: -1,
         since: "6.2.0",
-        summary: "Not supported: use CLUSTER FAILOVER to promote a replica",
+        summary: "Not supported: use CLUSTER FAILOVER or SENTINEL FAILOVER",
         args: &[
             Arg::block(
                 "target",
@@ -131,13 +131,13 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             }
             b"capa" => {
                 handshake.reads_to_end_mark |= value.eq_ignore_ascii_case(b"eof");
-                handshake.wants_batches |= value.eq_ignore_ascii_case(b"capstan-batches");
+                handshake.is_capstan_import |= value.eq_ignore_ascii_case(b"capstan-batches");
             }
             // Only Valkey states its version.
             b"version" => {
                 let major =
                     value.split(|byte| *byte == b'.').next().and_then(crate::numbers::text::parse_int);
-                handshake.is_valkey = major.is_some_and(|major| major >= 9);
+                handshake.reads_valkey_format = major.is_some_and(|major| major >= 9);
             }
             b"ip-address" | b"rdb-only" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
             other => {
@@ -164,7 +164,7 @@ fn accept_feed(ctx: &Ctx<'_>) -> Result<FeedRequest, Error> {
     let handshake = ctx.session.handshake;
     // The import of release 0.3.0 names no port. It would take the batch number in INFO for an offset in bytes,
     // and believe that it has caught up.
-    let port = handshake.listening_port.or(handshake.wants_batches.then_some(0));
+    let port = handshake.listening_port.or(handshake.is_capstan_import.then_some(0));
     let (Some(port), Some(client), true) = (port, &ctx.session.client, handshake.reads_to_end_mark) else {
         return Err(Error::err("PSYNC needs REPLCONF listening-port PORT capa eof first"));
     };
@@ -174,8 +174,8 @@ fn accept_feed(ctx: &Ctx<'_>) -> Result<FeedRequest, Error> {
     feed::check_available(&ctx.core.engine).map_err(|why| later(&why))?;
     let progress = ctx.core.replication.feeds.add((client.from.ip(), port).into());
     let progress = progress.ok_or_else(|| later(&"too many clients of PSYNC are connected"))?;
-    let origin = if handshake.is_valkey { Origin::Valkey } else { Origin::Redis };
-    Ok(FeedRequest { dialect: Dialect { origin, wants_batches: handshake.wants_batches }, progress })
+    let origin = if handshake.reads_valkey_format { Origin::Valkey } else { Origin::Redis };
+    Ok(FeedRequest { dialect: Dialect { origin, is_capstan_import: handshake.is_capstan_import }, progress })
 }
 
 /// `SYNC`

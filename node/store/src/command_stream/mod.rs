@@ -33,12 +33,12 @@ pub struct CommandWriter {
 }
 
 impl CommandWriter {
-    /// Creates a writer. `random` must be unpredictable. `is_replica_current` says that the replica has all
+    /// Creates a writer. `random` must be unpredictable. `knows_all_commands` says that the replica has all
     /// commands and encodings of Redis 8.8. Call [`Self::set_room`] before the first effect.
     #[must_use]
-    pub fn new(random: [u64; 2], is_replica_current: bool) -> Self {
+    pub fn new(random: [u64; 2], knows_all_commands: bool) -> Self {
         let mut out = Output::default();
-        out.is_replica_current = is_replica_current;
+        out.knows_all_commands = knows_all_commands;
         let placeholder = format!("capstan-{:016x}{:016x}", random[0], random[1]);
         Self { out, placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
     }
@@ -127,7 +127,7 @@ impl CommandWriter {
         if let Some(entry) = self.rebuilding.take() {
             let expires = decimal(entry.expires().map_or(0, |at| at.0));
             let write =
-                if self.out.is_replica_current { payload::write } else { payload::write_without_tokens };
+                if self.out.knows_all_commands { payload::write } else { payload::write_without_tokens };
             self.out.command(&[b"RESTORE", entry.key(), &expires, &write(&entry), b"REPLACE", b"ABSTTL"]);
         }
     }

@@ -9,7 +9,7 @@ const CALL: &[u8] = b"return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
 #[derive(Debug, Default)]
 pub(super) struct Output {
     /// Whether the replica is known to have every command and every encoding of values.
-    pub(super) is_replica_current: bool,
+    pub(super) knows_all_commands: bool,
     /// How many more bytes may be written. Once that is 0, commands are dropped.
     pub(super) room_bytes: usize,
     bytes: Vec<u8>,
@@ -45,7 +45,7 @@ impl Output {
     /// script it fails alone.
     pub(super) fn newer_command(&mut self, words: &[&[u8]]) {
         match words {
-            [name, key, rest @ ..] if !self.is_replica_current => {
+            [name, key, rest @ ..] if !self.knows_all_commands => {
                 self.command(&[&[b"EVAL", CALL, b"1", key, name], rest].concat());
             }
             _ => self.command(words),

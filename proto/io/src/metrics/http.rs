@@ -174,7 +174,8 @@ struct Routes {
     reporter: Arc<Reporter>,
     /// Limits `/metrics` to one request at a time.
     scraping: Arc<Semaphore>,
-    /// Limits `/readyz` and `/primary` to one request at a time, so that a probe does not wait for a scrape.
+    /// Limits `/readyz` and `/primary` to one request at a time. It is separate from `scraping`, so that a
+    /// probe does not wait for a scrape.
     probing: Arc<Semaphore>,
 }
 
@@ -190,7 +191,11 @@ impl Routes {
             "/readyz" => self.off_thread(&self.probing, |reporter| verdict(&reporter.unready())).await,
             "/primary" => self.off_thread(&self.probing, primary).await,
             "/metrics" => self.off_thread(&self.scraping, metrics).await,
-            _ => text(StatusCode::NOT_FOUND, PLAIN, "this port serves /metrics, /healthz and /readyz\n"),
+            _ => text(
+                StatusCode::NOT_FOUND,
+                PLAIN,
+                "this port serves /metrics, /healthz, /readyz and, on a data node, /primary\n",
+            ),
         }
     }
 

@@ -45,7 +45,7 @@ pub enum FeedError {
     NotLoadable,
     #[error("the commands for one batch are too large")]
     TooLarge,
-    #[error("it reads too slowly ({0}): raise the replica class of client-output-buffer-limit")]
+    #[error("the client reads too slowly ({0}): raise the replica class of client-output-buffer-limit")]
     TooSlow(#[from] BacklogError),
     #[error("the log cannot be read: {0}")]
     Log(#[from] crate::log::FrameError),
@@ -58,9 +58,9 @@ pub enum FeedError {
 pub struct Dialect {
     /// The server whose RDB format it reads.
     pub origin: Origin,
-    /// Whether it wants `PING batch N` after the commands of each batch, to compare with
-    /// `master_repl_offset`. Only `capstan import` does.
-    pub wants_batches: bool,
+    /// Whether the client is `capstan import`. It knows all commands and types, and wants `PING "batch N"`
+    /// after each read of the log, to compare with `master_repl_offset`.
+    pub is_capstan_import: bool,
 }
 
 /// Returns the id of this node's feeds: 40 hex digits that change with the process and the epoch.
@@ -126,8 +126,8 @@ impl Feed {
         // A migration that begins after this check clears its slots after `position`, which ends the feed.
         check_available(engine)?;
         let translator = Translator::new(engine, copy, dialect);
-        let dump =
-            Dump::for_feed(engine.wall_time(), copy, dialect.origin).with_libraries(&engine.libraries.load());
+        let dump = Dump::for_feed(engine.wall_time(), copy, dialect.origin, dialect.is_capstan_import)
+            .with_libraries(&engine.libraries.load());
         let (engine, last_sent) = (Arc::clone(engine), engine.now());
         Ok(Self {
             engine,
@@ -148,7 +148,7 @@ impl Feed {
     }
 
     /// Returns the next piece of the RDB file, or `None` after the last.
-    pub async fn next_of_file(&mut self) -> Result<Option<Vec<u8>>, FeedError> {
+    pub async fn next_file_piece(&mut self) -> Result<Option<Vec<u8>>, FeedError> {
         let Some(mut dump) = self.dump.take().filter(|dump| !dump.has_ended()) else { return Ok(None) };
         let engine = Arc::clone(&self.engine);
         let copying = Offload::of(&self.engine.env).run(move || (dump.piece(&engine.lanes, &[]), dump));
@@ -174,7 +174,7 @@ impl Feed {
     /// Returns the next commands, which may be none.
     pub async fn next_commands(&mut self) -> Result<Vec<u8>, FeedError> {
         let frames = self.engine.log.read_after(self.position, LOG_READ_BYTES);
-        // Checked after the read, so that the frames are none that this node has received as a replica.
+        // Check after the read: frames that this node received as a replica must not be sent.
         self.check_epoch()?;
         let (frames, mut translator) = (frames?, self.translator.take().ok_or(FeedError::Stopping)?);
         self.position = frames.last().map_or(self.position, |frame| frame.position());

@@ -15,8 +15,8 @@ pub(super) struct Translator {
     dialect: Dialect,
     /// The id in the markers of the RDB file.
     copy: u64,
-    /// For each lane, the slot number below which the log has passed the markers. The effects on higher slots
-    /// are in the RDB file.
+    /// For each lane, the first slot whose marker has not been read yet. Effects on lower slots are sent; the
+    /// RDB file already includes the others.
     copied_below: Vec<u64>,
     libraries_version: u64,
 }
@@ -25,7 +25,7 @@ impl Translator {
     /// Must be called before the libraries are read for the RDB file.
     pub(super) fn new(engine: &Engine, copy: u64, dialect: Dialect) -> Self {
         let writer =
-            CommandWriter::new([engine.env.random.u64(), engine.env.random.u64()], dialect.wants_batches);
+            CommandWriter::new([engine.env.random.u64(), engine.env.random.u64()], dialect.is_capstan_import);
         let (copied_below, libraries_version) = (vec![0; engine.lanes.count()], engine.libraries.version());
         Self { writer, dialect, copy, copied_below, libraries_version }
     }
@@ -51,7 +51,7 @@ impl Translator {
             }
         }
         self.writer.set_room(usize::MAX);
-        if let Some(last) = frames.last().filter(|_| self.dialect.wants_batches) {
+        if let Some(last) = frames.last().filter(|_| self.dialect.is_capstan_import) {
             self.writer.command(&[b"PING", format!("batch {}", last.number()).as_bytes()]);
             self.writer.end_batch(&mut commands);
         }
@@ -60,13 +60,16 @@ impl Translator {
 
     fn effect(&mut self, effect: &Effect<'_>) -> Result<(), FeedError> {
         let lane = effect.slot.index() % self.copied_below.len();
-        let is_copied = u64::from(effect.slot.number()) < self.copied_below[lane];
+        let is_after_marker = u64::from(effect.slot.number()) < self.copied_below[lane];
         match effect.change {
             Change::Key(KeyChange::Marker { copy, piece }) if copy == self.copy => {
                 self.copied_below[lane] = piece
             }
-            // The file lacks a slot that a migration is filling, so its `Clear` counts wherever it is.
-            change if is_copied || change == Change::Key(KeyChange::Clear) => self.writer.effect(effect)?,
+            // A `Clear` ends the feed even before its slot's marker, because the file lacks the keys that
+            // a migration is copying in.
+            change if is_after_marker || change == Change::Key(KeyChange::Clear) => {
+                self.writer.effect(effect)?
+            }
             _ => {}
         }
         Ok(())

@@ -209,14 +209,14 @@ pub fn steps(before: &ShardRole, after: &ShardRole) -> Vec<RoleStep> {
     }
 }
 
-/// Whether a primary can tell what became of its slots, if the next cluster state no longer has its shard.
+/// Whether another node may have served a primary's slots in its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Slots {
-    /// The primary owned none, or held its lease until now. No other node has served them in its place.
-    Accounted,
+pub enum Succession {
+    /// The primary owned no slots, or held its lease until now.
+    Impossible,
     /// The primary owned slots, and lost its lease. A successor may have changed their keys, and handed them
     /// to other shards.
-    Unaccounted,
+    Possible,
 }
 
 /// Like [`steps`], for `node` in `topology`. A primary that was cut off may learn only after its removal that
@@ -225,14 +225,15 @@ pub enum Slots {
 pub fn steps_in(
     topology: &Topology,
     node: NodeId,
-    (before, slots): (&ShardRole, Slots),
+    before: &ShardRole,
     after: &ShardRole,
+    succession: Succession,
 ) -> Vec<RoleStep> {
     // A restored cluster state may lack a node that was never removed.
     let is_removed =
         topology.nodes.get(&node).map_or(topology.version.generation == 0, |row| row.shard != before.shard());
     let shard_remains = before.shard().is_some_and(|shard| topology.shards.contains_key(&shard));
-    let is_superseded = shard_remains || slots == Slots::Unaccounted;
+    let is_superseded = shard_remains || succession == Succession::Possible;
     let adjust = |step| match step {
         RoleStep::Leave(_) if is_removed && is_superseded => RoleStep::Leave(DataOnLeave::Dropped),
         other => other,

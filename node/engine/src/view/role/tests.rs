@@ -25,7 +25,7 @@ fn source(epoch: u64) -> Source {
 fn primary_that_is_removed_keeps_its_keys_only_if_its_shard_is_gone() {
     let before = ShardRole::of(&cluster(), node(1), incarnation(1));
     let last_step = |topology: &Topology| {
-        steps_in(topology, node(1), (&before, Slots::Accounted), &ShardRole::Nothing).pop()
+        steps_in(topology, node(1), &before, &ShardRole::Nothing, Succession::Impossible).pop()
     };
     let mut topology = cluster();
     assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)), "it is still a member");
@@ -41,7 +41,7 @@ fn primary_that_is_removed_keeps_its_keys_only_if_its_shard_is_gone() {
 fn primary_that_missed_the_draining_of_its_shard_gives_up_its_keys() {
     let before = ShardRole::of(&cluster(), node(1), incarnation(1));
     let last_step = |topology: &Topology| {
-        steps_in(topology, node(1), (&before, Slots::Unaccounted), &ShardRole::Nothing).pop()
+        steps_in(topology, node(1), &before, &ShardRole::Nothing, Succession::Possible).pop()
     };
     let mut topology = cluster();
     assert_eq!(last_step(&topology), Some(RoleStep::Leave(DataOnLeave::Kept)), "it is still a member");

@@ -30,7 +30,7 @@ pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: b
 /// Returns the error to send in place of `error`. Closes the connection if this node serves no data at all,
 /// or if the client probably took this replica for the primary.
 #[cold]
-pub(crate) fn translate(clients: &Clients, session: &mut Session, error: Error) -> Error {
+pub(crate) fn refuse_as_plain_redis(clients: &Clients, session: &mut Session, error: Error) -> Error {
     if let (Error::ReadOnly, Some(client)) = (&error, &session.client) {
         session.closing |= departure::may_have_stale_address(clients, client);
     }

@@ -58,8 +58,8 @@ pub struct Handshake {
     /// Whether it reads an RDB file of unknown length.
     pub(crate) reads_to_end_mark: bool,
     /// Whether it is Valkey 9 or later.
-    pub(crate) is_valkey: bool,
-    pub(crate) wants_batches: bool,
+    pub(crate) reads_valkey_format: bool,
+    pub(crate) is_capstan_import: bool,
 }
 
 /// An accepted PSYNC.

@@ -11,10 +11,39 @@ pub(crate) struct Filter {
     from: Option<String>,
     to: Option<String>,
     user: Option<String>,
-    /// Set for the types MASTER, SLAVE and REPLICA, which no client connection has.
-    matches_none: bool,
-    is_subscriber: Option<bool>,
+    kind: Option<ClientType>,
     skip_me: Option<bool>,
+}
+
+/// The `TYPE` of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClientType {
+    Normal,
+    Pubsub,
+    /// A client of PSYNC. Capstan's own replicas use the peer port.
+    Replica,
+    /// No client has this type.
+    Master,
+}
+
+impl ClientType {
+    fn parse(name: &[u8]) -> Result<Self, Error> {
+        match &name.to_ascii_lowercase()[..] {
+            b"normal" => Ok(Self::Normal),
+            b"pubsub" => Ok(Self::Pubsub),
+            b"replica" | b"slave" => Ok(Self::Replica),
+            b"master" => Ok(Self::Master),
+            _ => Err(Error::err(format!("Unknown client type '{}'", String::from_utf8_lossy(name)))),
+        }
+    }
+
+    fn of(client: &Client) -> Self {
+        match (client.has_feed(), client.is_subscriber()) {
+            (true, _) => Self::Replica,
+            (false, true) => Self::Pubsub,
+            (false, false) => Self::Normal,
+        }
+    }
 }
 
 impl Filter {
@@ -32,14 +61,7 @@ impl Filter {
 
     /// Builds the filter for `TYPE kind`.
     pub(crate) fn of_type(kind: &[u8]) -> Result<Self, Error> {
-        let is = |word: &str| kind.eq_ignore_ascii_case(word.as_bytes());
-        if is("normal") || is("pubsub") {
-            return Ok(Self { is_subscriber: Some(is("pubsub")), ..Self::default() });
-        }
-        if ["master", "slave", "replica"].into_iter().any(is) {
-            return Ok(Self { matches_none: true, ..Self::default() });
-        }
-        Err(Error::err(format!("Unknown client type '{}'", String::from_utf8_lossy(kind))))
+        Ok(Self { kind: Some(ClientType::parse(kind)?), ..Self::default() })
     }
 
     /// Parses the options of `CLIENT KILL`, starting at argument 2.
@@ -54,8 +76,7 @@ impl Filter {
                 let id = id.ok_or_else(|| Error::err("client-id should be greater than 0"))?;
                 filter.ids = Some(vec![id.unsigned_abs()]);
             } else if args.is(at, "type") {
-                let kind = Self::of_type(value)?;
-                (filter.matches_none, filter.is_subscriber) = (kind.matches_none, kind.is_subscriber);
+                filter.kind = Some(ClientType::parse(value)?);
             } else if args.is(at, "addr") {
                 filter.from = text();
             } else if args.is(at, "laddr") {
@@ -82,8 +103,7 @@ impl Filter {
     /// Returns whether `client` matches. SKIPME is not applied here: see [`Self::spares_caller`].
     #[must_use]
     pub(crate) fn matches(&self, client: &Client) -> bool {
-        !self.matches_none
-            && self.is_subscriber.is_none_or(|wanted| wanted == client.is_subscriber())
+        self.kind.is_none_or(|wanted| wanted == ClientType::of(client))
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.from.as_ref().is_none_or(|from| *from == client.shown_address())
             && self.to.as_ref().is_none_or(|to| *to == client.shown_local_address())

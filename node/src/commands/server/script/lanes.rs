@@ -48,7 +48,7 @@ pub(super) struct Slots<'r, 'c> {
     others: Option<BTreeSet<Slot>>,
     /// The slots in use that a failover has taken from clients, each with its access. They are marked as
     /// served in their lanes so that the script can finish, and get that access back when it ends.
-    borrowed: Vec<(Slot, Access)>,
+    forced_to_serve: Vec<(Slot, Access)>,
     /// Holds the `Gate`, the lock that lets a script take lanes out of order. `None` if the script has not
     /// needed it, or if `dispatch` took it before the script started.
     gate: Option<GateGuard<'c>>,
@@ -60,7 +60,7 @@ impl Slots<'_, '_> {
             script: None,
             first: args.keys().next().map(|key| key.slot),
             others: may_cross.then(BTreeSet::new),
-            borrowed: Vec::new(),
+            forced_to_serve: Vec::new(),
             gate: None,
         }
     }
@@ -123,8 +123,8 @@ impl<'c> Run<'_, 'c> {
     /// Restores the access to the slots that were marked as served only so that this script could finish.
     /// Called when the script ends.
     #[inline]
-    pub(super) fn return_borrowed_slots(&mut self) {
-        while let Some((slot, access)) = self.slots.borrowed.pop() {
+    pub(super) fn restore_slot_access(&mut self) {
+        while let Some((slot, access)) = self.slots.forced_to_serve.pop() {
             self.ctx.data.lane(slot).set_access(slot, access);
         }
     }
@@ -215,7 +215,7 @@ impl<'c> Run<'_, 'c> {
             // A slot that is not served does not remove expired keys, so a write would modify an expired
             // value instead of starting afresh.
             self.ctx.data.lane(key.slot).set_access(key.slot, Access::Mine);
-            self.slots.borrowed.push((key.slot, access));
+            self.slots.forced_to_serve.push((key.slot, access));
         }
         match (self.slots.first, &mut self.slots.others) {
             (Some(_), Some(others)) => _ = others.insert(key.slot),

@@ -115,7 +115,7 @@ impl<'r, 'c> Run<'r, 'c> {
         let mut out = std::mem::take(self.ctx.out);
         let before = out.len();
         let mut outcome = interpret(&mut self, &mut out);
-        self.return_borrowed_slots();
+        self.restore_slot_access();
         if let (Some(why), Ok(lua::Outcome::Killed)) = (self.progress.killed_because, &outcome) {
             out.truncate(before);
             outcome = Err(Error::err(why));

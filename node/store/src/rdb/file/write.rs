@@ -14,6 +14,7 @@ pub struct RdbWriter {
     db: Option<u8>,
     origin: Origin,
     is_loadable: bool,
+    keeps_tokens: bool,
 }
 
 impl RdbWriter {
@@ -35,7 +36,12 @@ impl RdbWriter {
             output::text(&mut out, name.as_bytes());
             output::text(&mut out, fact.as_bytes());
         }
-        Self { out, sum: 0, db: None, origin, is_loadable: true }
+        Self { out, sum: 0, db: None, origin, is_loadable: true, keeps_tokens: true }
+    }
+
+    /// Leaves out the tokens of idempotent XADD, without which a Redis 7 can load every stream.
+    pub const fn omit_tokens(&mut self) {
+        self.keeps_tokens = false;
     }
 
     /// Appends the source of a function library. Redis writes libraries before the first key.
@@ -60,7 +66,8 @@ impl RdbWriter {
             out.extend_from_slice(&at.0.to_le_bytes());
         }
         match self.origin {
-            Origin::Redis => encode::entry(entry, Some(entry.key()), out),
+            Origin::Redis if self.keeps_tokens => encode::entry(entry, Some(entry.key()), out),
+            Origin::Redis => encode::entry_without_tokens(entry, Some(entry.key()), out),
             Origin::Valkey => {
                 self.is_loadable &= encode::can_valkey_load(entry);
                 encode::entry_for_valkey(entry, out);
