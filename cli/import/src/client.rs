@@ -182,6 +182,9 @@ impl Client {
     async fn discover(&mut self) -> Result<()> {
         let seed = self.endpoint.address.clone();
         let info = self.ask(&seed, 0, &["INFO", "cluster"]).await?.text();
+        if resp::field(&info, "cluster_enabled").is_none() {
+            self.refuse_sentinel(&seed).await?;
+        }
         self.is_cluster = resp::field(&info, "cluster_enabled") == Some("1");
         self.is_plain_group = resp::field(&info, PLAIN_GROUP_EPOCH).is_some();
         self.refresh().await?;
@@ -195,6 +198,21 @@ impl Client {
             });
         }
         Ok(())
+    }
+
+    /// Fails if `address` is a Sentinel, and names the primary that it watches.
+    async fn refuse_sentinel(&mut self, address: &str) -> Result<()> {
+        let info = self.ask(address, 0, &["INFO", "sentinel"]).await?.text();
+        if resp::field(&info, "sentinel_masters").is_none() {
+            return Ok(());
+        }
+        let first = resp::field(&info, "master0").unwrap_or_default();
+        let primary = first.split(',').find_map(|field| field.strip_prefix("address="));
+        let example = primary.map(|primary| format!(", such as {primary}")).unwrap_or_default();
+        Err(Error::Refused(format!(
+            "{} is a Sentinel: give the address of a primary{example}",
+            self.label(address)
+        )))
     }
 
     /// Returns the addresses at which to connect to `node`: its own and its host name, if any, in the order

@@ -53,6 +53,16 @@ pub(crate) fn run(args: MachineArgs, settings: Settings) -> Ended {
     }
 }
 
+/// Gives each setting that adds up its whole value in `config`. The nodes get it in its environment variable,
+/// which would otherwise lose the inherited entries.
+fn add_inherited_entries(settings: &mut Settings, config: &config::Config) {
+    for (name, value) in settings {
+        if let Some(row) = rows::find(name).filter(|row| row.adds_up_over_sources()) {
+            *value = config.shown(row.key);
+        }
+    }
+}
+
 /// Adds the data nodes' bind address to `settings`, and makes the nodes announce `own`, this machine's entry
 /// in the host list.
 fn add_addresses(settings: &mut Settings, own: &Host, listen: IpAddr) -> Result<(), Ended> {
@@ -132,12 +142,7 @@ impl Machine {
         let with_dir = with_dir.chain([("port".to_owned(), "0".to_owned())]);
         let config = load::load(None, inherited_variable, with_dir).map_err(Ended::usage)?;
         capstan_node::server::check_settings(&config).map_err(Ended::usage)?;
-        for (name, value) in &mut settings {
-            // The nodes get such a setting in its variable, which must keep the inherited entries.
-            if let Some(row) = rows::find(name).filter(|row| row.adds_up_over_sources()) {
-                *value = config.shown(row.key);
-            }
-        }
+        add_inherited_entries(&mut settings, &config);
         if config.is_plain() != layout.is_plain {
             return Err(Ended::usage("cluster-enabled no cannot be set here: use --plain, on every machine"));
         }

@@ -339,8 +339,9 @@ fn the_flags_of_meta_and_machine_are_the_keys_of_their_files() {
     );
     let dir = Dir::with("machine.toml", &text);
     let variables =
-        [("CAPSTAN_MAXCLIENTS", "33"), ("CAPSTAN_RENAME_COMMAND", "KEYS"), ("CAPSTAN_UNIXSOCKET", "s")];
-    let mut machine = dir.run("machine --config machine.toml --timeout 22 --rename-command TIME", &variables);
+        [("CAPSTAN_MAXCLIENTS", "33"), ("CAPSTAN_RENAME_COMMAND", "KEYS ''"), ("CAPSTAN_UNIXSOCKET", "s")];
+    let mut machine =
+        dir.run("machine --config machine.toml --timeout 22 --rename-command TIME\t''", &variables);
     until("a node listens", || std::net::TcpStream::connect(local(port)).is_ok());
     for (name, value) in [("tcp-keepalive", 11), ("timeout", 22), ("maxclients", 33)] {
         assert_eq!(ask(port, &format!("CONFIG GET {name}")), format!("*2 {name} {value}"));

@@ -99,7 +99,8 @@ fn mistyped_command_stops_the_start() {
 fn flags_add_to_the_renames_of_the_file() {
     let port = port();
     let dir = Dir::with("redis.conf", &redis_conf(port));
-    let _node = dir.ready("node redis.conf --rename-command KEYS list");
+    let _node = dir.ready("node redis.conf --rename-command KEYS list --rename-command TIME ");
+    assert!(ask(port, "TIME").starts_with("-ERR unknown command"), "an empty argument removes the command");
     assert_eq!(ask(port, "LIST *"), "*0");
     assert!(ask(port, "FLUSHALL").starts_with("-ERR unknown command"));
 }

@@ -9,6 +9,7 @@ use super::{Decision, LastHeartbeat, View};
 use crate::state::{NodeEvent, NodeUpdate, Operation, replicas};
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
+use capstan_proto::reach::Reach;
 use capstan_proto::topology::{Location, NodeRow};
 
 /// Returns the updates to propose from the nodes' last heartbeats.
@@ -97,8 +98,14 @@ fn lag_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Opti
 fn sync_update(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
     let (id, epoch) = heartbeat.synced_with?;
     let shard = view.topology.shards.get(&id)?;
-    let fits = row.shard == Some(id) && shard.epoch == epoch && shard.primary != row.id && !row.whole;
-    fits.then(|| update(row, NodeUpdate::Whole { shard: id, epoch }))
+    let fits = row.shard == Some(id) && shard.epoch == epoch && shard.primary != row.id;
+    let what = match (row.whole, row.reach) {
+        (false, _) => NodeUpdate::Whole { shard: id, epoch },
+        // A replaced primary that is back within the failure timeout has no other occasion to lose its mark.
+        (true, Reach { deposed: true, unreachable: false }) => NodeUpdate::Reachable(true),
+        (true, _) => return None,
+    };
+    fits.then(|| update(row, what))
 }
 
 fn first_served_note(view: &View<'_>, row: &NodeRow, heartbeat: &LastHeartbeat) -> Option<Operation> {
@@ -132,6 +139,23 @@ mod tests {
         assert_eq!(scene.plan(), [Decision::UpdateNode { node: PRIMARY, operation }]);
         scene.heartbeat(PRIMARY).incarnation = nth_incarnation(2);
         assert_eq!(scene.plan(), []);
+    }
+
+    #[test]
+    fn replaced_primary_loses_its_mark_when_it_has_synced_with_its_successor() {
+        let mut scene = Scene::new(&[REPLICA]);
+        let epoch = scene.topology.shards[&SHARD].epoch;
+        (scene.node(REPLICA).whole, scene.node(REPLICA).reach.deposed) = (true, true);
+        let proposal = Decision::UpdateNode {
+            node: REPLICA,
+            operation: update(scene.node(REPLICA), NodeUpdate::Reachable(true)),
+        };
+        scene.heartbeat(REPLICA).synced_with = None;
+        assert!(!scene.plan().contains(&proposal));
+        scene.heartbeat(REPLICA).synced_with = Some((SHARD, epoch));
+        assert!(scene.plan().contains(&proposal));
+        scene.node(REPLICA).reach.deposed = false;
+        assert!(!scene.plan().contains(&proposal));
     }
 
     #[test]

@@ -89,12 +89,8 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
         log_role(&topology, &before, &duty);
         if before.primary_role().is_some() && primary_role.is_none() {
             // This comes before the steps, so that paused commands are neither run nor refused.
-            let core = &incarnation.core;
-            departure::close_after_demotion(
-                &core.engine,
-                &core.clients,
-                "this node is no longer the primary",
-            );
+            let Control { engine, clients, .. } = &*incarnation.core;
+            departure::close_after_demotion(engine, clients, "this node is no longer the primary");
         }
         if is_new_role {
             primary_role.iter().for_each(|primary_role| {

@@ -69,7 +69,8 @@ impl Renames {
         let (mut spans, mut bytes) = (Vec::new(), Vec::new());
         inline::split(line.as_bytes(), &mut spans, &mut bytes).map_err(|_| "the quotes are unbalanced")?;
         let words = Args::new(&bytes, &spans, &[]);
-        if words.len() > 2 {
+        // An empty argument of the flag leaves only the space before it.
+        if words.len() != 2 && !(words.len() == 1 && line.ends_with(' ')) {
             return Err(
                 "write `rename-command COMMAND NEW-NAME`, with \"\" as the name to remove the command",
             );
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn lines_apply_in_order_so_that_two_commands_can_swap_names() {
-        let setting = "GET tmp\nSET GET\nTMP set\nKEYS \"\"\nFLUSHALL\nVADD \"\"\nPING ping";
+        let setting = "GET tmp\nSET GET\nTMP set\nKEYS \"\"\nFLUSHALL \nVADD \"\"\nPING ping";
         let (renames, outcome) = Renames::parse(look_up, setting);
         assert_eq!(outcome, Ok(()));
         let original = |name: &'static str| renames.original(name.as_bytes()).map(<[u8]>::to_ascii_lowercase);
@@ -155,6 +156,7 @@ mod tests {
             ("KEYS hunter2", "has the new name already"),
             ("KEYS GET", "has the new name already"),
             ("CONFIG SET hunter2", "COMMAND NEW-NAME"),
+            ("KEYS", "COMMAND NEW-NAME"),
             ("KEYS \"hunter2", "unbalanced"),
         ] {
             let error = Renames::parse(look_up, &format!("CONFIG hunter2\n{line}")).1.expect_err(line);

@@ -35,7 +35,7 @@ pub enum ListenError {
     )]
     Admin(Box<ListenError>),
     /// An error on the Sentinel port.
-    #[error("the Sentinel port cannot be opened (where the advice says --port, use --sentinel-port): {0}")]
+    #[error("the Sentinel port cannot be opened: {}", .0.to_string().replace("--port", "--sentinel-port"))]
     Sentinel(Box<ListenError>),
     /// An error on the Unix socket.
     #[error("unixsocket {} cannot be opened: {error}", path.display())]

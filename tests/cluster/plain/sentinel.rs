@@ -2,6 +2,7 @@
 
 use super::fixture::{PlainGroup, assert_closed, sentinel};
 use capstan_proto::env::{Clock, RealClock};
+use capstan_tests::deadline::OutputInTime;
 use capstan_tests::ports::local;
 use capstan_tests::process::{pause, try_signal};
 use capstan_tests::talk::{Talk, ask};
@@ -13,6 +14,11 @@ const LOOK_UP: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster";
 
 fn names_primary(node: u16, primary: u16) -> bool {
     ask(sentinel(node), LOOK_UP) == format!("*2 127.0.0.1 {primary}")
+}
+
+/// Returns whether a reply to SENTINEL REPLICAS lists a replica, and none that is down.
+fn is_healthy(replicas: &str) -> bool {
+    replicas.contains("master-link-status") && !replicas.contains("s_down")
 }
 
 #[test]
@@ -28,8 +34,8 @@ fn sentinel_port_describes_the_group_and_publishes_a_failover() {
     let master0 = format!("master0:name=mymaster,status=ok,address=127.0.0.1:{primary},slaves=2,sentinels=3");
     let replica = format!("name 127.0.0.1:{0} ip 127.0.0.1 port {0} runid", replicas[1]);
     for (command, part) in [
-        ("SENTINEL MASTERS", format!("*1 *22 {master}").as_str()),
-        ("sentinel master mymaster", "flags master down-after-milliseconds 5000"),
+        ("SENTINEL MASTERS", format!("*1 *40 {master}").as_str()),
+        ("sentinel master mymaster", "last-ping-reply 0 down-after-milliseconds 5000"),
         ("SENTINEL MASTER mymaster", "num-slaves 2 num-other-sentinels 2"),
         ("SENTINEL SLAVES mymaster", &replica),
         (
@@ -45,13 +51,15 @@ fn sentinel_port_describes_the_group_and_publishes_a_failover() {
         ("SENTINEL MONITOR other 127.0.0.1 1 1", "-ERR SENTINEL MONITOR is not supported"),
         ("SENTINEL NOTHING", "-ERR unknown subcommand 'nothing'"),
         ("SET a 1", "-ERR unknown command 'SET'"),
-        ("CLIENT KILL TYPE normal", "-ERR unknown command"),
+        ("CLIENT KILL TYPE normal", "-ERR unknown command 'client|kill'"),
+        ("CLIENT TRACKING ON OPTIN", "+OK"),
+        ("CLIENT INFO", "cmd=client|info"),
         ("PUBLISH +switch-master forged", "-ERR unknown command"),
         ("ROLE", "*2 sentinel *1 mymaster"),
         ("INFO", "redis_mode:sentinel"),
         ("INFO sentinel", &master0),
         ("HELLO 3", "mode sentinel"),
-        ("SENTINEL MASTERS", &format!("*1 %11 {master}")),
+        ("SENTINEL MASTERS", &format!("*1 %20 {master}")),
     ] {
         let reply = client.ask(command);
         assert!(reply.contains(part), "{command}: {reply}");
@@ -74,6 +82,23 @@ fn sentinel_port_describes_the_group_and_publishes_a_failover() {
 
     assert_eq!(ask(group.primary(), "CONFIG SET sentinel-primary-name cache"), "+OK");
     until("the name changes", || ask(sentinel(primary), "ROLE") == "*2 sentinel *1 cache");
+}
+
+#[test]
+fn status_lists_the_sentinel_ports_and_the_import_refuses_one() {
+    let group = PlainGroup::start(1, &[]);
+    let primary = group.primary();
+    let address = local(sentinel(primary)).to_string();
+    let status = group.run("status");
+    assert_eq!(status["plain_group"]["primary_name"], "mymaster");
+    assert!(status["plain_group"]["sentinels"].to_string().contains(&address), "{status}");
+    let mut import = capstan_tests::process::capstan(&["import", &address, &local(primary).to_string()]);
+    let refusal = String::from_utf8(import.output_in_time().expect("it runs").stderr).expect("text");
+    assert!(
+        refusal
+            .contains(&format!("is a Sentinel: give the address of a primary, such as {}", local(primary))),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -130,6 +155,44 @@ fn without_the_meta_group_only_the_primary_and_its_witness_answer() {
     processes.iter().for_each(|pid| try_signal(*pid, Signal::CONT).expect("it exists"));
     group.fleet.resume_meta(1);
     until("all answer again", || group.nodes.iter().all(|node| names_primary(*node, group.primary())));
+}
+
+#[test]
+fn replicas_that_refuse_reads_for_unconfirmed_users_are_flagged_as_down() {
+    let mut group = PlainGroup::start(2, &[]);
+    let (primary, replica) = (group.primary(), group.replicas()[0]);
+    assert_eq!(ask(primary, "ACL SETUSER reader on >secret"), "+OK");
+    until("the replica is the witness", || group.run("shards")[0]["witnesses"][0].is_string());
+    let replicas = || tell(local(sentinel(primary)), "SENTINEL REPLICAS mymaster").unwrap_or_default();
+    let mut subscriber = Talk::to(sentinel(replica));
+    subscriber.ask("SUBSCRIBE +switch-master");
+
+    group.fleet.pause_meta(1);
+    until("the replica is flagged", || {
+        replicas().contains("s_down,slave") && replicas().contains("s-down-time")
+    });
+    until("it says why it refuses", || {
+        tell(local(replica), "GET a")
+            .is_ok_and(|reply| reply.starts_with("-READONLY The meta group has not confirmed"))
+    });
+    assert_eq!(subscriber.ask("PING"), "*2 pong ");
+    group.fleet.resume_meta(1);
+    until("the replica is healthy again", || is_healthy(&replicas()));
+}
+
+#[test]
+fn primary_that_returns_soon_after_its_replacement_can_take_over_again() {
+    let group = PlainGroup::start(2, &["--cluster-node-timeout=1000"]);
+    let (old_primary, successor) = (group.primary(), group.replicas()[0]);
+    until("the replica is the witness", || group.run("shards")[0]["witnesses"][0].is_string());
+    let processes = group.processes(old_primary);
+    processes.iter().copied().for_each(pause);
+    until("the replica is promoted", || names_primary(successor, successor));
+    processes.iter().for_each(|pid| try_signal(*pid, Signal::CONT).expect("it exists"));
+    until("the old primary is a healthy replica", || {
+        tell(local(sentinel(successor)), "SENTINEL REPLICAS mymaster").is_ok_and(|reply| is_healthy(&reply))
+    });
+    group.fail_over();
 }
 
 #[test]

@@ -47,7 +47,7 @@ const CUTOVER_RETRY: Duration = Duration::from_secs(1);
 const SCAN_MISSES: &str = "copying with SCAN and DUMP, in one pass: a key that is written, deleted or moved to another shard \
                            meanwhile may be missed; stop the writers, run the import again, and check with `capstan compare`";
 const SENTINEL_WARNING: &str = "warning: Sentinel watches the source. After a cutover it takes the paused primary for dead, and \
-                                promotes a replica that accepts writes; first run SENTINEL SET NAME quorum 1000 on every Sentinel";
+                                promotes a replica that accepts writes; unless you have done so, run SENTINEL SET NAME quorum 1000 on every Sentinel";
 
 /// How keys are read from the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,7 @@ mod loss;
 pub(super) mod nodes;
 mod past;
 mod primaries;
+mod sentinels;
 mod shards;
 mod slots;
 pub(super) mod status;

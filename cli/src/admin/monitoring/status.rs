@@ -3,6 +3,7 @@
 //! [`health`] finds the problems. This module adds the counts and formats the report.
 
 use super::primaries::{self, NoReport, PrimaryLease};
+use super::sentinels::PlainGroup;
 use crate::admin::client::{AskError, Client};
 use crate::admin::finding::Finding;
 use crate::admin::health;
@@ -112,6 +113,8 @@ pub(super) struct StatusReport {
     safety: Option<String>,
     /// The shards that would stop serving without the meta group, or `None` if witnesses are not used.
     shards_without_witnesses: Option<Vec<u32>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plain_group: Option<PlainGroup>,
     /// The answers of the primaries that may be serving on promises.
     primaries: Vec<PrimaryLease>,
     #[serde(serialize_with = "as_lines")]
@@ -246,6 +249,7 @@ fn build_report(view: &View, members: &v1::MembersReply) -> StatusReport {
         autopilot: view.topology.autopilot.mode.name(),
         safety: in_sync::summary(view),
         shards_without_witnesses: witnesses::shards_without(view),
+        plain_group: PlainGroup::of(&view.topology),
         primaries: Vec::new(),
         problems,
         stale: view.stale,
@@ -278,6 +282,7 @@ impl StatusReport {
             ("slots", format!("{} of {SLOTS} served{more}, {} owned", slots.served, slots.owned)),
             ("level", self.feature_level.line()),
         ];
+        rows.extend(self.plain_group.iter().map(|group| ("kind", group.line())));
         rows.extend((self.autopilot != Mode::Off.name()).then(|| ("autopilot", self.autopilot.to_owned())));
         rows.extend(self.safety.clone().map(|line| ("writes", line)));
         rows.extend(self.witnesses_line().map(|line| ("witnesses", line)));

@@ -16,7 +16,12 @@ impl Config {
         let peer_port = self.number(Key::Port) + i64::from(PEER_PORT_OFFSET);
         let others = [Key::Port, Key::TlsPort, Key::AdminPort, Key::MetricsPort].map(|key| self.number(key));
         if !self.in_plain_group() {
-            Err("only a node of a plain group has a Sentinel port: add --plain and --meta".to_owned())
+            let missing = match (self.is_plain(), self.in_cluster()) {
+                (true, _) => "name the meta group with --meta",
+                (false, true) => "add --plain, or `cluster-enabled no`",
+                (false, false) => "add --plain and --meta",
+            };
+            Err(format!("only a node of a plain group has a Sentinel port: {missing}"))
         } else if port == peer_port || others.contains(&port) {
             Err(format!("{port} is another port of this node: choose a free one"))
         } else {

@@ -58,7 +58,15 @@ mod tests {
 
     fn group(primary: Instance, replica: Instance) -> Group {
         let (name, replicas) = ("cache".to_owned(), vec![replica]);
-        Group { name, epoch: 1, lease_ms: 1000, primary, replicas, other_sentinels: Vec::new() }
+        Group {
+            name,
+            epoch: 1,
+            lease_ms: 1000,
+            hold_limit_ms: 1000,
+            primary,
+            replicas,
+            other_sentinels: Vec::new(),
+        }
     }
 
     fn lines(before: &Group, after: &Group) -> Vec<String> {

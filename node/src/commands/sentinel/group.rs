@@ -3,8 +3,9 @@
 use crate::core::NodeCore;
 use crate::view::ViewSource;
 use capstan_proto::ids::NodeId;
-use capstan_proto::settings::SENTINEL_PRIMARY_NAME;
+use capstan_proto::settings::{HOLD_LIMIT, SENTINEL_PRIMARY_NAME};
 use capstan_proto::topology::{EndpointType, NodeRow, Topology};
+use capstan_proto::users::Stage;
 use std::time::Duration;
 
 /// A client port or a Sentinel port of a data node.
@@ -13,7 +14,7 @@ pub(super) struct Instance {
     pub(super) node: NodeId,
     pub(super) host: String,
     pub(super) port: u16,
-    /// Whether clients should avoid it: it has failed, or it is a replica without a complete copy.
+    /// Whether clients should avoid it: it has failed, or it is a replica that serves no reads.
     pub(super) is_down: bool,
 }
 
@@ -45,6 +46,8 @@ pub(crate) struct Group {
     /// The shard epoch, which grows at each failover.
     pub(super) epoch: u64,
     pub(super) lease_ms: u64,
+    /// The time limit of a planned failover.
+    pub(super) hold_limit_ms: u64,
     pub(super) primary: Instance,
     pub(super) replicas: Vec<Instance>,
     /// The Sentinel ports of the other nodes.
@@ -68,6 +71,7 @@ impl Group {
             name: topology.setting(SENTINEL_PRIMARY_NAME)?.to_owned(),
             epoch: shard.epoch.0,
             lease_ms: topology.lease_ttl_ms(),
+            hold_limit_ms: topology.setting_number(HOLD_LIMIT),
             primary: Instance::new(primary, primary.addresses.port, primary.is_failed() || has_restarted),
             replicas: shard.replicas.iter().filter_map(|id| topology.nodes.get(id)).map(replica).collect(),
             other_sentinels: topology.nodes.values().filter(is_other_sentinel).map(sentinel).collect(),
@@ -81,17 +85,27 @@ impl Group {
     pub(crate) fn current(core: &NodeCore) -> Option<Self> {
         let (view, now) = (core.engine.view_snapshot(), core.now());
         let (serving, contact) = (&core.engine.serving, &core.control.contact);
-        let is_certain = match view.shard().is_some_and(|shard| view.leads(shard)) {
-            true if serving.covers(now) || serving.is_worth_waiting(now) => true,
+        // A replaced primary's clients wait too, while its view still names it. Its lease then has no epoch.
+        let has_lease_or_waits = |epoch| {
+            (serving.covers(now) || serving.is_worth_waiting(now)) && serving.tenure(now).epoch == epoch
+        };
+        let is_certain = match view.shard().filter(|shard| view.leads(shard)) {
+            Some(shard) if has_lease_or_waits(shard.epoch) => true,
             // A newly promoted primary has had no lease yet.
-            true => {
+            Some(_) => {
                 contact.state_confirmed.is_within(Duration::from_millis(view.topology().lease_ttl_ms()), now)
             }
-            false => [&contact.state_confirmed, &contact.promise]
+            None => [&contact.state_confirmed, &contact.promise]
                 .iter()
                 .any(|seen| seen.is_within(contact_limit(core), now)),
         };
-        (is_certain && view.source() == ViewSource::Live).then(|| Self::of(view.topology(), view.me()))?
+        let mut group = (is_certain && view.source() == ViewSource::Live)
+            .then(|| Self::of(view.topology(), view.me()))??;
+        if view.topology().users.stage() != Stage::Unused && !has_meta_leader(core) {
+            // Replicas refuse their clients while no meta leader confirms the ACL users.
+            group.replicas.iter_mut().for_each(|replica| replica.is_down = true);
+        }
+        Some(group)
     }
 }
 

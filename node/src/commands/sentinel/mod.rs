@@ -4,6 +4,7 @@
 //! and channels. No command here touches a lane, so neither CLIENT PAUSE nor a busy script delays a look-up.
 //! Every user may look up, whatever its ACL rules.
 
+mod describe;
 pub(crate) mod events;
 mod group;
 mod subcommands;
@@ -13,6 +14,7 @@ pub(crate) use group::Group;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Call};
 use crate::commands::framework::invoke::pubsub;
+use crate::commands::framework::lookup::Command;
 use crate::commands::framework::{acl_check, login};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Key;
@@ -24,7 +26,8 @@ fn is_shared(spec: &Spec) -> bool {
         (spec.container, spec.name),
         ("", "auth" | "hello" | "ping" | "quit" | "reset" | "info" | "role" | "client")
             | ("", "subscribe" | "psubscribe" | "unsubscribe" | "punsubscribe")
-            | ("client", "getname" | "id" | "setinfo" | "setname")
+            | ("client", "getname" | "id" | "info" | "setinfo" | "setname")
+            | ("client", "no-evict" | "no-touch" | "tracking")
     )
 }
 
@@ -38,7 +41,13 @@ pub(crate) fn run(ctx: &mut Ctx<'_>, account: &mut Account<'_>, call: &Call<'_>)
         }
         return subcommands::run(ctx, call.args);
     }
-    let command = call.command.filter(|command| is_shared(command.spec)).ok_or_else(|| unknown(call.args))?;
+    let command = match call.command {
+        Some(command) if is_shared(command.spec) => command,
+        Some(Command { spec, .. }) if !spec.container.is_empty() => {
+            return Err(unknown(spec.full_name().as_bytes()));
+        }
+        Some(_) | None => return Err(unknown(call.args.at(0))),
+    };
     let spec = command.spec;
     call::check_arity(spec, call)?;
     if !spec.flags.contains(Flags::NO_AUTH) {
@@ -46,20 +55,21 @@ pub(crate) fn run(ctx: &mut Ctx<'_>, account: &mut Account<'_>, call: &Call<'_>)
     }
     pubsub::admit(ctx.core, ctx.session, spec, call.args)?;
     match spec.name {
-        "info" => info(ctx, call.args),
+        "info" if spec.container.is_empty() => info(ctx, call.args),
         "role" => role(ctx),
+        // Clients set up this connection as they do those to a primary. It reads no keys, so these do nothing.
+        "no-evict" | "no-touch" | "tracking" => ctx.out.simple("OK"),
         name => {
             if matches!(name, "subscribe" | "psubscribe") {
                 current_group(ctx)?;
             }
-            call::call(ctx, account, command, call.args).map_err(|_| unknown(call.args))?;
+            call::call(ctx, account, command, call.args).map_err(|_| unknown(call.args.at(0)))?;
         }
     }
     Ok(())
 }
 
-fn unknown(args: Args<'_>) -> Error {
-    let name = args.at(0);
+fn unknown(name: &[u8]) -> Error {
     let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
     Error::UnknownCommand(format!("'{name}' on the Sentinel port: send it to the client port").into())
 }
@@ -70,7 +80,7 @@ fn check_may_look_up(ctx: &Ctx<'_>) -> Outcome {
 
 /// Checks that the client has logged in as a user who may run FAILOVER.
 fn check_may_change(ctx: &Ctx<'_>, args: Args<'_>) -> Outcome {
-    let failover = ctx.table.command(b"failover").ok_or_else(|| unknown(args))?;
+    let failover = ctx.table.command(b"failover").ok_or_else(|| unknown(args.at(0)))?;
     acl_check::admit(ctx.core, ctx.session, failover, args)
 }
 
@@ -79,7 +89,11 @@ fn check_may_change(ctx: &Ctx<'_>, args: Args<'_>) -> Outcome {
 fn current_group(ctx: &mut Ctx<'_>) -> Result<Group, Error> {
     Group::current(ctx.core).ok_or_else(|| {
         ctx.session.closing = true;
-        Error::Custom("LOADING This node cannot tell who the primary is now: ask another Sentinel".into())
+        Error::Custom(match ctx.core.engine.topology().shards.is_empty() {
+            true => "LOADING This node knows no primary yet: has `capstan create --plain` formed the group?"
+                .into(),
+            false => "LOADING This node cannot tell who the primary is now: ask another Sentinel".into(),
+        })
     })
 }
 

@@ -1,11 +1,11 @@
 //! The subcommands of SENTINEL.
 
-use super::group::{self, Group, Instance};
-use super::{check_may_change, current_group};
+use super::group::{self, Group};
+use super::{check_may_change, current_group, describe};
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::control::admin::MetaRequest;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 use capstan_proto::rpc::v1::{FailoverVerb, verb::Verb};
 
 const HELP: &[&str] = &[
@@ -56,7 +56,7 @@ pub(super) fn run(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         Some((_, arity, handler)) if args.len() == *arity => handler(ctx, args),
         Some(_) => Err(Error::WrongArity(format!("sentinel|{name}").into())),
         None if UNSUPPORTED.contains(&name.as_str()) => Err(Error::err(format!(
-            "SENTINEL {} is not supported: the meta group manages the nodes. Use `capstan settings` or `capstan add-node`",
+            "SENTINEL {} is not supported: the meta group manages the nodes. See `capstan status`, `capstan settings` and `capstan add-node`",
             name.to_ascii_uppercase()
         ))),
         None => Err(Error::UnknownSubcommand(name.into(), "sentinel")),
@@ -96,77 +96,29 @@ fn primary_address(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 fn primary(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let group = named_group(ctx, args)?;
-    write_primary(ctx.out, &group);
+    describe::primary(ctx.out, &group);
     Ok(())
 }
 
 fn primaries(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     let group = current_group(ctx)?;
     ctx.out.array(1);
-    write_primary(ctx.out, &group);
+    describe::primary(ctx.out, &group);
     Ok(())
-}
-
-fn write_primary(out: &mut Reply, group: &Group) {
-    let flags = if group.primary.is_down { "s_down,o_down,master,disconnected" } else { "master" };
-    let fields = [
-        ("role-reported", "master".to_owned()),
-        ("config-epoch", group.epoch.to_string()),
-        ("num-slaves", group.replicas.len().to_string()),
-        ("num-other-sentinels", group.other_sentinels.len().to_string()),
-        // The meta group decides, so no Sentinel port has to agree with another.
-        ("quorum", "1".to_owned()),
-    ];
-    write_instance(out, group, (&group.primary, group.name.clone(), flags), &fields);
 }
 
 fn replicas(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let group = named_group(ctx, args)?;
     ctx.out.array(group.replicas.len());
-    for replica in &group.replicas {
-        let flags = if replica.is_down { "s_down,slave,disconnected" } else { "slave" };
-        let is_linked = !replica.is_down && !group.primary.is_down;
-        let fields = [
-            ("role-reported", "slave".to_owned()),
-            ("master-link-status", if is_linked { "ok" } else { "err" }.to_owned()),
-            ("master-host", group.primary.host.clone()),
-            ("master-port", group.primary.port.to_string()),
-        ];
-        write_instance(ctx.out, &group, (replica, replica.address(), flags), &fields);
-    }
+    group.replicas.iter().for_each(|replica| describe::replica(ctx.out, &group, replica));
     Ok(())
 }
 
 fn sentinels(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let group = named_group(ctx, args)?;
     ctx.out.array(group.other_sentinels.len());
-    for sentinel in &group.other_sentinels {
-        let flags = if sentinel.is_down { "s_down,sentinel,disconnected" } else { "sentinel" };
-        write_instance(ctx.out, &group, (sentinel, sentinel.node.to_string(), flags), &[]);
-    }
+    group.other_sentinels.iter().for_each(|sentinel| describe::sentinel(ctx.out, &group, sentinel));
     Ok(())
-}
-
-/// Writes the map that describes an instance. Some clients read its first five fields by position.
-fn write_instance(
-    out: &mut Reply,
-    group: &Group,
-    (instance, name, flags): (&Instance, String, &str),
-    more: &[(&str, String)],
-) {
-    let common = [
-        ("name", name),
-        ("ip", instance.host.clone()),
-        ("port", instance.port.to_string()),
-        ("runid", instance.node.to_string()),
-        ("flags", flags.to_owned()),
-        ("down-after-milliseconds", group.lease_ms.to_string()),
-    ];
-    out.map(common.len() + more.len());
-    for (field, value) in common.iter().chain(more) {
-        out.bulk(field.as_bytes());
-        out.bulk(value.as_bytes());
-    }
 }
 
 fn check_quorum(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {

@@ -181,7 +181,9 @@ struct Routes {
 
 impl Routes {
     async fn answer(&self, method: &Method, path: &str) -> Answer {
-        if method != Method::GET && method != Method::HEAD {
+        // HAProxy checks with OPTIONS unless it is told otherwise.
+        let is_proxy_check = method == Method::OPTIONS && path == "/primary";
+        if method != Method::GET && method != Method::HEAD && !is_proxy_check {
             let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "use GET\n");
             answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return answer;

@@ -34,14 +34,14 @@ pub(crate) fn refuse_as_plain_redis(clients: &Clients, session: &mut Session, er
     if let (Error::ReadOnly, Some(client)) = (&error, &session.client) {
         session.closing |= departure::may_have_stale_address(clients, client);
     }
-    let is_down = match &error {
-        Error::ClusterDown | Error::ClusterDownReadsOnly | Error::SlotNotServed => true,
-        Error::Custom(text) => text.starts_with("CLUSTERDOWN"),
-        _ => false,
+    let reason = match &error {
+        Error::ClusterDown | Error::ClusterDownReadsOnly | Error::SlotNotServed => {
+            Some("This node does not serve as the primary now")
+        }
+        Error::Custom(text) => text.strip_prefix("CLUSTERDOWN "),
+        _ => None,
     };
-    if !is_down {
-        return error;
-    }
+    let Some(reason) = reason else { return error };
     session.closing = true;
-    Error::Custom("READONLY This node does not serve as the primary now: ask for the primary again".into())
+    Error::Custom(format!("READONLY {reason}: ask for the primary again").into())
 }
