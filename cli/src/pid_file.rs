@@ -39,7 +39,9 @@ fn write(path: &Path) -> io::Result<File> {
     {
         return Err(io::Error::other("it names another running server"));
     }
-    file.set_len(0)?;
+    if file.metadata()?.is_file() {
+        file.set_len(0)?;
+    }
     file.write_all(format!("{}\n", std::process::id()).as_bytes())?;
     Ok(file)
 }

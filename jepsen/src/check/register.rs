@@ -152,7 +152,9 @@ fn explain<'h>(
             |call: &Call| call.sets == read.expects && call.start <= read.end && call.end != OPEN;
         if proof.len() > 1 && (read.expects == Some(0) || all.iter().any(is_written)) {
             let text = format!("{saw} was read after another value, with no write in between.");
-            return Anomaly::stale(text, ops[read.op], &shown);
+            // Either read may be the stale one.
+            let culprit = proof.iter().rfind(|call| may_be_lost(call)).unwrap_or(read);
+            return Anomaly::stale(text, ops[culprit.op], &shown);
         }
         let text = format!("{saw} was read, and no write that can have taken effect explains it.");
         return Anomaly::corruption("phantom", text, &shown);

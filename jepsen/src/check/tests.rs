@@ -40,6 +40,16 @@ fn reads_from_two_servers_that_both_take_writes_are_stale_and_no_phantoms() {
 }
 
 #[test]
+fn read_after_a_window_is_not_blamed_for_disagreeing_with_one_inside_it() {
+    let (write, read) = (|value| Action::Write { value }, |value| Action::Read { value: Some(value) });
+    let mut history = in_turn([write(1), write(2), read(1), read(2), read(1)]);
+    history.run.promise = Promise::BestEffort;
+    let slots = vec![(0, 16383)];
+    history.windows.push(Window { start: 0, end: 7, slots, why: String::new(), unacknowledged_only: false });
+    assert_eq!(judge(&history, STEPS_DEFAULT).verdict, Verdict::Allowed);
+}
+
+#[test]
 fn a_correct_store_has_no_anomaly_and_its_history_survives_a_file() {
     for (model, seed) in
         Model::value_variants().iter().flat_map(|model| (0..60).map(move |seed| (*model, seed)))

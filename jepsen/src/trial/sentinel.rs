@@ -20,6 +20,8 @@ const QUORUM: usize = SENTINELS / 2 + 1;
 /// Sentinel's `failover-timeout`. With the default of 3 minutes, a run would wait 6 minutes for its second
 /// failover.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The flags of an instance that a healthy group does not have.
+const UNHEALTHY_FLAGS: [&str; 4] = ["s_down", "o_down", "disconnected", "failover_in_progress"];
 
 /// Asks `sentinel` for the address of the primary.
 pub(super) async fn look_up(sentinel: &str, options: &Options) -> Result<String, String> {
@@ -103,17 +105,19 @@ impl Cluster {
             let reply = self.call(sentinel, &["SENTINEL", kind, PRIMARY_NAME]).await?;
             rows.extend(reply.items().unwrap_or_default().iter().cloned());
         }
-        let is_healthy = |row: &Value| {
+        for row in &rows {
             let fields = Vec::from_iter(row.items().unwrap_or_default().iter().filter_map(Value::text));
-            fields.chunks_exact(2).all(|field| match field[0].as_str() {
-                "flags" => !field[1].contains(','),
-                "master-link-status" => field[1] == "ok",
-                _ => true,
-            })
-        };
+            let is_bad = |field: &&[String]| match field[0].as_str() {
+                "flags" => field[1].split(',').any(|flag| UNHEALTHY_FLAGS.contains(&flag)),
+                "master-link-status" => field[1] != "ok",
+                _ => false,
+            };
+            if let Some(field) = fields.chunks_exact(2).find(is_bad) {
+                return Err(format!("the Sentinel {sentinel} shows {} for {}", field.join(" "), fields[1]));
+            }
+        }
         let is_complete = rows.len() == self.nodes.len() + self.sentinels.len() - 1;
-        match is_complete && rows.iter().all(is_healthy) && look_up(sentinel, &self.options).await? == primary
-        {
+        match is_complete && look_up(sentinel, &self.options).await? == primary {
             true => Ok(()),
             false => Err(format!("the Sentinel {sentinel} misses a server or disagrees with the others")),
         }

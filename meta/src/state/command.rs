@@ -339,7 +339,7 @@ pub enum NodeUpdate {
         counter: capstan_proto::holding::LagCounter,
     },
     /// `false` if the meta leader has had no heartbeat from the node for the failure timeout, `true` when
-    /// heartbeats resume.
+    /// heartbeats resume, or when a replaced primary has synced with its successor.
     #[serde(skip)]
     Reachable(bool),
     /// The node, as a primary, proposes a new in-sync set (rule `wait-before-proposing`).

@@ -19,6 +19,13 @@ impl Config {
         self.number(Key::Port) != 0 || self.tls_port().is_none()
     }
 
+    /// The former name of [`Self::has_plaintext_port`].
+    #[deprecated(since = "0.4.0", note = "renamed to `has_plaintext_port`")]
+    #[must_use]
+    pub fn has_plain_port(&self) -> bool {
+        self.has_plaintext_port()
+    }
+
     /// Returns the setting `tls-cluster`: whether connections between servers use TLS.
     #[must_use]
     pub fn tls_cluster(&self) -> ClusterMode {
