@@ -6,7 +6,7 @@ use crate::metrics::get;
 use capstan_tests::ports::local;
 use capstan_tests::process::{pause, signal, try_signal};
 use capstan_tests::talk::{Talk, ask};
-use capstan_tests::wait::until;
+use capstan_tests::wait::{eventually, until};
 use capstan_tests::wire::Wire;
 use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -141,8 +141,13 @@ fn primary_closes_its_connections_when_it_is_demoted_or_loses_its_lease() {
     let mut clients = waiting_clients(demoted);
     assert_eq!(ask(sentinel(demoted), "SENTINEL FAILOVER mymaster"), "+OK");
     clients.iter_mut().for_each(assert_closed);
-    let mut misdirected = Talk::to(demoted);
-    assert!(misdirected.ask("SET a 1").starts_with("-READONLY"));
+    // A connection that opens before the node calls itself a replica is closed without a reply.
+    let mut misdirected = eventually("a write is refused", || {
+        let mut talk = Talk::to(demoted);
+        let reply = talk.0.tell("SET a 1").ok()?;
+        assert!(reply.starts_with("-READONLY"), "{reply}");
+        Some(talk)
+    });
     assert_closed(&mut misdirected);
     assert_eq!(
         get(metrics(demoted), "/primary").expect("an answer"),
@@ -157,7 +162,8 @@ fn primary_closes_its_connections_when_it_is_demoted_or_loses_its_lease() {
     witness.iter().copied().for_each(pause);
     clients.iter_mut().for_each(assert_closed);
     let mut late = Talk::to(isolated);
-    assert!(late.ask("GET a").starts_with("-READONLY This node does not serve as the primary"));
+    let refusal = late.ask("GET a");
+    assert!(refusal.starts_with("-READONLY ") && refusal.ends_with("ask for the primary again"), "{refusal}");
     assert_closed(&mut late);
     assert!(get(metrics(isolated), "/primary").expect("an answer").1.starts_with("no-lease"));
     witness.iter().for_each(|pid| try_signal(*pid, Signal::CONT).expect("it exists"));

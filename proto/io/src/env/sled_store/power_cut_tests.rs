@@ -157,6 +157,14 @@ impl Watched {
         cuts.note_flush();
         assert_eq!(cuts.losses, [""; 0]);
     }
+
+    /// Calls `write` with the numbers from 0 to `count`, and then with further ones until a segment has been
+    /// reused. sled frees segments in the background, so a busy machine needs more writes for that.
+    fn write_until_reuse(&self, count: usize, write: impl Fn(usize)) {
+        (0..10 * count).take_while(|at| *at < count || self.cuts.lock().reuses == 0).for_each(write);
+        self.flush();
+        assert!(self.cuts.lock().reuses > 0, "no segment was reused: this test tests too little");
+    }
 }
 
 /// Returns a write of `length` bytes that no other `serial` has.
@@ -171,14 +179,12 @@ fn small_writes_over_several_segments_lose_nothing_that_was_flushed() {
     let _turn = ONE_AT_A_TIME.lock();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let watched = Watched::create(dir.path());
-    for serial in 0..900 {
+    watched.write_until_reuse(900, |serial| {
         watched.write(vec![put(serial % 40, serial, 3000)]);
         if serial % 300 == 20 {
             watched.flush();
         }
-    }
-    watched.flush();
-    assert!(watched.cuts.lock().reuses > 0, "no segment was reused: this test tests too little");
+    });
 }
 
 #[test]
@@ -208,14 +214,12 @@ fn batches_and_deletes_that_reuse_segments_lose_nothing_that_was_flushed() {
     let _turn = ONE_AT_A_TIME.lock();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let watched = Watched::create(dir.path());
-    for round in 0..5 {
+    watched.write_until_reuse(5, |round| {
         watched.write(vec![put(100, round, 180_000)]);
         watched.write((0..30).map(|key| put(key, round, 2000 + 100 * key)).collect());
         watched.flush();
         watched.write((0..25_usize).map(|key| Op::Del(key.to_be_bytes().to_vec())).collect());
-    }
-    watched.flush();
-    assert!(watched.cuts.lock().reuses > 0, "no segment was reused: this test tests too little");
+    });
 }
 
 /// Shows that the checks above can fail, and that sled still needs the syncs between its segments.
