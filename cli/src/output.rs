@@ -196,7 +196,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> String {
 }
 
 /// Splits `text` at spaces into lines of at most `width` characters. A longer word is not split.
-fn split_at_width(text: &str, width: usize) -> Vec<String> {
+pub(crate) fn split_at_width(text: &str, width: usize) -> Vec<String> {
     let (mut lines, mut line) = (Vec::new(), String::new());
     for word in text.split(' ') {
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {

@@ -77,6 +77,27 @@ fn help_and_version_end_with_0() {
 }
 
 #[test]
+fn help_fits_the_width_of_the_terminal() {
+    let help = |path: &[String], flag: &str| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_capstan"));
+        let output = command.args(path).arg(flag).env_clear().env("COLUMNS", "80").output().expect("it runs");
+        assert!(output.status.success(), "{path:?} {flag}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let reference = include_str!("../../docs/reference/flags.md");
+    let paths = reference.lines().filter_map(|line| line.strip_prefix("## capstan "));
+    let paths = Vec::from_iter(paths.map(|path| Vec::from_iter(path.split(' ').map(str::to_owned))));
+    assert!(paths.len() > 40, "the reference names the subcommands");
+    for path in paths.iter().chain([&Vec::new()]) {
+        let text = help(path, "-h") + &help(path, "--help");
+        let too_long = Vec::from_iter(text.lines().filter(|line| line.chars().count() > 80));
+        assert_eq!(too_long, [""; 0], "capstan {path:?}");
+    }
+    let short = help(&["node".to_owned()], "-h");
+    assert!(short.contains("--maxmemory ") && !short.contains("--lanes"), "{short}");
+}
+
+#[test]
 fn completions_and_man_pages_cover_the_command_line() {
     for shell in ["bash", "zsh", "fish"] {
         let script = capstan(&["completion", shell]);

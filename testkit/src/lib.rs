@@ -13,6 +13,7 @@ pub mod newer;
 pub mod ports;
 pub mod process;
 pub mod proxy;
+pub mod reference;
 pub mod skip;
 pub mod source;
 pub mod talk;

@@ -3,6 +3,7 @@
 //! The file's values are appended to the arguments, except for flags that the command line or the environment
 //! already sets.
 
+use super::node_settings::setting_of;
 use crate::config_file;
 use capstan_node::config::file::{Entry, FileError, Format};
 use capstan_node::config::{Kind, Value, rows};
@@ -60,18 +61,13 @@ fn flags(command: &Command, given: &ArgMatches, entries: &[Entry]) -> Result<Vec
             added.retain(|(other, _)| other.get_id() != arg.get_id());
         }
         let source = given.value_source(arg.get_id().as_str());
-        let is_variable = setting(arg).is_some_and(|row| std::env::var_os(row.variable()).is_some());
+        let is_variable = setting_of(arg).is_some_and(|row| std::env::var_os(row.variable()).is_some());
         let is_overridden = is_variable || source.is_some_and(|source| source != ValueSource::DefaultValue);
-        if !is_overridden || setting(arg).is_some_and(rows::Row::adds_up_over_sources) {
+        if !is_overridden || setting_of(arg).is_some_and(rows::Row::adds_up_over_sources) {
             added.push((arg, word));
         }
     }
     Ok(added.into_iter().filter_map(|(_, word)| word.map(OsString::from)).collect())
-}
-
-/// Returns the node setting that the flag `arg` stands for, if any.
-fn setting(arg: &Arg) -> Option<&'static rows::Row> {
-    rows::find(arg.get_long()?).filter(|_| arg.get_help_heading() == Some(super::node_settings::HEADING))
 }
 
 fn key(arg: &Arg) -> &str {
@@ -101,7 +97,7 @@ fn to_argument(command: &Command, arg: &Arg, entry: &Entry) -> Result<Option<Str
         let value = Kind::YesNo.read(&entry.value).map_err(|_| entry.error("it must be true or false"))?;
         return Ok((value != Value::Number(0)).then(|| format!("--{}", key(arg))));
     }
-    if let Some(row) = setting(arg) {
+    if let Some(row) = setting_of(arg) {
         row.read(&entry.value).map_err(|why| entry.error(why))?;
     }
     let word = match arg.get_long() {

@@ -14,9 +14,12 @@ pub(crate) mod location;
 pub(crate) mod maintenance;
 pub(crate) mod monitoring;
 pub(crate) mod node_settings;
+mod option_groups;
 pub(crate) mod options;
 pub(crate) mod recovery;
 mod redis_style;
+#[cfg(test)]
+mod reference;
 pub(crate) mod scaling;
 mod servers;
 mod tls;
@@ -39,15 +42,17 @@ use std::path::PathBuf;
     long_version = help::long_version(),
     about = "A Redis-Cluster-compatible store whose control plane is a Raft group"
 )]
-#[command(max_term_width = 100, arg_required_else_help = true)]
+#[command(max_term_width = help::WIDTH_MAX, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
     /// Format of the server log on stderr
     #[arg(long, global = true, env = "CAPSTAN_LOG_FORMAT", value_enum, default_value = "text")]
+    #[arg(help_heading = option_groups::LOGGING, hide_short_help = true)]
     pub(crate) log_format: LogFormat,
     /// Log level: error, warn, info, debug, or a list such as `info,capstan_node=debug`
     #[arg(long, global = true, env = "CAPSTAN_LOG", value_name = "FILTER")]
+    #[arg(help_heading = option_groups::LOGGING, hide_short_help = true)]
     pub(crate) log: Option<String>,
     /// For children of `dev` and `machine`: start a new session, exit when this process does, and print
     /// worker PIDs on stdout
@@ -176,7 +181,7 @@ pub(crate) fn command() -> clap::Command {
     let command = Cli::command()
         .mut_subcommand("node", |command| node_settings::with_foreign(with_settings(command, &[])))
         .mut_subcommand("machine", |command| with_settings(command, keepers::MANAGED_SETTINGS));
-    help::complete(from_file::with_flag(command))
+    help::complete(from_file::with_flag(command).mut_subcommands(option_groups::apply))
 }
 
 #[cfg(test)]
@@ -239,6 +244,7 @@ mod tests {
         while let Some(next) = commands.pop() {
             commands.extend(next.get_subcommands());
             let help = next.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = help.replace("\\\n", "");
             let examples = Vec::from_iter(help.lines().filter(|line| line.starts_with("  capstan ")));
             assert!(!examples.is_empty(), "{next} has no example");
             for example in examples {

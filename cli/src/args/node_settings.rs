@@ -10,9 +10,6 @@ use clap::{Arg, ArgAction, ArgMatches};
 /// `(setting name, clap id)`.
 const SHARED_FLAGS: [(&str, &str); 2] = [("secret-file", "secret_file"), ("log-format", "log_format")];
 
-/// The `--help` heading of the flags that are settings.
-pub(super) const HEADING: &str = "Settings";
-
 fn flags(except: &[&str]) -> impl Iterator<Item = &'static Row> {
     ROWS.iter().filter(move |row| {
         !except.contains(&row.name) && SHARED_FLAGS.iter().all(|(name, _)| *name != row.name)
@@ -28,8 +25,15 @@ pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Co
         let underscored: &'static str = row.name.replace('-', "_").leak();
         let aliases = Some(underscored).filter(|alias| row.names().all(|name| name != *alias));
         let flag = flag(row.name).aliases(row.names().skip(1).chain(aliases)).value_name(value_name);
-        command.arg(flag.help(row.help()).help_heading(HEADING))
+        command.arg(flag.help(row.help()))
     })
+}
+
+/// Returns the setting for which `with_settings` added the flag `arg`. A subcommand's own flag of the same
+/// name, such as `--port` of `meta`, cannot be repeated.
+pub(super) fn setting_of(arg: &Arg) -> Option<&'static Row> {
+    rows::find(arg.get_long()?)
+        .filter(|row| arg.get_id() == row.name && matches!(arg.get_action(), ArgAction::Append))
 }
 
 /// Builds a flag that may be repeated, like a line of a redis.conf.

@@ -12,37 +12,25 @@ use std::path::PathBuf;
 pub(crate) struct TlsArgs {
     /// Mutual TLS on meta and peer ports; optional also allows plain text [default: yes, if a certificate is
     /// given]
-    #[arg(long, global = true, env = "CAPSTAN_TLS_CLUSTER", value_name = "MODE", help_heading = "TLS", value_parser = PossibleValuesParser::new(ClusterMode::WORDS.iter().copied()))]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CLUSTER", value_name = "MODE", value_parser = PossibleValuesParser::new(ClusterMode::WORDS.iter().copied()))]
     pub(crate) tls_cluster: Option<String>,
     /// Certificate chain to present, in PEM format
-    #[arg(long, global = true, env = "CAPSTAN_TLS_CERT_FILE", value_name = "FILE", help_heading = "TLS")]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CERT_FILE", value_name = "FILE")]
     pub(crate) tls_cert_file: Option<PathBuf>,
     /// Private key of that certificate
-    #[arg(long, global = true, env = "CAPSTAN_TLS_KEY_FILE", value_name = "FILE", help_heading = "TLS")]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_KEY_FILE", value_name = "FILE")]
     pub(crate) tls_key_file: Option<PathBuf>,
     /// Another certificate chain for outgoing connections
-    #[arg(
-        long,
-        global = true,
-        env = "CAPSTAN_TLS_CLIENT_CERT_FILE",
-        value_name = "FILE",
-        help_heading = "TLS"
-    )]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CLIENT_CERT_FILE", value_name = "FILE")]
     pub(crate) tls_client_cert_file: Option<PathBuf>,
     /// Private key of that certificate
-    #[arg(
-        long,
-        global = true,
-        env = "CAPSTAN_TLS_CLIENT_KEY_FILE",
-        value_name = "FILE",
-        help_heading = "TLS"
-    )]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CLIENT_KEY_FILE", value_name = "FILE")]
     pub(crate) tls_client_key_file: Option<PathBuf>,
     /// The trusted CAs: a PEM file, or a directory of them
-    #[arg(long, global = true, env = "CAPSTAN_TLS_CA_CERT_FILE", value_name = "FILE", help_heading = "TLS")]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_CA_CERT_FILE", value_name = "FILE")]
     pub(crate) tls_ca_cert_file: Option<PathBuf>,
     /// Name that the other side's certificate must be valid for [default: any]
-    #[arg(long, global = true, env = "CAPSTAN_TLS_PEER_NAME", value_name = "NAME", help_heading = "TLS")]
+    #[arg(long, global = true, env = "CAPSTAN_TLS_PEER_NAME", value_name = "NAME")]
     pub(crate) tls_peer_name: Option<String>,
 }
 

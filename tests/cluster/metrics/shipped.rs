@@ -71,11 +71,7 @@ pub(super) fn check_reference(nodes: &[Scrape], metas: &[Scrape]) {
         page += &format!("\n## {title}\n\n| Metric | Type | Labels | Meaning |\n| --- | --- | --- | --- |\n");
         page.extend(rows.into_values());
     }
-    let path = "docs/reference/metrics.md";
-    if std::env::var_os("CAPSTAN_UPDATE_DOCS").is_some() {
-        std::fs::write(file(path), &page).expect("it is written");
-    }
-    assert!(read(path) == page, "{path} is out of date: its first lines say how to generate it\n{page}");
+    capstan_testkit::reference::assert_current("metrics.md", &page);
 }
 
 /// Fails if the rules, the dashboard or the manual name a metric that is on none of these pages.

@@ -5,6 +5,8 @@ use super::{Key, Kind, Mutability, Row, Scope};
 /// The largest upper bound of a setting that the help shows. A larger bound is just the limit of the integer
 /// type.
 const MAX_SHOWN: i64 = i32::MAX as i64 - 1;
+/// The longest list of choices that serves as a placeholder. A longer one follows the description.
+const PLACEHOLDER_LEN_MAX: usize = 30;
 
 impl Row {
     /// Returns the placeholder for the setting's value in `--help`: its choices or its unit.
@@ -21,6 +23,7 @@ impl Row {
         };
         match self.kind {
             Kind::YesNo => "yes|no".to_owned(),
+            Kind::Choice { .. } if self.has_many_choices() => "NAME".to_owned(),
             Kind::Choice { taken, .. } => taken.join("|"),
             Kind::Fixed(_) => self.default.to_owned(),
             Kind::Int { .. } | Kind::PowerOfTwo { .. } | Kind::Floored { .. } => unit.to_owned(),
@@ -40,6 +43,11 @@ impl Row {
                 named.iter().find(|(key, _)| *key == self.key).map_or("TEXT", |(_, name)| name).to_owned()
             }
         }
+    }
+
+    /// Returns whether the setting's choices are too long to serve as the placeholder of its value.
+    fn has_many_choices(&self) -> bool {
+        matches!(self.kind, Kind::Choice { taken, .. } if taken.join("|").len() > PLACEHOLDER_LEN_MAX)
     }
 
     /// Describes the accepted values.
@@ -72,6 +80,9 @@ impl Row {
     #[must_use]
     pub fn help(&self) -> String {
         let mut help = self.about.to_owned();
+        if self.has_many_choices() {
+            help.push_str(&format!(" [possible values: {}]", self.values()));
+        }
         if self.scope == Scope::Cluster && self.when == Mutability::Running {
             help.push_str(" [cluster-wide]");
         }

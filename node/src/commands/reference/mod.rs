@@ -5,7 +5,7 @@ mod settings;
 
 use super::Spec;
 use crate::commands::table;
-use settings::assert_current;
+use capstan_testkit::reference::assert_current;
 use std::collections::BTreeMap;
 
 const HEAD: &str = "# Commands

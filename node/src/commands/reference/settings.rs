@@ -1,24 +1,7 @@
-//! Generates docs/reference/configuration.md from the table of settings, and keeps generated pages current.
+//! Generates docs/reference/configuration.md from the table of settings.
 
 use crate::config::{Mutability, ROWS, Row, Scope};
-use std::path::Path;
-
-const UPDATE: &str = "CAPSTAN_UPDATE_DOCS";
-
-/// Panics unless `page` under docs/reference contains exactly `text`. If the [`UPDATE`] environment variable
-/// is set, writes the page first.
-pub(super) fn assert_current(page: &str, text: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(page);
-    if std::env::var_os(UPDATE).is_some() {
-        std::fs::create_dir_all(path.parent().expect("a directory")).expect("created");
-        std::fs::write(&path, text).expect("written");
-    }
-    let is_current = std::fs::read_to_string(&path).is_ok_and(|found| found == text);
-    assert!(
-        is_current,
-        "docs/reference/{page} is out of date: run `{UPDATE}=1 cargo test --workspace --lib reference`"
-    );
-}
+use capstan_testkit::reference::assert_current;
 
 fn table(wanted: impl Fn(&Row) -> bool) -> String {
     let line = |row: &Row| {
