@@ -1,4 +1,4 @@
-//! The consistency checker of docs/tutorial.md: one client that increments keys in turn, and tracks the
+//! The checker behind `capstan-jepsen count`: one client that increments keys in turn, and tracks the
 //! expected value of each.
 //!
 //! The client is the only writer. A value below the acknowledged count is therefore a loss, and a value above

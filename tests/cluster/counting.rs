@@ -1,4 +1,4 @@
-//! Runs the tutorial's consistency checker on its own thread while a test operates on a cluster.
+//! Runs the counter of `capstan-jepsen count` on its own thread while a test operates on a cluster.
 
 use crate::operator::LIMIT;
 use capstan_jepsen::cluster::ClusterClient;

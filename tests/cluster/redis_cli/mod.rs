@@ -1,5 +1,5 @@
 //! Tests that Debian's `redis-cli --cluster` creates, changes and repairs clusters of 6, 7 and 8 manually
-//! started nodes. Meanwhile the tutorial's consistency checker writes to the affected slots.
+//! started nodes. Meanwhile the counter of `capstan-jepsen count` writes to the affected slots.
 //!
 //! Each test uses one of the three sizes. `CAPSTAN_NODES=7` makes all of them use that size.
 

@@ -3,6 +3,9 @@
 //! BY and GET patterns read keys that the command does not declare. In a cluster these keys must be in the
 //! slot of the sorted key, whose lane is locked. On a standalone node they may be in any slot, and the caller
 //! then locks every lane ([`needs_all_lanes`]).
+//!
+//! In a cluster, a GET pattern without `*` must be `#` or hash to the key's slot. While that slot migrates
+//! key by key, a pattern that names a missing key gives TRYAGAIN.
 
 mod pattern;
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 pub(crate) struct CommandFacts {
     /// The full name, such as `client|list`.
     pub name: String,
+    /// The number of calls. A blocked command counts when it starts to wait, even if it is rejected later.
     pub calls: u64,
     /// The estimated total execution time.
     pub time: Duration,

@@ -1,5 +1,7 @@
 //! INCREX: adds to a number within bounds, and sets its expiry in the same step. The effect that is logged
 //! contains the resulting value, not the increment.
+//!
+//! BYFLOAT compares the result with its bounds to the 17 decimal places that it stores.
 
 use super::options::{Expiry, Options, expiry_word};
 use crate::commands::types::{decimal, typed};
