@@ -1,4 +1,19 @@
 //! The native half of the sandbox in which scripts run. `sandbox.lua` is the other half.
+//!
+//! These known flaws of Lua 5.1 are closed, and each has a test in `node/lua/src/tests`:
+//!
+//! * Crafted bytecode: only source text is compiled.
+//! * CVE-2025-49844, a use after free in the parser: the collector is stopped during compilation, and the
+//!   reader of `load` finishes before compilation starts.
+//! * CVE-2025-46817, overflows in `unpack` and in the lookup of an integer key: patched in `build.rs`.
+//! * Many long, similar strings take quadratic time: `build.rs` makes Lua hash every byte.
+//! * CVE-2025-46818, changed metatables of basic types: the metatable of strings is read-only, and `getfenv`,
+//!   `setfenv` and `newproxy` are absent.
+//! * CVE-2025-46819, an overflow in the lexer: the length of a source is limited.
+//! * CVE-2022-24834 and CVE-2024-31449, overflows in `cjson`, `cmsgpack` and `bit`: these libraries and
+//!   `struct` are written in safe Rust.
+//! * Patterns that overflow the stack or backtrack without end: they are matched in Rust, with a depth limit,
+//!   and can be stopped.
 
 use crate::call::{Call, Module};
 use crate::errors::{self, SANDBOX, message};

@@ -1,4 +1,7 @@
 //! Fuzz targets. Any input must yield a value or an error, and a decoded value must round-trip.
+//!
+//! To fuzz one library for ten minutes, set `BOLERO_RANDOM_TEST_TIME_MS=600000` and run, for example,
+//! `cargo test -p capstan-node-lua --lib tests::fuzz::cjson`.
 
 use super::libraries::text_of;
 
