@@ -1,5 +1,7 @@
 //! The leader's part of a rolling restart: allows one run at a time, and makes a process restart with the
 //! binary that is now at its path.
+//!
+//! Restart requests are not in the history. The leader logs them with their author.
 
 use crate::controller::Run;
 use crate::host::{GroupMember, Host};

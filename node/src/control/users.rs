@@ -3,6 +3,9 @@
 //!
 //! This does not wait for `install.rs`, so ACL users take effect even while data is loading or a role change
 //! is waiting for a lane.
+//!
+//! A node that has no saved users applies its own configuration until it registers. That holds for a new
+//! node, and for one that starts on a copy of its directory from before the cluster's first user.
 
 use super::admin::{AdminError, MetaRequest};
 use super::incarnation::IncarnationContext;

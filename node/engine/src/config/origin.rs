@@ -1,5 +1,8 @@
 //! Handles configurations written for Redis or Ferrite: their defaults, their cluster mode, and warnings
 //! about ignored directives.
+//!
+//! With a redis.conf, a missing `dir` is created, although Redis would stop. A relative path in `include`
+//! starts at the last `dir` above it, as in Redis.
 
 use super::dumps::REDIS_SAVE;
 use super::file::{Contents, Format, Place};

@@ -1,4 +1,9 @@
 //! Judges a complete certificate chain by the rules of OpenSSL. The signatures have been verified already.
+//!
+//! The validity, path length, name constraints, extended key usages and critical extensions of every CA
+//! apply, up to the root. Unlike in OpenSSL, a certificate that the other side sends may have only these
+//! critical extensions: key usages, basic and name constraints, alternative names, CRL distribution points
+//! and `certificatePolicies`. A certificate in the CA file may have every one that OpenSSL knows.
 
 use super::constraints::{self, Violation};
 use super::errors::refusal;

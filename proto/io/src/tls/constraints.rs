@@ -2,6 +2,10 @@
 //!
 //! webpki cannot do this: it refuses constraints on directory names, URIs and mail addresses, and it ignores
 //! the names in the subject, although the common name can select an ACL user.
+//!
+//! Unlike in OpenSSL, a server's host name under a constrained CA must be an alternative name, and a wildcard
+//! that covers an excluded host is refused. Under mail constraints, a mailbox with a host name outside ASCII
+//! is refused.
 
 use super::x509::Certificate;
 use super::x509::extensions::{NameConstraints, Subtree};

@@ -2,6 +2,9 @@
 //!
 //! In a cluster, this node computes the new users, and the meta group commits them unless the same users have
 //! changed meanwhile. In that case the node computes them again.
+//!
+//! In a cluster, a client may send a change to every node. That does no harm, but only the first ACL DELUSER
+//! counts the user. The history names the users of each change, never their rules.
 
 use crate::acl::table::{Table, UserMap};
 use crate::acl::user::{User, check_name};
