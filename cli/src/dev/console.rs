@@ -1,4 +1,7 @@
 //! The web consoles of a dev cluster, one on each meta server. They are on by default.
+//!
+//! The token in the printed URL is not in the cluster state, and opens only these consoles. To change it,
+//! delete its file and restart the cluster.
 
 use super::HOST;
 use super::layout::Layout;

@@ -4,6 +4,11 @@
 //! instant up to which the candidate is known to have every write. It ends when the promotion is proposed,
 //! which is after the old primary has stopped (I4). The result is stored as a text clause in the promotion's
 //! evidence, so every release can store it and `apply` does not interpret it.
+//!
+//! The start comes from the primary's echoes or its heartbeats, and is usually up to half a second before the
+//! fault. If the candidate has restarted and the meta leader has changed too, it is the failover that began
+//! the candidate's last epoch. No start is known if the candidate lacks slots that were migrated to the
+//! shard.
 
 use super::{View, candidates, disks, in_sync};
 use crate::state::{Consent, Fence, Promote};

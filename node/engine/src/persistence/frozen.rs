@@ -5,6 +5,8 @@
 //! already copied. A multi-key write therefore first saves a copy of its keys that the dump has not reached.
 //! The dump then contains none of that command's changes. A replica cannot tell the commands of a batch
 //! apart, so it saves every key of the batch before it applies any effect.
+//!
+//! One move is not covered: that of the element which a blocked BLMOVE is just receiving.
 
 use crate::key::Key;
 use crate::store::effect::KeyChange;

@@ -1,5 +1,8 @@
 //! Background work for the WAL: applies settings, schedules checkpoints, monitors the disk's health, and
 //! syncs the data at shutdown.
+//!
+//! At shutdown, a checkpoint that only shortens the WAL gets five seconds. If memory holds the only copy of
+//! the data, the node tries even on a failing disk, and gives up after five to ten seconds without progress.
 
 use super::checkpoint::{self, CheckpointError};
 use super::stall_detector::{StallDetector, StallVerdict, Wait};

@@ -7,6 +7,9 @@
 //!
 //! A node with one worker thread keeps a spare one for this purpose, which sleeps inside a task. Once woken,
 //! the spare stays awake, because it could not go back to sleep without blocking other tasks.
+//!
+//! A node with one worker thread that started without a WAL has no spare. If that thread gets stuck, the node
+//! gives up its lease.
 
 use crate::engine::Engine;
 use crate::engine::run_batcher;

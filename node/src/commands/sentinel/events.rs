@@ -1,4 +1,6 @@
 //! The messages on Sentinel's channels, as the difference between two states of a group. It does no I/O.
+//!
+//! The channels are separate from those of the client port, and clients cannot publish to them.
 
 use super::group::{Group, Instance};
 
