@@ -3,6 +3,10 @@
 //!
 //! The import knows of the switch only if it made it itself (`Until::Cutover`). Otherwise it infers the
 //! switch when the target's INFO commandstats counts write commands that the import did not send.
+//!
+//! The counts are read every second, once the target has caught up. The writes of the last second before a
+//! target primary fails are therefore missed. So are those between two runs, if the first was killed or
+//! failed while it replayed commands on a large key. An empty target is never refused.
 
 use super::Options;
 use super::state::Runs;

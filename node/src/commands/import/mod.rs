@@ -9,6 +9,11 @@
 //! Commands that Capstan implements run as they would for a client. The other commands that Redis 8.8 and
 //! Valkey 9.1 log are replayed by [`newer`], [`fields`] and [`slots`]. A server logs only commands that took
 //! effect, so a condition on a whole command is not checked again.
+//!
+//! A replay can differ slightly from the original. A geo search with COUNT may break a tie in distance
+//! differently, stored distances may differ in their last bits, and PFADD uses this node's
+//! `hll-sparse-max-bytes`. Module metadata and Valkey's record of a slot import are tested only with
+//! constructed files.
 
 mod fields;
 #[cfg(test)]
