@@ -1,7 +1,7 @@
 //! Finds a cluster's problems, and the advice for each, for both `status` and `check`. It does no I/O.
 
 use super::client::QUORUM_REMEDY;
-use super::finding::Finding;
+use super::finding::{Finding, Kind};
 use super::view::{self, DISK_STALL_MS, View};
 use super::{in_sync, witnesses};
 use crate::output;
@@ -34,7 +34,7 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (ServedSlots, V
     }
     let ownerless = view.unassigned_slots();
     if ownerless > 0 && !view.topology.nodes.is_empty() {
-        let finding = Finding::new("ownerless-slots", "", format!("{ownerless} slots belong to no shard"));
+        let finding = Finding::new(Kind::OwnerlessSlots, "", format!("{ownerless} slots belong to no shard"));
         findings.push(finding.advise(match view.topology.shards.is_empty() {
             true => "`capstan create` forms a cluster",
             false => "`capstan repair` spreads them over the shards; `capstan add-slots` assigns them to one",
@@ -45,7 +45,7 @@ pub(super) fn assess(view: &View, members: &v1::MembersReply) -> (ServedSlots, V
         if hangs_ms >= DISK_STALL_MS {
             let (address, hangs) = (view.address(*node), output::duration(hangs_ms));
             let what = format!("node {address}: its disk has been stalled for {hangs}");
-            findings.push(Finding::new("disk-hangs", address, what));
+            findings.push(Finding::new(Kind::DiskHangs, address, what));
         }
         findings.extend(view.topology.nodes.get(node).and_then(|row| disk_finding(view, row)));
     }
@@ -67,19 +67,19 @@ fn wal_status<'v>(view: &'v View, row: &NodeRow) -> Option<&'v v1::DiskLog> {
 pub(super) fn disk_finding(view: &View, row: &NodeRow) -> Option<Finding> {
     let address = view.address(row.id);
     if let Some(why) = view.unreadable(row.id).filter(|_| !view.is_lost(row)) {
-        return Some(Finding::new("unreadable", &address, format!("node {address} cannot start: {why}")));
+        return Some(Finding::new(Kind::Unreadable, &address, format!("node {address} cannot start: {why}")));
     }
     let disk = wal_status(view, row)?;
     if disk.loading {
         return Some(Finding::new(
-            "loading",
+            Kind::Loading,
             &address,
             format!("node {address} is loading its data from disk"),
         ));
     }
     let what = format!("node {address}: its disk refuses writes ({})", disk.trouble);
     (!disk.trouble.is_empty()).then(|| {
-        Finding::new("disk-sick", &address, what)
+        Finding::new(Kind::DiskSick, &address, what)
             .advise("free space or repair the disk; the node resumes by itself")
     })
 }
@@ -157,22 +157,22 @@ fn meta_findings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
             false => "nothing can change, and primaries stop serving when their leases expire",
         };
         let what = format!("the meta group has no quorum: {effect}");
-        findings.push(Finding::new("no-quorum", "", what).advise(QUORUM_REMEDY));
+        findings.push(Finding::new(Kind::NoQuorum, "", what).advise(QUORUM_REMEDY));
     }
     for v1::Member { id, address, reachable, disk_hangs_ms, lag, .. } in &members.members {
         if !reachable {
             let what = format!("meta server {id} at {address} is unreachable");
-            findings.push(Finding::new("meta-silent", address, what));
+            findings.push(Finding::new(Kind::MetaSilent, address, what));
         } else if *disk_hangs_ms >= DISK_STALL_MS {
             let hangs = output::duration(*disk_hangs_ms);
             let what = format!("meta server {id} at {address}: its disk has been stalled for {hangs}");
-            findings.push(Finding::new("disk-hangs", address, what));
+            findings.push(Finding::new(Kind::DiskHangs, address, what));
         } else if members.quorum && *lag > 0 {
             let entries = if *lag == 1 { "entry" } else { "entries" };
             let what = format!("meta server {id} at {address} is {lag} Raft log {entries} behind the leader");
             let advice =
                 "stop no other meta server until it has caught up; if the lag stays, check its link and disk";
-            findings.push(Finding::new("meta-behind", address, what).advise(advice));
+            findings.push(Finding::new(Kind::MetaBehind, address, what).advise(advice));
         }
     }
     findings
@@ -204,7 +204,8 @@ fn assess_shard(
         let (primary, why) = (view.address(shard.primary), why_no_lease(view, shard));
         let what = format!("shard {number}: its primary {primary} holds no lease ({why})");
         findings.push(
-            Finding::new("not-served", number, what).advise(waiting_advice(view, shard).unwrap_or_default()),
+            Finding::new(Kind::NotServed, number, what)
+                .advise(waiting_advice(view, shard).unwrap_or_default()),
         );
     }
     findings.extend(witnesses::fenced(view, shard).filter(|_| quorum));
@@ -212,7 +213,7 @@ fn assess_shard(
         shard.replicas.iter().filter_map(|id| view.topology.nodes.get(id)).collect();
     if !replicas.is_empty() && replicas.iter().all(|row| view.is_lost(row)) {
         let what = format!("shard {number}: every replica is lost permanently");
-        let finding = Finding::new("replicas-lost", number, what);
+        let finding = Finding::new(Kind::ReplicasLost, number, what);
         findings.push(finding.advise(format!("add one with `capstan add-node HOST:PORT --shard {number}`")));
     }
     // Without a quorum there are no current heartbeats to judge replicas by.
@@ -227,23 +228,23 @@ fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Findi
     let found = |kind, what| Some(Finding::new(kind, &replica, what));
     match view.unreachable_for(row.id) {
         _ if view.unreadable(row.id).is_some() => None,
-        _ if row.dead => found("dead", format!("node {replica} is not running"))
+        _ if row.dead => found(Kind::Dead, format!("node {replica} is not running"))
             .map(|found| found.advise(format!("start it again; {lost}"))),
-        Some(silent) => found("silent", format!("replica {replica} has been unreachable {silent}"))
+        Some(silent) => found(Kind::Silent, format!("replica {replica} has been unreachable {silent}"))
             .map(|found| found.advise(lost)),
-        None if view.is_silent_and_behind(row) => found("silent", format!("replica {replica} is unreachable")),
+        None if view.is_silent_and_behind(row) => found(Kind::Silent, format!("replica {replica} is unreachable")),
         None if !row.whole && has_shard_wal(view, row) => found(
-            "no-copy",
+            Kind::NoCopy,
             format!(
                 "replica {replica} has loaded its data from disk, but has not caught up with a primary since"
             ),
         ),
         None if !row.whole => found(
-            "no-copy",
+            Kind::NoCopy,
             format!("replica {replica} has not finished its full sync: it cannot be promoted yet"),
         ),
         None if is_stale(view, row) => found(
-            "disconnected",
+            Kind::Disconnected,
             format!(
                 "replica {replica} has been disconnected from its primary for longer than {VALIDITY_FACTOR} allows: it will not be promoted automatically"
             ),
@@ -252,25 +253,25 @@ fn replica_finding(view: &View, shard: &ShardRow, row: &NodeRow) -> Option<Findi
             found.advise("restore its link, or start the primary; `capstan failover SHARD --force` gives up the writes that it lacks")
         }),
         None if row.holding.missed_writes && replica_validity::limit(&view.topology).is_none() => found(
-            "disconnected",
+            Kind::Disconnected,
             format!(
                 "replica {replica} is disconnected from its primary: a failover now would lose the writes that it misses"
             ),
         ),
         None if row.holding.missed_writes => found(
-            "disconnected",
+            Kind::Disconnected,
             format!(
                 "replica {replica} is disconnected from its primary and misses writes: it will not be promoted automatically"
             ),
         ),
         None if !view.is_synced(row) => found(
-            "behind",
+            Kind::Behind,
             format!(
                 "replica {replica} has not caught up with its primary yet: a failover now would lose what it lacks"
             ),
         ),
         None if shard.has_dropped(row) => found(
-            "not-a-witness",
+            Kind::NotAWitness,
             format!("replica {replica} is not a witness of its primary: it will not be promoted automatically"),
         )
         .map(|found| {
@@ -327,7 +328,7 @@ pub(super) fn unfinished_restore(view: &View) -> Option<Finding> {
         "the restore of the backup of {} has not finished: some slots may hold the backup's keys, others what they held before",
         output::time(taken_ms)
     );
-    Some(Finding::new("unfinished-restore", "", what).advise(
+    Some(Finding::new(Kind::UnfinishedRestore, "", what).advise(
         "unless it still runs, `capstan backup restore DIR --replace` completes it, and `capstan backup accept-partial` keeps the data as it is",
     ))
 }

@@ -1,6 +1,6 @@
 //! Strict-mode checks and messages shared by the admin subcommands. They do no I/O.
 
-use super::finding::Finding;
+use super::finding::{Finding, Kind};
 use super::view::{self, View};
 use crate::output::counted;
 use capstan_meta::state::in_sync;
@@ -86,7 +86,7 @@ pub(super) fn finding(view: &View, shard: &ShardRow) -> Option<Finding> {
             "bring a replica back, add one with `capstan add-node HOST:PORT --shard {number}`, or accept fewer copies with \
              `capstan settings set min-in-sync {members}`"
         );
-        return Some(Finding::new("too-few-in-sync", number, what).advise(advice));
+        return Some(Finding::new(Kind::TooFewInSync, number, what).advise(advice));
     }
     let is_outside =
         |row: &&NodeRow| !view.is_lost(row) && running_members(view, shard).all(|member| member.id != row.id);
@@ -94,7 +94,7 @@ pub(super) fn finding(view: &View, shard: &ShardRow) -> Option<Finding> {
     let names: Vec<String> = outside.map(|row| view.address(row.id)).collect();
     let what =
         format!("shard {number}: {} cannot take over until it is in the in-sync set again", names.join(", "));
-    (!names.is_empty()).then(|| Finding::new("not-in-sync", number, what))
+    (!names.is_empty()).then(|| Finding::new(Kind::NotInSync, number, what))
 }
 
 /// Returns advice for a shard that has no primary although all its holders are running. The advice is that
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn strict_shard_reports_refused_writes_and_unpromotable_replicas() {
         let mut view = well();
-        let kind = |view: &View| finding(view, &view.topology.shards[&SHARD]).map(|found| found.kind);
+        let kind = |view: &View| finding(view, &view.topology.shards[&SHARD]).map(|found| found.kind.name());
         assert_eq!((kind(&view), summary(&view)), (None, None));
         let safety = &mut view.topology.shards.get_mut(&SHARD).expect("there").safety;
         safety.own = Some(WriteSafety::Strict);

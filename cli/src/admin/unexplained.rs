@@ -2,7 +2,7 @@
 //! migrating nor open (rule `free-on-release`).
 
 use super::client::{AskError, Client};
-use super::finding::Finding;
+use super::finding::{Finding, Kind};
 use super::view::View;
 use crate::output::counted;
 use capstan_proto::ids::Version;
@@ -41,7 +41,7 @@ impl<'v> Unexplained<'v> {
             "shard {} holds {keys} in {slots} of other shards, where no client finds them",
             self.shard.number
         );
-        Finding::new("unexplained-keys", self.shard.number, what)
+        Finding::new(Kind::UnexplainedKeys, self.shard.number, what)
             .advise("`capstan repair` moves them to their owners")
     }
 }

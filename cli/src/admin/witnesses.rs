@@ -1,6 +1,6 @@
 //! Checks and messages about witnesses and fences, shared by the admin subcommands. They do no I/O.
 
-use super::finding::Finding;
+use super::finding::{Finding, Kind};
 use super::view::View;
 use crate::output;
 use capstan_meta::monitor::promises;
@@ -58,7 +58,7 @@ pub(super) fn may_be_serving(view: &View, shard: &ShardRow, why: &str) -> Findin
          Until it has a grant, its slots cannot move, it may have old users and settings, and it stops if it or \
          a witness restarts"
     );
-    Finding::new("may-be-serving", number, what)
+    Finding::new(Kind::MayBeServing, number, what)
 }
 
 /// Returns the finding for a shard that is not served while the meta group has no quorum.
@@ -70,8 +70,12 @@ pub(super) fn not_served_in_outage(view: &View, shard: &ShardRow) -> Finding {
             format!("it has restarted, or lacks the promise of a witness ({})", addresses(view, listed))
         }
     };
-    Finding::new("not-served", number, format!("shard {number}: its primary {primary} is not serving: {why}"))
-        .advise("the shard cannot recover until the meta group has a quorum")
+    Finding::new(
+        Kind::NotServed,
+        number,
+        format!("shard {number}: its primary {primary} is not serving: {why}"),
+    )
+    .advise("the shard cannot recover until the meta group has a quorum")
 }
 
 /// Returns a finding if the shard's primary has no grant, and its fence waits for a witness.
@@ -87,7 +91,7 @@ pub(super) fn fenced(view: &View, shard: &ShardRow) -> Option<Finding> {
     };
     let Explanation { cause, advice } = explanation(view, shard);
     let what = format!("shard {number} is fenced, and {waits} confirm that {primary} has stopped: {cause}");
-    Some(Finding::new("fenced", number, what).advise(advice))
+    Some(Finding::new(Kind::Fenced, number, what).advise(advice))
 }
 
 pub(super) fn explanation(view: &View, shard: &ShardRow) -> Explanation {
@@ -130,7 +134,7 @@ pub(super) fn warnings(view: &View) -> Vec<Finding> {
     let warning = |shard: &ShardRow| {
         let (number, primary) = (shard.number, view.address(shard.primary));
         let what = format!("shard {number} has no witnesses: it stops serving if the meta group fails");
-        Finding::new("no-witnesses", number, what).advise(format!(
+        Finding::new(Kind::NoWitnesses, number, what).advise(format!(
             "check that {primary} reaches the peer ports of the other nodes, or set {SERVE_WITHOUT_META} to no"
         ))
     };
@@ -177,7 +181,7 @@ mod tests {
     #[test]
     fn advice_for_a_shard_that_may_be_serving_gives_up_no_disk() {
         let advice = |view: &View| {
-            findings(view).into_iter().find(|found| found.kind == "may-be-serving").expect("found").advice
+            findings(view).into_iter().find(|found| found.kind == Kind::MayBeServing).expect("found").advice
         };
         let mut view = cut_off();
         assert!(advice(&view).contains("`capstan confirm-stopped 1`"), "{}", advice(&view));
@@ -188,7 +192,7 @@ mod tests {
     #[test]
     fn replica_that_is_not_a_witness_is_reported() {
         let mut view = witnessed();
-        let is_reported = |view: &View| findings(view).iter().any(|found| found.kind == "not-a-witness");
+        let is_reported = |view: &View| findings(view).iter().any(|found| found.kind == Kind::NotAWitness);
         assert!(!is_reported(&view));
         witness_set(&mut view).witnesses = Some(Vec::new());
         assert!(is_reported(&view));

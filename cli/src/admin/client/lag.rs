@@ -74,6 +74,7 @@ fn update_lag(group: &mut v1::MembersReply, latest: &v1::MembersReply, target: u
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::finding::Kind;
     use crate::admin::{fixtures, health};
 
     /// Returns a group that server 1 leads, from each server's applied index and lag.
@@ -99,7 +100,9 @@ mod tests {
         let mut first = group([(50, 2), (48, 4), (49, 3)]);
         assert_eq!(update_lag(&mut first, &group([(400, 4), (250, 154), (399, 5)]), 50), Followers::CaughtUp);
         assert_eq!(lags(&first), [0, 0, 0]);
-        assert!(health::assess(&fixtures::well(), &first).1.iter().all(|found| found.kind != "meta-behind"));
+        assert!(
+            health::assess(&fixtures::well(), &first).1.iter().all(|found| found.kind != Kind::MetaBehind)
+        );
     }
 
     #[test]
@@ -110,7 +113,7 @@ mod tests {
             assert_eq!(update_lag(&mut first, &stuck, 50), Followers::Lagging);
             assert_eq!(lags(&first), [0, 0, 1]);
             let findings = health::assess(&fixtures::well(), &first).1;
-            let behind: Vec<_> = findings.iter().filter(|found| found.kind == "meta-behind").collect();
+            let behind: Vec<_> = findings.iter().filter(|found| found.kind == Kind::MetaBehind).collect();
             assert!(
                 matches!(behind[..], [found] if found.what.starts_with("meta server 3 ")),
                 "{findings:?}"

@@ -3,7 +3,7 @@
 //! and on rules of thumb, so they decide no exit code.
 
 use super::{Health, Picture, figures, nodes};
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind};
 use crate::admin::view::Role;
 use crate::output::counted;
 use capstan_proto::ids::NodeId;
@@ -31,7 +31,7 @@ pub(super) fn lost_hosts(picture: &Picture) -> Vec<Finding> {
             "host {host} is down or cut off: none of its {} answers",
             counted(rows.len() as u64, "node")
         );
-        Some(Finding::new("host-down", host, what).advise("start the host, or restore its network"))
+        Some(Finding::new(Kind::HostDown, host, what).advise("start the host, or restore its network"))
     });
     let lost = Vec::from_iter(lost);
     if lost.len() < hosts.len() { lost } else { Vec::new() }
@@ -47,7 +47,7 @@ pub(super) fn last_copies(picture: &Picture) -> Vec<Finding> {
             format!("shard {number} cannot fail over: {} is its only node that is up", primary.address);
         let advice =
             format!("bring a replica back, or add one with `capstan add-node HOST:PORT --shard {number}`");
-        Some(Finding::new("last-copy", number, what).advise(advice))
+        Some(Finding::new(Kind::LastCopy, number, what).advise(advice))
     };
     picture.nodes.chunk_by(|a, b| a.shard == b.shard).filter_map(of_shard).collect()
 }
@@ -86,7 +86,7 @@ fn slow_disk(usage: &v1::NodeUsage, address: &str, is_primary: bool) -> Option<F
         }
         false => "check the disk and what else uses it".to_owned(),
     };
-    Some(Finding::new("slow-disk", address, what).advise(advice))
+    Some(Finding::new(Kind::SlowDisk, address, what).advise(advice))
 }
 
 fn lag(picture: &Picture, node: NodeId, usage: &v1::NodeUsage) -> Option<Finding> {
@@ -100,7 +100,7 @@ fn lag(picture: &Picture, node: NodeId, usage: &v1::NodeUsage) -> Option<Finding
         figures::millis(lag_ms),
         shard.number
     );
-    let finding = Finding::new("lagging-replica", address, what)
+    let finding = Finding::new(Kind::LaggingReplica, address, what)
         .advise("check its link to the primary, its CPU and its disk");
     (shard.primary != node && picture.serving_status(shard) == Health::Good).then_some(finding)
 }
@@ -115,6 +115,6 @@ fn hot_slot(usage: &v1::NodeUsage, address: &str) -> Option<Finding> {
         figures::count(hottest.commands)
     );
     let advice = "`HOTKEYS START` on that node finds the keys; spread them over more slots, or give this slot a shard of its own";
-    let finding = Finding::new("hot-slot", address, what).advise(advice);
+    let finding = Finding::new(Kind::HotSlot, address, what).advise(advice);
     (hottest.commands >= HOT_COMMANDS && percent >= HOT_PERCENT).then_some(finding)
 }

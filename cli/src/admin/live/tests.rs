@@ -28,7 +28,7 @@ fn with_usage(node: NodeId, usage: v1::NodeUsage) -> Picture {
 }
 
 fn kinds(picture: &Picture) -> Vec<&'static str> {
-    picture.findings.iter().map(|(_, finding)| finding.kind).collect()
+    picture.findings.iter().map(|(_, finding)| finding.kind.name()).collect()
 }
 
 #[test]

@@ -132,6 +132,7 @@ fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &Page
             div {
                 p { (prose(&capitalised(&finding.what))) }
                 @if !finding.advice.is_empty() { p.muted { (prose(&capitalised(&finding.advice))) } }
+                p.muted { "See " code { (finding.entry) } }
             }
             @if let Some(subject) = subject { a href=(subject) aria-label={ "Show " (about) } { "Show" } }
         }

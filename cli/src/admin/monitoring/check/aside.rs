@@ -1,15 +1,11 @@
 //! The findings of `capstan check` about data that nodes have set aside (rule `set-aside-only-copy`). It does
 //! no I/O.
 
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind};
 use crate::admin::view::View;
 use crate::output;
 use capstan_node::persistence::aside::entries::Reason;
 use capstan_proto::rpc::v1;
-
-/// The `Finding::kind` for a tail that a node has set aside, which can happen after any asynchronous
-/// failover. It needs no action, so `check --strict` ignores it.
-pub(super) const TAIL: &str = "set-aside-tail";
 
 /// Returns the address and the report of each node that reports set-aside data.
 fn reports(view: &View) -> impl Iterator<Item = (String, &v1::SetAside)> {
@@ -36,17 +32,17 @@ fn blocked(at: &str, aside: &v1::SetAside) -> Option<Finding> {
          `CONFIG SET set-aside no` lets it erase these keys",
         aside.directory
     );
-    (!aside.blocked.is_empty()).then(|| Finding::new("set-aside-blocked", at, what).advise(advice))
+    (!aside.blocked.is_empty()).then(|| Finding::new(Kind::SetAsideBlocked, at, what).advise(advice))
 }
 
 fn entries(at: &str, aside: &v1::SetAside) -> Vec<Finding> {
-    let (dir, mut findings, mut kind) = (&aside.directory, Vec::new(), TAIL);
+    let (dir, mut findings, mut kind) = (&aside.directory, Vec::new(), Kind::SetAsideTail);
     for v1::AsideEntry { name, bytes, why, .. } in &aside.entries {
         let export = format!("on its host: `capstan aside export {dir} {name} FILE`");
         let advice;
         (kind, advice) = match Reason::of(name) == Some(Reason::Tail) {
-            true => (TAIL, format!("it is deleted after set-aside-tail-age; {export}")),
-            false => ("set-aside", format!("{export}, or `capstan aside delete {dir} {name}`")),
+            true => (Kind::SetAsideTail, format!("it is deleted after set-aside-tail-age; {export}")),
+            false => (Kind::SetAside, format!("{export}, or `capstan aside delete {dir} {name}`")),
         };
         let what = format!("node {at} has set aside {why}: {name}, {}", output::bytes(*bytes));
         findings.push(Finding::new(kind, at, what).advise(advice));
@@ -73,7 +69,10 @@ mod tests {
         let mut aside =
             v1::SetAside { entries: told, count: 3, directory: "/n".into(), ..v1::SetAside::default() };
         let found = entries("a:1", &aside);
-        assert_eq!(Vec::from_iter(found.iter().map(|found| found.kind)), ["set-aside", TAIL, TAIL]);
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|found| found.kind)),
+            [Kind::SetAside, Kind::SetAsideTail, Kind::SetAsideTail]
+        );
         assert!(found[0].advice.contains("capstan aside delete /n 7-left-000000ab.rdb"), "{found:?}");
         assert!(blocked("a:1", &aside).is_none());
         aside.blocked = "no room".into();

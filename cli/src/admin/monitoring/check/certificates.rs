@@ -1,6 +1,6 @@
 //! TLS certificates that have expired, or will soon.
 
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind};
 use crate::admin::view::View;
 use crate::output;
 use capstan_proto::env::UnixMs;
@@ -30,8 +30,8 @@ pub(super) fn findings(view: &View, members: &v1::MembersReply, now: UnixMs) -> 
             named.push_str(&format!(" and {} more", servers.len() - LISTED_SERVERS_MAX));
         }
         let (list, kind, verb) = match at < now.0 {
-            true => (&mut errors, "certificate-expired", "expired"),
-            false => (&mut warnings, "certificate-expires", "expires"),
+            true => (&mut errors, Kind::CertificateExpired, "expired"),
+            false => (&mut warnings, Kind::CertificateExpires, "expires"),
         };
         let what = format!("the TLS certificate of {named}, or its CA, {verb} at {}", output::time(at));
         let advice = "replace the files; the servers reload them without a restart";

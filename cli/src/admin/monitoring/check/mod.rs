@@ -12,7 +12,7 @@ mod settings;
 
 use super::primaries::{self, NoReport, PrimaryLease};
 use super::status::{self, Patience};
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind, Severity};
 use crate::admin::health;
 use crate::admin::scaling::autopilot;
 use crate::admin::stale;
@@ -62,7 +62,8 @@ pub(super) async fn run(args: CheckArgs) -> Result<Ended, Ended> {
         print(&report);
     }
     let (wrong, soon) = (report.wrong.len(), report.soon.len());
-    match wrong > 0 || args.strict && report.soon.iter().any(|found| found.kind != aside::TAIL) {
+    // Any asynchronous failover can leave a tail, which needs no action.
+    match wrong > 0 || args.strict && report.soon.iter().any(|found| found.kind != Kind::SetAsideTail) {
         true => Err(Ended::refused(format!(
             "{}, {}",
             counted(wrong as u64, "error"),
@@ -83,20 +84,16 @@ pub(in crate::admin) fn findings(
     errors.extend(open_slots(view).into_iter().chain(Unexplained::all(view).map(|keys| keys.finding())));
     errors.extend(aside::errors(view).into_iter().chain(expired));
     let overdue = backups::overdue(view.topology.backups(), now);
-    (
-        errors,
-        warnings(view, members)
-            .into_iter()
-            .chain(aside::warnings(view))
-            .chain(expiring)
-            .chain(overdue)
-            .collect(),
-    )
+    let mut warnings = warnings(view, members);
+    warnings.extend(aside::warnings(view).into_iter().chain(expiring).chain(overdue));
+    debug_assert!(errors.iter().all(|found| found.kind.severity() == Severity::Error));
+    debug_assert!(warnings.iter().all(|found| found.kind.severity() == Severity::Warning));
+    (errors, warnings)
 }
 
 fn print(report: &CheckReport) {
     let rows = |name: &'static str, findings: &[Finding]| -> Vec<(&'static str, String)> {
-        findings.iter().map(|found| (name, found.lines())).collect()
+        findings.iter().map(|found| (name, format!("{}\nsee {}", found.lines(), found.entry))).collect()
     };
     let primaries = report.primaries.iter().map(PrimaryLease::row).collect();
     let all = [rows("error", &report.wrong), primaries, rows("warning", &report.soon)].concat();
@@ -104,7 +101,7 @@ fn print(report: &CheckReport) {
         output::line("0 errors, 0 warnings");
     }
     output::lay_out_pairs(all).iter().for_each(output::line);
-    if report.soon.iter().all(|found| found.kind != backups::OVERDUE) {
+    if report.soon.iter().all(|found| found.kind != Kind::BackupOverdue) {
         report.backup.line().into_iter().for_each(output::line);
     }
 }
@@ -115,7 +112,7 @@ fn open_slots(view: &View) -> Option<Finding> {
     let open = SlotRange::of(&view.topology.open.keys().map(|(slot, _)| *slot).collect());
     let list: Vec<String> = open.iter().map(ToString::to_string).collect();
     let what = format!("slots are open, so their keys may be on two shards: {}", list.join(" "));
-    let found = Finding::new("open-slots", "", what)
+    let found = Finding::new(Kind::OpenSlots, "", what)
         .advise("run `capstan repair`, unless a tool is still moving them");
     (!open.is_empty()).then_some(found)
 }
@@ -142,7 +139,7 @@ fn meta_warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
     let (all, alive) = (voters.len(), voters.iter().filter(|member| member.reachable).count());
     if all == 1 {
         let found = Finding::new(
-            "one-meta-server",
+            Kind::OneMetaServer,
             "",
             format!("the meta group is one server: {effect} if it fails"),
         );
@@ -153,10 +150,10 @@ fn meta_warnings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
         );
     } else if members.quorum && alive <= all / 2 + 1 && alive < all {
         let what = format!("{alive} of {all} meta servers are reachable: {effect} if another one fails");
-        findings.push(Finding::new("last-quorum", "", what).advise("start the others, or replace them"));
+        findings.push(Finding::new(Kind::LastQuorum, "", what).advise("start the others, or replace them"));
     } else if all > 0 && all.is_multiple_of(2) {
         let what = format!("{all} meta servers tolerate no more failures than {}", all - 1);
-        findings.push(Finding::new("even-meta-servers", "", what).advise("add or remove one"));
+        findings.push(Finding::new(Kind::EvenMetaServers, "", what).advise("add or remove one"));
     }
     findings
 }
@@ -166,11 +163,11 @@ fn shard_warning(view: &View, shard: &ShardRow) -> Option<Finding> {
     let advice =
         |by_hand: String| if view.has_autopilot() { "see `capstan autopilot`".to_owned() } else { by_hand };
     if view.topology.runs_of(shard.id).is_empty() {
-        let found = Finding::new("no-slots", number, format!("shard {number} has no slots"));
+        let found = Finding::new(Kind::NoSlots, number, format!("shard {number} has no slots"));
         return Some(found.advise(advice("`capstan rebalance` gives it its share".to_owned())));
     }
     let what = format!("shard {number} has no replica: its data is lost if its node fails");
-    let found = Finding::new("no-replica", number, what);
+    let found = Finding::new(Kind::NoReplica, number, what);
     shard
         .replicas
         .is_empty()
@@ -182,11 +179,12 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
     let health = view.reports.get(&node.id).map(|report| &report.health);
     let free = view.role(node) == Role::Unassigned && !node.dead;
     if view.topology.drained.contains(&node.id) && !node.dead {
-        let found = Finding::new("drained", &at, format!("node {at} is drained: it will not be promoted"));
+        let found =
+            Finding::new(Kind::Drained, &at, format!("node {at} is drained: it will not be promoted"));
         return Some(found.advise(format!("run `capstan drain {at} --end` when the maintenance is done")));
     }
     if free && view.unreachable_for(node.id).is_none() {
-        let found = Finding::new("free", &at, format!("node {at} belongs to no shard"));
+        let found = Finding::new(Kind::Free, &at, format!("node {at} belongs to no shard"));
         let refusal = admission::must_be_empty(view, &[node.id]).err();
         // For autopilot, an empty node is a spare.
         if refusal.is_none() && view.has_autopilot() {
@@ -199,7 +197,7 @@ fn node_warning(view: &View, node: &NodeRow) -> Option<Finding> {
     let busy = health.filter(|health| health.busy_ms >= BUSY_MS)?;
     let (command, lasting) = (&busy.busy_command, output::duration(busy.busy_ms));
     let what = format!("node {at} has been executing {command} for {lasting}: its clients are waiting");
-    Some(Finding::new("busy", &at, what))
+    Some(Finding::new(Kind::Busy, &at, what))
 }
 
 /// A node that has been executing one command for this long is reported as busy.
@@ -214,12 +212,12 @@ fn upgrade_warning(view: &View, members: &v1::MembersReply) -> Option<Finding> {
     let versions: BTreeSet<&str> = nodes.chain(servers).filter(|version| !version.is_empty()).collect();
     if versions.len() > 1 {
         let list = versions.into_iter().collect::<Vec<_>>().join(", ");
-        let found = Finding::new("versions", "", format!("processes run different versions: {list}"));
+        let found = Finding::new(Kind::Versions, "", format!("processes run different versions: {list}"));
         return Some(found.advise("restart the older ones with the new binary"));
     }
     levels::FeatureLevel::of(view, members)
         .held_back()
-        .map(|who| Finding::new("level", "", format!("the feature level is held back by {who}")))
+        .map(|who| Finding::new(Kind::Level, "", format!("the feature level is held back by {who}")))
 }
 
 #[cfg(test)]
@@ -241,7 +239,7 @@ mod tests {
     }
 
     fn kinds(findings: Vec<Finding>) -> Vec<&'static str> {
-        findings.into_iter().map(|found| found.kind).collect()
+        findings.into_iter().map(|found| found.kind.name()).collect()
     }
 
     #[test]
@@ -252,7 +250,8 @@ mod tests {
         assert_eq!(kinds(meta_warnings(&meta(&[a]))), ["one-meta-server"]);
         assert_eq!(kinds(meta_warnings(&meta(&[a, b, ("c", false)]))), ["last-quorum"]);
         assert_eq!(kinds(meta_warnings(&meta(&[a, b]))), ["even-meta-servers"]);
-        let kind = |view: &View| shard_warning(view, &view.topology.shards[&SHARD]).map(|found| found.kind);
+        let kind =
+            |view: &View| shard_warning(view, &view.topology.shards[&SHARD]).map(|found| found.kind.name());
         let mut view = well();
         assert_eq!(kind(&view), None);
         view.topology.shards.get_mut(&SHARD).expect("there").replicas.clear();

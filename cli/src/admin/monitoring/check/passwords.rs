@@ -1,7 +1,7 @@
 //! Detects nodes whose `requirepass` differs. Nodes report a number derived from the password, never the
 //! password itself.
 
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind};
 use crate::admin::view::View;
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(super) fn differing(view: &View) -> Option<Finding> {
     };
     let groups = Vec::from_iter(groups.iter().take(LISTED_MAX).enumerate().map(group)).join("; ");
     let finding = Finding::new(
-        "password-differs",
+        Kind::PasswordDiffers,
         "requirepass",
         format!("requirepass differs between nodes: {groups}"),
     );

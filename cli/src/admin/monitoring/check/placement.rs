@@ -2,7 +2,7 @@
 //!
 //! A cluster that has only one host or one zone gets no such warning, because nothing can be placed better.
 
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind};
 use crate::admin::view::View;
 use crate::admin::witnesses;
 use capstan_proto::rpc::v1;
@@ -39,12 +39,12 @@ fn shard_warning(view: &View, shard: &ShardRow, cluster: DomainCounts) -> Option
         return None;
     } else if cluster.hosts > 1 && replicas.iter().all(|replica| replica.host == host) {
         (
-            "copies-on-one-machine",
+            Kind::CopiesOnOneMachine,
             format!("every copy of shard {number} is on {host}: losing that host loses them all"),
         )
     } else if cluster.zones > 1 && !zone.is_empty() && replicas.iter().all(|replica| replica.zone == zone) {
         (
-            "copies-in-one-zone",
+            Kind::CopiesInOneZone,
             format!("every copy of shard {number} is in zone {zone}: losing that zone loses them all"),
         )
     } else {
@@ -73,13 +73,13 @@ fn quorum_warnings(view: &View, members: &v1::MembersReply, cluster: DomainCount
     let takes_quorum = |(name, count): &(&str, usize)| !name.is_empty() && *count > 1 && 2 * count >= all;
     let on_host = hosts.into_iter().filter(takes_quorum).filter(|_| group.hosts > 1).map(|(host, count)| {
         let what = format!("{count} of {all} meta servers are on {host}: {effect} if it fails");
-        Finding::new("meta-on-one-machine", host, what).advise("move one to another machine")
+        Finding::new(Kind::MetaOnOneMachine, host, what).advise("move one to another machine")
     });
     // The zone of an unreachable server is not known, and does not count as another one.
     let has_other_zone = cluster.zones > 1 || zones.keys().filter(|zone| !zone.is_empty()).count() > 1;
     let in_zone = zones.into_iter().filter(takes_quorum).filter(|_| has_other_zone).map(|(zone, count)| {
         let what = format!("{count} of {all} meta servers are in zone {zone}: {effect} if it fails");
-        Finding::new("meta-in-one-zone", format!("zone {zone}"), what)
+        Finding::new(Kind::MetaInOneZone, format!("zone {zone}"), what)
             .advise("spread the meta servers over three zones")
     });
     on_host.chain(in_zone).collect()
@@ -101,7 +101,7 @@ mod tests {
         };
         let members =
             v1::MembersReply { members: servers.split(' ').map(member).collect(), ..Default::default() };
-        warnings(view, &members).into_iter().map(|finding| finding.kind).collect()
+        warnings(view, &members).into_iter().map(|finding| finding.kind.name()).collect()
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What autopilot aims at and is doing, as the CLI and the console show it.
 
-use crate::admin::finding::Finding;
+use crate::admin::finding::{Finding, Kind};
 use crate::admin::prompt::{DRY_RUN_END, NOTHING_TO_DO};
 use crate::admin::stale::{self, Stale};
 use crate::admin::view::View;
@@ -46,7 +46,7 @@ pub(in crate::admin) fn warnings(view: &View) -> Vec<Finding> {
         Mode::On => view.autopilot.iter().flat_map(obstacles).collect(),
         Mode::Paused => {
             let finding =
-                Finding::new("autopilot-paused", "", "autopilot is paused: it replaces no lost server");
+                Finding::new(Kind::AutopilotPaused, "", "autopilot is paused: it replaces no lost server");
             vec![finding.advise(
                 "check its shape with `capstan autopilot preview`, and run `capstan autopilot resume`",
             )]
@@ -56,7 +56,8 @@ pub(in crate::admin) fn warnings(view: &View) -> Vec<Finding> {
 
 fn obstacles(status: &v1::AutopilotStatus) -> impl Iterator<Item = Finding> {
     let finding = |it: &v1::AutopilotObstacle| {
-        Finding::new("autopilot-blocked", "", format!("autopilot is blocked: {}", it.what)).advise(&it.remedy)
+        Finding::new(Kind::AutopilotBlocked, "", format!("autopilot is blocked: {}", it.what))
+            .advise(&it.remedy)
     };
     status.obstacles.iter().map(finding)
 }

@@ -12,6 +12,7 @@ use super::plan::{Plan, members};
 use super::step::{Duplicates, Step, has_no_copy, has_running_primary, is_lost, is_running, is_same_primary};
 use crate::admin::client::connect;
 use crate::admin::client_port::{NodeCredentials, NodeError};
+use crate::admin::finding::Kind;
 use crate::admin::unexplained::{self, Unexplained};
 use crate::admin::view::View;
 use crate::admin::{admission, health};
@@ -30,7 +31,7 @@ pub(super) type KeyCounts = BTreeMap<Slot, BTreeMap<ShardId, u64>>;
 
 /// The kinds of health findings that the repair plan deals with itself. Other findings are listed as "not
 /// repaired".
-const HANDLED_KINDS: [&str; 2] = ["ownerless-slots", "replicas-lost"];
+const HANDLED_KINDS: [Kind; 2] = [Kind::OwnerlessSlots, Kind::ReplicasLost];
 const START_NODE_ADVICE: &str = "start another node, and run `capstan repair` again";
 
 pub(crate) async fn run(args: RepairArgs) -> Result<Ended, Ended> {

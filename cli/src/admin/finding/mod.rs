@@ -3,13 +3,17 @@
 //! A finding's kind and subject stay the same while its description changes, so that continuous monitoring
 //! reports it only once.
 
+mod kind;
+#[cfg(test)]
+mod reference;
+
+pub(super) use kind::{Kind, Severity};
 use serde::Serialize;
 
 /// A problem to report to the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
-    /// A stable identifier for programs, such as `no-quorum`.
-    pub(super) kind: &'static str,
+    pub(super) kind: Kind,
     /// The subject: usually the address of a node or meta server, or a shard number. Empty for the cluster as
     /// a whole.
     pub(super) about: String,
@@ -17,11 +21,13 @@ pub(super) struct Finding {
     pub(super) what: String,
     /// The suggested fix, or empty if there is none.
     pub(super) advice: String,
+    /// The page and the anchor of the manual's entry for the problem.
+    pub(super) entry: &'static str,
 }
 
 impl Finding {
-    pub(super) fn new(kind: &'static str, about: impl ToString, what: impl Into<String>) -> Self {
-        Self { kind, about: about.to_string(), what: what.into(), advice: String::new() }
+    pub(super) fn new(kind: Kind, about: impl ToString, what: impl Into<String>) -> Self {
+        Self { kind, about: about.to_string(), what: what.into(), advice: String::new(), entry: kind.entry() }
     }
 
     pub(super) fn advise(self, advice: impl Into<String>) -> Self {
@@ -29,7 +35,7 @@ impl Finding {
     }
 
     /// Returns the kind and subject, which identify the finding for as long as the problem lasts.
-    pub(super) fn key(&self) -> (&'static str, &str) {
+    pub(super) fn key(&self) -> (Kind, &str) {
         (self.kind, &self.about)
     }
 
