@@ -6,6 +6,18 @@
 //! A seed determines the whole run. Each seed runs in its own process (this test binary, executed again),
 //! because state left by one run would affect the next. A failure prints its seed and how to replay it:
 //! `CAPSTAN_SIM_SEED=N cargo test --workspace --test sim -- --exact one_seed --nocapture`.
+//!
+//! In the failover scenario a step is 1 ms. Faults come for 40 s (`plan.rs`), and then everything heals. Each
+//! seed draws a lease of 1, 3 or 5 s and a layout, and a fifth of the seeds have no witnesses. The nodes have
+//! no WALs. The outage and lag scenarios share its checks:
+//!
+//! * Every version of the cluster state keeps I1 to I3, and every batch of every log keeps I6.
+//! * Every command keeps I4, and a read sees the last write.
+//! * No reply leaves while a newer epoch is being served (rule `reply-under-lease`).
+//! * A new primary has the writes that it held as a replica (`ledger.rs`), and lacks no more than is
+//!   guaranteed (`losses.rs`). Without consent, only a node that has held a complete copy is promoted.
+//! * Within 30 s after the faults, every shard is served, unfenced, and has its witnesses. Its replicas have
+//!   the same keys, values and expiries (`healed.rs`).
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout)] // prints counts, and the trace of a failed seed

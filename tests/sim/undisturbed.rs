@@ -4,6 +4,9 @@
 //! A shard is undisturbed if it is complete when the outage begins, and no fault involves its members or
 //! witnesses from shortly before. Its primary must then have a lease in every step, and keep releasing the
 //! replies to writes.
+//!
+//! The primary must also execute commands, unless another shard has failed and
+//! `cluster-require-full-coverage` forbids that.
 
 use crate::clients::is_able;
 use crate::faults::LINKS_SETTLE_MS;

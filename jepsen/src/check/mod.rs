@@ -2,6 +2,19 @@
 //! impossible for a linearizable store.
 //!
 //! `verdict.rs` separately decides whether the target's promise allows an anomaly.
+//!
+//! The anomalies of each checker are:
+//!
+//! * Registers: `stale-read`, `phantom`, and `lost-or-stale`, which means that a read missed a write and the
+//!   history does not show whether the write survived.
+//! * Transactions: `G0`, `G1a`, `G1b`, `G1c`, `G-single`, `G2`, their `-realtime` forms, `internal`,
+//!   `incompatible-order`, `fractured-transaction` and `lost-write`.
+//! * Sets and counters: `lost-write`, `stale-read` and `duplicated`, and for sets `resurrected`.
+//! * Queues and streams: `lost-write`, `redelivered`, `resurrected` and `reordered`, and for streams
+//!   `skipped`.
+//! * The topology: `two-owners`, `epoch-not-raised`, `served-without-promotion` and `two-servers`. The last
+//!   means that an old primary executed a command after its successor had, or that shards served a slot in
+//!   another order than they owned it.
 
 mod append;
 mod counter;

@@ -1,4 +1,7 @@
 //! Runs the clients at their rate, records each operation, and reads every key at the end.
+//!
+//! Keys lie in two slots per shard, and are replaced every 10 s or sooner. Cluster clients follow a failover,
+//! so it is the naive clients that reach a deposed primary.
 
 use super::client::{Client, Failure, Request};
 use super::flags::{Clients, Flags};

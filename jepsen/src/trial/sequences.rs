@@ -1,5 +1,12 @@
 //! Multi-step faults, each aimed at a rule that no single fault tests. The caller keeps the last step in
 //! effect for a while, and then heals it.
+//!
+//! The cluster must not:
+//!
+//! * In `orphan-lease`, promote a replica while the old leader's lease lasts.
+//! * In `stale-replica`, promote the stale replica in strict mode, or hide the loss in asynchronous mode.
+//! * In `failback`, count what the old primary had in an earlier epoch.
+//! * In `cut-move`, give the slot to a shard that lacks its keys.
 
 use super::cluster::{Owner, eventually};
 use super::nemesis::{Nemesis, both_ways};

@@ -1,5 +1,13 @@
 //! Faults in which a primary has no grant, and depends on the promises of its witnesses
 //! (docs/internals/witnesses.md). Each lasts as long as it needs to. The caller then heals it.
+//!
+//! The run's log says whether the primary served on promises. The cluster must not:
+//!
+//! * In `meta-outage`, execute commands without a lease, or fail to recover.
+//! * In `split-witnesses`, let the primary serve on the promises of only some of its witnesses.
+//! * In `cut-shard`, promote the returning replica before its last promise has expired.
+//! * In `borrowed-witness`, let the primary serve on the borrowed witness alone once a replica is a witness
+//!   again.
 
 use super::cluster::eventually;
 use super::nemesis::{Nemesis, both_ways};

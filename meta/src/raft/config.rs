@@ -1,4 +1,6 @@
 //! The settings of openraft.
+//!
+//! Of two candidates in one term, openraft lets the one with the higher id win, so votes do not split.
 
 use capstan_proto::timing::{ELECTION_MAX_MS, ELECTION_MIN_MS, META_FAILOVER_MAX_MS, RAFT_HEARTBEAT_MS};
 use openraft::{Config, SnapshotPolicy};

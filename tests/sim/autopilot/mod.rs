@@ -2,7 +2,17 @@
 //! machines stay down, links are cut and the wanted shape changes.
 //!
 //! `world.rs` has the machines, `operator.rs` talks to the meta group, `writes.rs` is the client, and
-//! `run.rs` injects the faults and judges. docs/internals/simulation.md describes the rules.
+//! `run.rs` injects the faults and judges.
+//!
+//! A run has 3 to 8 events. An outage or a partition hits one server, a zone, or seven of the twelve
+//! machines. Then all faults end. A run fails when:
+//!
+//! * Two nodes could serve a slot (I4).
+//! * The cluster does not settle within 300 s: it must have its shape, and autopilot must have taken no step
+//!   for 12 s.
+//! * The shape is not exact: in the numbers of shards, replicas and voters, in the slots of each shard to
+//!   within one, or because a member is gone or retiring.
+//! * A member of a shard lacks an acknowledged key of that shard.
 
 mod operator;
 mod run;

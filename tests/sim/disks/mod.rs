@@ -3,7 +3,18 @@
 //!
 //! `plan.rs` generates the schedule, `world.rs` has the machines, `run/` drives them, `operator.rs` sends
 //! the operator's commands, and `judge.rs` decides which of the writes in `history.rs` may be missing.
-//! docs/internals/simulation.md describes the rules.
+//!
+//! A run has 6 to 16 random events, under about 6 writes a second. Each seed draws `restart-wait`, and
+//! `appendfsync` for its nodes, some of which may keep no WAL. A kill may lose what a node received in the
+//! last 300 ms and did not acknowledge to a client. A power failure may lose the same with `always`, the last
+//! 1.3 s with `everysec`, and everything with `no`. A run fails when:
+//!
+//! * A new primary lacks an acknowledged write, or has a key that such a write deleted, and the judge has no
+//!   excuse for it.
+//! * A member drops an acknowledged write that it must have, by its recovery or by a sync.
+//! * CLUSTER FORGET is accepted for the last copy.
+//! * The shard is not served within 60 s after every machine is back, or its members end with different keys.
+//!   In this phase the operator acts only if a disk was lost.
 
 mod copies;
 mod history;

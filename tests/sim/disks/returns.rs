@@ -3,6 +3,11 @@
 //!
 //! The shard must be served again after at most `capstan confirm-stopped`, and without it if every node has
 //! stopped in order.
+//!
+//! Two starts in three find their directory somewhere else. Some also get a copy from before an earlier
+//! start, with that copy's record of an orderly stop. Once the shard has recovered from its events, all nodes
+//! stop at once and come back in the same way. With an even seed every stop is orderly, and with an odd seed
+//! nodes crash too.
 
 use super::plan::{Plan, Return, Stop};
 use super::run::{self, NOT_SERVED};

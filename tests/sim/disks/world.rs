@@ -1,7 +1,7 @@
 //! The machines of the disk scenario: one meta server, the members of one shard, a spare node, and the
 //! operator's machine.
 //!
-//! A step is 10 ms, ten times as long as in the other scenarios, because most of a run is waiting and every
+//! A step is 10 ms, ten times as long as in the failover scenario, because most of a run is waiting and every
 //! step costs the same.
 
 use super::operator::{Command, Operator, Shared};

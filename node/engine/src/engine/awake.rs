@@ -3,6 +3,26 @@
 //! A timeout that blames a peer, a disk or a client must count their delay, not this node's own. Both tools
 //! here check at short intervals, and do not count the time by which a check is late. Limits that safety
 //! rests on must not use them (docs/internals/timeouts.md).
+//!
+//! These timeouts count time awake:
+//!
+//! * The silence of a replication, migration, pub/sub or backup link, and a migration without progress.
+//! * An idle client (`timeout`), and the soft limits of `client-output-buffer-limit`.
+//! * A client of PSYNC that does not read. One that sends nothing is timed in real time.
+//! * `disk-timeout` and `disk-failover-timeout`. A write gets one more timeout for each 32 MiB of its largest
+//!   frame.
+//!
+//! These count real time:
+//!
+//! * Leases, promises, the trust in ACL users, and rule `isolation-withholds-replies`.
+//! * A replica's lag: `replica-max-lag`, `min-replicas-max-lag`, and the report that it misses writes. The
+//!   acknowledgement that a busy replica repeats keeps its link open, but neither shortens its lag nor ends
+//!   an isolation.
+//! * Times that a client chose: expiry, and the timeouts of blocking commands, WAIT and MIGRATE.
+//! * `stalled-member-timeout`, which restarts after a suspension and while the worker threads are late.
+//! * The meta leader's failure timeout, which restarts after a stall of the leader.
+//!
+//! A handshake counts only its wait for the client, and the watchdog of WAL writes counts checks, not time.
 
 use capstan_proto::env::BootInstant;
 use std::collections::VecDeque;
