@@ -24,8 +24,12 @@ const UNSAFE_MODULE: &str = "node/store/src/raw";
 const UNSAFE_ROOT: &str = "node/store/src/lib.rs";
 /// The only place that reads clocks and draws random numbers.
 const ENV: &str = "proto/io/src/env/";
-/// The pages of the invariants and rules, which name the tests of each.
-const INVARIANTS_DIR: &str = "docs/internals/invariants/";
+/// The page of the invariants and rules, which lists the tests of each under a heading of its own.
+const INVARIANTS_PAGE: &str = "docs/internals/invariants.md";
+/// The number of invariants and rules, so that none disappears from that page unnoticed.
+const INVARIANTS_AND_RULES: usize = 50;
+/// The only rule without a test. The compiler enforces it.
+const RULE_WITHOUT_TEST: &str = "shard-epoch-only";
 
 /// Returns the root directory of the checkout.
 fn top() -> PathBuf {
@@ -254,15 +258,22 @@ fn links_and_paths_in_the_documents_exist() {
 }
 
 #[test]
-fn tests_named_on_the_pages_of_invariants_exist() {
-    let mut pages = files("md");
-    pages.retain(|(path, _)| path.starts_with(INVARIANTS_DIR));
-    assert!(pages.len() >= 7, "only {} pages found in {INVARIANTS_DIR}", pages.len());
-    let sources = sources();
-    let missing = pages.iter().flat_map(|(path, text)| {
-        docs::missing_tests(text, &sources).into_iter().map(move |breach| format!("{path}: {breach}"))
-    });
-    none("tests named in the manual", missing);
+fn each_invariant_and_rule_names_tests_that_exist() {
+    let page = std::fs::read_to_string(top().join(INVARIANTS_PAGE)).expect("the page of invariants");
+    let entries: Vec<(&str, &str)> =
+        page.split("\n### ").skip(1).filter_map(|entry| entry.split_once('\n')).collect();
+    assert!(entries.len() >= INVARIANTS_AND_RULES, "only {} entries in {INVARIANTS_PAGE}", entries.len());
+    let untested =
+        entries.into_iter().filter(|&(name, text)| name != RULE_WITHOUT_TEST && !text.contains("\n* `"));
+    none("each entry lists a test", untested.map(|(name, _)| name.to_owned()));
+    none("tests named in the manual", docs::missing_tests(&page, &sources()));
+}
+
+#[test]
+fn tests_named_in_the_comment_of_the_failover_suite_exist() {
+    let root = std::fs::read_to_string(top().join("tests/failover/main.rs")).expect("the failover suite");
+    let comment: String = root.lines().filter(|line| line.starts_with("//!")).collect();
+    none("tests named in tests/failover/main.rs", docs::missing_tests(&comment, &sources()));
 }
 
 #[test]
