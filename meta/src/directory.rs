@@ -7,6 +7,9 @@
 //! so after a crash the file may be behind the store, but never ahead. Releases up to 0.3.0 ignore both.
 //!
 //! Opening writes nothing unless the directory is new, so a refused directory stays as it was.
+//!
+//! The generation does not rise with each commit, which would take a second sync. So a store that loses only
+//! writes since the server's last start is noticed only after an orderly stop.
 
 use crate::raft::{Identity, LoadedRecords, LogStore, Machine, REPLACE_SERVER, StoreToken};
 use capstan_proto::codec;

@@ -1,6 +1,9 @@
 //! Compiles Lua 5.1.5 from the sources in the crate `lua-src`, with the changes in [`PATCHES`].
 //!
 //! `mlua-sys` has its feature `external` on, so it builds no Lua of its own and uses this one.
+//!
+//! Cargo's `[patch]` and `.cargo/config.toml` would not reach `cargo package` and every `cargo install`, and
+//! a copy of Lua would add 17,000 lines of C to the repository.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The periods and limits of usage reports, on which data nodes, meta servers and their readers agree
-//! (`docs/internals/decisions/0070-usage-reports.md`).
+//! The periods and limits of usage reports, on which data nodes, meta servers and their readers agree.
+//! `meta/src/usage.rs` explains the design.
 
 use crate::slot::SLOTS;
 use std::time::Duration;

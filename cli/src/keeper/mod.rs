@@ -3,6 +3,13 @@
 //!
 //! The keeper locks the directory and keeps the servers running ([`children`]), both while its caller forms
 //! the cluster and afterwards. It stops data nodes first and meta servers last. A second signal kills them.
+//!
+//! Under `capstan machine`, the keeper executes a new binary once its meta server has, which proves that the
+//! binary runs. The keeper keeps its process id and its children, because stopping them would restart three
+//! servers at once. The new binary finds the children in the directory's pid lists, and trusts an entry only
+//! if the kernel confirms it. Those lists, and the lines that children print, are thus a contract between
+//! releases. `capstan rolling-restart` does not list keepers, and does not upgrade one whose meta server is a
+//! spare.
 
 mod children;
 mod metrics;

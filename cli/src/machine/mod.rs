@@ -1,10 +1,13 @@
 //! `capstan machine`: runs one machine's part of a cluster, a meta server and two data nodes. Running it on
-//! three or more machines gives a cluster that survives the loss of any one
-//! (`docs/internals/decisions/0020-one-command-a-machine.md`).
+//! three or more machines gives a cluster that survives the loss of any one.
 //!
 //! [`local_address`] finds this machine in the list, [`layout`] decides what runs where and the next step,
 //! and [`crate::keeper`] runs the processes. The cluster is formed only once, so a restart never undoes an
 //! operator's later changes.
+//!
+//! Every machine runs a meta server, so that all can use the same command. The servers are ordinary ones in
+//! separate processes, and the cluster knows nothing of their keeper. In a single process, one crash would
+//! equal the loss of the machine, and no supervisor could prove it.
 
 mod layout;
 mod local_address;

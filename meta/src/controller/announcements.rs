@@ -3,6 +3,20 @@
 //!
 //! Primaries report their pauses until a commit ends them. So any leader can withdraw an announcement whose
 //! proposal never came, also one of an earlier leader.
+//!
+//! This saves a commit for each slot of `redis-cli --cluster reshard`. Replicas take no part. If either
+//! primary is replaced, the completion is rejected. If the quorum is lost before the commit, the slot stays
+//! paused until the group is back; a timer could let the source accept a key just before a late completion. A
+//! node accepts an announcement only under a grant, so a longer outage pauses nothing new.
+//!
+//! The two commits for the marks cannot be saved:
+//!
+//! * If IMPORTING set both marks, the source would send new keys to the target unasked. An operator who opens
+//!   a slot only to read a stray key would leave clients' writes there.
+//! * If IMPORTING stayed on the node, a failover would lose it, and the target's successor would neither
+//!   serve the keys accepted after ASKING nor show their slot as open.
+//! * If MIGRATING began the migration, the source would still serve the slot's shard channels, and after
+//!   SETSLOT STABLE accept a key while the completion is on its way.
 
 use super::Controller;
 use super::heartbeat::announcement_reports;

@@ -1,5 +1,4 @@
-//! Waits until no node can execute a command under outdated ACL users
-//! (docs/internals/decisions/0053-users-are-leased.md).
+//! Waits until no node can execute a command under outdated ACL users.
 //!
 //! The reply to a heartbeat carries the version of the cluster state that the leader read after the heartbeat
 //! arrived. A node trusts the ACL users of that version for the failure timeout, from when it sent the
@@ -9,6 +8,10 @@
 //! On a primary, promises extend that trust until one of its witnesses has newer users. So a silent primary
 //! is also waited for until the last promise that such a witness gave before the change has expired. A
 //! primary without slots is an exception, so that its shard can be removed without a fence.
+//!
+//! A new leader waits out its grace period for nodes that have not reported. It does not wait for a process
+//! that was removed or replaced less than one failure timeout before its election; such a process has no
+//! shard.
 
 use super::Controller;
 use super::leader_state::LeaderState;

@@ -9,6 +9,10 @@
 //!
 //! The recorded address always wins when the member's directory answers at it, so a copy of the directory
 //! cannot draw messages away from a running original. Nothing is stored, and the membership does not change.
+//!
+//! Recording a learned address would replace a name by an IP address, and need the quorum that may be
+//! missing. No address is learned through address translation, if the port changes, or if all servers have
+//! moved at once.
 
 use super::status_if_at;
 use crate::raft::{Detours, Links, MemberRow, MetaRaft};

@@ -3,7 +3,8 @@
 //! Every server counts the connections on which nodes have recently sent a heartbeat or tried to register. A
 //! node that reaches the leader stays with it, and one that cannot keeps returning to a follower for another
 //! redirect. So the followers' counts are the nodes that a hand-over would help. Nodes that are down count
-//! nowhere, and so never move the leadership.
+//! nowhere, and so never move the leadership. A hand-over whenever no heartbeats arrive would make the
+//! leadership circle while all nodes are down.
 
 use super::ask_all;
 use crate::raft::MetaRaft;

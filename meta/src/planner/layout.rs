@@ -4,6 +4,14 @@
 //! Every step is a command that an operator could issue, and no step can lose a key. Slots are copied,
 //! primaries change by planned failover, a replica leaves only a shard that is being served, and a shard is
 //! removed only after its slots have moved. A shard takes part in one step at a time.
+//!
+//! The leader takes the steps, because a node's restart would abandon them, and all nodes would compete for
+//! the work. Dragonfly's users push their layout again after each restart. So a layout is compared with the
+//! last declared one and not with the cluster, and is not enforced once it is reached. Either would undo
+//! failovers and the operator's commands.
+//!
+//! `capstan apply` has its own copy of the order of steps, because it also shares slots by weight and shows
+//! its plan first.
 
 use super::{View, candidates, failover};
 use crate::state::{ClusterRequest, JoinRole, MigrationRequest, Operation, replicas};

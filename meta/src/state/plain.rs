@@ -2,6 +2,10 @@
 //!
 //! The primary of the first shard decides whether a cluster is a plain group. No release before feature level
 //! 8 stores a plain node, so these checks do not change how an older log is applied (I1).
+//!
+//! A plain group is an ordinary shard, so leases, replication and failover are unchanged. Being plain is a
+//! setting of the node, because a node needs its number of databases before it has seen any cluster state.
+//! The checks apply to the rows of every command, so a new command cannot break them.
 
 use super::rejection::Rejection;
 use capstan_proto::topology::{Addresses, NodeRow, Row, Topology};

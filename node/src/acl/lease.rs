@@ -4,6 +4,16 @@
 //! on this node, they are trusted until one failure timeout after the heartbeat was sent. The meta leader
 //! waits that long for a node that misses a change. On a primary, the promises of its witnesses extend the
 //! trust (`view/lease/promises.rs`).
+//!
+//! Without this lease, a paused or cut-off node would keep accepting a revoked password. The shard's lease
+//! cannot serve instead, because only primaries have one. The price is that replica reads and pub/sub stop
+//! one failure timeout after the meta group does. So a node enforces the lease only once it has heard that
+//! the cluster uses ACL users, and every registered node must confirm that announcement before the default
+//! user first changes.
+//!
+//! A node without contact still answers the commands that only inspect it, under its last known rules. Until
+//! it disconnects its listeners or has the change, a monitor sees those commands, and a replica's subscribers
+//! get its keyspace events.
 
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::Version;

@@ -3,8 +3,7 @@
 //!
 //! A standalone node manages its own users. In a cluster, users come from the cluster state
 //! (`control/users.rs`), and are trusted only for a limited time after the meta leader has confirmed them
-//! (`lease.rs`, docs/internals/decisions/0053-users-are-leased.md). A connection caches its user, and checks
-//! for changes once per chunk of pipelined commands.
+//! (`lease.rs`). A connection caches its user, and checks for changes once per chunk of pipelined commands.
 
 pub mod catalog;
 mod disk;

@@ -8,6 +8,9 @@
 //!
 //! Blocking work runs off the control path's thread, so that it does not delay heartbeats. A state that does
 //! not change this node's [`LocalView`] is only published to clients.
+//!
+//! If a state took effect only after every lane had been locked, a slow command together with any change of
+//! the cluster would make the lease expire.
 
 use super::incarnation::IncarnationContext;
 use crate::clients::blocking::{self, ReleaseReason};

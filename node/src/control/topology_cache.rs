@@ -3,7 +3,8 @@
 //!
 //! Nothing waits for the cache: a stalled disk blocks neither the lease nor the next state. Only the newest
 //! state is written, and less often the larger it is or the faster it changes. Heartbeats report a stalled
-//! write.
+//! write. With a thousand nodes the cache may be 90 s old, which is harmless because nothing is served from
+//! it.
 
 use super::backoff::jittered;
 use super::incarnation::IncarnationContext;

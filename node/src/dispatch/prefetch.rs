@@ -7,6 +7,10 @@
 //! ready connections, which do the same. The first one to resume prefetches for all, and then they execute in
 //! turn. This also keeps the code of each phase in the instruction cache. An announced key is only a hint:
 //! losing one costs time, not correctness.
+//!
+//! The prefetch costs about 0.1 us per command, which is wasted if the data fits into the CPU cache. A
+//! connection does not keep its large read buffer while it waits: that needs more buffers than a worker
+//! keeps, and clearing new ones took half of the worker's time.
 
 use crate::resp::parse::short;
 use crate::store::Lanes;

@@ -4,6 +4,15 @@
 //! Publishers share a read lock on the registry, and a change of subscriptions takes the write lock. The lock
 //! order is lane, registry, then link or outbox. This module never locks a lane, and a publisher never waits
 //! for a client or a node.
+//!
+//! A message goes only to nodes with a subscriber, because a broadcast, as in Redis, makes every node pay for
+//! every message. Publishing nodes therefore lease each node's list of subscriptions (`outgoing/queue.rs`).
+//! Without a lease, either a hung node would delay every subscription, or a node that resumes would lose
+//! messages. The first subscription to a name waits for a round trip to every node that has published, or for
+//! the lease if one hangs. Each message is looked up in every node's list.
+//!
+//! In the cluster state, each SUBSCRIBE would be a Raft commit, and fail without a meta leader. In the
+//! replication log, messages would reach only one shard, wait for the disk, and need a primary.
 
 mod gate;
 pub(crate) mod held;

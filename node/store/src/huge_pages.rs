@@ -6,6 +6,12 @@
 //! The switch belongs to the process, and its children inherit it. So it is used only in a program that asks
 //! for that with [`start_with_small_pages`](crate::start_with_small_pages), and never if the operator has
 //! already turned huge pages off.
+//!
+//! The kernel makes a huge page of any 2 MiB in which one small page is in use, and so refills returned
+//! memory. Huge pages are therefore also turned off after compaction has left many holes, and that data stays
+//! in small pages until the node grows again. Advice for each region would need a mapping for each hole, and
+//! the kernel limits their number. If only whole huge pages were returned, one block that cannot move would
+//! keep 2 MiB.
 
 use super::prefault;
 use super::raw::pages::{self, HUGE_PAGE_BYTES};

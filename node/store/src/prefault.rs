@@ -10,6 +10,11 @@
 //! region that may never be used, so this happens only while the heap gets [huge pages](super::huge_pages).
 //!
 //! The state is in statics because, like the heap, it belongs to the process.
+//!
+//! Large collections are not prefaulted. Doing without huge pages would make growth as smooth, but
+//! unpipelined SET and GET would cost 9 to 12% more CPU time in TLB misses. Collapsing all small pages later
+//! would cause the same stall at an unexpected time, and shorter time slices for workers made no measurable
+//! difference. `capstan-bench tails` measures the stalls.
 
 use super::raw::pages::{self, PageSize};
 use std::sync::OnceLock;

@@ -1,3 +1,13 @@
+# The chart only tells autopilot the wanted shape, and no pod talks to the Kubernetes API. An operator would be a second
+# controller beside the meta leader, for one platform.
+#
+# * There are no spare pods, which would never be ready. So a dead node's copies are missing until its pods run again.
+# * The number of meta servers is fixed, because autopilot may remove other ones than the StatefulSet does.
+# * A hook empties pods before they are removed. A preStop hook could neither tell a restart from a removal, nor refuse.
+#   The hook names the pods that stay: in a rollback it cannot know today's pods, and an unscheduled pod has no node.
+# * Readiness is each server's own. With the cluster's health, no restarted pod would be ready while one node is dead.
+#   It waits for DNS, or a rolling update could make all meta servers' names stale, or promote an unreachable name.
+# * All data pods are one StatefulSet. One for each shard would tie roles to pods, and need logic to remove replicas.
 apiVersion: v2
 name: capstan
 description: A Redis-Cluster-compatible store that heals and scales without an operator

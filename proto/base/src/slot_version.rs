@@ -3,7 +3,12 @@
 //!
 //! The moves of a slot are numbered 1, 2, 3 and so on. A shard's data stores the same record for each slot,
 //! so a node can distinguish keys of an earlier ownership from current ones. Because the numbers are small,
-//! neighbouring slots can be stored as one range even if they were moved one at a time.
+//! neighbouring slots can be stored as one range even if they were moved one at a time. The state's version
+//! would leave one row for each slot. The rows stay until their shard is removed.
+//!
+//! Keys in a slot that a shard does not own may be leftovers of a migration, which must never be served
+//! again, or the only copy, after an import or DELSLOTS. A timer would free the only copy, and be too late
+//! for a slot that returns. Open slots are no record either, because any tool can close one.
 
 use crate::slot::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};

@@ -8,6 +8,11 @@
 //!
 //! Without a secret, both sides declare that they have none, and servers listen only on loopback. The
 //! handshake provides no encryption: with `tls-cluster` it runs inside mutual TLS (docs/operations/tls.md).
+//!
+//! A proof does not name the dialled address, because a server does not know all its own addresses. So a host
+//! that is dialled by mistake can relay the connection to another port of the same kind, and sees one proof
+//! from which to guess a short secret. TLS is not required, because certificates need an authority, names and
+//! rotation before the first cluster runs, while a secret needs one file.
 
 use crate::admission;
 use crate::env::{Random, Stream};

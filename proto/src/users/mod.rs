@@ -2,6 +2,11 @@
 //! text.
 //!
 //! The text contains SHA-256 hashes of passwords, so it is never logged and `Debug` omits it.
+//!
+//! The meta group only compares digests. To apply rules it would need the command table, and two releases
+//! could validate one log entry differently. Each node compiles the text against its own table, so categories
+//! cover the commands of later releases. A node's `aclfile` is not applied at every start, because a node
+//! that was down would bring deleted users back.
 
 mod message;
 

@@ -3,7 +3,17 @@
 //! `link` acts as a replica of one source primary, and `watch` keeps one link to each primary. The links fill
 //! the `backlog` with snapshots and the names of changed keys. `follow` drains the backlog in rounds, which
 //! `copier` executes. The replication stream only identifies the keys to read again, so any step can be
-//! repeated after a failure (docs/internals/decisions/0051-an-import-copies-changed-keys.md).
+//! repeated after a failure.
+//!
+//! A key is read with DUMP and written with RESTORE, so a command may span the target's shards or be unknown
+//! to it. The source serves one DUMP for each changed key and round, and the target's keys are consistent
+//! with each other only once the source is idle or paused. A DUMP can see a write before the stream has it,
+//! so recent keys are read again after a failover of the source.
+//!
+//! Replaying every command would need an offset stored atomically with each write, in each of the target's
+//! slots. The target would also have to accept every command of every source version, and stop expiring keys
+//! while the stream lags. Keyspace events cannot replace PSYNC: they are lost with a connection, and do not
+//! show when the target has caught up.
 
 mod backlog;
 mod changes;

@@ -2,6 +2,14 @@
 //!
 //! A [`Survey`] keeps asking each server for its view of the group. [`Answers::verdict`] decides from the
 //! latest answers whether it is worth waiting any longer, and does no I/O.
+//!
+//! A reachable majority may still elect, and gets the whole timeout; a minority gets a few seconds. A shorter
+//! default timeout would also cut waits that have nothing to do with the quorum. A change is preceded by a
+//! linearizable read, so that it is refused instead of having an unknown outcome.
+//!
+//! `status` has no state of its own for an outage, because scripts know only the existing four; `meta.quorum`
+//! tells it. An outage in which all servers were killed cannot be dated, because that would need periodic
+//! commits by an idle group.
 
 use super::{AskError, CALL_TIMEOUT_MIN, CallResult, Client, ROUND_PAUSE};
 use crate::{logging, output};

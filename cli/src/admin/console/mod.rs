@@ -3,6 +3,11 @@
 //! It runs on a thread of its own, and is a client of the meta group like any subcommand, so that no page
 //! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`admission`] finds
 //! its user, and [`routes`] answers with [`pages`], which do no I/O. [`actions`] runs subcommands.
+//!
+//! The console calls with the cluster secret, and names its user in a header that can only lower the caller's
+//! role. So the leader enforces the role, and a token stays on the host that received it. Pages are rendered
+//! on the server, also for live updates, so each has one template and little script. An open console reads
+//! the whole cluster state once a second.
 
 mod actions;
 mod admission;

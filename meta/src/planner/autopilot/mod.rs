@@ -9,6 +9,15 @@
 //! * `shards` creates and removes shards, and `slots` moves their slots.
 //! * `primaries` evens out the primaries over the hosts.
 //! * [`preview`] runs the planner ahead.
+//!
+//! No list of steps is stored, because any failure on the way would outdate it. The price is that frequent
+//! elections restart the timers, and delay every replacement. An empty server with an old name is no proof
+//! that the old one has stopped, since that may only be partitioned. Slots are not rebalanced all the time,
+//! which would undo an operator's weights and moves. Changes by hand are never refused, because an operator
+//! needs them most when autopilot is wrong.
+//!
+//! A Kubernetes operator in its place would serve one platform, and decide from an older view than the
+//! leader's, outside the Raft log.
 
 mod copies;
 mod facts;

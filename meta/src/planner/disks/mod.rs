@@ -7,7 +7,17 @@
 //! back with an intact WAL, or if the candidate is in sync and `cluster-replica-validity-factor` is 0.
 //!
 //! In other cases the age of the candidate's copy is unknown, so every holder must report its position first,
-//! however long that takes. Only an operator can end that wait, with `capstan lost` or a forced failover.
+//! however long that takes. Only an operator can end that wait, with `capstan lost` or a forced failover. No
+//! timeout is safe: after a power failure hosts boot minutes apart, and the first may have been down for a
+//! week.
+//!
+//! A restarted primary never simply resumes, because it may be empty and would empty its replicas. But an
+//! intact one need not wait for all holders, or a crash would take the shard down whenever a replica is away.
+//! A member that restarts with a different lock file is marked as replaced, because an older copy of a
+//! directory looks intact to its node.
+//!
+//! Positions come from heartbeats, because committing them would take one commit for each. A node can thus
+//! register before it has loaded its WAL, and a failover is as fast as without one.
 
 use super::candidates::{self, CandidatePosition};
 use super::{LastHeartbeat, View, lag, replica_validity};

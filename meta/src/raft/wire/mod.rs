@@ -5,6 +5,12 @@
 //! by member id and by the token of the data directory, so an empty server never answers a message meant for
 //! the member whose data directory was lost. Status and invitation messages are protobuf, because servers of
 //! different releases must understand them before they are in one group.
+//!
+//! An upgrade mixes openraft 0.9 and 0.10 in one group, and neither decodes the other's votes or errors. So
+//! `messages` has its own types, and a failure travels as a gRPC status. Pre-vote and hand-over need no
+//! feature level, and so work during an upgrade: nothing of them is stored, and no grant depends on them.
+//! Snapshots are not chunked by the crate `openraft-legacy`, which has no release for 0.10.2 and would not
+//! give large messages their own connection.
 
 mod messages;
 

@@ -1,8 +1,19 @@
 //! Admin roles. [`gate`] checks each route against the [`table`], and the services use this module to
-//! identify their caller (`docs/internals/decisions/0056-admin-roles.md`).
+//! identify their caller.
 //!
 //! The gate sees only the headers, and a request's body may arrive much later. So each service checks again
 //! that the caller still has the role.
+//!
+//! Raft, the nodes' routes and peer ports take only the cluster secret, even from an owner: a caller there
+//! can forge any state, so a revocation would mean nothing. The CLI draws a token and sends only its hash, so
+//! the request can be repeated and no server returns a secret. Roles are not written into certificates or
+//! signed tokens, which could be revoked only by a list like this state. A certificate has no role until an
+//! owner gives it one, because one CA often signs nodes, clients and administrators.
+//!
+//! Administrators use the meta port, because with a port of their own a follower would need a second address
+//! of its leader. Unauthenticated clients can thus reach its HTTP/2 parser if it has TLS. Tokens need TLS
+//! beyond loopback, and whoever can pose as a meta server can collect them. A challenge would not help: no
+//! standard gRPC client speaks it, and a plain connection could still be taken over.
 
 mod failures;
 mod gate;

@@ -5,6 +5,11 @@
 //! with many watchers delays each watcher's next event, and sends the changes of that period together. A
 //! change that concerns the node's own shard ends the delay, so no failover, handover or grant waits for it.
 //! Safety does not depend on the pacing (rule `grant-waits-for-version`).
+//!
+//! The price is that a node of a large cluster may learn of another shard's new primary 125 ms late, or half
+//! a second late during a burst, and redirects clients to the old primary until then. Every node still
+//! watches the whole topology, because CLUSTER SLOTS would otherwise have to ask the meta group. Passing
+//! changes from node to node would be gossip again.
 
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId};

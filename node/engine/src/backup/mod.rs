@@ -1,5 +1,4 @@
-//! The node's side of backup, restore, `capstan verify` and `capstan adopt`, served on the peer port
-//! (`docs/internals/decisions/0024-a-backup-is-one-instant.md`).
+//! The node's side of backup, restore, `capstan verify` and `capstan adopt`, served on the peer port.
 //!
 //! The CLI sends requests and the node answers, one bounded step at a time (`wire.rs`), so nothing queues on
 //! either side. All work in progress belongs to the CLI's connection (`session.rs`) and ends with it.
@@ -10,6 +9,12 @@
 //!   log.
 //! * `sums.rs`: checksums of slots, which a replica computes at the same log position as its primary.
 //! * `adoption_report.rs`: the node's report for `capstan adopt`.
+//!
+//! A backup captures one instant, because shards that are copied one after another can hold a write without
+//! the write that caused it. The cut pauses execution for two round trips, readers included. Withholding
+//! replies would not do: such a write can still be read, and cause another that falls inside the cut. The cut
+//! comes last, because old values would otherwise have to be kept. Checkpoints cannot serve as backups,
+//! because not every node has a WAL.
 
 pub mod adoption_report;
 mod export;

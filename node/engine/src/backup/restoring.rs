@@ -9,6 +9,9 @@
 //!
 //! `engine/memory/mod.rs` admits the backup while the shadow grows, and holds eviction back while the keys
 //! are written.
+//!
+//! A restore over existing data thus needs memory for both, and is not atomic for clients. With RESTORE
+//! commands instead of effects, the CLI would need a shard's worth of memory to build the values.
 
 use super::sums::PAUSE_MAX;
 use super::wire::{ExistingKeys, Reply};

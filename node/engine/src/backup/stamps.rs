@@ -1,8 +1,16 @@
 //! Timestamps in the replication log. While `log-retention` is set, a primary records which position it had
-//! reached at which time (`docs/internals/decisions/0025-the-log-tells-the-time.md`).
+//! reached at which time.
 //!
 //! A stamp is stored as the key of a marker effect that belongs to no copy. It therefore changes no data,
 //! reaches every replica and WAL, and is discarded if the log tail that contains it is.
+//!
+//! Each shard is cut by its own clock, about 0.1 s apart, and an idle shard still writes and fsyncs every
+//! second. The alternatives are worse:
+//!
+//! * A time in every frame is a clock read on the hot path, and does not say who owned a slot.
+//! * An index beside the segments fails on a replica, which knows only when a batch arrived.
+//! * The meta group's history names the owners, but has another clock and another retention.
+//! * A real cut every second makes all clients wait for the slowest primary.
 
 use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};

@@ -9,6 +9,15 @@
 //! waiting. The outbox checks the lease when the reply is sent (rule `reply-under-lease`); this module only
 //! affects timing. Only threads whose runtime calls [`flush_gathered`] before parking gather replies. Other
 //! threads write them immediately.
+//!
+//! Without pipelining, about four fifths of a command's cost is in the kernel, much of it for wake-ups.
+//! Gathering delays a reply by tens of microseconds. The other ways to save wake-ups are worse:
+//!
+//! * Polling at most every 100 us saves 4 to 16% of the CPU time, but raises the median latency of
+//!   independent requests from 22 to 110 us. Flushing on a timer also adds latency when there is nothing to
+//!   batch.
+//! * A pause of 10 or 30 us before polling, and a single-threaded runtime, gave no measurable gain.
+//! * Busy polling takes a core. io_uring is often unavailable, and the kernel's share remains.
 
 use super::outbox::Outbox;
 use crate::engine::Engine;

@@ -6,6 +6,11 @@
 //!
 //! Below feature level 6 the state records no releases. A node then frees the slots of the copying migrations
 //! that it has seen end.
+//!
+//! The deletion and the new version are one batch, so a slot is never served with old keys. This needs no
+//! lease, because a committed release stays true. It waits only during a planned failover, when the log may
+//! be closed. Replicas free nothing by their own copy of the state, because their data would then differ from
+//! the log.
 
 use crate::engine::Engine;
 use crate::replication::snapshot::with_lane;

@@ -1,5 +1,5 @@
 //! Retains WAL segments that recovery no longer needs, for point-in-time restore (`log-retention`,
-//! `docs/internals/decisions/0025-the-log-tells-the-time.md`).
+//! `backup/stamps.rs`).
 //!
 //! An empty *label* file records the shard that a WAL stream belongs to. Segments of a labelled stream are
 //! renamed instead of removed, so a starting node, which does not know the cluster's settings yet, discards

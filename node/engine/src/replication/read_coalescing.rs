@@ -6,7 +6,8 @@
 //! socket, so it survives the primary's failure, and the replica reads it before it is promoted.
 //!
 //! Clients that wait for acknowledgements must not be delayed, so the replica does not sleep for a second
-//! after an acknowledgement was requested.
+//! after an acknowledgement was requested. In return, reads from a replica can be one or two milliseconds
+//! staler.
 
 use capstan_proto::env::BootInstant;
 use std::time::Duration;

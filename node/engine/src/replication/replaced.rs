@@ -3,7 +3,9 @@
 //!
 //! Nothing is lost if the node's log is a prefix of the log of a running primary (I6). That holds for a
 //! lagging replica, and for a replica that is removed from a shard that continues to run. In every other
-//! case, some keys may exist nowhere else.
+//! case, some keys may exist nowhere else. The primary must answer, because the cluster state lists a dead
+//! one as alive until it is replaced. So a replica that missed a failover and is then removed sets its keys
+//! aside, although the shard probably has them.
 
 use super::receiver::{self, LinkError};
 use super::wire::{Answer, Hello, Inbox, Message, Received, Refusal, Side, Start};

@@ -2,7 +2,11 @@
 //! and to the target of a migration.
 //!
 //! Scripts are sent outside the log, and no reply waits for them. A lost script costs a client one NOSCRIPT
-//! error.
+//! error. Without them, every failover would bring a burst of such errors.
+//!
+//! Each peer has a cursor into the cache, so nothing queues up. Scripts are not cluster state, because
+//! applications generate them without bound, and SCRIPT LOAD would need a quorum. They are not in the log,
+//! because a later replica needs the whole cache anyway, and the WAL would keep scripts that no client needs.
 
 use super::ECHO_INTERVAL;
 use super::wire::{Message, WireError};

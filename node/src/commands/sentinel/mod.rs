@@ -3,6 +3,12 @@
 //! The port shares the commands about a connection with the client port, and has its own SENTINEL, INFO, ROLE
 //! and channels. No command here touches a lane, so neither CLIENT PAUSE nor a busy script delays a look-up.
 //! Every user may look up, whatever its ACL rules.
+//!
+//! The port is on the data nodes, because meta servers know neither RESP nor ACL users, and look-ups would
+//! stop with them. A node that is cut off may name a former primary for the failure timeout, but that one
+//! acknowledges nothing. SENTINEL appears in neither COMMAND nor ACL rules, which older nodes would refuse.
+//! The flag `failover_in_progress` is never set: a planned failover takes milliseconds, and node-redis sleeps
+//! for a second when it sees the flag.
 
 mod describe;
 pub(crate) mod events;

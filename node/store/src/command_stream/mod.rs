@@ -3,6 +3,10 @@
 //!
 //! The commands must never fail on a replica that is in step, because a replica can be set to crash on an
 //! error. An effect that no fixed list of commands expresses becomes a short script.
+//!
+//! The translation does not read the data. Redis deletes a collection that becomes empty, while effects leave
+//! that to a separate one. So a command must not empty and refill a collection, or it must log the expiry
+//! again.
 
 mod collections;
 mod output;

@@ -7,6 +7,10 @@
 //! A move changes an address and nothing else. Every entry keeps its bucket, its size and its access stamp,
 //! so scans, slot streams, WATCH, the expiry index and the log cannot notice it. Tables may change between
 //! two steps; the pass then misses some blocks or visits them twice.
+//!
+//! Nothing is logged, and replicas compact by themselves. A pass needs about 0.05% of the heap for its
+//! counts, and does not move the contents of streams and arrays. An allocator of our own would give exact
+//! counts and finer size classes, but need much more `unsafe` code.
 
 mod census;
 

@@ -1,5 +1,6 @@
 //! FLUSHDB and SWAPDB for a single slot. A backup consists of effects on slots, so it records these commands
-//! once for each slot. Only a shadow receives them, so no client has to be notified.
+//! once for each slot. Only a shadow receives them, so no client has to be notified. One such command adds
+//! about 200 KiB to a backup that is being taken.
 
 use super::places::{self, KeyLocation};
 use crate::lane::{DatabaseCount, Lane};

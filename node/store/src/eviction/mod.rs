@@ -6,6 +6,12 @@
 //! used in the meantime is spared.
 //!
 //! Eviction waits only briefly for a lane, and never holds two at once. The caller supplies the time.
+//!
+//! One thread evicts at a time, and writes maintain no list or index for it. Evicting in the command's own
+//! lane would be cheaper, but with one busy hash tag it would evict the hottest keys and keep the cold ones.
+//! Exact LRU lists would take 16 more bytes per key, and make every read write to other entries. Redis' table
+//! of the keys with an expiry would cost memory and time on nodes that never evict, so a volatile policy has
+//! to scan for its keys.
 
 mod weights;
 

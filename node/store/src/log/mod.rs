@@ -18,6 +18,9 @@
 //! bit and finds the entries. A node-wide change holds every lane: it collects their effects into a closed
 //! batch and takes a number of its own. While logging is off, recording an effect costs one comparison and
 //! stores nothing.
+//!
+//! Numbering effects at the release is safe, because no client can have seen them earlier. If the first
+//! effect took the number, one long transaction would delay the reply to every write on the node.
 
 mod lane_bits;
 pub(crate) mod together;

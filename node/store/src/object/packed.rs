@@ -3,6 +3,11 @@
 //!
 //! Lengths are LEB128: seven bits per byte, low bits first. There is no element count and no backward link,
 //! because small collections are scanned. A change splices the entry's value.
+//!
+//! Most collections are small. As an entry, an object and a buffer, a small hash would take three
+//! allocations, and HGET five cache misses. The price of packing is that a lookup, SCARD and ZCARD walk the
+//! collection, and that reading a sorted set from its end first indexes the elements. Even a count of one
+//! byte would push a hash of five 32-byte values into the next size class, which costs 32 bytes.
 
 /// A sequence of length-prefixed byte strings. Any bytes are accepted: iteration stops at the first malformed
 /// element.

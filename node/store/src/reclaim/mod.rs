@@ -7,7 +7,8 @@
 //!
 //! By default the allocator returns pages during some later allocation. A worker thread that grows a table
 //! after a FLUSHALL of 5 million keys would then unmap hundreds of MiB first, and its clients would wait 100
-//! ms or more.
+//! ms or more. So only this thread returns pages. The resident size falls a minute after a flush, where Redis
+//! with jemalloc takes ten seconds.
 
 mod backlog;
 

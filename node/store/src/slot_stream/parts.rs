@@ -6,7 +6,17 @@
 //! so a part of it does no harm.
 //!
 //! Changes to a list are relative to its ends, so each part first repairs what they did to the incomplete
-//! copy ([`ChangeCounters`]). A stream is traversed by IDs and names ([`Walk`]), and an array by index.
+//! copy ([`ChangeCounters`]). A stream is traversed by IDs and names ([`Walk`]), and an array by index. Their
+//! effects do not depend on the rest of the value, so neither copy ever restarts. An effect on a group that
+//! the copy lacks does nothing, because the group is sent later.
+//!
+//! A stream's packed nodes are not sent: their layout would become a stored format, and they would have to be
+//! merged with entries from the log. So each entry repeats its key and field names. A replica may also pack
+//! its nodes differently, and approximate trimming can then stop at another entry after a failover.
+//!
+//! A single element is never split, nor is the result of one command. A value that restarts too often is
+//! copied in one piece, which no message can carry beyond 4 GiB; that copy succeeds only once the writes
+//! pause.
 
 use crate::effect::{Change, Indices, KeyChange};
 use crate::object::list::{self, ChangeCounters, InvalidTail};

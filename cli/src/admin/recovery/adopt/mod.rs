@@ -1,10 +1,19 @@
-//! `capstan adopt`: puts the data nodes of a lost meta group under a new one (rule `one-meta-group`,
-//! `docs/internals/decisions/0026-nodes-are-adopted-in-place.md`).
+//! `capstan adopt`: puts the data nodes of a lost meta group under a new one (rule `one-meta-group`).
 //!
 //! Every node is first bound to the new group, so that its copy of the cluster state can no longer change.
 //! All nodes are then queried again ([`survey`]), and the state derived from their reports
 //! ([`recovered_state`]) is restored with one command. Each step can be repeated. After the restore only
 //! binding remains, for nodes that come back late.
+//!
+//! Binding comes first, because an old group that returned in between would make the state stale. The new
+//! group has a new id, so that the two can be told apart even at the same addresses. Its leader waits out the
+//! failure timeout, or any longer lease, before it proposes the restore. Nodes that are left out could still
+//! promise each other, so the operator must state that they are off.
+//!
+//! The CLI collects the states, because meta servers never connect to data nodes, and a missing node needs a
+//! human decision. Only the CLI refuses to take nodes from a live group; anyone with the secret could.
+//! Forcing a majority from one old meta server would be unsafe, because its log may be behind the nodes. A
+//! backup into a new cluster would copy all data twice, and change the ids.
 
 mod recovered_state;
 mod survey;

@@ -1,4 +1,4 @@
-//! `capstan backup` (`docs/internals/decisions/0024-a-backup-is-one-instant.md`).
+//! `capstan backup`. `node/engine/src/backup/mod.rs` explains how a backup captures one instant.
 //!
 //! [`mod@create`] and [`restore`] work in rounds, each a bounded step on every primary's peer port. A backup
 //! is a [`folder`] with a [`manifest`], written as a [`draft`] and read by [`stored`]. This file has `list`

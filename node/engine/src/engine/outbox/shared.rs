@@ -2,6 +2,14 @@
 //!
 //! A shared value belongs to the reply around it, and is sent under that reply's conditions. No lane is held
 //! meanwhile.
+//!
+//! The copy would take about a third of the time of a large GET, all of it under the lane's lock. A shared
+//! value counts in full towards the limits on pending output (I12). Replies to TLS clients and to scripts are
+//! copied, because both read the bytes anyway.
+//!
+//! Writing to the socket under the lock would make the lane wait for the kernel, and a delayed reply would
+//! still need a copy. `MSG_ZEROCOPY` needs a notice of completion for each write, and still copies on
+//! loopback.
 
 use super::{Inner, Outbox};
 use crate::engine::Engine;

@@ -2,6 +2,9 @@
 //!
 //! The [`Tracker`] makes the decisions. This module publishes them in atomics, so that a reply can check them
 //! with one load.
+//!
+//! A read waits for the newest batch of the node, and so for writes to unrelated keys. A number for each lane
+//! would cost a load in every command, and would be the same under writes to all lanes.
 
 mod tracker;
 

@@ -8,6 +8,15 @@
 //! Between the beginning of a lag and its record, replies wait for a replica's acknowledgement.
 //!
 //! The [`Tracker`] decides when a lag begins and ends. This module publishes the result in atomics.
+//!
+//! A lag takes two commits, and some replies wait for the first. A host that is lost during a lag, or up to 8
+//! s after one, is replaced a failure timeout later. Without a quorum nothing can be recorded, so the primary
+//! writes at the pace of its fastest replica. The alternatives are worse:
+//!
+//! * A flag in the leader's memory is lost with a host that carries both the primary and the meta leader.
+//! * Always waiting for a socket lets a slow replica set the primary's pace.
+//! * A longer lease lengthens the outage after every lost host.
+//! * Telling the witnesses needs no quorum, but the replica that lags is usually the only witness.
 
 mod tracker;
 

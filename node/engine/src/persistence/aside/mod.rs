@@ -10,6 +10,15 @@
 //!
 //! A file gets its final name only when it is complete and fsynced, so a crash leaves the old data, the
 //! entry, or both.
+//!
+//! Setting all keys aside takes as long as a SAVE, and delays the full sync. A node that is promoted
+//! meanwhile abandons the file. An entry does not record deletions. Renaming or hard-linking `data/` would be
+//! instant, but would not cover `appendonly no`, a WAL that lags after a disk failure, or a loaded dump. It
+//! would also keep the whole data set for a tail of ten keys.
+//!
+//! At the space limit the node waits for an operator, because the oldest entry may be the one that matters.
+//! Only failover tails expire: asynchronous replication may lose them anyway, and every failover would
+//! otherwise need attention.
 
 mod content;
 pub mod entries;

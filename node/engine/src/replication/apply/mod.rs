@@ -5,6 +5,8 @@
 //! slots; the second prefetches the entries; the third applies. A lane stays locked across consecutive
 //! effects in that lane, so readers see a transaction atomically. A batch starts only after every lane has
 //! applied the previous one, so a position stands for the same data as on the primary (I6).
+//!
+//! The lanes of a batch are not locked together, because readers would then wait for all its commands.
 
 use super::snapshot::with_lane;
 use crate::store::codec::{self, DecodeError};

@@ -8,6 +8,13 @@
 //! In a plain group, only the first slot is checked. All slots have the same owner there, and every change of
 //! role waits for a script that holds a lane, so a script or transaction that has begun on the primary always
 //! runs to its end.
+//!
+//! Refusing undeclared keys would break BullMQ, Sidekiq and asynq, which compute key names in their scripts.
+//! Locking all lanes would cost 64 locks for each script, and a long script would stop the node. Undoing a
+//! script after a conflict would need an undo record for every write. So on a standalone node every script
+//! takes the gate first (`reach.rs`), and scripts run one at a time, beside plain commands on other lanes.
+//! Lua 5.1 cannot yield across `pcall`, so a long script stays on its thread and hands the worker's other
+//! tasks to another.
 
 use super::long;
 use super::run::Run;

@@ -1,5 +1,5 @@
 //! The table behind a large hash, set or sorted set: keys with values, packed into pages, and an index by
-//! key. Design decision 0060 gives the reasons.
+//! key.
 //!
 //! An element's [`ElementId`] is its page and its cell in that page. It stays the same while the table grows,
 //! and when the element's value changes. A new element takes a free cell if there is one.
@@ -10,6 +10,17 @@
 //!   with each removal. So a scan from the highest id downwards finds every element that exists throughout.
 //! * The last page is not empty.
 //! * `open_pages` names every page before the last that has a free cell.
+//!
+//! # Why pages
+//!
+//! An allocation for each element would cost 8 bytes for its pointer, and up to 15 for rounding. A table of
+//! pointers is also rebuilt in one step, which stalls the lane and restarts every scan and copy. In return, a
+//! lookup here has one more dependent read, and a change of length moves the rest of a page, at most 16 KiB.
+//! Only the list of pages and a hash's heap of deadlines still grow by doubling.
+//!
+//! Pages are not hash buckets: all would grow through the size classes together and leave fragments, and a
+//! sorted set would store each member twice, because a split moves elements. Filling each hole at once would
+//! double the cost of a removal from a sorted set.
 
 mod index;
 mod page;

@@ -14,6 +14,12 @@
 //! The key layout is part of the format. `f` holds the format number. `k` + key holds either `0` + the value,
 //! or `1` + the number of parts (u32 BE). `p` + key length (u32 BE) + key + part number (u32 BE) holds one
 //! part.
+//!
+//! A small commit is one write and one `fdatasync`. Each segment costs two more syncs and up to 512 KiB of
+//! zeros, which let commits overwrite allocated blocks. Syncing only around batches would not do, because
+//! small writes and sled's own rewrites cross segments too. A start needs room and time for the copy.
+//! Checking a throwaway copy and then opening the original would recover twice, and sled does not sync the
+//! directory.
 
 #[cfg(test)]
 mod power_cut_tests;

@@ -1,7 +1,15 @@
-//! Backups in an S3 bucket (`docs/internals/decisions/0073-backups-in-object-storage.md`).
+//! Backups in an S3 bucket.
 //!
 //! [`environment`] configures the client, and [`errors`] explains its failures without showing a secret.
 //! [`upload`] and [`download`] stream the files of shards. This file has the requests for small objects.
+//!
+//! A bucket has no rename, so a manifest counts even if the marker `unfinished` is still beside it. Uploads
+//! finish before the primaries are paused, so that they do not lengthen the pause. A killed process leaves
+//! parts that only the bucket's lifecycle rule removes.
+//!
+//! All data passes through the CLI, because each node would otherwise need the bucket's credentials and a
+//! route to it. Directories do not go through `object_store`, because a backup needs their fsyncs and file
+//! modes.
 
 mod download;
 mod environment;

@@ -1,5 +1,10 @@
 //! `capstan backup schedule`: takes a backup into a new folder of the destination, and then applies the
 //! [`retention`]. It does so once, or at every interval.
+//!
+//! Its only state is the destination. A schedule in the meta leader would keep the bucket's credentials in
+//! the Raft log, and move gigabytes beside the heartbeats. A backup is not read back before the retention:
+//! that would double the transfer, and the server has checked each part against its signed hash. A cluster
+//! has one record of backups, however many schedules it has.
 
 mod retention;
 #[cfg(test)]

@@ -1,10 +1,14 @@
 //! Point-in-time recovery (`--until`): builds a new backup from a base backup and the WALs that nodes have
-//! retained. The result is restored like any other backup
-//! (`docs/internals/decisions/0025-the-log-tells-the-time.md`).
+//! retained. The result is restored like any other backup. `node/engine/src/backup/stamps.rs` explains the
+//! timestamps in the log.
 //!
 //! Each shard's log is read twice ([`fetch`]). The first pass finds its position and its slots at the target
 //! time ([`timeline`]), and the second copies the effects of those slots. This module changes nothing in the
 //! cluster.
+//!
+//! Any member may supply frames, and the current primary's epochs say which are valid (I6). The result is
+//! written as a backup, so that it is complete before anything changes, and outlives logs that the restore
+//! itself may push out. The CLI needs disk space for it.
 
 mod fetch;
 mod timeline;
