@@ -1,5 +1,5 @@
 //! Witnesses: the data nodes whose promises let a primary serve while it gets no grant from the meta leader
-//! (docs/internals/witnesses.md). They exist from feature level 7 on.
+//! (docs/internals/leases.md). They exist from feature level 7 on.
 //!
 //! A primary needs a promise from every one of its witnesses (rule `promises-from-all`). So one witness that
 //! has stopped promising is enough to stop the primary.

@@ -1,5 +1,5 @@
 //! Damages every kind of file in every way, and checks that each start ends as the table in
-//! docs/operations/damaged-files.md specifies (I11).
+//! docs/troubleshoot/data.md specifies (I11).
 
 use crate::starts::{LIMIT, LOGGED, ask, copy, until_shown};
 use capstan_tests::deadline::OutputInTime;
@@ -201,7 +201,7 @@ fn of_cluster_state() -> Vec<String> {
 fn each_start_on_a_damaged_dir_ends_as_documented() {
     let top = tempfile::tempdir().expect("a directory");
     prepare(top.path());
-    let page = include_str!("../../docs/operations/damaged-files.md");
+    let page = include_str!("../../docs/troubleshoot/data.md");
     let table = page.lines().skip_while(|line| *line != HEADING).skip(2);
     let documented: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     let tried = |line: &&str| {

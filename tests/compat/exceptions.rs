@@ -1,5 +1,5 @@
 //! Every intentional difference from Debian's Redis 7.0.15, with its reason. Where 7.0.15 and 7.2.4 differ,
-//! Capstan follows 7.2.4 (docs/compatibility.md).
+//! Capstan follows 7.2.4 (docs/start/compatibility.md).
 
 use crate::pair::Replies;
 

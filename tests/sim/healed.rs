@@ -112,7 +112,7 @@ pub(crate) fn incomplete(shared: &Shared, shard: &ShardRow) -> Option<String> {
     (!is_ready).then(|| format!("liveness: shard {number} of a healed run has the witnesses {set:?}"))
 }
 
-/// Returns what a promotion has lost beyond docs/guarantees.md.
+/// Returns what a promotion has lost beyond docs/start/guarantees.md.
 fn excess_loss(stage: &Stage, opened: &Opened, kind: Option<Kind>) -> Option<String> {
     let Opened { number, epoch, by, lost, loss, .. } = opened;
     let is_admitted = stage.wishes(|wishes| wishes.possible_losses.contains(&(*number, epoch.0)));

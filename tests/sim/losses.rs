@@ -1,4 +1,4 @@
-//! Checks that the replacement of a silent primary loses no more than docs/guarantees.md says. Pure.
+//! Checks that the replacement of a silent primary loses no more than docs/start/guarantees.md says. Pure.
 //!
 //! The check reads the history, as an operator would. It does not read the record of a lag or the witness
 //! list, on which the product bases its decision.

@@ -21,7 +21,7 @@ const FIRST_MS: u64 = 4_000;
 /// The time at which all faults of the failover scenario are healed.
 const HEAL_MS: u64 = 44_000;
 /// Maximum drift of a clock, which is chrony's fastest correction. Any two machines then differ by less than
-/// 20% (docs/guarantees.md).
+/// 20% (docs/start/guarantees.md).
 pub(crate) const DRIFT_MAX_PPM: i64 = 83_333;
 /// Number of kinds of fault.
 const KINDS: u32 = 26;

@@ -92,7 +92,7 @@ pub struct Hit {
     pub moved: bool,
     /// Number of acknowledged writes.
     pub acknowledged: u64,
-    /// Number of acknowledged writes that a failover lost (docs/guarantees.md).
+    /// Number of acknowledged writes that a failover lost (docs/start/guarantees.md).
     pub lost: u64,
 }
 

@@ -1,5 +1,5 @@
 //! Tests in which a new meta group adopts the nodes of a lost one (rule `one-meta-group`), following
-//! docs/operations/disaster-recovery.md.
+//! docs/troubleshoot/disaster-recovery.md.
 
 use super::load::{self, Client, Load};
 use super::{FILLED, backed_up, client, fill, is_refused, restores, run, started, until_all_write};

@@ -1,4 +1,4 @@
-//! Tests of backups under load, and of the scenarios in docs/operations/disaster-recovery.md. Nodes share no
+//! Tests of backups under load, and of the scenarios in docs/troubleshoot/disaster-recovery.md. Nodes share no
 //! directory with each other or with the CLI.
 
 mod adopted;

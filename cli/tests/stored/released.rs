@@ -1,5 +1,5 @@
 //! Tests that keys are freed only on a committed release of their slot, and then never come back (rule
-//! `free-on-release`). They follow docs/operations/slots-and-keys.md.
+//! `free-on-release`). They follow docs/troubleshoot/data.md.
 
 use super::{client, is_refused, run, started};
 use crate::servers::Servers;

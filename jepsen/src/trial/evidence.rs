@@ -162,7 +162,7 @@ fn windows(
     windows
 }
 
-/// From when on a promotion may have lost writes, by docs/guarantees.md; nothing if it may have lost none.
+/// From when on a promotion may have lost writes, by docs/start/guarantees.md; nothing if it may have lost none.
 fn loss_begins(promotion: &Event, time: u64, timing: Timing, faults: &[Fault]) -> Option<u64> {
     // A meta leader that is elected when a fault ends starts its wait for a silent primary only then.
     let silence = timing.silence_max().as_nanos() as u64;

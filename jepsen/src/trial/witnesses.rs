@@ -1,5 +1,5 @@
 //! Faults in which a primary has no grant, and depends on the promises of its witnesses
-//! (docs/internals/witnesses.md). Each lasts as long as it needs to. The caller then heals it.
+//! (docs/internals/leases.md). Each lasts as long as it needs to. The caller then heals it.
 //!
 //! The run's log says whether the primary served on promises. The cluster must not:
 //!

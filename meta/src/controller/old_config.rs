@@ -1,5 +1,5 @@
 //! Decides whether a primary can still serve with an old configuration: the settings, function libraries and
-//! replicas from before a committed change (docs/internals/witnesses.md). It does no I/O.
+//! replicas from before a committed change (docs/internals/leases.md). It does no I/O.
 //!
 //! A grant names the version of the configuration, so only grants from before the change can be used without
 //! it. Promises name no such version. They end with a confirmed fence, which is lifted only for a primary

@@ -1,5 +1,5 @@
 //! Waits until a committed change of the configuration is in force: every primary with slots has it, or
-//! cannot serve without it (docs/internals/witnesses.md). `old_config.rs` judges each primary.
+//! cannot serve without it (docs/internals/leases.md). `old_config.rs` judges each primary.
 //!
 //! The other members get a short time to apply the change, so that a client finds it on any node.
 

@@ -1,5 +1,5 @@
 //! Delays the Admin service's reply to a committed command until its change is in force on the nodes
-//! (docs/internals/witnesses.md).
+//! (docs/internals/leases.md).
 
 use crate::controller::ConfigChange;
 use crate::host::GroupMember;

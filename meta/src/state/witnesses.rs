@@ -1,5 +1,5 @@
 //! Validates changes to witness sets, and the commands that rely on a primary having stopped (rule
-//! `fence-ends-promises`, docs/internals/witnesses.md).
+//! `fence-ends-promises`, docs/internals/leases.md).
 //!
 //! Every [`WitnessChange`] names the revision that it replaces and raises it. So a late proposal, fence,
 //! confirmation or lift is rejected. The leader judges the evidence for a confirmation, in

@@ -32,6 +32,6 @@ use capstan_node_resp::{self as resp, key};
 use capstan_node_store::{self as store, rdb};
 
 /// The Redis version that INFO and HELLO announce, and whose behaviour applies where versions differ
-/// (docs/compatibility.md).
+/// (docs/start/compatibility.md).
 pub const REDIS_VERSION: &str = "7.2.4";
 pub const CAPSTAN_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,4 @@
-//! The errors that a client can receive, each with Redis' exact text (docs/compatibility.md).
+//! The errors that a client can receive, each with Redis' exact text (docs/start/compatibility.md).
 //!
 //! Commands return these variants, so no code needs to compare error texts. Where Redis' text varies, the
 //! varying part is a field.

@@ -1,5 +1,5 @@
 //! The reply writer. A command writes typed values to a buffer, and this module encodes them as RESP2 or
-//! RESP3 (docs/compatibility.md). Writing never fails.
+//! RESP3 (docs/start/compatibility.md). Writing never fails.
 
 use super::Error;
 use crate::numbers::double;

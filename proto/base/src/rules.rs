@@ -1,4 +1,4 @@
-//! Switches for the safety rules of docs/internals/invariants/README.md, used by tests that show what breaks
+//! Switches for the safety rules of docs/internals/invariants.md, used by tests that show what breaks
 //! without a rule.
 //!
 //! The switches do not exist in release builds, where every rule is always on.

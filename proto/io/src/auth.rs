@@ -7,7 +7,7 @@
 //! cannot relay the proof to another kind of port.
 //!
 //! Without a secret, both sides declare that they have none, and servers listen only on loopback. The
-//! handshake provides no encryption: with `tls-cluster` it runs inside mutual TLS (docs/operations/tls.md).
+//! handshake provides no encryption: with `tls-cluster` it runs inside mutual TLS (docs/operate/tls.md).
 //!
 //! A proof does not name the dialled address, because a server does not know all its own addresses. So a host
 //! that is dialled by mistake can relay the connection to another port of the same kind, and sees one proof

@@ -12,7 +12,7 @@ const REFERENCE_HEAD: &str = "# Metrics
 
 <!-- Generated from scrapes of a cluster: run `CAPSTAN_UPDATE_DOCS=1 cargo test --workspace --test cluster reference`. -->
 
-These are all metrics on `/metrics`. [Metrics and probes](../operations/metrics.md) shows how to turn them on. A metric that does not apply to a server,
+These are all metrics on `/metrics`. [Monitoring](../operate/monitor.md) shows how to turn them on. A metric that does not apply to a server,
 such as a lease on a replica, is absent.
 ";
 
@@ -81,7 +81,7 @@ pub(super) fn check_names<'a>(pages: impl Iterator<Item = &'a Scrape>) {
     for path in [
         "packaging/monitoring/alerts.yml",
         "packaging/monitoring/dashboard.json",
-        "docs/operations/metrics.md",
+        "docs/operate/monitor.md",
     ] {
         let text = read(path);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

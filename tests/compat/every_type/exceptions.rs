@@ -1,4 +1,4 @@
-//! Intentional differences from Redis 8.8 and Valkey 9.1. docs/compatibility.md lists them for users.
+//! Intentional differences from Redis 8.8 and Valkey 9.1. docs/start/compatibility.md lists them for users.
 
 use super::Command;
 use crate::pair::{Both, Replies};

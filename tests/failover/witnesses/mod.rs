@@ -1,5 +1,5 @@
 //! Tests of primaries that serve on the promises of their witnesses, and of the fences that stop them
-//! (docs/internals/witnesses.md).
+//! (docs/internals/leases.md).
 //!
 //! The clusters have the shortest lease. Shards with an odd number are asynchronous, and those with an even
 //! number are strict.

@@ -1,5 +1,5 @@
 //! A model of serving on promises: one primary, two possible witnesses, and the meta leader that replaces the
-//! primary (docs/internals/witnesses.md). The property is I4: once a committed command has replaced the
+//! primary (docs/internals/leases.md). The property is I4: once a committed command has replaced the
 //! primary, it has no lease.
 //!
 //! The product's code makes the decisions. `NodeLease` decides when the primary serves and what it may

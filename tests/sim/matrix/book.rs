@@ -2,7 +2,7 @@
 //!
 //! Each key is a list of numbers that are unique per write, so a lost, duplicated or resurrected write is
 //! visible. A new server must have exactly the state after some write. It may lack later writes only if they
-//! are the last ones of a primary that suffered the fault (docs/guarantees.md). A migration loses none (I9).
+//! are the last ones of a primary that suffered the fault (docs/start/guarantees.md). A migration loses none (I9).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

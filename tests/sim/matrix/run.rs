@@ -37,7 +37,7 @@ const LATENCY_MS: u64 = 12;
 const SLOW_MS: u64 = 60;
 /// How long the slow link stays slow.
 const SLOW_FOR_MS: u64 = 60_000;
-/// Maximum time for which an isolated primary acknowledges writes (docs/guarantees.md, rule
+/// Maximum time for which an isolated primary acknowledges writes (docs/start/guarantees.md, rule
 /// `isolation-withholds-replies`).
 const UNNOTICED_MS: u64 = 500;
 /// Timeout after which the run counts as stuck. The failure timeout and a link's timeout are 5 s each.

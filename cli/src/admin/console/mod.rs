@@ -1,4 +1,4 @@
-//! The web console of a meta server (`docs/operations/console.md`).
+//! The web console of a meta server (`docs/operate/console.md`).
 //!
 //! It runs on a thread of its own, and is a client of the meta group like any subcommand, so that no page
 //! delays a heartbeat. [`listener`] accepts connections, [`guard`] checks each request, [`admission`] finds

@@ -1,5 +1,5 @@
 //! Decides when to fence a primary that has witnesses, when a fence is confirmed, and when to lift it
-//! (docs/internals/witnesses.md).
+//! (docs/internals/leases.md).
 //!
 //! Only the confirmation matters for safety (rules `evidence-from-witness`, `report-after-promise`). When to
 //! fence is a matter of availability: a fence stops a primary that may be serving well, so it is committed

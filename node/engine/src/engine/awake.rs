@@ -2,7 +2,7 @@
 //!
 //! A timeout that blames a peer, a disk or a client must count their delay, not this node's own. Both tools
 //! here check at short intervals, and do not count the time by which a check is late. Limits that safety
-//! rests on must not use them (docs/internals/timeouts.md).
+//! rests on must not use them (docs/internals/leases.md).
 //!
 //! These timeouts count time awake:
 //!

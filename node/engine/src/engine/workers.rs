@@ -2,7 +2,7 @@
 //! whether it makes progress at all.
 //!
 //! Overloaded worker threads run tasks late, but keep finishing commands. Stuck ones finish nothing. Only the
-//! second may cost a primary its lease (docs/internals/timeouts.md).
+//! second may cost a primary its lease (docs/internals/leases.md).
 
 use super::Engine;
 use capstan_proto::env::BootInstant;

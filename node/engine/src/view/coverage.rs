@@ -44,7 +44,7 @@ impl FailedShards {
 }
 
 /// Returns whether `shard` has no node that could serve it. A shard that is only waiting for a replica to be
-/// promoted has not failed (docs/compatibility.md).
+/// promoted has not failed (docs/start/compatibility.md).
 fn has_failed(topology: &Topology, shard: ShardId) -> bool {
     let Some(shard) = topology.shards.get(&shard) else { return false };
     let replicas = || shard.replicas.iter().filter_map(|id| topology.nodes.get(id));

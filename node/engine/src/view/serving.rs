@@ -5,7 +5,7 @@
 //!
 //! A *gap* is a time without a lease. Commands and finished replies wait through a gap that is shorter than
 //! the failure timeout. If the lease returns in the same epoch, no other node has served the shard meanwhile,
-//! so the replies are still true (docs/internals/witnesses.md).
+//! so the replies are still true (docs/internals/leases.md).
 
 use super::lease::LeaseSource;
 use capstan_proto::env::{BootInstant, Clock};

@@ -1,5 +1,5 @@
 //! Promises between data nodes, which let a primary serve without the meta group
-//! (docs/internals/witnesses.md).
+//! (docs/internals/leases.md).
 //!
 //! `asking.rs` is the primary's side, and `answering.rs` the witness's. Both run on the control thread, and
 //! use connections of their own, so no replication stream, lane or disk delays a promise. The decisions are

@@ -1,4 +1,4 @@
-//! The part of a primary's lease that comes from the promises of its witnesses (docs/internals/witnesses.md).
+//! The part of a primary's lease that comes from the promises of its witnesses (docs/internals/leases.md).
 //!
 //! The primary needs a promise from every committed witness (rule `promises-from-all`), and from every node
 //! that it has proposed at the current revision (rule `ask-before-proposing`). Whichever list the meta group

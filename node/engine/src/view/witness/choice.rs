@@ -1,4 +1,4 @@
-//! Whom a primary wants as its witnesses, and whom it asks for promises (docs/internals/witnesses.md).
+//! Whom a primary wants as its witnesses, and whom it asks for promises (docs/internals/leases.md).
 //!
 //! It wants its replicas that answer. Without any, it borrows one other node. The choice affects only
 //! availability: `view/lease/promises.rs` keeps every change of the list safe.

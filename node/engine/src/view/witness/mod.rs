@@ -1,5 +1,5 @@
 //! A node as the witness of other primaries: when it promises, and what it reports to the meta leader
-//! (docs/internals/witnesses.md). `choice.rs` is the other side: whom a primary chooses.
+//! (docs/internals/leases.md). `choice.rs` is the other side: whom a primary chooses.
 //!
 //! A witness decides nothing. It promises while its copy of the cluster state shows the asking process as an
 //! unfenced primary, whether or not that copy lists the witness. It reports that it has stopped only when its

@@ -5,7 +5,7 @@
 //! waiting for a stalled replica until its removal is committed.
 //!
 //! This ensures that every member of the set has every acknowledged write (invariant I7 in
-//! docs/internals/invariants/; rules `wait-before-proposing` and `acks-per-epoch`).
+//! docs/internals/invariants.md; rules `wait-before-proposing` and `acks-per-epoch`).
 
 use crate::log::follower::FollowerStatus;
 use capstan_proto::env::BootInstant;
