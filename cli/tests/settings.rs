@@ -1,7 +1,5 @@
 //! Tests that real servers apply the settings they accept, and log what an operator needs to know.
 
-mod config_files;
-
 use capstan_testkit::admin::Admin;
 use capstan_testkit::fleet::Fleet;
 use capstan_testkit::ports::{free_port, local};

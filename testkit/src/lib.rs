@@ -9,6 +9,7 @@ pub mod admin;
 pub mod deadline;
 pub mod dev;
 pub mod fleet;
+pub mod metrics;
 pub mod newer;
 pub mod ports;
 pub mod process;

@@ -4,10 +4,10 @@
 //! `NAME_data.json` or `NAME.json` describes the contents of `NAME.rdb`. Files whose names start with one of
 //! [`REFUSED`] must fail to load.
 
-use capstan_node::rdb::file::{self, RdbFileError, RdbItem};
-use capstan_node::store::Entry;
-use capstan_node::store::hash::Hasher;
-use capstan_node::store::object::Value as Stored;
+use capstan_node_store::Entry;
+use capstan_node_store::hash::Hasher;
+use capstan_node_store::object::Value as Stored;
+use capstan_node_store::rdb::file::{self, RdbFileError, RdbItem};
 use capstan_tests::process::capstan_node_in;
 use serde_json::{Map, Value};
 use std::path::Path;

@@ -8,7 +8,7 @@ use crate::pauses::address;
 use crate::returns::fill;
 use crate::talk::{Talk, ask};
 use crate::wired::{Disks, Links, Wired};
-use capstan_node::config::{Config, Key};
+use capstan_node_engine::config::{Config, Key};
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use capstan_tests::dev::Shape;
 use capstan_tests::wire::Wire;

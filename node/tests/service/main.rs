@@ -1,15 +1,20 @@
-//! Tests of a node's service features: INFO, CONFIG, CLIENT, COMMAND, AUTH, limits, start and stop.
+//! Tests of a node that runs in the test's process. This file has those of INFO, CONFIG, CLIENT, COMMAND,
+//! AUTH, limits, start and stop.
 
 mod abandoned;
+mod blocking;
+mod cluster_of_one;
 mod disk;
 mod events;
 mod eviction;
+mod gated;
+mod held;
 mod latency;
+mod metrics_port;
 mod monitor;
 mod patterns;
 mod pause;
 mod redis_8;
-#[path = "../wire/mod.rs"]
 mod wire;
 
 use wire::{Client, Node, Parts, Value, settings, wait_until};

@@ -78,11 +78,9 @@ pub(super) fn check_reference(nodes: &[Scrape], metas: &[Scrape]) {
 pub(super) fn check_names<'a>(pages: impl Iterator<Item = &'a Scrape>) {
     let samples = pages.flat_map(|page| page.0.lines()).filter(|line| !line.starts_with('#'));
     let exported: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();
-    for path in [
-        "packaging/monitoring/alerts.yml",
-        "packaging/monitoring/dashboard.json",
-        "docs/operate/monitor.md",
-    ] {
+    for path in
+        ["packaging/monitoring/alerts.yml", "packaging/monitoring/dashboard.json", "docs/operate/monitor.md"]
+    {
         let text = read(path);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let named: Vec<_> =

@@ -4,8 +4,6 @@ use super::{Finding, Kind, Severity};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-const UPDATE: &str = "CAPSTAN_UPDATE_DOCS";
-const PAGE: &str = "docs/reference/findings.md";
 const HEAD: &str = "# Findings
 
 <!-- Generated from cli/src/admin/finding/kind.rs: run `CAPSTAN_UPDATE_DOCS=1 cargo test --workspace --lib reference`. -->
@@ -38,11 +36,7 @@ fn section((severity, title): (Severity, &str)) -> String {
 #[test]
 fn the_reference_of_findings_is_current() {
     let text = format!("{HEAD}{}", SECTIONS.map(section).concat());
-    if std::env::var_os(UPDATE).is_some() {
-        std::fs::write(file(PAGE), &text).expect("written");
-    }
-    let is_current = std::fs::read_to_string(file(PAGE)).is_ok_and(|found| found == text);
-    assert!(is_current, "{PAGE} is out of date: run `{UPDATE}=1 cargo test --workspace --lib reference`");
+    capstan_testkit::reference::assert_current("findings.md", &text);
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Tests with a lane that is held for a long time: commands that do not need it continue, and a disconnecting
 //! client does not wait for it.
 
-mod wire;
-
+use crate::wire::{Client, Node, PATIENCE, Parts, Value, settings, wait_until};
 use capstan_node::log::LogWanted;
 use capstan_node::store::deferred_cleanup::{Interest, StaleInterest};
 use capstan_node::store::{Busy, Change, Data, Effect, Lanes, Locked, WaitPolicy};
@@ -14,7 +13,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
 use std::time::Duration;
-use wire::{Client, Node, PATIENCE, Parts, Value, settings, wait_until};
 
 /// More than the node has workers: if each client blocked a worker, none would be left.
 const CLIENTS: usize = 5;

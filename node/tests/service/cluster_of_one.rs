@@ -1,11 +1,9 @@
 //! Tests of a standalone node as a cluster of one: how `redis-cli --cluster` sees it, and that its id is
 //! stored in its data directory.
 
-mod wire;
-
+use crate::wire::{Node, Parts};
 use capstan_testkit::deadline::OutputInTime;
 use std::process::Command;
-use wire::{Node, Parts};
 
 /// Runs `redis-cli --cluster VERB ADDRESS MORE...`. Returns whether it succeeded, and its output.
 fn manager(node: &Node, verb: &str, more: &[&str]) -> (bool, String) {

@@ -1,15 +1,13 @@
 //! Tests of blocking commands: which clients are served, in which order, and the other ways in which a wait
 //! ends.
 
-mod wire;
-
+use crate::wire::{Client, Node, Parts, Value, wait_until};
 use capstan_node::clients::blocking::{self, ReleaseReason};
 use capstan_node::key::Key;
 use capstan_node::store::object::{End, list};
 use capstan_node::store::{Access, Change, Data, Locked};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::slot::Slot;
-use wire::{Client, Node, Parts, Value, wait_until};
 
 /// Sends a blocking command, and returns once the node has `waiting` blocked clients.
 fn block(node: &Node, command: &str, waiting: usize) -> Client {

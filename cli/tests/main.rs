@@ -1,6 +1,18 @@
-//! Tests of the subcommands that manage a whole cluster, with manually started servers and real files.
+//! Tests of the `capstan` binary, with real servers and files. This file has those of the subcommands that
+//! create and restart a whole cluster.
 
+mod command_line;
+mod config_files;
+mod dev;
+mod first_run;
+mod hosts;
 mod joining;
+mod lifecycle;
+mod log;
+mod memory;
+mod settings;
+mod terminal;
+
 mod manners;
 mod outage;
 mod past;

@@ -2,8 +2,6 @@
 //!
 //! Every wait is for a condition, and panics after [`PATIENCE`].
 
-#![allow(dead_code, unreachable_pub, unused_imports)]
-
 use capstan_node::config::{Config, load};
 use capstan_node::core::NodeCore;
 use capstan_node::server::{NodeConfig, NodeError, Server};
@@ -14,38 +12,38 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-pub use capstan_testkit::wait::{LIMIT as PATIENCE, until as wait_until};
-pub use capstan_testkit::wire::Value;
+pub(crate) use capstan_testkit::wait::{LIMIT as PATIENCE, until as wait_until};
+pub(crate) use capstan_testkit::wire::Value;
 
 /// A running node. It stops when this is dropped.
-pub struct Node {
-    pub core: Arc<NodeCore>,
-    pub address: SocketAddr,
+pub(crate) struct Node {
+    pub(crate) core: Arc<NodeCore>,
+    pub(crate) address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<Result<(), NodeError>>>,
 }
 
 /// Builds settings from command-line flags.
-pub fn settings(flags: &[(&str, &str)]) -> Config {
+pub(crate) fn settings(flags: &[(&str, &str)]) -> Config {
     let flags = [("port", "0")].iter().chain(flags).map(|(name, value)| ((*name).into(), (*value).into()));
     load::load(None, |_| None, flags).expect("valid settings")
 }
 
 impl Node {
-    pub fn start(flags: &[(&str, &str)]) -> Self {
+    pub(crate) fn start(flags: &[(&str, &str)]) -> Self {
         Self::with(settings(flags))
     }
 
-    pub fn with(settings: Config) -> Self {
+    pub(crate) fn with(settings: Config) -> Self {
         Self::with_workers(2, settings)
     }
 
     /// Starts a node with `workers` worker threads.
-    pub fn with_workers(workers: usize, settings: Config) -> Self {
+    pub(crate) fn with_workers(workers: usize, settings: Config) -> Self {
         Self::within(Env::real(), workers, settings)
     }
 
-    pub fn within(env: Env, workers: usize, settings: Config) -> Self {
+    pub(crate) fn within(env: Env, workers: usize, settings: Config) -> Self {
         let (started, wait) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::spawn(move || {
@@ -61,18 +59,18 @@ impl Node {
         Self { core, address, stop: Some(stop), thread: Some(thread) }
     }
 
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::connect(self.address)
     }
 
     /// Stops the node, and waits until it has stopped.
-    pub fn stop(&mut self) -> Result<(), NodeError> {
+    pub(crate) fn stop(&mut self) -> Result<(), NodeError> {
         drop(self.stop.take());
         self.ended()
     }
 
     /// Waits until the node has stopped.
-    pub fn ended(&mut self) -> Result<(), NodeError> {
+    pub(crate) fn ended(&mut self) -> Result<(), NodeError> {
         match self.thread.take() {
             Some(thread) => thread.join().expect("no panic"),
             None => Ok(()),
@@ -90,7 +88,7 @@ impl Drop for Node {
 }
 
 /// Accessors for a reply. They panic if the reply has another type.
-pub trait Parts {
+pub(crate) trait Parts {
     fn string(&self) -> String;
     fn list(&self) -> &[Value];
     /// Returns the pairs of a map, or of a flat array that represents one.
@@ -124,62 +122,62 @@ impl Parts for Value {
 }
 
 /// A connection.
-pub struct Client(pub Wire);
+pub(crate) struct Client(pub Wire);
 
 /// The connection was closed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Closed;
+pub(crate) struct Closed;
 
 impl Client {
-    pub fn connect(address: SocketAddr) -> Self {
+    pub(crate) fn connect(address: SocketAddr) -> Self {
         Self(Wire::connect(address).expect("connects"))
     }
 
     /// Sends a command, split at spaces, without waiting for the reply.
-    pub fn send(&mut self, command: &str) {
+    pub(crate) fn send(&mut self, command: &str) {
         self.0.send(&encode(&Vec::from_iter(command.split_ascii_whitespace()))).expect("sent");
     }
 
-    pub fn ask(&mut self, command: &str) -> Value {
+    pub(crate) fn ask(&mut self, command: &str) -> Value {
         self.send(command);
         self.read().expect("an answer")
     }
 
-    pub fn ask_args(&mut self, words: &[&[u8]]) -> Value {
+    pub(crate) fn ask_args(&mut self, words: &[&[u8]]) -> Value {
         self.0.call(words).expect("an answer")
     }
 
     /// Sends a command, and returns the text of its error reply.
-    pub fn error(&mut self, command: &str) -> String {
+    pub(crate) fn error(&mut self, command: &str) -> String {
         let reply = self.ask(command);
         reply.error().unwrap_or_else(|| panic!("{command}: {reply:?} is not an error"))
     }
 
-    pub fn ok(&mut self, command: &str) {
+    pub(crate) fn ok(&mut self, command: &str) {
         assert_eq!(self.ask(command), Value::Simple("OK".into()), "{command}");
     }
 
     /// Returns a section of INFO as pairs of field name and value.
-    pub fn info(&mut self, section: &str) -> Vec<(String, String)> {
+    pub(crate) fn info(&mut self, section: &str) -> Vec<(String, String)> {
         let text = self.ask(&format!("INFO {section}")).string();
         let fields = text.split("\r\n").filter(|line| !line.is_empty() && !line.starts_with('#'));
         fields.map(|line| line.split_once(':').map(|(a, b)| (a.into(), b.into())).expect("a field")).collect()
     }
 
-    pub fn info_field(&mut self, name: &str) -> String {
+    pub(crate) fn info_field(&mut self, name: &str) -> String {
         let found = self.info("everything").into_iter().find(|(field, _)| field == name);
         found.unwrap_or_else(|| panic!("INFO has no {name}")).1
     }
 
     /// Returns whether the node closes this connection. Any replies before that are ignored.
-    pub fn is_closed(&mut self) -> bool {
+    pub(crate) fn is_closed(&mut self) -> bool {
         while self.read().is_ok() {
             // Skip any replies.
         }
         true
     }
 
-    pub fn read(&mut self) -> Result<Value, Closed> {
+    pub(crate) fn read(&mut self) -> Result<Value, Closed> {
         self.0.value().map_err(|why| match why.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => Closed,
             _ => panic!("no answer: {why}"),

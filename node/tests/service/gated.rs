@@ -1,7 +1,6 @@
 //! Tests of a node whose log has a reader: replies wait for the batcher, and clients notice no difference.
 
-mod wire;
-
+use crate::wire::{Node, Parts, Value, wait_until};
 use capstan_node::log::{FollowerOut, Frame, LogWanted};
 use capstan_node::store::effect::TextChange;
 use capstan_node::store::object::list;
@@ -10,7 +9,6 @@ use capstan_proto::ids::{Incarnation, NodeId, Position, ShardEpoch, SpawnToken};
 use capstan_proto::level::Level;
 use std::io::{Read, Write};
 use std::sync::atomic::Ordering::Relaxed;
-use wire::{Node, Parts, Value, wait_until};
 
 fn logged() -> Node {
     let node = Node::start(&[]);
