@@ -43,6 +43,15 @@ pub(crate) fn dead_links(top: &Path, path: &str, text: &str) -> Vec<String> {
     dead
 }
 
+/// Returns the pages of the manual that a source file names and that do not exist.
+pub(crate) fn missing_pages(top: &Path, source: &Source) -> Vec<String> {
+    let words = source.text.split(|c: char| !c.is_ascii_alphanumeric() && !"/-.".contains(c));
+    let pages = words.map(|word| word.trim_end_matches('.'));
+    let pages = pages.filter(|word| word.starts_with("docs/") && word.ends_with(".md"));
+    let missing = pages.filter(|page| !top.join(page).exists());
+    missing.map(|page| format!("{}: no such page: {page}", source.path)).collect()
+}
+
 /// Returns the lines of a document outside fenced blocks, each with its index from 0.
 fn outside_fences(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;

@@ -255,6 +255,9 @@ fn the_core_invariants_are_named_in_a_test() {
 fn links_and_paths_in_the_documents_exist() {
     let top = top();
     none("documents", files("md").iter().flat_map(|(path, text)| docs::dead_links(&top, path, text)));
+    // The tests of these checks name a missing page on purpose.
+    let sources = sources().into_iter().filter(|source| !source.path.starts_with("tests/tidy/"));
+    none("sources", sources.flat_map(|source| docs::missing_pages(&top, &source)));
 }
 
 #[test]

@@ -61,9 +61,10 @@ fn flags(command: &Command, given: &ArgMatches, entries: &[Entry]) -> Result<Vec
             added.retain(|(other, _)| other.get_id() != arg.get_id());
         }
         let source = given.value_source(arg.get_id().as_str());
-        let is_variable = setting_of(arg).is_some_and(|row| std::env::var_os(row.variable()).is_some());
+        let is_variable =
+            setting_of(command, arg).is_some_and(|row| std::env::var_os(row.variable()).is_some());
         let is_overridden = is_variable || source.is_some_and(|source| source != ValueSource::DefaultValue);
-        if !is_overridden || setting_of(arg).is_some_and(rows::Row::adds_up_over_sources) {
+        if !is_overridden || setting_of(command, arg).is_some_and(rows::Row::adds_up_over_sources) {
             added.push((arg, word));
         }
     }
@@ -97,7 +98,7 @@ fn to_argument(command: &Command, arg: &Arg, entry: &Entry) -> Result<Option<Str
         let value = Kind::YesNo.read(&entry.value).map_err(|_| entry.error("it must be true or false"))?;
         return Ok((value != Value::Number(0)).then(|| format!("--{}", key(arg))));
     }
-    if let Some(row) = setting_of(arg) {
+    if let Some(row) = setting_of(command, arg) {
         row.read(&entry.value).map_err(|why| entry.error(why))?;
     }
     let word = match arg.get_long() {

@@ -29,11 +29,14 @@ pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Co
     })
 }
 
-/// Returns the setting for which `with_settings` added the flag `arg`. A subcommand's own flag of the same
-/// name, such as `--port` of `meta`, cannot be repeated.
-pub(super) fn setting_of(arg: &Arg) -> Option<&'static Row> {
-    rows::find(arg.get_long()?)
-        .filter(|row| arg.get_id() == row.name && matches!(arg.get_action(), ArgAction::Append))
+/// Returns the setting that the flag `arg` of `command` stands for, if `with_settings` added that flag.
+pub(super) fn setting_of(command: &clap::Command, arg: &Arg) -> Option<&'static Row> {
+    let except = match command.get_name() {
+        "node" => &[],
+        "machine" => super::keepers::MANAGED_SETTINGS,
+        _ => return None,
+    };
+    flags(except).find(|row| arg.get_id() == row.name)
 }
 
 /// Builds a flag that may be repeated, like a line of a redis.conf.

@@ -36,7 +36,8 @@ fn row(arg: &Arg) -> String {
 
 /// Returns the table rows of the flags that `command` documents, without those of settings.
 fn rows(command: &Command) -> Vec<String> {
-    let documented = |arg: &&Arg| !arg.is_hide_set() && arg.get_id() != "help" && setting_of(arg).is_none();
+    let documented =
+        |arg: &&Arg| !arg.is_hide_set() && arg.get_id() != "help" && setting_of(command, arg).is_none();
     let mut args = Vec::from_iter(command.get_arguments().filter(documented));
     args.sort_by_key(|arg| !arg.is_positional());
     args.into_iter().map(row).collect()
