@@ -19,9 +19,8 @@ pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Opti
         }
         // The pause grows to 5 ms. It is longer after a costly poll, because a poll that starts a process
         // would otherwise take a core from the servers.
-        std::thread::park_timeout(
-            cost.clamp(waited.min(Duration::from_millis(5)), Duration::from_millis(50)),
-        );
+        let shortest = waited.min(Duration::from_millis(5));
+        std::thread::park_timeout((2 * cost).clamp(shortest, Duration::from_millis(100)));
     }
 }
 

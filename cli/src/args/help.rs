@@ -20,8 +20,8 @@ const EXAMPLE_WIDTH: usize = 76;
 /// The column at which the descriptions in the list of subcommands start.
 const ABOUT_COLUMN: usize = 19;
 
-/// Adds the grouped list of subcommands, and their examples.
-pub(super) fn complete(root: Command) -> Command {
+/// Adds the grouped list of subcommands.
+pub(super) fn with_list(root: Command) -> Command {
     let (bold, mut list, mut last) = (*root.get_styles().get_header(), String::new(), "");
     let about_width = width().saturating_sub(ABOUT_COLUMN);
     let mut commands = Vec::from_iter(root.get_subcommands());
@@ -39,7 +39,6 @@ pub(super) fn complete(root: Command) -> Command {
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{bold}Options:{bold:#}\n{{options}}\n\n\
          Run `capstan COMMAND -h` for its common options, or `--help` for all of them."
     ))
-    .mut_subcommands(|command| with_examples("capstan", command))
 }
 
 /// Returns the width at which clap wraps help: that of the terminal, else the variable `COLUMNS`.
@@ -81,7 +80,8 @@ fn fold_example(example: &str) -> String {
     folded + &line
 }
 
-fn with_examples(parent: &str, command: Command) -> Command {
+/// Adds the examples to the help of `command` and of its subcommands.
+pub(super) fn with_examples(parent: &str, command: Command) -> Command {
     let (path, bold) = (format!("{parent} {command}"), *command.get_styles().get_header());
     let examples = String::from_iter(examples_of(&path).map(|line| format!("\n{}", fold_example(line))));
     let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();

@@ -153,7 +153,8 @@ fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 
 /// Parses the command line. Exits with 2 on a usage error, and with 0 after `--help`.
 pub(crate) fn read() -> (Cli, Settings) {
-    let (command, mut args) = (command(), redis_style::normalized(std::env::args_os()));
+    let mut args = redis_style::normalized(std::env::args_os());
+    let command = command_with(|name| args.iter().any(|arg| arg == name));
     match from_file::arguments(&command, &args) {
         Ok(added) => args.extend(added),
         Err(why) => clap::Error::raw(clap::error::ErrorKind::InvalidValue, why + "\n").exit(),
@@ -178,10 +179,22 @@ pub(crate) fn read() -> (Cli, Settings) {
 
 /// Builds the full clap command, including a flag for each node setting.
 pub(crate) fn command() -> clap::Command {
-    let command = Cli::command()
-        .mut_subcommand("node", |command| node_settings::with_foreign(with_settings(command, &[])))
-        .mut_subcommand("machine", |command| with_settings(command, keepers::MANAGED_SETTINGS));
-    help::complete(from_file::with_flag(command).mut_subcommands(option_groups::apply))
+    command_with(|_| true)
+}
+
+/// Builds the clap command, and completes the subcommands whose names `is_wanted` accepts. Completing all of
+/// them would take longer than the rest of a quick subcommand.
+fn command_with(is_wanted: impl Fn(&str) -> bool) -> clap::Command {
+    let complete = |command: clap::Command| {
+        let command = match command.get_name() {
+            name if !is_wanted(name) => return command,
+            "node" => node_settings::with_foreign(with_settings(command, &[])),
+            "machine" => with_settings(command, keepers::MANAGED_SETTINGS),
+            _ => command,
+        };
+        help::with_examples("capstan", option_groups::apply(command))
+    };
+    help::with_list(from_file::with_flag(Cli::command()).mut_subcommands(complete))
 }
 
 #[cfg(test)]
