@@ -10,6 +10,9 @@
 //! Figures in heartbeats would grow the one message that must be quick, and be lost with the leader. The
 //! nodes' metrics ports are optional, may be unreachable, and have no past figures or slow log. Nodes report
 //! even while nobody reads, or there would be no chart of the minutes before a node died.
+//!
+//! Nodes push the reports because meta servers open no connection to data nodes. Nothing that is only for
+//! show may delay a heartbeat or enter the Raft log.
 
 use capstan_proto::access::Role;
 use capstan_proto::env::BootInstant;

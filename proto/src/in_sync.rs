@@ -10,6 +10,8 @@
 //! A shard that becomes strict starts with an empty set, so no replica can take over until the primary has
 //! heard of the change and named one. A stalled member is removed even if the set falls below `min-in-sync`.
 //! Reads then go on, but the shard needs its primary's disk if that fails next.
+//!
+//! A proposal names its revision because it can be committed long after it was sent.
 
 use crate::ids::{Incarnation, NodeId, ShardId};
 use crate::rpc::convert::BadMessage;

@@ -8,6 +8,10 @@
 //! Every machine runs a meta server, so that all can use the same command. The servers are ordinary ones in
 //! separate processes, and the cluster knows nothing of their keeper. In a single process, one crash would
 //! equal the loss of the machine, and no supervisor could prove it.
+//!
+//! The smallest cluster that survives the loss of a machine has nine servers, and starting it should take
+//! three commands. Revisit the list of machines if they need different layouts; a file would then describe
+//! them better.
 
 mod layout;
 mod local_address;

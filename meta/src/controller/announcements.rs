@@ -17,6 +17,9 @@
 //!   serve the keys accepted after ASKING nor show their slot as open.
 //! * If MIGRATING began the migration, the source would still serve the slot's shard channels, and after
 //!   SETSLOT STABLE accept a key while the completion is on its way.
+//!
+//! `redis-cli` waits for every commit of every slot, and the marks are two of the three that remain. Revisit
+//! this if tools learn to open many slots with one command.
 
 use super::Controller;
 use super::heartbeat::announcement_reports;

@@ -13,6 +13,9 @@
 //! Recording a learned address would replace a name by an IP address, and need the quorum that may be
 //! missing. No address is learned through address translation, if the port changes, or if all servers have
 //! moved at once.
+//!
+//! Without a learned address, a restarted server could call the others while they cannot reach it. If it then
+//! became the leader, no data node could reach it either.
 
 use super::status_if_at;
 use crate::raft::{Detours, Links, MemberRow, MetaRaft};

@@ -12,6 +12,9 @@
 //!
 //! `capstan apply` has its own copy of the order of steps, because it also shares slots by weight and shows
 //! its plan first.
+//!
+//! A layout is cluster state because Dragonfly's users expect it to take effect without a tool that keeps
+//! running, although a change of slots here takes as long as the keys need to move.
 
 use super::{View, candidates, failover};
 use crate::state::{ClusterRequest, JoinRole, MigrationRequest, Operation, replicas};

@@ -15,6 +15,9 @@
 //! watermark gates every reply. Outboxes belong to `engine`, because the batcher, replication and migration
 //! all flush them. The names of the node's crates start with `capstan-node`, so that the log filter
 //! `capstan_node=debug` covers them all. Inlining across them needs `#[inline]` or link-time optimisation.
+//!
+//! Revisit the split into crates if the tests of this one get too slow for work on one of its parts. That
+//! part can then become a crate.
 #![forbid(unsafe_code)]
 
 pub mod backup;

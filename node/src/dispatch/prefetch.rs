@@ -11,6 +11,8 @@
 //! The prefetch costs about 0.1 us per command, which is wasted if the data fits into the CPU cache. A
 //! connection does not keep its large read buffer while it waits: that needs more buffers than a worker
 //! keeps, and clearing new ones took half of the worker's time.
+//!
+//! Revisit the prefetch if data sets usually fit into the CPU cache.
 
 use crate::resp::parse::short;
 use crate::store::Lanes;

@@ -13,6 +13,10 @@
 //!
 //! In the cluster state, each SUBSCRIBE would be a Raft commit, and fail without a meta leader. In the
 //! replication log, messages would reach only one shard, wait for the disk, and need a primary.
+//!
+//! A publisher must know of each subscription in time, because a client may get its confirmation and then
+//! cause a message on another node. Revisit the look-up in each list if clusters of hundreds of nodes publish
+//! on all of them; one index over all lists would then be cheaper.
 
 mod gate;
 pub(crate) mod held;

@@ -12,6 +12,9 @@
 //! in small pages until the node grows again. Advice for each region would need a mapping for each hole, and
 //! the kernel limits their number. If only whole huge pages were returned, one block that cannot move would
 //! keep 2 MiB.
+//!
+//! The switch is needed because mimalloc asks for huge pages from its first allocation. Revisit it if
+//! mimalloc can choose the page size for each arena.
 
 use super::prefault;
 use super::raw::pages::{self, HUGE_PAGE_BYTES};

@@ -15,6 +15,9 @@
 //! unpipelined SET and GET would cost 9 to 12% more CPU time in TLB misses. Collapsing all small pages later
 //! would cause the same stall at an unexpected time, and shorter time slices for workers made no measurable
 //! difference. `capstan-bench tails` measures the stalls.
+//!
+//! Revisit this module and `reclaim` if an allocator reports its new pages, and returns memory in small
+//! steps.
 
 use super::raw::pages::{self, PageSize};
 use std::sync::OnceLock;

@@ -1,3 +1,4 @@
+# On Kubernetes, something must form the cluster, replace empty servers, and empty pods before they are removed.
 # The chart only tells autopilot the wanted shape, and no pod talks to the Kubernetes API. An operator would be a second
 # controller beside the meta leader, for one platform.
 #

@@ -9,6 +9,9 @@
 //! Keys in a slot that a shard does not own may be leftovers of a migration, which must never be served
 //! again, or the only copy, after an import or DELSLOTS. A timer would free the only copy, and be too late
 //! for a slot that returns. Open slots are no record either, because any tool can close one.
+//!
+//! Revisit the rows if they come to dominate the cluster state. They could be dropped once every member has
+//! confirmed them, and old dumps refused.
 
 use crate::slot::{Slot, SlotRange};
 use serde::{Deserialize, Serialize};

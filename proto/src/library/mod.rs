@@ -8,6 +8,8 @@
 //! function would miss a replaced library. The price is that libraries must fit into one Raft entry, and
 //! cannot change without the meta group or inside a transaction. Past states keep their names but not their
 //! code, so point-in-time recovery does not cover them.
+//!
+//! Redis keeps libraries per shard, so its shards can disagree, and a new one starts without them.
 
 mod message;
 #[cfg(test)]

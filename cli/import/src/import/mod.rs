@@ -14,6 +14,9 @@
 //! slots. The target would also have to accept every command of every source version, and stop expiring keys
 //! while the stream lags. Keyspace events cannot replace PSYNC: they are lost with a connection, and do not
 //! show when the target has caught up.
+//!
+//! Each write of the source must take effect exactly once, although the importer may be killed, connections
+//! break, and the two sides have different shards and clocks.
 
 mod backlog;
 mod changes;

@@ -10,6 +10,9 @@
 //! `status` has no state of its own for an outage, because scripts know only the existing four; `meta.quorum`
 //! tells it. An outage in which all servers were killed cannot be dated, because that would need periodic
 //! commits by an idle group.
+//!
+//! Primaries serve without the meta group. A CLI that knew only what a leader tells it would wait out its
+//! timeout, blame `--meta`, and call a serving cluster `down`.
 
 use super::{AskError, CALL_TIMEOUT_MIN, CallResult, Client, ROUND_PAUSE};
 use crate::{logging, output};

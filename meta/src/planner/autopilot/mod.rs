@@ -18,6 +18,10 @@
 //!
 //! A Kubernetes operator in its place would serve one platform, and decide from an older view than the
 //! leader's, outside the Raft log.
+//!
+//! Replacing a host or changing the number of shards takes several commands in the right order, and whatever
+//! sends them must not lose data when it is wrong or is interrupted. Revisit the single shape if shards need
+//! different numbers of replicas, or slots should follow the load.
 
 mod copies;
 mod facts;

@@ -18,6 +18,8 @@
 //!
 //! Positions come from heartbeats, because committing them would take one commit for each. A node can thus
 //! register before it has loaded its WAL, and a failover is as fast as without one.
+//!
+//! Revisit the unlimited wait if caches with a WAL prefer any copy to waiting. A setting could then bound it.
 
 use super::candidates::{self, CandidatePosition};
 use super::{LastHeartbeat, View, lag, replica_validity};

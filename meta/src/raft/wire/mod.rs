@@ -11,6 +11,9 @@
 //! feature level, and so work during an upgrade: nothing of them is stored, and no grant depends on them.
 //! Snapshots are not chunked by the crate `openraft-legacy`, which has no release for 0.10.2 and would not
 //! give large messages their own connection.
+//!
+//! Capstan needs openraft 0.10 for pre-vote, leader transfer, and a leader that replicates an entry while it
+//! flushes it. openraft's authors test neither a mixed group nor a rollback.
 
 mod messages;
 

@@ -14,6 +14,9 @@
 //! of its leader. Unauthenticated clients can thus reach its HTTP/2 parser if it has TLS. Tokens need TLS
 //! beyond loopback, and whoever can pose as a meta server can collect them. A challenge would not help: no
 //! standard gRPC client speaks it, and a plain connection could still be taken over.
+//!
+//! Without roles, even `capstan status` would need the cluster secret, which opens all data and cannot be
+//! revoked. The secret's handshake also keeps standard gRPC clients out.
 
 mod failures;
 mod gate;

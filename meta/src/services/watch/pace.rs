@@ -10,6 +10,8 @@
 //! a second late during a burst, and redirects clients to the old primary until then. Every node still
 //! watches the whole topology, because CLUSTER SLOTS would otherwise have to ask the meta group. Passing
 //! changes from node to node would be gossip again.
+//!
+//! The number of changes grows with the cluster, so the cost of each change must not.
 
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId};

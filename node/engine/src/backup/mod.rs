@@ -15,6 +15,8 @@
 //! replies would not do: such a write can still be read, and cause another that falls inside the cut. The cut
 //! comes last, because old values would otherwise have to be kept. Checkpoints cannot serve as backups,
 //! because not every node has a WAL.
+//!
+//! Revisit the cut if primaries are so far apart that clients notice two round trips.
 
 pub mod adoption_report;
 mod export;

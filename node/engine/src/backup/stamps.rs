@@ -11,6 +11,10 @@
 //! * An index beside the segments fails on a replica, which knows only when a batch arrived.
 //! * The meta group's history names the owners, but has another clock and another retention.
 //! * A real cut every second makes all clients wait for the slowest primary.
+//!
+//! Stamps are needed because batches carry no time, and primaries change and slots move between a backup and
+//! a mistake. The retained log is lost with the nodes. Revisit that if users need point-in-time recovery of a
+//! cluster that is gone; a subcommand could then archive the frames continuously.
 
 use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};

@@ -18,6 +18,9 @@
 //!   batch.
 //! * A pause of 10 or 30 us before polling, and a single-threaded runtime, gave no measurable gain.
 //! * Busy polling takes a core. io_uring is often unavailable, and the kernel's share remains.
+//!
+//! With deep pipelines, sending between commands also pushes the hash tables out of the CPU caches. Revisit
+//! the gathering if latency at half load suffers.
 
 use super::outbox::Outbox;
 use crate::engine::Engine;

@@ -11,6 +11,10 @@
 //! Nothing is logged, and replicas compact by themselves. A pass needs about 0.05% of the heap for its
 //! counts, and does not move the contents of streams and arrays. An allocator of our own would give exact
 //! counts and finer size classes, but need much more `unsafe` code.
+//!
+//! A page holds blocks of one size, and stays resident while one of them is in use. Without compaction, a
+//! mass deletion or values that change their sizes leave several times the data resident. Revisit the
+//! counting walk if the allocator reports the use of its pages to any thread.
 
 mod census;
 

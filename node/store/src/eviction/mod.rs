@@ -12,6 +12,9 @@
 //! Exact LRU lists would take 16 more bytes per key, and make every read write to other entries. Redis' table
 //! of the keys with an expiry would cost memory and time on nodes that never evict, so a volatile policy has
 //! to scan for its keys.
+//!
+//! A command's own lane may even hold no key that the policy allows. Revisit the single evictor if a node
+//! with many workers inserts keys faster than one thread can evict them.
 
 mod weights;
 

@@ -8,6 +8,9 @@
 //! Long commands run at normal priority, because a preempted thread that holds a small lock stalls the
 //! batcher. On an overloaded host, a lower priority halved other clients' latency in one series of
 //! measurements, and raised it tenfold in another.
+//!
+//! A SORT or a long transaction can hold its lane for seconds, and only work that needs that lane may wait
+//! for it.
 
 use super::{LaneGuard, Lanes, PaddedLane};
 use parking_lot::MutexGuard;

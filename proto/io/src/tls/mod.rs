@@ -13,6 +13,9 @@
 //! replica's socket, and bytes in a TLS buffer would die with the process. A task that owns each client's
 //! stream would add a wake-up and a copy to every reply. Kernel TLS needs a module that many hosts and
 //! containers lack.
+//!
+//! Sharing a port with plain text lets a running cluster turn TLS on. Replies and frames are written by many
+//! threads that cannot wait, so a blocked write is repeated later with the same bytes.
 
 mod adapter;
 mod authorities;

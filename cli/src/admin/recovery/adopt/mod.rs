@@ -14,6 +14,9 @@
 //! human decision. Only the CLI refuses to take nodes from a live group; anyone with the secret could.
 //! Forcing a majority from one old meta server would be unsafe, because its log may be behind the nodes. A
 //! backup into a new cluster would copy all data twice, and change the ids.
+//!
+//! The lost group may have committed changes that no node saw. No node has acted on them, so they can be
+//! dropped.
 
 mod recovered_state;
 mod survey;

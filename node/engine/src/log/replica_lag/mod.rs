@@ -17,6 +17,9 @@
 //! * Always waiting for a socket lets a slow replica set the primary's pace.
 //! * A longer lease lengthens the outage after every lost host.
 //! * Telling the witnesses needs no quorum, but the replica that lags is usually the only witness.
+//!
+//! With a lease of one second, a short stall causes a failover, which is right only if a replica has kept up.
+//! Heartbeats cannot tell the leader that, because the last one can be older than the lag.
 
 mod tracker;
 

@@ -19,6 +19,11 @@
 //! At the space limit the node waits for an operator, because the oldest entry may be the one that matters.
 //! Only failover tails expire: asynchronous replication may lose them anyway, and every failover would
 //! otherwise need attention.
+//!
+//! A full sync, a rewind and leaving a shard all destroy a node's data. The node checks for itself, because
+//! whether that is safe depends on the planner, on operators, and on which files were copied where. Revisit
+//! the RDB file if nodes get so large that a SAVE before a full sync is too slow. Hard links could then be a
+//! second kind of entry, for nodes with a complete WAL.
 
 mod content;
 pub mod entries;

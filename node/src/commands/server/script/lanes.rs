@@ -15,6 +15,9 @@
 //! takes the gate first (`reach.rs`), and scripts run one at a time, beside plain commands on other lanes.
 //! Lua 5.1 cannot yield across `pcall`, so a long script stays on its thread and hands the worker's other
 //! tasks to another.
+//!
+//! A script that has written cannot be run again, and nobody knows beforehand which keys it will touch or how
+//! long it will run.
 
 use super::long;
 use super::run::Run;

@@ -10,6 +10,9 @@
 //! All data passes through the CLI, because each node would otherwise need the bucket's credentials and a
 //! route to it. Directories do not go through `object_store`, because a backup needs their fsyncs and file
 //! modes.
+//!
+//! Files are streamed, because a backup on a host of the cluster is lost with that host, and a container has
+//! no disk to stage one on.
 
 mod download;
 mod environment;

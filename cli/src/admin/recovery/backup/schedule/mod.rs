@@ -5,6 +5,8 @@
 //! the Raft log, and move gigabytes beside the heartbeats. A backup is not read back before the retention:
 //! that would double the transfer, and the server has checked each part against its signed hash. A cluster
 //! has one record of backups, however many schedules it has.
+//!
+//! Backups must be taken and removed without a person, who learns from that record when they stop.
 
 mod retention;
 #[cfg(test)]
