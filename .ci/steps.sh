@@ -6,8 +6,8 @@
 # naming a failure counts as one failure. A step that skips anything fails too, unless `may_skip` names it. Logs: target/ci/STEP.log.
 exec </dev/null
 export CARGO_TERM_COLOR=never CI=true
-# Everything is built once, and no debugger looks at it: a panic names its line all the same.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
+# Everything is built once. Without incremental compilation that is quicker, and the code is faster.
+export CARGO_INCREMENTAL=0
 # Several codegen units only help with cores to spare: each compiles its own copy of inlined code.
 (($(nproc) <= 4)) && export CARGO_PROFILE_DEV_CODEGEN_UNITS=1
 # The clients and their tools run for seconds, so optimising them costs more than it saves.

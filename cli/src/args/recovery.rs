@@ -70,7 +70,7 @@ pub(crate) struct ScheduleArgs {
     /// A directory, or s3://BUCKET/PREFIX; each backup gets a folder in it
     pub(crate) destination: BackupLocation,
     /// The time between backups; `capstan check` warns when one is half this time late
-    #[arg(long, value_name = "DURATION", value_parser = duration(Unit::Seconds, 1..=366 * 86_400))]
+    #[arg(long, value_name = "TIME", value_parser = duration(Unit::Seconds, 1..=366 * 86_400))]
     pub(crate) every: u64,
     /// How many good scheduled backups of this cluster to keep
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
