@@ -22,7 +22,7 @@ pub(crate) fn answer(port: u16, key: &str) -> String {
 /// then the same to the next primary.
 fn is_replaced(test: &str, links: fn(u16) -> Vec<Link>) {
     let cluster = Wired::formed(Disks::Real, &[1], Links::Relayed, LEASE_TTL_FLOOR_MS);
-    let load = Load::start(&cluster.clients(), 10);
+    let load = Load::light(&cluster.clients(), 10);
     let first = cluster.shard(1);
     let mut before = first.clone();
     let mut faults = Vec::new();
@@ -60,7 +60,7 @@ fn a_primary_cut_from_everything_is_replaced_when_its_lease_is_over() {
 fn a_primary_cut_from_its_replicas_only_goes_on() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();
-    let load = Load::patient(&cluster.clients(), 4);
+    let load = Load::patient_and_paced(&cluster.clients(), 4, Duration::from_millis(2));
     let before = cluster.shard(1);
     for round in rounds() {
         cluster.cuts.cut(Link::Peers(before.primary));
@@ -82,7 +82,7 @@ fn a_primary_cut_from_its_replicas_only_goes_on() {
 fn a_primary_lost_with_its_supervisor_for_good_is_replaced_when_its_lease_is_over() {
     let mut cluster = Wired::formed(Disks::Real, &[1], Links::Direct, LEASE_TTL_FLOOR_MS);
     wait_for_witnesses(&cluster);
-    let load = Load::start(&cluster.clients(), 10);
+    let load = Load::light(&cluster.clients(), 10);
     let before = cluster.shard(1);
     let mut lease_ends = 0;
     cluster.wait("the primary has a lease", || {

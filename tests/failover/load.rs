@@ -97,7 +97,13 @@ impl Load {
         Self::cold(nodes, clients, every).warm()
     }
 
-    /// The same without the wait.
+    /// Starts clients that together send about 2,000 increments a second. A test that mostly waits for a
+    /// lease uses them, so that it leaves the cores to other tests.
+    pub(crate) fn light(nodes: &[SocketAddr], clients: u64) -> Self {
+        Self::paced(nodes, 0..clients, Duration::from_micros(500 * clients))
+    }
+
+    /// Like [`Self::paced`], but does not wait until the clients are served.
     pub(crate) fn cold(nodes: &[SocketAddr], clients: Range<u64>, every: Duration) -> Self {
         Self::with(nodes, clients, every, REPLY_TIMEOUT)
     }

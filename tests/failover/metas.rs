@@ -31,7 +31,7 @@ fn a_primary_that_dies_with_the_meta_leader_is_replaced_by_the_next_leader() {
 fn a_primary_that_dies_without_a_quorum_is_replaced_when_the_meta_servers_are_back() {
     let mut cluster = Wired::start(1, 1, Links::Direct);
     cluster.short_lease();
-    let load = Load::start(&cluster.clients(), 4);
+    let load = Load::light(&cluster.clients(), 4);
     let before = cluster.shard(1);
     let down = [cluster.meta_leader(), cluster.meta_followers()[0]];
     down.iter().for_each(|id| cluster.kill_meta(*id));

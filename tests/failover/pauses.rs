@@ -72,7 +72,7 @@ fn a_primary_paused_beyond_its_lease_serves_nothing_afterwards() {
 #[test]
 fn a_pause_within_the_lease_changes_nothing() {
     let cluster = Cluster::start(DEFAULT);
-    let load = Load::start(&cluster.0.nodes(), 4);
+    let load = Load::light(&cluster.0.nodes(), 4);
     let begun = now();
     // A primary that was founded a moment ago is given the time of a lease anyway.
     cluster.wait("the primaries are no longer young", || now() - begun > 5_500_000_000);

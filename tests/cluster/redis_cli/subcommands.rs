@@ -1,7 +1,7 @@
 //! Tests every `redis-cli --cluster` subcommand except `fix`. `tests/compat/import.rs` tests `import` and
 //! `backup` with values of every type.
 
-use super::{COVERED, id, on, own_line, slots, tell, value, well, words};
+use super::{COVERED, Cluster, id, on, own_line, slots, tell, value, well, words};
 use crate::nodes::ask;
 use crate::operator::LIMIT;
 use capstan_tests::process::{redis_server, wait_until};
@@ -22,35 +22,36 @@ fn create_gives_each_primary_its_share_and_a_replica_and_takes_no_node_twice() {
     });
 }
 
+/// These subcommands only read, so they share a cluster.
 #[test]
-fn check_sees_the_same_cluster_from_every_node() {
-    on(8, |cluster| {
-        for at in &cluster.nodes {
-            let (well, said) = cluster.cli.cluster(&["check", &at.to_string()]);
-            assert!(well && said.contains(COVERED) && said.contains("[OK] All nodes agree"), "{said}");
-            assert_eq!(said.matches("replicates ").count(), cluster.nodes.len() - cluster.owners.len());
-        }
-    });
-}
-
-#[test]
-fn info_counts_keys_and_primaries() {
-    on(6, |cluster| {
-        let (keys, primaries) = (cluster.counting.keys.len(), cluster.owners.len());
-        cluster.does("info", "", &format!("[OK] {keys} keys in {primaries} masters."));
-    });
-}
-
-#[test]
-fn call_reaches_all_nodes_or_those_of_a_role() {
+fn check_info_and_call_report_on_the_whole_cluster() {
     on(7, |cluster| {
-        let (all, primaries) = (cluster.nodes.len(), cluster.owners.len());
-        for (only, count) in
-            [("", all), ("--cluster-only-masters", primaries), ("--cluster-only-replicas", all - primaries)]
-        {
-            assert_eq!(cluster.does("call", &format!("PING {only}"), "").matches("PONG").count(), count);
-        }
+        check_sees_the_same_cluster_from_every_node(cluster);
+        info_counts_keys_and_primaries(cluster);
+        call_reaches_all_nodes_or_those_of_a_role(cluster);
     });
+}
+
+fn check_sees_the_same_cluster_from_every_node(cluster: &Cluster) {
+    for at in &cluster.nodes {
+        let (well, said) = cluster.cli.cluster(&["check", &at.to_string()]);
+        assert!(well && said.contains(COVERED) && said.contains("[OK] All nodes agree"), "{said}");
+        assert_eq!(said.matches("replicates ").count(), cluster.nodes.len() - cluster.owners.len());
+    }
+}
+
+fn info_counts_keys_and_primaries(cluster: &Cluster) {
+    let (keys, primaries) = (cluster.counting.keys.len(), cluster.owners.len());
+    cluster.does("info", "", &format!("[OK] {keys} keys in {primaries} masters."));
+}
+
+fn call_reaches_all_nodes_or_those_of_a_role(cluster: &Cluster) {
+    let (all, primaries) = (cluster.nodes.len(), cluster.owners.len());
+    for (only, count) in
+        [("", all), ("--cluster-only-masters", primaries), ("--cluster-only-replicas", all - primaries)]
+    {
+        assert_eq!(cluster.does("call", &format!("PING {only}"), "").matches("PONG").count(), count);
+    }
 }
 
 #[test]
