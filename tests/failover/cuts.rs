@@ -60,7 +60,7 @@ fn a_primary_cut_from_everything_is_replaced_when_its_lease_is_over() {
 fn a_primary_cut_from_its_replicas_only_goes_on() {
     let cluster = Wired::start(1, 1, Links::Relayed);
     cluster.short_lease();
-    let load = Load::patient_and_paced(&cluster.clients(), 4, Duration::from_millis(2));
+    let load = Load::patient(&cluster.clients(), 4);
     let before = cluster.shard(1);
     for round in rounds() {
         cluster.cuts.cut(Link::Peers(before.primary));

@@ -98,7 +98,7 @@ impl Load {
     }
 
     /// Starts clients that together send about 2,000 increments a second. A test that mostly waits for a
-    /// lease uses them, so that it leaves the cores to other tests.
+    /// lease uses this load, so that it leaves the cores to other tests.
     pub(crate) fn light(nodes: &[SocketAddr], clients: u64) -> Self {
         Self::paced(nodes, 0..clients, Duration::from_micros(500 * clients))
     }

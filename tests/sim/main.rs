@@ -175,7 +175,7 @@ fn a_reply_that_leaves_after_its_lease_is_found_and_replays_from_its_seed() {
 
 #[test]
 fn a_copy_whose_marker_comes_too_late_is_found_and_replays_from_its_seed() {
-    is_found_and_replays(Rule::MarkerBeginsCopy, 7, &["lost", "I6"]);
+    is_found_and_replays(Rule::MarkerBeginsCopy, 26, &["lost", "I6"]);
 }
 
 /// Unless it is `biased`, tokio's `select!` uses randomness that the seed does not control.

@@ -21,7 +21,7 @@ const EXAMPLE_WIDTH: usize = 76;
 const ABOUT_COLUMN: usize = 19;
 
 /// Adds the grouped list of subcommands.
-pub(super) fn with_list(root: Command) -> Command {
+pub(super) fn with_subcommand_list(root: Command) -> Command {
     let (bold, mut list, mut last) = (*root.get_styles().get_header(), String::new(), "");
     let about_width = width().saturating_sub(ABOUT_COLUMN);
     let mut commands = Vec::from_iter(root.get_subcommands());
@@ -37,7 +37,7 @@ pub(super) fn with_list(root: Command) -> Command {
     }
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{bold}Options:{bold:#}\n{{options}}\n\n\
-         Run `capstan COMMAND -h` for its common options, or `--help` for all of them."
+         `capstan COMMAND -h` shows its common options, `--help` all."
     ))
 }
 
@@ -45,7 +45,7 @@ pub(super) fn with_list(root: Command) -> Command {
 fn width() -> usize {
     let terminal = terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
     let width = terminal.or_else(|| std::env::var("COLUMNS").ok()?.parse().ok());
-    width.map_or(WIDTH_MAX, |width| width.min(WIDTH_MAX))
+    width.filter(|width| *width > 0).map_or(WIDTH_MAX, |width| width.min(WIDTH_MAX))
 }
 
 fn group(name: &str) -> &'static str {

@@ -64,7 +64,7 @@ pub(crate) struct MachineArgs {
     /// The machines by host name or IP address, including this one; give each the same list
     #[arg(required = true, value_name = "HOST", value_delimiter = ',')]
     pub(crate) machines: Vec<Host>,
-    /// Which of them this is, or the IP address to listen on [default: found by host name or address]
+    /// Which HOST this machine is, or the IP address to listen on [default: found by host name or address]
     #[arg(long, value_name = "HOST")]
     pub(crate) bind: Option<Host>,
     /// The data nodes listen on this port and the next, the meta server 50 above; the same on each machine
@@ -76,8 +76,8 @@ pub(crate) struct MachineArgs {
     /// File with the cluster secret; required for any address but loopback
     #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Run a plain group: one data node on each machine, with a Sentinel port [default: 25 above --port]
-    #[arg(long, conflicts_with = "cluster-enabled")]
+    /// Run a plain group: one data node on each machine, with a Sentinel port that is by default 25 above --port
+    #[arg(long)]
     pub(crate) plain: bool,
     /// Without autopilot, replace a lost machine: form no cluster, and wait for `capstan meta members
     /// replace` and `capstan add-node`

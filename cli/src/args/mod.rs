@@ -75,7 +75,7 @@ pub(crate) enum Command {
     Machine(MachineArgs),
     /// Run one data node: in a cluster with --meta, else standalone
     #[command(
-        after_help = "Each setting is also available as CAPSTAN_NAME in the environment, in the configuration file and in CONFIG."
+        after_help = "Each setting can also be given in the configuration file, by CONFIG, or as a variable such as CAPSTAN_MAXMEMORY. Give passwords in the file or a variable, because others can see a command line."
     )]
     Node(NodeArgs),
     /// Run one meta server, or manage the meta group
@@ -154,7 +154,7 @@ fn without_die_with(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 /// Parses the command line. Exits with 2 on a usage error, and with 0 after `--help`.
 pub(crate) fn read() -> (Cli, Settings) {
     let mut args = redis_style::normalized(std::env::args_os());
-    let command = command_with(|name| args.iter().any(|arg| arg == name));
+    let command = command_detailing(|name| args.iter().any(|arg| arg == name));
     match from_file::arguments(&command, &args) {
         Ok(added) => args.extend(added),
         Err(why) => clap::Error::raw(clap::error::ErrorKind::InvalidValue, why + "\n").exit(),
@@ -179,22 +179,22 @@ pub(crate) fn read() -> (Cli, Settings) {
 
 /// Builds the full clap command, including a flag for each node setting.
 pub(crate) fn command() -> clap::Command {
-    command_with(|_| true)
+    command_detailing(|_| true)
 }
 
-/// Builds the clap command, and completes the subcommands whose names `is_wanted` accepts. Completing all of
-/// them would take longer than the rest of a quick subcommand.
-fn command_with(is_wanted: impl Fn(&str) -> bool) -> clap::Command {
-    let complete = |command: clap::Command| {
+/// Builds the clap command, and adds settings, headings and examples to the subcommands whose names
+/// `is_wanted` accepts. Adding them to all would take longer than the rest of a quick subcommand.
+fn command_detailing(is_wanted: impl Fn(&str) -> bool) -> clap::Command {
+    let add_details = |command: clap::Command| {
         let command = match command.get_name() {
             name if !is_wanted(name) => return command,
             "node" => node_settings::with_foreign(with_settings(command, &[])),
             "machine" => with_settings(command, keepers::MANAGED_SETTINGS),
             _ => command,
         };
-        help::with_examples("capstan", option_groups::apply(command))
+        help::with_examples("capstan", option_groups::with_headings(command))
     };
-    help::with_list(from_file::with_flag(Cli::command()).mut_subcommands(complete))
+    help::with_subcommand_list(from_file::with_flag(Cli::command()).mut_subcommands(add_details))
 }
 
 #[cfg(test)]
@@ -204,10 +204,24 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent_and_every_setting_is_a_flag_of_node() {
         command().debug_assert();
+        command_detailing(|_| false).debug_assert();
+        for server in ["node", "machine localhost"] {
+            let line = format!("capstan {server} --plain --cluster-enabled yes");
+            let refusal = command().try_get_matches_from(line.split(' ')).expect_err(&line);
+            assert_eq!(refusal.kind(), clap::error::ErrorKind::ArgumentConflict);
+        }
         let matches = command().get_matches_from(["capstan", "node", "--port", "1", "--timeout", "-1"]);
         let node = matches.subcommand_matches("node").expect("the subcommand");
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(settings_of(node, &[]), [pair("port", "1"), pair("timeout", "-1")]);
+    }
+
+    /// `read` looks for a subcommand's name in the arguments, and would miss an alias.
+    #[test]
+    fn subcommands_have_no_aliases() {
+        for command in command().get_subcommands() {
+            assert_eq!(command.get_all_aliases().next(), None, "capstan {command}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ fn flags(except: &[&str]) -> impl Iterator<Item = &'static Row> {
 
 /// Adds a flag for each setting that is in neither `except` nor `SHARED_FLAGS`.
 pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Command {
-    flags(except).fold(command, |command, row| {
+    let command = flags(except).fold(command, |command, row| {
         // clap needs `'static` strings.
         let value_name: &'static str = row.value_name().leak();
         // Dragonfly spells its flags with underscores.
@@ -26,7 +26,8 @@ pub(super) fn with_settings(command: clap::Command, except: &[&str]) -> clap::Co
         let aliases = Some(underscored).filter(|alias| row.names().all(|name| name != *alias));
         let flag = flag(row.name).aliases(row.names().skip(1).chain(aliases)).value_name(value_name);
         command.arg(flag.help(row.help()))
-    })
+    });
+    command.mut_arg("cluster-enabled", |flag| flag.conflicts_with("plain"))
 }
 
 /// Returns the setting that the flag `arg` of `command` stands for, if `with_settings` added that flag.

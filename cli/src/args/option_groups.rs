@@ -89,11 +89,15 @@ fn is_listed(patterns: &str, option: &Arg) -> bool {
     option.get_long().is_some_and(|name| patterns.split(' ').any(|pattern| matches(pattern, name)))
 }
 
+fn visible_options(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().filter(|option| !option.is_positional() && !option.is_hide_set())
+}
+
 /// Groups the options of `command` and of its subcommands.
-pub(super) fn apply(command: Command) -> Command {
+pub(super) fn with_headings(command: Command) -> Command {
     let (groups, common) = (groups_of(command.get_name()), common_options(command.get_name()));
     let group_index = |option: &Arg| groups.iter().position(|(_, patterns)| is_listed(patterns, option));
-    let options = command.get_arguments().filter(|option| !option.is_positional() && !option.is_hide_set());
+    let options = visible_options(&command);
     let mut options = Vec::from_iter(options.map(|option| (group_index(option), option.get_id().clone())));
     options.sort_by_key(|(index, _)| *index);
     // clap orders the headings by their first option, and `mut_arg` moves an option to the end.
@@ -104,16 +108,12 @@ pub(super) fn apply(command: Command) -> Command {
             option.help_heading(heading).hide_short_help(!is_common)
         })
     });
-    command.mut_subcommands(apply)
+    command.mut_subcommands(with_headings)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn visible_options(command: &Command) -> impl Iterator<Item = &Arg> {
-        command.get_arguments().filter(|option| !option.is_positional() && !option.is_hide_set())
-    }
 
     #[test]
     fn every_option_of_a_server_is_in_a_group() {

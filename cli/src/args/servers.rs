@@ -17,7 +17,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, env = "CAPSTAN_SECRET_FILE", value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// Serve as a Redis without cluster support; with --meta, in a plain group. Short for --cluster-enabled no
-    #[arg(long, conflicts_with = "cluster-enabled")]
+    #[arg(long)]
     pub(crate) plain: bool,
     /// In a cluster, exit when the worker process exits instead of restarting it
     #[arg(long)]

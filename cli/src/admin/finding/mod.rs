@@ -22,12 +22,18 @@ pub(super) struct Finding {
     /// The suggested fix, or empty if there is none.
     pub(super) advice: String,
     /// The page and the anchor of the manual's entry for the problem.
-    pub(super) entry: &'static str,
+    pub(super) manual: &'static str,
 }
 
 impl Finding {
     pub(super) fn new(kind: Kind, about: impl ToString, what: impl Into<String>) -> Self {
-        Self { kind, about: about.to_string(), what: what.into(), advice: String::new(), entry: kind.entry() }
+        Self {
+            kind,
+            about: about.to_string(),
+            what: what.into(),
+            advice: String::new(),
+            manual: kind.entry(),
+        }
     }
 
     pub(super) fn advise(self, advice: impl Into<String>) -> Self {

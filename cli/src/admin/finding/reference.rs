@@ -10,7 +10,7 @@ const HEAD: &str = "# Findings
 
 These are all kinds of findings. Each links to its remedy. `capstan check` exits with 1 if it finds an error, and with
 `--strict` also if it finds a warning. With `--json`, errors are in the array `wrong` and warnings in `soon`. Each has the
-fields `kind`, `about` (its subject, such as an address or a shard number), `what`, `advice` and `entry` (the place of its
+fields `kind`, `about` (its subject, such as an address or a shard number), `what`, `advice` and `manual` (the place of its
 remedy in this manual).
 ";
 const SECTIONS: [(Severity, &str); 4] = [
@@ -63,7 +63,7 @@ fn json_has_the_name_of_the_kind_and_its_entry() {
         "about": "a:1",
         "what": "it has exited",
         "advice": "",
-        "entry": "docs/troubleshoot/findings.md#node-down",
+        "manual": "docs/troubleshoot/findings.md#node-down",
     });
     let finding = Finding::new(Kind::Dead, "a:1", "it has exited");
     assert_eq!(serde_json::to_value(finding).expect("serialized"), expected);

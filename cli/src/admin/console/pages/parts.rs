@@ -132,7 +132,7 @@ fn finding(picture: &Picture, (health, finding): &(Health, Finding), page: &Page
             div {
                 p { (prose(&capitalised(&finding.what))) }
                 @if !finding.advice.is_empty() { p.muted { (prose(&capitalised(&finding.advice))) } }
-                p.muted { "See " code { (finding.entry) } }
+                p.muted { "See " code { (finding.manual) } }
             }
             @if let Some(subject) = subject { a href=(subject) aria-label={ "Show " (about) } { "Show" } }
         }

@@ -93,7 +93,7 @@ pub(in crate::admin) fn findings(
 
 fn print(report: &CheckReport) {
     let rows = |name: &'static str, findings: &[Finding]| -> Vec<(&'static str, String)> {
-        findings.iter().map(|found| (name, format!("{}\nsee {}", found.lines(), found.entry))).collect()
+        findings.iter().map(|found| (name, format!("{}\nsee {}", found.lines(), found.manual))).collect()
     };
     let primaries = report.primaries.iter().map(PrimaryLease::row).collect();
     let all = [rows("error", &report.wrong), primaries, rows("warning", &report.soon)].concat();
