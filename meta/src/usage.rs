@@ -1,18 +1,15 @@
 //! The usage reports that data nodes have sent to this server, for the console and `capstan top`.
 //!
-//! They are kept in memory only, behind a lock that no heartbeat takes, and decide nothing. This module does
-//! no I/O.
+//! The reports are only for display, and must neither delay a heartbeat nor enter the Raft log. So they are
+//! kept in memory only, behind a lock that no heartbeat takes, and decide nothing. This module does no I/O.
 //!
-//! Each node reports to the server that it watches, and a reader takes the newest report from all servers. So
-//! charts outlast a dead node, a change of leader and a lost quorum. A server holds up to 20 KiB for each
-//! node, including the arguments of slow commands.
+//! Meta servers open no connection to data nodes. Each node therefore reports to the server that it watches,
+//! and a reader takes the newest report from all servers. So charts outlast a dead node, a change of leader
+//! and a lost quorum. A server holds up to 20 KiB for each node, including the arguments of slow commands.
 //!
 //! Figures in heartbeats would grow the one message that must be quick, and be lost with the leader. The
 //! nodes' metrics ports are optional, may be unreachable, and have no past figures or slow log. Nodes report
 //! even while nobody reads, or there would be no chart of the minutes before a node died.
-//!
-//! Nodes push the reports because meta servers open no connection to data nodes. Nothing that is only for
-//! show may delay a heartbeat or enter the Raft log.
 
 use capstan_proto::access::Role;
 use capstan_proto::env::BootInstant;

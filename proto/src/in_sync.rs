@@ -2,16 +2,15 @@
 //! shard's in-sync set.
 //!
 //! Only the primary knows which replicas have every acknowledged write, but the meta group decides which is
-//! promoted. So the primary proposes a whole set, and names the revision that it replaces. It needs neither
-//! an answer nor a timer, whereas with commands that add or remove a member it would have to learn each
-//! outcome. With a quorum of replicas for each write, a failover would need a majority of the shard, and two
-//! copies would tolerate no failure.
+//! promoted. The primary must therefore propose each change, and a proposal can be committed long after it
+//! was sent. So the primary proposes a whole set, and names the revision that the set replaces. The primary
+//! then needs neither an answer nor a timer, whereas with commands that add or remove a member it would have
+//! to learn each outcome. With a quorum of replicas for each write, a failover would need a majority of the
+//! shard, and two copies would tolerate no failure.
 //!
 //! A shard that becomes strict starts with an empty set, so no replica can take over until the primary has
 //! heard of the change and named one. A stalled member is removed even if the set falls below `min-in-sync`.
 //! Reads then go on, but the shard needs its primary's disk if that fails next.
-//!
-//! A proposal names its revision because it can be committed long after it was sent.
 
 use crate::ids::{Incarnation, NodeId, ShardId};
 use crate::rpc::convert::BadMessage;

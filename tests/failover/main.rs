@@ -5,7 +5,7 @@
 //! 5 s, so that a stall of the test machine causes no failover. All waits are on conditions, and no test is
 //! retried. Timings are printed as `worst NAME MS` for `capstan-bench failovers` and `tests/repeat`.
 //!
-//! Each of these tests fails if the mechanism before it is removed from the code:
+//! Each item names a mechanism, then the tests that fail without it:
 //!
 //! * The lease check under the lane lock: `a_primary_paused_beyond_its_lease_serves_nothing_afterwards`.
 //! * The leader waits for the full lease: `a_pause_within_the_lease_changes_nothing`,

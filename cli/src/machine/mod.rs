@@ -1,17 +1,18 @@
 //! `capstan machine`: runs one machine's part of a cluster, a meta server and two data nodes. Running it on
 //! three or more machines gives a cluster that survives the loss of any one.
 //!
+//! The smallest such cluster has nine servers, and starting it should take only three commands. So every
+//! machine runs the same command, with the same list of machines.
+//!
 //! [`local_address`] finds this machine in the list, [`layout`] decides what runs where and the next step,
 //! and [`crate::keeper`] runs the processes. The cluster is formed only once, so a restart never undoes an
 //! operator's later changes.
 //!
 //! Every machine runs a meta server, so that all can use the same command. The servers are ordinary ones in
 //! separate processes, and the cluster knows nothing of their keeper. In a single process, one crash would
-//! equal the loss of the machine, and no supervisor could prove it.
+//! equal the loss of the machine, and no supervisor could prove that a node has exited.
 //!
-//! The smallest cluster that survives the loss of a machine has nine servers, and starting it should take
-//! three commands. Revisit the list of machines if they need different layouts; a file would then describe
-//! them better.
+//! Revisit the list of machines if they need different layouts; a file would then describe them better.
 
 mod layout;
 mod local_address;

@@ -1,15 +1,18 @@
 //! Announces a migration to the primaries of its source and target, and waits for the source to stop serving
 //! the slot. `planner/migrations/announcements.rs` makes the decisions.
 //!
+//! `redis-cli --cluster reshard` waits for every commit of every slot. An announcement saves one commit for
+//! each slot, which leaves three.
+//!
 //! Primaries report their pauses until a commit ends them. So any leader can withdraw an announcement whose
 //! proposal never came, also one of an earlier leader.
 //!
-//! This saves a commit for each slot of `redis-cli --cluster reshard`. Replicas take no part. If either
-//! primary is replaced, the completion is rejected. If the quorum is lost before the commit, the slot stays
-//! paused until the group is back; a timer could let the source accept a key just before a late completion. A
-//! node accepts an announcement only under a grant, so a longer outage pauses nothing new.
+//! Replicas take no part. If either primary is replaced, the completion is rejected. If the quorum is lost
+//! before the commit, the slot stays paused until the group is back; a timer could let the source accept a
+//! key just before a late completion. A node accepts an announcement only under a grant, so a longer outage
+//! pauses nothing new.
 //!
-//! The two commits for the marks cannot be saved:
+//! Two of the three commits set the marks, and cannot be saved:
 //!
 //! * If IMPORTING set both marks, the source would send new keys to the target unasked. An operator who opens
 //!   a slot only to read a stray key would leave clients' writes there.
@@ -18,8 +21,7 @@
 //! * If MIGRATING began the migration, the source would still serve the slot's shard channels, and after
 //!   SETSLOT STABLE accept a key while the completion is on its way.
 //!
-//! `redis-cli` waits for every commit of every slot, and the marks are two of the three that remain. Revisit
-//! this if tools learn to open many slots with one command.
+//! Revisit the commits for the marks if tools learn to open many slots with one command.
 
 use super::Controller;
 use super::heartbeat::announcement_reports;

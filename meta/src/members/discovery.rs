@@ -1,5 +1,8 @@
 //! Learns a member's new IP address, while its name still resolves to the old one.
 //!
+//! A server that restarts at a new address can call the others while they cannot reach it. If it then became
+//! the leader, no data node could reach it either. So the others learn its address from its calls.
+//!
 //! A server that hears no leader asks the others for pre-votes, and a leader sends heartbeats, both on
 //! connections that have proved the cluster secret. If the sender does not answer at its recorded address,
 //! but does at that port on the connection's IP address, messages and redirects go there.
@@ -13,9 +16,6 @@
 //! Recording a learned address would replace a name by an IP address, and need the quorum that may be
 //! missing. No address is learned through address translation, if the port changes, or if all servers have
 //! moved at once.
-//!
-//! Without a learned address, a restarted server could call the others while they cannot reach it. If it then
-//! became the leader, no data node could reach it either.
 
 use super::status_if_at;
 use crate::raft::{Detours, Links, MemberRow, MetaRaft};

@@ -1,6 +1,9 @@
 //! Computes the next steps towards a declared layout. It does no I/O and works from the current state alone,
 //! so a new leader continues where the previous one stopped.
 //!
+//! Dragonfly's users expect a layout to take effect without a tool that keeps running, but a change of slots
+//! here takes as long as the keys need to move. So the layout is part of the cluster state.
+//!
 //! Every step is a command that an operator could issue, and no step can lose a key. Slots are copied,
 //! primaries change by planned failover, a replica leaves only a shard that is being served, and a shard is
 //! removed only after its slots have moved. A shard takes part in one step at a time.
@@ -12,9 +15,6 @@
 //!
 //! `capstan apply` has its own copy of the order of steps, because it also shares slots by weight and shows
 //! its plan first.
-//!
-//! A layout is cluster state because Dragonfly's users expect it to take effect without a tool that keeps
-//! running, although a change of slots here takes as long as the keys need to move.
 
 use super::{View, candidates, failover};
 use crate::state::{ClusterRequest, JoinRole, MigrationRequest, Operation, replicas};

@@ -6,17 +6,18 @@
 //! for a client or a node.
 //!
 //! A message goes only to nodes with a subscriber, because a broadcast, as in Redis, makes every node pay for
-//! every message. Publishing nodes therefore lease each node's list of subscriptions (`outgoing/queue.rs`).
-//! Without a lease, either a hung node would delay every subscription, or a node that resumes would lose
-//! messages. The first subscription to a name waits for a round trip to every node that has published, or for
-//! the lease if one hangs. Each message is looked up in every node's list.
+//! every message. A publisher must then know of each subscription in time, because a client may get its
+//! confirmation and then cause a message on another node. Publishing nodes therefore lease each node's list
+//! of subscriptions (`outgoing/queue.rs`). Without a lease, either a hung node would delay every
+//! subscription, or a node that resumes would lose messages. The first subscription to a name waits for a
+//! round trip to every node that has published, or for the lease if one hangs. Each message is looked up in
+//! every node's list.
 //!
 //! In the cluster state, each SUBSCRIBE would be a Raft commit, and fail without a meta leader. In the
 //! replication log, messages would reach only one shard, wait for the disk, and need a primary.
 //!
-//! A publisher must know of each subscription in time, because a client may get its confirmation and then
-//! cause a message on another node. Revisit the look-up in each list if clusters of hundreds of nodes publish
-//! on all of them; one index over all lists would then be cheaper.
+//! Revisit the look-up in each node's list if clusters of hundreds of nodes publish on all of them; one index
+//! over all lists would then be cheaper.
 
 mod gate;
 pub(crate) mod held;

@@ -1,7 +1,8 @@
 //! Turns the process's huge pages off and on. The server decides when.
 //!
 //! Huge pages save about a tenth of the CPU time on a large data set. In a small heap they mostly hold
-//! nothing: the allocator spreads its first few MiB over seven of them.
+//! nothing: the allocator spreads its first few MiB over seven of them. mimalloc asks for huge pages from its
+//! first allocation, so the process needs a switch of its own.
 //!
 //! The switch belongs to the process, and its children inherit it. So it is used only in a program that asks
 //! for that with [`start_with_small_pages`](crate::start_with_small_pages), and never if the operator has
@@ -13,8 +14,7 @@
 //! the kernel limits their number. If only whole huge pages were returned, one block that cannot move would
 //! keep 2 MiB.
 //!
-//! The switch is needed because mimalloc asks for huge pages from its first allocation. Revisit it if
-//! mimalloc can choose the page size for each arena.
+//! Revisit the switch if mimalloc can choose the page size for each arena.
 
 use super::prefault;
 use super::raw::pages::{self, HUGE_PAGE_BYTES};

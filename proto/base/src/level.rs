@@ -8,6 +8,9 @@
 use serde::{Deserialize, Serialize};
 
 /// A set of formats that a process can read. Each level includes all lower levels.
+///
+/// From the third on, each level also changes how the state machine applies commands. The second paragraph of
+/// a level's comment lists those changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u32);
 
@@ -31,43 +34,40 @@ impl Level {
     pub const SECOND: Self = Self(2);
     /// Adds slot migrations, open slots, nodes that join with slots, and the effect `Clear`.
     ///
-    /// The state machine also applies commands differently. A restart of a failover's candidate ends the
-    /// attempt.
+    /// A restart of a failover's candidate ends the attempt.
     pub const THIRD: Self = Self(3);
     /// Adds rate-limited migrations, replica migration, and slot owners stored as ranges of slots.
     ///
-    /// The state machine also applies commands differently. `migration-rate` and `migrations-per-node` are
-    /// known. A migration's pause is recorded even after that of a later one.
+    /// `migration-rate` and `migrations-per-node` are known. A migration's pause is recorded even after that
+    /// of a later one.
     pub const FOURTH: Self = Self(4);
     /// Adds persistence: a restarted member is promoted with its recovered data, and a replica is rewound key
     /// by key.
     ///
-    /// The state machine also applies commands differently. A node that is declared lost loses the directory
-    /// in its row.
+    /// A node that is declared lost loses the directory in its row.
     pub const FIFTH: Self = Self(5);
     /// Adds to the cluster state which members have a copy on disk, which slots a shard has released,
     /// function libraries and ACL users. Also adds the script cache on the peer port.
     ///
-    /// The state machine also applies commands differently. The end of a migration records slot versions, and
-    /// keeps third shards' open-slot marks. A slot that is open anywhere is not migrated. A holder cannot
-    /// leave a shard whose primary has stopped. A setting that is reset keeps a row with its default.
+    /// The end of a migration records slot versions, and keeps third shards' open-slot marks. A slot that is
+    /// open anywhere is not migrated. A holder cannot leave a shard whose primary has stopped. A setting that
+    /// is reset keeps a row with its default.
     pub const SIXTH: Self = Self(6);
     /// Adds witnesses, leases shorter than 3 s, and one history event for a run of slot moves.
     ///
-    /// The state machine also applies commands differently. A promotion, a registration or a lost node that
-    /// relies on an expired grant needs a confirmed fence if the shard has witnesses. A proved exit or a
-    /// restart marks the node where it is a witness, and a witness is not evicted. `cluster-node-timeout` has
-    /// a floor and a default of 1,000 ms; reaching the level records that as a lowered lease duration. The
-    /// history events of key-by-key slot moves are merged.
+    /// A promotion, a registration or a lost node that relies on an expired grant needs a confirmed fence if
+    /// the shard has witnesses. A proved exit or a restart marks the node where it is a witness, and a
+    /// witness is not evicted. `cluster-node-timeout` has a floor and a default of 1,000 ms; reaching the
+    /// level records that as a lowered lease duration. The history events of key-by-key slot moves are
+    /// merged.
     pub const SEVENTH: Self = Self(7);
     /// Adds the birth time of a data directory, registrations that carry the record of an orderly stop, one
     /// command that declares a node lost, and the record that a primary's replicas lag.
     /// Also adds the history's record of an outage of the meta group, announced migrations, tokens that
     /// expire, the zones of nodes, autopilot, the record of backups, and plain groups.
     ///
-    /// The state machine also applies commands differently. One log entry may begin and complete an announced
-    /// migration. A new token may replace an expired one. An operator's command that autopilot would undo
-    /// also pauses it.
+    /// One log entry may begin and complete an announced migration. A new token may replace an expired one.
+    /// An operator's command that autopilot would undo also pauses it.
     pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::EIGHTH;

@@ -3,13 +3,12 @@
 //! The cluster state and a standalone node use the same rules. This module does not run Lua: the node that
 //! receives a library compiles it, and records its functions along with the code.
 //!
-//! Libraries are cluster state so that shards cannot disagree, and a new shard has them. As effects in each
-//! shard's log they could differ, and would belong to no slot. Asking the meta group only when FCALL finds no
-//! function would miss a replaced library. The price is that libraries must fit into one Raft entry, and
-//! cannot change without the meta group or inside a transaction. Past states keep their names but not their
-//! code, so point-in-time recovery does not cover them.
-//!
-//! Redis keeps libraries per shard, so its shards can disagree, and a new one starts without them.
+//! Redis keeps libraries per shard, so its shards can disagree, and a new one starts without them. Capstan
+//! avoids both by keeping libraries in the cluster state. As effects in each shard's log they could differ,
+//! and would belong to no slot. Asking the meta group only when FCALL finds no function would miss a replaced
+//! library. The price is that libraries must fit into one Raft entry, and cannot change without the meta
+//! group or inside a transaction. Past states keep their names but not their code, so point-in-time recovery
+//! does not cover them.
 
 mod message;
 #[cfg(test)]

@@ -1,5 +1,9 @@
 //! `capstan import`: copies a running server or cluster into another one, and keeps the copy current.
 //!
+//! Each write of the source must take effect exactly once, although the importer may be killed, connections
+//! break, and the two sides have different shards and clocks. So the importer copies the current values of
+//! keys instead of replaying commands.
+//!
 //! `link` acts as a replica of one source primary, and `watch` keeps one link to each primary. The links fill
 //! the `backlog` with snapshots and the names of changed keys. `follow` drains the backlog in rounds, which
 //! `copier` executes. The replication stream only identifies the keys to read again, so any step can be
@@ -14,9 +18,6 @@
 //! slots. The target would also have to accept every command of every source version, and stop expiring keys
 //! while the stream lags. Keyspace events cannot replace PSYNC: they are lost with a connection, and do not
 //! show when the target has caught up.
-//!
-//! Each write of the source must take effect exactly once, although the importer may be killed, connections
-//! break, and the two sides have different shards and clocks.
 
 mod backlog;
 mod changes;

@@ -1,7 +1,9 @@
 //! Tells an election from an outage of the meta group, by asking all its servers at once.
 //!
-//! A [`Survey`] keeps asking each server for its view of the group. [`Answers::verdict`] decides from the
-//! latest answers whether it is worth waiting any longer, and does no I/O.
+//! Primaries serve without the meta group. During an outage of the group, a CLI that relied on a leader would
+//! wait out its timeout, blame `--meta`, and call a serving cluster `down`. So a [`Survey`] keeps asking each
+//! server for its view of the group. [`Answers::verdict`] decides from the latest answers whether it is worth
+//! waiting any longer, and does no I/O.
 //!
 //! A reachable majority may still elect, and gets the whole timeout; a minority gets a few seconds. A shorter
 //! default timeout would also cut waits that have nothing to do with the quorum. A change is preceded by a
@@ -10,9 +12,6 @@
 //! `status` has no state of its own for an outage, because scripts know only the existing four; `meta.quorum`
 //! tells it. An outage in which all servers were killed cannot be dated, because that would need periodic
 //! commits by an idle group.
-//!
-//! Primaries serve without the meta group. A CLI that knew only what a leader tells it would wait out its
-//! timeout, blame `--meta`, and call a serving cluster `down`.
 
 use super::{AskError, CALL_TIMEOUT_MIN, CallResult, Client, ROUND_PAUSE};
 use crate::{logging, output};

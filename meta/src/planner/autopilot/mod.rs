@@ -1,8 +1,10 @@
 //! Autopilot's planner: compares the cluster with its wanted shape, and returns the steps that are safe now.
 //!
-//! It does no I/O, and works from the cluster state and the leader's [`Facts`] alone, so a new leader
-//! continues where the previous one stopped. Each step is safe by itself, whichever of the others is taken.
-//! No step declares a server lost or stopped: whatever needs that is reported as an [`Obstacle`].
+//! Replacing a host or changing the number of shards takes several commands in the right order, and their
+//! sender must not lose data when it is wrong or is interrupted. So each step is safe by itself, whichever of
+//! the others is taken. No step declares a server lost or stopped: whatever needs that is reported as an
+//! [`Obstacle`]. The planner does no I/O, and works from the cluster state and the leader's [`Facts`] alone,
+//! so a new leader continues where the previous one stopped.
 //!
 //! * `servers` replaces, adds and removes meta servers.
 //! * `copies` gives each shard its replicas, from the nodes in `spares`.
@@ -19,9 +21,7 @@
 //! A Kubernetes operator in its place would serve one platform, and decide from an older view than the
 //! leader's, outside the Raft log.
 //!
-//! Replacing a host or changing the number of shards takes several commands in the right order, and whatever
-//! sends them must not lose data when it is wrong or is interrupted. Revisit the single shape if shards need
-//! different numbers of replicas, or slots should follow the load.
+//! Revisit the single shape if shards need different numbers of replicas, or slots should follow the load.
 
 mod copies;
 mod facts;

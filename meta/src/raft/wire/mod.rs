@@ -6,14 +6,12 @@
 //! the member whose data directory was lost. Status and invitation messages are protobuf, because servers of
 //! different releases must understand them before they are in one group.
 //!
-//! An upgrade mixes openraft 0.9 and 0.10 in one group, and neither decodes the other's votes or errors. So
-//! `messages` has its own types, and a failure travels as a gRPC status. Pre-vote and hand-over need no
-//! feature level, and so work during an upgrade: nothing of them is stored, and no grant depends on them.
-//! Snapshots are not chunked by the crate `openraft-legacy`, which has no release for 0.10.2 and would not
-//! give large messages their own connection.
-//!
 //! Capstan needs openraft 0.10 for pre-vote, leader transfer, and a leader that replicates an entry while it
-//! flushes it. openraft's authors test neither a mixed group nor a rollback.
+//! flushes it. An upgrade mixes openraft 0.9 and 0.10 in one group. openraft's authors test neither that nor
+//! a rollback, and neither version decodes the other's votes or errors. So `messages` has its own types, and
+//! a failure travels as a gRPC status. Pre-vote and hand-over need no feature level, and so work during an
+//! upgrade: nothing of them is stored, and no grant depends on them. Snapshots are not chunked by the crate
+//! `openraft-legacy`, which has no release for 0.10.2 and would not give large messages their own connection.
 
 mod messages;
 

@@ -1,6 +1,10 @@
 //! Admin roles. [`gate`] checks each route against the [`table`], and the services use this module to
 //! identify their caller.
 //!
+//! Without roles, even `capstan status` would need the cluster secret, which opens all data and cannot be
+//! revoked. The secret's handshake also keeps standard gRPC clients out. So administrators can use a token or
+//! a certificate that has a role instead.
+//!
 //! The gate sees only the headers, and a request's body may arrive much later. So each service checks again
 //! that the caller still has the role.
 //!
@@ -14,9 +18,6 @@
 //! of its leader. Unauthenticated clients can thus reach its HTTP/2 parser if it has TLS. Tokens need TLS
 //! beyond loopback, and whoever can pose as a meta server can collect them. A challenge would not help: no
 //! standard gRPC client speaks it, and a plain connection could still be taken over.
-//!
-//! Without roles, even `capstan status` would need the cluster secret, which opens all data and cannot be
-//! revoked. The secret's handshake also keeps standard gRPC clients out.
 
 mod failures;
 mod gate;

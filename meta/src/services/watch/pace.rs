@@ -1,17 +1,16 @@
 //! Decides which changes are sent to a data node at once, and which may be delayed and grouped. It does no
 //! I/O.
 //!
-//! When hundreds of nodes die, each death is a change that every remaining node must receive. So a server
-//! with many watchers delays each watcher's next event, and sends the changes of that period together. A
-//! change that concerns the node's own shard ends the delay, so no failover, handover or grant waits for it.
-//! Safety does not depend on the pacing (rule `grant-waits-for-version`).
+//! The number of changes grows with the cluster, so the cost of each change must not. When hundreds of nodes
+//! die, each death is a change that every remaining node must receive. So a server with many watchers delays
+//! each watcher's next event, and sends the changes of that period together. A change that concerns the
+//! node's own shard ends the delay, so no failover, handover or grant waits for it. Safety does not depend on
+//! the pacing (rule `grant-waits-for-version`).
 //!
 //! The price is that a node of a large cluster may learn of another shard's new primary 125 ms late, or half
 //! a second late during a burst, and redirects clients to the old primary until then. Every node still
 //! watches the whole topology, because CLUSTER SLOTS would otherwise have to ask the meta group. Passing
 //! changes from node to node would be gossip again.
-//!
-//! The number of changes grows with the cluster, so the cost of each change must not.
 
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::migration::{Migration, MigrationId};

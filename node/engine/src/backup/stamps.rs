@@ -1,6 +1,9 @@
 //! Timestamps in the replication log. While `log-retention` is set, a primary records which position it had
 //! reached at which time.
 //!
+//! Point-in-time recovery must find a time in the log. But batches carry no time, and primaries change and
+//! slots move between a backup and a mistake. So the log itself carries stamps.
+//!
 //! A stamp is stored as the key of a marker effect that belongs to no copy. It therefore changes no data,
 //! reaches every replica and WAL, and is discarded if the log tail that contains it is.
 //!
@@ -12,9 +15,8 @@
 //! * The meta group's history names the owners, but has another clock and another retention.
 //! * A real cut every second makes all clients wait for the slowest primary.
 //!
-//! Stamps are needed because batches carry no time, and primaries change and slots move between a backup and
-//! a mistake. The retained log is lost with the nodes. Revisit that if users need point-in-time recovery of a
-//! cluster that is gone; a subcommand could then archive the frames continuously.
+//! The retained log is lost with the nodes. Revisit that if users need point-in-time recovery of a cluster
+//! that is gone; a subcommand could then archive the frames continuously.
 
 use crate::engine::Engine;
 use crate::log::{Frame, FrameError, Kind};

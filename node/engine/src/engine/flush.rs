@@ -2,8 +2,9 @@
 //! writes their replies, then sleeps.
 //!
 //! A reply that is written immediately wakes its client, whose next command arrives alone and wakes the
-//! thread again. When replies are written together, the next commands arrive together, and both sides sleep
-//! less often. Redis does the same before it sleeps (`handleClientsWithPendingWrites`).
+//! thread again. With deep pipelines, sending between commands also pushes the hash tables out of the CPU
+//! caches. When replies are written together, the next commands arrive together, and both sides sleep less
+//! often. Redis does the same before it sleeps (`handleClientsWithPendingWrites`).
 //!
 //! A *gathered* reply waits in its connection's [`Outbox`] until the thread parks or too many outboxes are
 //! waiting. The outbox checks the lease when the reply is sent (rule `reply-under-lease`); this module only
@@ -19,8 +20,7 @@
 //! * A pause of 10 or 30 us before polling, and a single-threaded runtime, gave no measurable gain.
 //! * Busy polling takes a core. io_uring is often unavailable, and the kernel's share remains.
 //!
-//! With deep pipelines, sending between commands also pushes the hash tables out of the CPU caches. Revisit
-//! the gathering if latency at half load suffers.
+//! Revisit the gathering if latency at half load suffers.
 
 use super::outbox::Outbox;
 use crate::engine::Engine;

@@ -1,6 +1,9 @@
 //! Moves entries, tables and large collections out of sparsely used pages, so that the allocator can return
 //! those pages.
 //!
+//! A page holds blocks of one size, and stays resident while one of them is in use. Without compaction, a
+//! mass deletion or values that change their sizes leave several times the data resident.
+//!
 //! A [`Pass`] walks all tables twice, in short steps under one lane's lock each. The first walk counts how
 //! full each page is, and the second copies the blocks of sparse pages to new allocations.
 //!
@@ -12,9 +15,7 @@
 //! counts, and does not move the contents of streams and arrays. An allocator of our own would give exact
 //! counts and finer size classes, but need much more `unsafe` code.
 //!
-//! A page holds blocks of one size, and stays resident while one of them is in use. Without compaction, a
-//! mass deletion or values that change their sizes leave several times the data resident. Revisit the
-//! counting walk if the allocator reports the use of its pages to any thread.
+//! Revisit the counting walk if the allocator reports the use of its pages to any thread.
 
 mod census;
 

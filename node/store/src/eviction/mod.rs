@@ -1,5 +1,9 @@
 //! Chooses the keys to evict, and deletes them as logged effects (rule `primary-expires-keys`).
 //!
+//! Evicting in the command's own lane would be cheapest, but that lane may hold no key that the policy
+//! allows. With one busy hash tag, it would also evict the hottest keys and keep the cold ones. So keys are
+//! chosen from the whole node.
+//!
 //! A *round* samples groups of buckets evenly across all tables of the node, so every evictable key is
 //! equally likely to be sampled, whatever its lane, slot or database. The fraction `1 / maxmemory-samples` of
 //! the sample that is most suitable for eviction is kept in a pool until memory is needed. A key that was
@@ -7,14 +11,11 @@
 //!
 //! Eviction waits only briefly for a lane, and never holds two at once. The caller supplies the time.
 //!
-//! One thread evicts at a time, and writes maintain no list or index for it. Evicting in the command's own
-//! lane would be cheaper, but with one busy hash tag it would evict the hottest keys and keep the cold ones.
-//! Exact LRU lists would take 16 more bytes per key, and make every read write to other entries. Redis' table
-//! of the keys with an expiry would cost memory and time on nodes that never evict, so a volatile policy has
-//! to scan for its keys.
+//! One thread evicts at a time, and writes maintain no list or index for it. Exact LRU lists would take 16
+//! more bytes per key, and make every read write to other entries. Redis' table of the keys with an expiry
+//! would cost memory and time on nodes that never evict, so a volatile policy has to scan for its keys.
 //!
-//! A command's own lane may even hold no key that the policy allows. Revisit the single evictor if a node
-//! with many workers inserts keys faster than one thread can evict them.
+//! Revisit the single evictor if a node with many workers inserts keys faster than one thread can evict them.
 
 mod weights;
 

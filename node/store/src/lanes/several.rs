@@ -1,16 +1,14 @@
 //! Locks several lanes at once, for threads that may block.
 //!
-//! Each lane has a queue of long commands. The caller keeps the head of one queue only if it can get the
-//! heads of all others at once, so it blocks no other command while it waits. It then locks the lanes in
-//! ascending order, which prevents deadlock. A script locks lanes in any order, so a caller that finds a lane
-//! kept by a script releases everything and starts again (`on_demand`).
+//! A SORT or a long transaction can hold its lane for seconds, and only work that needs that lane may wait
+//! for it. So each lane has a queue of long commands. The caller keeps the head of one queue only if it can
+//! get the heads of all others at once, so it blocks no other command while it waits. It then locks the lanes
+//! in ascending order, which prevents deadlock. A script locks lanes in any order, so a caller that finds a
+//! lane kept by a script releases everything and starts again (`on_demand`).
 //!
 //! Long commands run at normal priority, because a preempted thread that holds a small lock stalls the
 //! batcher. On an overloaded host, a lower priority halved other clients' latency in one series of
 //! measurements, and raised it tenfold in another.
-//!
-//! A SORT or a long transaction can hold its lane for seconds, and only work that needs that lane may wait
-//! for it.
 
 use super::{LaneGuard, Lanes, PaddedLane};
 use parking_lot::MutexGuard;

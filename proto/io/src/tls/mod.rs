@@ -3,19 +3,18 @@
 //! [`Tls`] holds a server's credentials. [`TlsNet`] uses them for connections between servers, and
 //! [`Session`] for a client's socket. [`Connector`] opens outgoing connections.
 //!
-//! Between servers, the first byte tells TLS from plain text, so both share a port. Certificates do not
-//! replace the cluster secret, because one CA often signs clients and servers, and every client could then
-//! join the cluster. The secret's proof is not bound to the TLS session, so the holder of an accepted
-//! certificate who can divert traffic can relay it. As in Redis, servers check each other's CA but not the
-//! dialled address, because certificates rarely name IP addresses.
+//! A running cluster must be able to turn TLS on. So between servers, TLS and plain text share a port, and
+//! the first byte tells them apart. Certificates do not replace the cluster secret, because one CA often
+//! signs clients and servers, and every client could then join the cluster. The secret's proof is not bound
+//! to the TLS session, so the holder of an accepted certificate who can divert traffic can relay it. As in
+//! Redis, servers check each other's CA but not the dialled address, because certificates rarely name IP
+//! addresses.
 //!
 //! A write counts as done only when the kernel has its records: a reply is released once its batch is in the
-//! replica's socket, and bytes in a TLS buffer would die with the process. A task that owns each client's
-//! stream would add a wake-up and a copy to every reply. Kernel TLS needs a module that many hosts and
-//! containers lack.
-//!
-//! Sharing a port with plain text lets a running cluster turn TLS on. Replies and frames are written by many
-//! threads that cannot wait, so a blocked write is repeated later with the same bytes.
+//! replica's socket, and bytes in a TLS buffer would die with the process. Replies and frames are written by
+//! many threads that cannot wait, so a blocked write is repeated later with the same bytes. A task that owns
+//! each client's stream would add a wake-up and a copy to every reply. Kernel TLS needs a module that many
+//! hosts and containers lack.
 
 mod adapter;
 mod authorities;

@@ -1,5 +1,8 @@
 //! `capstan adopt`: puts the data nodes of a lost meta group under a new one (rule `one-meta-group`).
 //!
+//! The lost group may have committed changes that no node saw. No node has acted on those changes, so the
+//! nodes' copies of the cluster state are enough to rebuild it.
+//!
 //! Every node is first bound to the new group, so that its copy of the cluster state can no longer change.
 //! All nodes are then queried again ([`survey`]), and the state derived from their reports
 //! ([`recovered_state`]) is restored with one command. Each step can be repeated. After the restore only
@@ -14,9 +17,6 @@
 //! human decision. Only the CLI refuses to take nodes from a live group; anyone with the secret could.
 //! Forcing a majority from one old meta server would be unsafe, because its log may be behind the nodes. A
 //! backup into a new cluster would copy all data twice, and change the ids.
-//!
-//! The lost group may have committed changes that no node saw. No node has acted on them, so they can be
-//! dropped.
 
 mod recovered_state;
 mod survey;

@@ -4,7 +4,7 @@
 //! with one load.
 //!
 //! A read waits for the newest batch of the node, and so for writes to unrelated keys. A number for each lane
-//! would cost a load in every command, and would be the same under writes to all lanes.
+//! would cost a load in every command, and would gain nothing when all lanes are written.
 
 mod tracker;
 

@@ -1,11 +1,14 @@
 //! Keeps a primary from acknowledging writes that neither a replica nor the meta group knows of (rule
 //! `record-lag-first`).
 //!
+//! With a lease of one second, a short stall causes a failover, which is right only if a replica has kept up.
+//! Heartbeats cannot tell the meta leader that, because the last one can be older than the lag.
+//!
 //! A batch that no replica's socket accepts exists only in this process. If the process then stalls, the meta
 //! leader would see a replica that seems current, and promote it. So the replies to such a batch wait until a
 //! socket has accepted it, or until the cluster state records that the replicas lag. With that record the
-//! primary goes on at its own pace, and a failover gives it the failure timeout to return.
-//! Between the beginning of a lag and its record, replies wait for a replica's acknowledgement.
+//! primary goes on at its own pace, and a failover gives it the failure timeout to return. Between the
+//! beginning of a lag and its record, replies wait for a replica's acknowledgement.
 //!
 //! The [`Tracker`] decides when a lag begins and ends. This module publishes the result in atomics.
 //!
@@ -17,9 +20,6 @@
 //! * Always waiting for a socket lets a slow replica set the primary's pace.
 //! * A longer lease lengthens the outage after every lost host.
 //! * Telling the witnesses needs no quorum, but the replica that lags is usually the only witness.
-//!
-//! With a lease of one second, a short stall causes a failover, which is right only if a replica has kept up.
-//! Heartbeats cannot tell the leader that, because the last one can be older than the lag.
 
 mod tracker;
 

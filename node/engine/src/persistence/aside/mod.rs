@@ -1,6 +1,9 @@
 //! Sets aside data that may exist nowhere else, before the node replaces or drops it (rule
 //! `set-aside-only-copy`, I13).
 //!
+//! A full sync, a rewind and leaving a shard all destroy a node's data. Whether that is safe depends on the
+//! planner, on operators, and on which files were copied where. So the node checks for itself:
+//!
 //! 1. `replication/replaced.rs` decides what would be lost, and calls [`begin`].
 //! 2. `content.rs` takes those keys from memory, which has them whether or not the node keeps a WAL.
 //! 3. `writing.rs` stores them as one RDB file in `aside/`. The caller leaves the data unchanged until that
@@ -20,10 +23,8 @@
 //! Only failover tails expire: asynchronous replication may lose them anyway, and every failover would
 //! otherwise need attention.
 //!
-//! A full sync, a rewind and leaving a shard all destroy a node's data. The node checks for itself, because
-//! whether that is safe depends on the planner, on operators, and on which files were copied where. Revisit
-//! the RDB file if nodes get so large that a SAVE before a full sync is too slow. Hard links could then be a
-//! second kind of entry, for nodes with a complete WAL.
+//! Revisit the RDB file if nodes get so large that a SAVE before a full sync is too slow. Hard links could
+//! then be a second kind of entry, for nodes with a complete WAL.
 
 mod content;
 pub mod entries;

@@ -1,9 +1,11 @@
 //! Locks the lanes and checks the slots of keys that a script has not declared.
 //!
-//! A lane is locked when a command first needs it, and is held until the script ends. Owner, role and lease
-//! are checked once for each slot, under its lane's lock (rule `check-under-lane-lock`). While a slot is
-//! paused or its keys are being moved, the script waits without holding that lane. A planned failover is the
-//! exception: it waits for any script that already holds a slot, so such a script continues.
+//! The node cannot know beforehand which keys a script will touch or how long it will run, and cannot run it
+//! again once it has written. So a lane is locked when a command first needs it, and is held until the script
+//! ends. Owner, role and lease are checked once for each slot, under its lane's lock (rule
+//! `check-under-lane-lock`). While a slot is paused or its keys are being moved, the script waits without
+//! holding that lane. A planned failover is the exception: it waits for any script that already holds a slot,
+//! so such a script continues.
 //!
 //! In a plain group, only the first slot is checked. All slots have the same owner there, and every change of
 //! role waits for a script that holds a lane, so a script or transaction that has begun on the primary always
@@ -15,9 +17,6 @@
 //! takes the gate first (`reach.rs`), and scripts run one at a time, beside plain commands on other lanes.
 //! Lua 5.1 cannot yield across `pcall`, so a long script stays on its thread and hands the worker's other
 //! tasks to another.
-//!
-//! A script that has written cannot be run again, and nobody knows beforehand which keys it will touch or how
-//! long it will run.
 
 use super::long;
 use super::run::Run;

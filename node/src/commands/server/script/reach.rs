@@ -7,10 +7,10 @@
 //! not declare that, and most use one. So the node learns from each script's runs, and scripts that stay in
 //! one slot run in parallel.
 //!
-//! That failure remains possible when a script without a `#!` line leaves its slot for the first time, and
-//! when a script with one uses a command on the whole node. A first run is affected only if it goes ahead
-//! without the gate, after `FIRST_RUN_WAIT_MAX`. A script that has dropped out of the cache has a first run
-//! again.
+//! A script can still fail after its earlier writes, because it needs the gate too late. This can happen when
+//! a script without a `#!` line leaves its slot for the first time, and when a script with one uses a command
+//! on the whole node. A first run is affected only if it goes ahead without the gate, after
+//! `FIRST_RUN_WAIT_MAX`. A script that has dropped out of the cache has a first run again.
 
 use super::{find, long};
 use crate::commands::framework::session::Session;

@@ -1,5 +1,8 @@
 //! Backups in an S3 bucket.
 //!
+//! A backup on a host of the cluster is lost with that host, and a container has no disk to stage one on. So
+//! the files are streamed to and from the bucket.
+//!
 //! [`environment`] configures the client, and [`errors`] explains its failures without showing a secret.
 //! [`upload`] and [`download`] stream the files of shards. This file has the requests for small objects.
 //!
@@ -10,9 +13,6 @@
 //! All data passes through the CLI, because each node would otherwise need the bucket's credentials and a
 //! route to it. Directories do not go through `object_store`, because a backup needs their fsyncs and file
 //! modes.
-//!
-//! Files are streamed, because a backup on a host of the cluster is lost with that host, and a container has
-//! no disk to stage one on.
 
 mod download;
 mod environment;

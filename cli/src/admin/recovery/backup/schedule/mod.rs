@@ -1,12 +1,13 @@
 //! `capstan backup schedule`: takes a backup into a new folder of the destination, and then applies the
 //! [`retention`]. It does so once, or at every interval.
 //!
-//! Its only state is the destination. A schedule in the meta leader would keep the bucket's credentials in
-//! the Raft log, and move gigabytes beside the heartbeats. A backup is not read back before the retention:
-//! that would double the transfer, and the server has checked each part against its signed hash. A cluster
-//! has one record of backups, however many schedules it has.
+//! Backups must be taken and removed unattended, and an operator must learn when they stop. So the cluster
+//! keeps a record of backups: a single one, however many schedules it has.
 //!
-//! Backups must be taken and removed without a person, who learns from that record when they stop.
+//! The schedule's only state is the destination. A schedule in the meta leader would keep the bucket's
+//! credentials in the Raft log, and move gigabytes beside the heartbeats. A backup is not read back before
+//! the retention: that would double the transfer, and the server has checked each part against its signed
+//! hash.
 
 mod retention;
 #[cfg(test)]
