@@ -16,7 +16,7 @@
 //!
 //! Administrators use the meta port, because with a port of their own a follower would need a second address
 //! of its leader. Unauthenticated clients can thus reach its HTTP/2 parser if it has TLS. Tokens need TLS
-//! beyond loopback, and whoever can pose as a meta server can collect them. A challenge would not help: no
+//! beyond loopback, and a process that poses as a meta server can collect them. A challenge would not help: no
 //! standard gRPC client speaks it, and a plain connection could still be taken over.
 
 mod failures;
