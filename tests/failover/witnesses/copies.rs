@@ -4,8 +4,8 @@ use super::{connect, declare_lost, history_cites, settle, start, topology, wait_
 use crate::cluster::ClusterAdmin;
 use crate::wired::{Links, METAS, Wired};
 use capstan_proto::witness::{FenceStage, WitnessStatus};
+use capstan_testkit::process::utility;
 use capstan_tests::proxy::Link;
-use std::process::Command;
 
 fn ports(cluster: &Wired) -> Vec<u16> {
     cluster.clients().iter().map(|node| node.port()).collect()
@@ -15,7 +15,7 @@ fn ports(cluster: &Wired) -> Vec<u16> {
 fn replace_with_copy(cluster: &Wired, port: u16) {
     let (dir, original) = (cluster.dir(port), cluster.dir(port).with_extension("original"));
     std::fs::rename(&dir, &original).expect("the directory exists");
-    assert!(Command::new("cp").arg("-a").args([&original, &dir]).status().expect("cp runs").success());
+    assert!(utility("cp").arg("-a").args([&original, &dir]).status().expect("cp runs").success());
 }
 
 /// Kills every server, and starts them all again, the nodes from copies.
