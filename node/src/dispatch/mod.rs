@@ -111,8 +111,9 @@ impl RunSummary {
     }
 
     /// Makes the replies wait for the newest batch to which this thread has added an effect since the last
-    /// call.
+    /// call, and lets the messages go that have waited for those effects.
     fn note_logged(&mut self, session: &mut Session) {
+        session.publishing = None;
         self.batch = self.batch.max(take_logged());
         session.note_written(self.tenure.epoch, self.batch);
     }

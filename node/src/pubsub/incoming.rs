@@ -4,6 +4,7 @@
 //! subscribers), and holds a lease on that list (`outgoing/queue.rs`). A subscription is confirmed once every
 //! node has acknowledged it or its lease has expired.
 
+use super::ordering::{self, WaitingMessages};
 use super::outgoing::LEASE;
 use super::wire::{self, Record, Records, Scope};
 use super::{Kind, PubSub};
@@ -12,7 +13,7 @@ use crate::engine::flush;
 use crate::services::pubsub_link::Subscribers;
 use bytes::BytesMut;
 use capstan_proto::env::{BootInstant, BoxFuture, Clock, Stream};
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{NodeId, Position};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,7 +32,7 @@ const LEASE_MARGIN: Duration = Duration::from_millis(50);
 const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
 /// The number of deliveries to clients after which a connection from another node yields to the other tasks
 /// of its worker thread.
-const DELIVERIES_PER_YIELD: usize = 10_000;
+pub(super) const DELIVERIES_PER_YIELD: usize = 10_000;
 
 /// The connections on which other nodes send their published messages, for either ordinary channels or shard
 /// channels.
@@ -40,6 +41,7 @@ pub(super) struct Incoming {
     state: Mutex<State>,
     /// Notified when a publishing node acknowledges a new subscription or disconnects.
     progress: Notify,
+    pub(super) waiting: WaitingMessages,
 }
 
 #[derive(Default)]
@@ -179,6 +181,9 @@ impl<'p> RegisteredLink<'p> {
     /// this node's subscribed channels and patterns, to be sent first.
     fn new(pubsub: &'p PubSub, from: NodeId, scope: Scope) -> (Self, Vec<u8>) {
         let (incoming, link, mut interests) = (&pubsub.incoming[scope as usize], Arc::default(), Vec::new());
+        if scope == Scope::Shard || pubsub.core.engine.is_in_plain_group() {
+            wire::REQUEST_POSITIONS.put(&mut interests);
+        }
         let registry = pubsub.registry.read();
         let acknowledged = incoming.state.lock().announced;
         for kind in Kind::ALL.into_iter().filter(|kind| kind.scope() == scope) {
@@ -220,14 +225,19 @@ impl<'p> RegisteredLink<'p> {
 
     async fn listen(&self, mut read: ReadHalf<Stream>, mut records: Records) -> io::Result<Infallible> {
         let (gate, clock) = (&self.pubsub.gate, &*self.pubsub.core.engine.env.clock);
+        let mut awaited = None;
         loop {
             let mut deliveries = 0;
             while let Some(record) = records.pop()? {
+                if self.incoming.waiting.is_full() {
+                    flush::flush_gathered();
+                    self.incoming.waiting.until_has_room().await;
+                }
                 if matches!(record, Record::Message { .. }) && !gate.is_open(clock) {
                     flush::flush_gathered();
                     gate.wait_until_open(clock).await;
                 }
-                deliveries += flush::gathering_pushes(|| self.handle_record(record))?;
+                deliveries += flush::gathering_pushes(|| self.handle_record(record, &mut awaited))?;
                 if deliveries >= DELIVERIES_PER_YIELD {
                     deliveries = 0;
                     flush::flush_gathered();
@@ -241,8 +251,9 @@ impl<'p> RegisteredLink<'p> {
         }
     }
 
-    /// Handles a record. Returns the number of clients that received a message.
-    fn handle_record(&self, record: Record<'_>) -> io::Result<usize> {
+    /// Handles a record. Returns the number of clients that received a message. `awaited` is the log position
+    /// that the next message follows, until this node is known to have reached it.
+    fn handle_record(&self, record: Record<'_>, awaited: &mut Option<Position>) -> io::Result<usize> {
         match record {
             Record::Message { channel, message } => {
                 let is_closed = self.link.is_closed.lock();
@@ -250,11 +261,14 @@ impl<'p> RegisteredLink<'p> {
                     return Err(replaced());
                 }
                 self.pubsub.traffic.received.fetch_add(1, Relaxed);
-                return Ok(match self.scope {
-                    Scope::Cluster => self.pubsub.publish_local(channel, message),
-                    Scope::Shard => self.pubsub.publish_to_shard_local(channel, message),
-                });
+                let (core, waiting) = (&*self.pubsub.core, &self.incoming.waiting);
+                *awaited = awaited.filter(|position| ordering::lacks_writes(core, *position));
+                if awaited.is_none() && waiting.is_empty() {
+                    return Ok(self.pubsub.deliver_received(self.scope, channel, message));
+                }
+                waiting.push(awaited.unwrap_or_default(), core.engine.now(), channel, message);
             }
+            Record::After(position) => *awaited = Some(position),
             Record::Ping => {
                 self.with_peer(|peer| {
                     peer.lease_end = self.pubsub.core.engine.now().after(LEASE + LEASE_MARGIN);

@@ -14,7 +14,8 @@
 //! every node's list.
 //!
 //! In the cluster state, each SUBSCRIBE would be a Raft commit, and fail without a meta leader. In the
-//! replication log, messages would reach only one shard, wait for the disk, and need a primary.
+//! replication log, messages would reach only one shard, wait for the disk, and need a primary. `ordering.rs`
+//! keeps them behind the writes in that log instead.
 //!
 //! Revisit the look-up in each node's list if clusters of hundreds of nodes publish on all of them; one index
 //! over all lists would then be cheaper.
@@ -22,10 +23,13 @@
 mod gate;
 pub(crate) mod held;
 mod incoming;
+mod ordering;
 mod outgoing;
 mod registry;
 pub mod shards;
 mod wire;
+
+pub use ordering::OpenTransaction;
 
 use crate::clients::Client;
 use crate::config::Mode;
@@ -194,24 +198,49 @@ impl PubSub {
         self.has_subscribers.load(Relaxed)
     }
 
-    /// Sends a message to the subscribers on all nodes. Returns how many there are on this one.
-    pub fn publish(&self, channel: &[u8], message: &[u8]) -> usize {
-        self.send_to_peers(Scope::Cluster, channel, message);
+    /// Sends a message to the subscribers on all nodes. Returns how many there are on this one. `within` is the
+    /// transaction or script that publishes it on a primary.
+    pub fn publish(&self, channel: &[u8], message: &[u8], within: Option<&OpenTransaction>) -> usize {
+        self.send_to_peers(Scope::Cluster, channel, message, within);
         self.publish_local(channel, message)
     }
 
     /// Sends a message to the subscribers of a shard channel in this node's shard. Returns how many there are
     /// on this node.
-    pub fn publish_to_shard(&self, channel: &[u8], message: &[u8]) -> usize {
-        self.send_to_peers(Scope::Shard, channel, message);
+    pub fn publish_to_shard(
+        &self,
+        channel: &[u8],
+        message: &[u8],
+        within: Option<&OpenTransaction>,
+    ) -> usize {
+        self.send_to_peers(Scope::Shard, channel, message, within);
         self.publish_to_shard_local(channel, message)
     }
 
     #[inline]
-    fn send_to_peers(&self, scope: Scope, channel: &[u8], message: &[u8]) {
+    fn send_to_peers(&self, scope: Scope, channel: &[u8], message: &[u8], within: Option<&OpenTransaction>) {
         if self.core.engine.mode == Mode::Cluster {
-            self.outgoing[scope as usize].send(&self.core, &self.traffic, channel, message);
+            self.outgoing[scope as usize].send(&self.core, &self.traffic, channel, message, within);
         }
+    }
+
+    /// Sends another node's message to this node's subscribers. Returns how many there are.
+    fn deliver_received(&self, scope: Scope, channel: &[u8], message: &[u8]) -> usize {
+        match scope {
+            Scope::Cluster => self.publish_local(channel, message),
+            Scope::Shard => self.publish_to_shard_local(channel, message),
+        }
+    }
+
+    /// Delivers the messages of other nodes that have had to wait for earlier writes. Never returns.
+    pub async fn deliver_waiting(self: Arc<Self>) {
+        let pubsub = &*self;
+        let [cluster, shard] = [Scope::Cluster, Scope::Shard].map(|scope| {
+            let deliver =
+                move |channel: &[u8], message: &[u8]| pubsub.deliver_received(scope, channel, message);
+            pubsub.incoming[scope as usize].waiting.run(&pubsub.core, &pubsub.gate, deliver)
+        });
+        tokio::join!(cluster, shard);
     }
 
     /// Waits until the current subscriptions are known to all publishing nodes, so that every later message

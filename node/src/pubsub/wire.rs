@@ -4,7 +4,7 @@
 //! publishing node opens the connection.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use capstan_proto::ids::NodeId;
+use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use std::io;
 
 /// The size of a record's tag and length, in bytes.
@@ -25,6 +25,12 @@ const ADD_PATTERN: u8 = 6;
 const REMOVE_CHANNEL: u8 = 7;
 const REMOVE_PATTERN: u8 = 8;
 const ACK: u8 = 9;
+const AFTER: u8 = 10;
+
+/// Asks the publishing node for [`Record::After`], if it is the receiving node's first record. There it
+/// removes nothing, so a release that does not know the request ignores it.
+pub(super) const REQUEST_POSITIONS: Record<'static> =
+    Record::Remove(Interest::Channel(u64::from_le_bytes(*b"position")));
 
 /// Which channels a link carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +82,9 @@ pub(super) enum Record<'a> {
     Remove(Interest<'a>),
     /// The publishing node has received all `Add` records up to this sequence number.
     Ack(u64),
+    /// The following messages were published after the writes up to this position of the shard's log. Sent
+    /// only after [`REQUEST_POSITIONS`].
+    After(Position),
 }
 
 /// Returns the error for an invalid or unexpected record.
@@ -116,6 +125,9 @@ impl<'a> Record<'a> {
             Self::Remove(Interest::Channel(hash)) => put(REMOVE_CHANNEL, &[&hash.to_le_bytes()]),
             Self::Remove(Interest::Pattern(pattern)) => put(REMOVE_PATTERN, &[pattern]),
             Self::Ack(number) => put(ACK, &[&number.to_le_bytes()]),
+            Self::After(Position { epoch, batch }) => {
+                put(AFTER, &[&epoch.0.to_le_bytes(), &batch.0.to_le_bytes()])
+            }
         }
     }
 
@@ -140,6 +152,13 @@ impl<'a> Record<'a> {
             REMOVE_CHANNEL => Self::Remove(Interest::Channel(number(body)?)),
             REMOVE_PATTERN => Self::Remove(Interest::Pattern(body)),
             ACK => Self::Ack(number(body)?),
+            AFTER => {
+                let (epoch, batch) = body.split_at_checked(8)?;
+                Self::After(Position {
+                    epoch: ShardEpoch(number(epoch)?),
+                    batch: BatchNumber(number(batch)?),
+                })
+            }
             _ => return None,
         })
     }
@@ -208,6 +227,7 @@ mod tests {
             Record::Remove(Interest::Channel(9)),
             Record::Remove(Interest::in_pattern(&[b'?'; PATTERN_MAX + 1])),
             Record::Ack(4),
+            Record::After(Position { epoch: ShardEpoch(2), batch: BatchNumber(7) }),
         ];
         let mut bytes = Vec::new();
         all.iter().for_each(|record| record.put(&mut bytes));
@@ -225,7 +245,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_body_is_refused_or_round_trips(tag in 0..11u8, body in proptest::collection::vec(0..3u8, 0..48), long in any::<bool>()) {
+        fn arbitrary_body_is_refused_or_round_trips(tag in 0..12u8, body in proptest::collection::vec(0..3u8, 0..48), long in any::<bool>()) {
             let length = if long { u32::MAX } else { body.len() as u32 };
             let bytes = [&[tag][..], &length.to_le_bytes(), &body].concat();
             let mut records = Records::beginning_with(bytes[..].into());

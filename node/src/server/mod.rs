@@ -280,6 +280,7 @@ fn spawn_background_tasks(core: &Arc<NodeCore>, tasks: &mut tokio::task::JoinSet
     tasks.spawn(resident::run(core.clone()));
     tasks.spawn(crate::notifications::run(core.clone()));
     tasks.spawn(core.pubsub.clone().follow_cluster());
+    tasks.spawn(core.pubsub.clone().deliver_waiting());
     tasks.spawn(crate::expiry::run(core.clone()));
     if core.config().sentinel_port().is_some() {
         tasks.spawn(sentinel::run(core.clone()));

@@ -6,5 +6,6 @@ mod failovers;
 mod fixture;
 mod forming;
 mod import;
+mod messages;
 mod model;
 mod sentinel;

@@ -278,8 +278,10 @@ impl<'a> Intake<'a> {
         error
     }
 
-    /// Reports, once per link, that the replica is in sync for this epoch.
+    /// Records that the whole log is applied. Reports, once per link, that the replica is in sync for this
+    /// epoch.
     fn report_if_synced(&mut self) {
+        self.core.applied.set(self.core.engine.log.last());
         if let State::Following { synced_at: level } = &mut self.state
             && level.is_some_and(|level| self.core.engine.log.last() >= level)
         {

@@ -16,6 +16,7 @@
 //! `view/role/` decides when the receiver starts and stops.
 
 pub(crate) mod admission;
+pub mod applied;
 pub(crate) mod apply;
 pub mod facts;
 pub mod feed;

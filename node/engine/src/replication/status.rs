@@ -75,6 +75,8 @@ pub struct Replication {
     /// Replicas that were disconnected for lagging beyond their `client-output-buffer-limit`, and that the
     /// node's statistics do not include yet.
     pub output_limit_disconnects: AtomicU64,
+    /// How far this node, as a replica, has applied the log.
+    pub applied: super::applied::Applied,
     /// The clients of PSYNC.
     pub feeds: super::feed::Feeds,
 }
@@ -96,6 +98,7 @@ impl Replication {
             partial_syncs: Default::default(),
             partial_syncs_refused: Default::default(),
             output_limit_disconnects: Default::default(),
+            applied: Default::default(),
             feeds: Default::default(),
         }
     }

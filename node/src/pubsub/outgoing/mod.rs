@@ -10,6 +10,7 @@ mod queue;
 pub(super) use queue::LEASE;
 
 use super::Traffic;
+use super::ordering::{self, OpenTransaction};
 use super::wire::{self, Record, Records, Scope};
 use crate::engine::awake;
 use crate::services::{Services, pubsub_link};
@@ -87,10 +88,21 @@ struct Link {
     has_warned: AtomicBool,
 }
 
-fn encode((channel, hash): (&[u8], u64), message: &[u8], published: BootInstant) -> Option<Message> {
+fn encode(
+    (channel, hash): (&[u8], u64),
+    message: &[u8],
+    published: BootInstant,
+    within: Option<&OpenTransaction>,
+) -> Option<Message> {
     let bytes = wire::message(channel, message)?;
     let end = bytes.len() - message.len();
-    Some(Message { bytes, channel: end - channel.len()..end, hash, published })
+    Some(Message {
+        bytes,
+        channel: end - channel.len()..end,
+        hash,
+        published,
+        transaction: within.map(OpenTransaction::end),
+    })
 }
 
 impl Outgoing {
@@ -99,7 +111,14 @@ impl Outgoing {
     }
 
     /// Queues a message for the other nodes that may have a subscriber for it.
-    pub(super) fn send(&self, core: &Arc<Services>, traffic: &Arc<Traffic>, channel: &[u8], message: &[u8]) {
+    pub(super) fn send(
+        &self,
+        core: &Arc<Services>,
+        traffic: &Arc<Traffic>,
+        channel: &[u8],
+        message: &[u8],
+        within: Option<&OpenTransaction>,
+    ) {
         let mut links = self.links.load();
         if !links.are_for(&core.engine.topology()) {
             self.update(core, traffic);
@@ -112,7 +131,7 @@ impl Outgoing {
         for Handle { link, .. } in links.all.iter().map(|handle| &**handle) {
             let mut queue = link.queue.lock();
             let had_output = queue.has_output();
-            let shared = || encoded.get_or_insert_with(|| encode(channel, message, now)).clone();
+            let shared = || encoded.get_or_insert_with(|| encode(channel, message, now, within)).clone();
             let offered = queue.offer(channel, now, shared);
             let is_news = !had_output && queue.has_output();
             drop(queue);
@@ -225,7 +244,8 @@ impl Link {
         let mut bytes = Vec::new();
         Record::Hello { from: self.from, to: self.to, scope: self.scope }.put(&mut bytes);
         loop {
-            let (long, count) = self.queue.lock().take(self.now(), &mut bytes);
+            let position = || ordering::position_of_writes(&self.core.engine);
+            let (long, count) = self.queue.lock().take(self.now(), position, &mut bytes);
             super::write_with_timeout(&mut write, &bytes).await?;
             super::write_with_timeout(&mut write, &long.unwrap_or_default()).await?;
             self.traffic.sent.fetch_add(count, Relaxed);
@@ -235,6 +255,17 @@ impl Link {
     }
 
     async fn wait_for_output(&self) -> io::Result<()> {
+        let awaited =
+            self.queue.lock().awaited_transaction(self.now()).map(|(end, left)| (end.clone(), left));
+        if let Some((end, left)) = awaited {
+            tokio::select! {
+                biased;
+                () = end.until_reached() => {}
+                () = self.has_output.notified() => {}
+                () = tokio::time::sleep(left) => {}
+            }
+            return Ok(());
+        }
         loop {
             let (has_output, pinged) = {
                 let queue = self.queue.lock();
@@ -283,7 +314,7 @@ mod tests {
             topology.set(Row::Node(other.clone()));
             topology.level = level;
             core.engine.replace_topology(Arc::new(topology));
-            core.pubsub.publish(b"news", b"x");
+            core.pubsub.publish(b"news", b"x", None);
         };
         publish_at(Level::FIFTH);
         assert!(timeout(5 * LEVEL_POLL, listener.accept()).await.is_err());

@@ -6,10 +6,12 @@
 //! or the lease has expired. So a message published within the lease can be matched against the list at once.
 //! Any other message is held until the next pong, and matched then.
 
-use crate::pubsub::wire::{Interest, Record};
+use crate::pubsub::ordering::{TransactionEnd, WAIT_MAX};
+use crate::pubsub::wire::{Interest, REQUEST_POSITIONS, Record};
 use crate::resp::glob::{self, Case};
 use bytes::Bytes;
 use capstan_proto::env::BootInstant;
+use capstan_proto::ids::Position;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -37,6 +39,8 @@ pub(super) struct Message {
     pub(super) channel: Range<usize>,
     pub(super) hash: u64,
     pub(super) published: BootInstant,
+    /// The end of the transaction or script that has published the message on a primary.
+    pub(super) transaction: Option<TransactionEnd>,
 }
 
 impl Message {
@@ -104,6 +108,8 @@ pub(super) struct Queue {
     pinged: Option<BootInstant>,
     wants_lease: bool,
     unacknowledged: Option<u64>,
+    /// Whether the remote node keeps messages behind the writes that precede them (`ordering.rs`).
+    wants_positions: bool,
     /// Messages that are ready to be written, because they match a known subscription of the remote node.
     /// They are older than all messages in `held`.
     ready: VecDeque<Message>,
@@ -147,9 +153,22 @@ impl Queue {
         self.pinged
     }
 
+    /// Returns the transaction for which the next message waits, if any, and how much longer it waits.
+    pub(super) fn awaited_transaction(&self, now: BootInstant) -> Option<(&TransactionEnd, Duration)> {
+        let next = self.ready.front().filter(|_| self.wants_positions)?;
+        let end = next.transaction.as_ref().filter(|end| !end.is_reached())?;
+        let left = next.published.after(WAIT_MAX).since(now);
+        (!left.is_zero()).then_some((end, left))
+    }
+
     /// Appends the next records to `out`. Returns a long message to write after them, if any, and the total
-    /// number of messages taken.
-    pub(super) fn take(&mut self, now: BootInstant, out: &mut Vec<u8>) -> (Option<Bytes>, u64) {
+    /// number of messages taken. `position` returns the log position that covers all writes so far.
+    pub(super) fn take(
+        &mut self,
+        now: BootInstant,
+        position: impl Fn() -> Position,
+        out: &mut Vec<u8>,
+    ) -> (Option<Bytes>, u64) {
         if let Some(number) = self.unacknowledged.take() {
             Record::Ack(number).put(out);
         }
@@ -157,12 +176,19 @@ impl Queue {
             self.pinged = Some(now);
             Record::Ping.put(out);
         }
-        let mut count = 0;
-        while out.len() < WRITE_BYTES {
+        let (mut count, mut sent_position) = (0, None);
+        while out.len() < WRITE_BYTES && self.awaited_transaction(now).is_none() {
             let Some(message) = self.ready.pop_front() else {
                 self.ready.shrink_to(RETAINED_CAPACITY);
                 break;
             };
+            // The first position covers all queued messages, except those whose transaction has ended since.
+            if self.wants_positions && (count == 0 || message.transaction.is_some()) {
+                let position = position();
+                if sent_position.replace(position) != Some(position) {
+                    Record::After(position).put(out);
+                }
+            }
             self.size -= message.size();
             count += 1;
             if message.bytes.len() >= WRITE_BYTES {
@@ -176,6 +202,7 @@ impl Queue {
     /// Handles a record from the other node. Returns `false` if the record is unexpected.
     pub(super) fn handle_record(&mut self, record: Record<'_>) -> bool {
         match record {
+            REQUEST_POSITIONS if self.interests.channels.is_empty() => self.wants_positions = true,
             Record::Add(number, interest) => {
                 self.interests.add(interest);
                 self.unacknowledged = Some(number);
@@ -186,7 +213,11 @@ impl Queue {
                 (self.lease_end, self.wants_lease) = (pinged.after(LEASE), false);
                 self.match_held();
             }
-            Record::Hello { .. } | Record::Message { .. } | Record::Ping | Record::Ack(_) => return false,
+            Record::Hello { .. }
+            | Record::Message { .. }
+            | Record::Ping
+            | Record::Ack(_)
+            | Record::After(_) => return false,
         }
         true
     }
@@ -228,25 +259,33 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pubsub::OpenTransaction;
     use crate::pubsub::wire::{Records, hash};
+    use capstan_proto::ids::BatchNumber;
 
     fn at(ms: u64) -> BootInstant {
         BootInstant(ms * 1_000_000)
     }
 
     fn offer(queue: &mut Queue, channel: &str, ms: u64) -> Offered {
-        let (channel, hash) = (channel.as_bytes(), hash(channel.as_bytes()));
-        queue.offer((channel, hash), at(ms), || super::super::encode((channel, hash), b"x", at(ms)))
+        offer_within(queue, channel, ms, None)
     }
 
-    /// Returns the next output: messages as their channel names, and other records as text.
+    fn offer_within(queue: &mut Queue, channel: &str, ms: u64, within: Option<&OpenTransaction>) -> Offered {
+        let (channel, hash) = (channel.as_bytes(), hash(channel.as_bytes()));
+        queue.offer((channel, hash), at(ms), || super::super::encode((channel, hash), b"x", at(ms), within))
+    }
+
+    /// Returns the next output: messages as their channel names, and other records as text. The newest
+    /// batch has the number `ms`.
     fn written(queue: &mut Queue, ms: u64) -> Vec<String> {
         let (mut bytes, mut all) = (Vec::new(), Vec::new());
-        queue.take(at(ms), &mut bytes);
+        queue.take(at(ms), || Position { batch: BatchNumber(ms), ..Position::default() }, &mut bytes);
         let mut records = Records::beginning_with(bytes[..].into());
         while let Some(record) = records.pop().expect("records") {
             all.push(match record {
                 Record::Message { channel, .. } => channel.escape_ascii().to_string(),
+                Record::After(position) => format!("after {}", position.batch.0),
                 other => format!("{other:?}"),
             });
         }
@@ -271,6 +310,45 @@ mod tests {
         queue.handle_record(Record::Remove(Interest::Pattern(b"p*")));
         assert_eq!(offer(&mut queue, "p3", 30), Offered::Unwanted);
         assert!(queue.size == 0 && !queue.has_output());
+    }
+
+    /// Returns a queue for a node that has sent `greeting`, and subscribes to everything until time 1000.
+    fn connected(greeting: Option<Record<'_>>) -> Queue {
+        let mut queue = Queue { pinged: Some(at(0)), ..Queue::default() };
+        let records = greeting.into_iter().chain([Record::Add(1, Interest::Pattern(b"*")), Record::Pong]);
+        records.for_each(|record| assert!(queue.handle_record(record)));
+        assert_eq!(written(&mut queue, 0), ["Ack(1)"]);
+        queue
+    }
+
+    #[test]
+    fn messages_follow_a_position_and_wait_for_their_transaction_within_a_limit() {
+        let (mut queue, transaction) = (connected(Some(REQUEST_POSITIONS)), OpenTransaction::default());
+        offer(&mut queue, "before", 1);
+        offer_within(&mut queue, "within", 1, Some(&transaction));
+        offer(&mut queue, "behind", 1);
+        assert_eq!(written(&mut queue, 2), ["after 2", "before"]);
+        assert!(written(&mut queue, 3).is_empty());
+        drop(transaction);
+        assert_eq!(written(&mut queue, 4), ["after 4", "within", "behind"]);
+
+        let (endless, limit) = (OpenTransaction::default(), 5 + WAIT_MAX.as_millis() as u64);
+        offer_within(&mut queue, "endless", 5, Some(&endless));
+        assert!(written(&mut queue, limit - 1).is_empty());
+        assert_eq!(written(&mut queue, limit), [&format!("after {limit}"), "endless"]);
+    }
+
+    #[test]
+    fn node_that_has_not_asked_gets_no_position() {
+        let (mut queue, transaction) = (connected(None), OpenTransaction::default());
+        // The same record ends a subscription to a channel with that hash.
+        let Record::Remove(colliding) = REQUEST_POSITIONS else { panic!("older releases would refuse it") };
+        assert!(queue.handle_record(Record::Add(2, colliding)) && queue.handle_record(REQUEST_POSITIONS));
+        offer_within(&mut queue, "within", 1, Some(&transaction));
+        assert_eq!(written(&mut queue, 2), ["Ack(2)", "within"]);
+
+        let mut queue = connected(Some(REQUEST_POSITIONS));
+        assert!(queue.disconnect() && !queue.wants_positions, "the node may return with an older release");
     }
 
     #[test]

@@ -69,6 +69,9 @@ pub struct Session {
     /// Whether the current pipeline has subscribed to a pub/sub channel. Its replies are then delayed until
     /// the other nodes know of the subscription.
     pub has_subscribed: bool,
+    /// Set when a transaction or script publishes on a primary. `dispatch` clears it once their writes are in
+    /// the log.
+    pub publishing: Option<crate::pubsub::OpenTransaction>,
     /// Set while CLIENT MAINT_NOTIFICATIONS is on.
     pub notices: Option<Box<NoticeSubscription>>,
     /// The deferred reply of the last command. The connection runs no further command until it is ready.

@@ -9,7 +9,7 @@ pub(crate) use subscribe::reset;
 use crate::commands::framework::invoke::call::Within;
 use crate::commands::framework::invoke::pubsub;
 use crate::commands::{Args, Ctx, Outcome};
-use crate::pubsub::Kind;
+use crate::pubsub::{Kind, OpenTransaction};
 use crate::resp::Error;
 use crate::resp::glob::{self, Case};
 
@@ -38,7 +38,8 @@ pub(crate) fn pong(ctx: &mut Ctx<'_>, args: Args<'_>) {
 
 /// `PUBLISH channel message`. As in Redis Cluster, the reply counts the subscribers of this node only.
 fn publish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    ctx.out.count(ctx.core.pubsub.publish(args.at(1), args.at(2)));
+    let count = ctx.core.pubsub.publish(args.at(1), args.at(2), open_transaction(ctx));
+    ctx.out.count(count);
     Ok(())
 }
 
@@ -48,8 +49,15 @@ fn spublish(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         // The slot may have moved since the command was queued.
         pubsub::check(ctx.core, ctx.session, args.from(1).take(1))?;
     }
-    ctx.out.count(ctx.core.pubsub.publish_to_shard(args.at(1), args.at(2)));
+    let count = ctx.core.pubsub.publish_to_shard(args.at(1), args.at(2), open_transaction(ctx));
+    ctx.out.count(count);
     Ok(())
+}
+
+/// Returns the transaction or script that the current command is part of, if it runs on a primary.
+fn open_transaction<'s>(ctx: &'s mut Ctx<'_>) -> Option<&'s OpenTransaction> {
+    let may_write = ctx.within != Within::Connection && ctx.core.engine.log.primary_epoch().0 != 0;
+    may_write.then(|| &*ctx.session.publishing.get_or_insert_default())
 }
 
 /// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
