@@ -23,7 +23,7 @@ const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
     ("command|getkeysandflags", "arity", "-3", SHORTEST_LINE),
     ("command|getkeys", "arguments", "string;string multiple optional", SINCE_7_2),
     ("command|getkeysandflags", "arguments", "string;string multiple optional", SINCE_7_2),
-    ("client|kill", "arguments", KILL, "7.2 takes YES and NO for tokens"),
+    ("client|kill", "arguments", KILL, "7.2 takes YES and NO for tokens, and 7.4 takes MAXAGE"),
     ("geosearch", "arguments", GEOSEARCH, POLYGONS),
     ("geosearchstore", "arguments", GEOSEARCHSTORE, POLYGONS),
     ("hscan", "arguments", HSCAN, SINCE_8),
@@ -48,7 +48,7 @@ const KILL: &str = "oneof(string;oneof multiple(integer ID since 2.8.12 optional
                     oneof TYPE since 2.8.12 optional(pure-token NORMAL;pure-token MASTER since 3.2.0;\
                     pure-token SLAVE;pure-token REPLICA since 5.0.0;pure-token PUBSUB);\
                     string USER optional;string ADDR optional;string LADDR since 6.2.0 optional;\
-                    oneof SKIPME optional(pure-token YES;pure-token NO)))";
+                    oneof SKIPME optional(pure-token YES;pure-token NO);integer MAXAGE since 7.4.0 optional))";
 const MIGRATE: &str = "string;integer;oneof(key [0];pure-token \"\");integer;integer;\
                        pure-token COPY since 3.0.0 optional;pure-token REPLACE since 3.0.0 optional;\
                        oneof optional(string AUTH since 4.0.7 optional;block AUTH2 since 6.0.0 optional(string;string));\

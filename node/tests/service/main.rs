@@ -9,6 +9,7 @@ mod events;
 mod eviction;
 mod gated;
 mod held;
+mod kill;
 mod latency;
 mod metrics_port;
 mod monitor;

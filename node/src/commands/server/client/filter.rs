@@ -3,6 +3,8 @@
 use crate::clients::Client;
 use crate::commands::Args;
 use crate::resp::Error;
+use capstan_proto::env::BootInstant;
+use std::time::Duration;
 
 /// A client matches if it meets every criterion that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -13,6 +15,8 @@ pub(crate) struct Filter {
     user: Option<String>,
     kind: Option<ClientType>,
     skip_me: Option<bool>,
+    /// `MAXAGE`: younger connections do not match.
+    age_min: Duration,
 }
 
 /// The `TYPE` of a client.
@@ -86,6 +90,12 @@ impl Filter {
                     return Err(Error::err(format!("No such user '{}'", String::from_utf8_lossy(value))));
                 }
                 filter.user = text();
+            } else if args.is(at, "maxage") {
+                filter.age_min = match crate::numbers::text::parse_int(value) {
+                    Some(seconds @ 1..) => Duration::from_secs(seconds.unsigned_abs()),
+                    Some(_) => return Err(Error::err("maxage should be greater than 0")),
+                    None => return Err(Error::err("maxage is not an integer or out of range")),
+                };
             } else if args.is(at, "skipme") {
                 filter.skip_me = Some(match (args.is(at + 1, "yes"), args.is(at + 1, "no")) {
                     (true, _) => true,
@@ -102,8 +112,9 @@ impl Filter {
 
     /// Returns whether `client` matches. SKIPME is not applied here: see [`Self::spares_caller`].
     #[must_use]
-    pub(crate) fn matches(&self, client: &Client) -> bool {
-        self.kind.is_none_or(|wanted| wanted == ClientType::of(client))
+    pub(crate) fn matches(&self, client: &Client, now: BootInstant) -> bool {
+        now.since(client.since) >= self.age_min
+            && self.kind.is_none_or(|wanted| wanted == ClientType::of(client))
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.from.as_ref().is_none_or(|from| *from == client.shown_address())
             && self.to.as_ref().is_none_or(|to| *to == client.shown_local_address())

@@ -104,7 +104,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         flags: ADMIN,
         complexity: "O(n), n = connections",
-        summary: "Closes connections by address, id, type or user",
+        summary: "Closes connections by address, id, type, user or age",
         args: &[Arg::one_of(
             "filter",
             &[
@@ -120,12 +120,17 @@ static SUBCOMMANDS: &[Spec] = &[
                         Arg::one_of("skipme", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])
                             .with_token("SKIPME")
                             .optional(),
+                        Arg::integer("maxage").with_token("MAXAGE").since("7.4.0").optional(),
                     ],
                 )
                 .multiple(),
             ],
         )],
-        history: &[("2.8.12", "filters by number, type, user and address"), ("6.2.0", "LADDR")],
+        history: &[
+            ("2.8.12", "filters by number, type, user and address"),
+            ("6.2.0", "LADDR"),
+            ("7.4.0", "MAXAGE"),
+        ],
         run: Handler::Node(kill),
         ..BASE
     },
@@ -328,9 +333,9 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         refresh_own_client(ctx, &client, args);
     }
     let mut text = String::new();
-    let here = ctx.core.clients.list();
+    let (here, now) = (ctx.core.clients.list(), ctx.core.now());
     // Skip clients that were just killed, even if their connections are still closing.
-    for client in here.iter().filter(|client| !client.is_killed() && filter.matches(client)) {
+    for client in here.iter().filter(|client| !client.is_killed() && filter.matches(client, now)) {
         text.push_str(&client_line(ctx, client));
         text.push('\n');
     }
@@ -344,9 +349,9 @@ fn kill(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let filter =
         if old_form { Filter::from_address(args.at(2)) } else { Filter::read(args, &ctx.core.acl.table())? };
     let mut killed = 0;
-    let here = ctx.core.clients.list();
+    let (here, now) = (ctx.core.clients.list(), ctx.core.now());
     // Skip clients that were just killed, even if their connections are still closing.
-    for client in here.iter().filter(|client| !client.is_killed() && filter.matches(client)) {
+    for client in here.iter().filter(|client| !client.is_killed() && filter.matches(client, now)) {
         if Some(client.id) == me {
             if filter.spares_caller() {
                 continue;
