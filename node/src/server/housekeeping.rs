@@ -10,6 +10,7 @@ use crate::engine::awake::AwakeClock;
 use crate::engine::workers::LATE_AFTER;
 use crate::metrics::gauges::{TICK, Totals};
 use crate::store::reclaim::Reclaimer;
+use crate::view::serving::SILENCE_MAX;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,6 +22,7 @@ const SWEEP_TICKS: u32 = (sweep::SWEEP_INTERVAL.as_millis() / TICK.as_millis()) 
 const RECLAIM_TICKS: u32 = (Reclaimer::TICK.as_millis() / TICK.as_millis()) as u32;
 
 const _: () = assert!(2 * TICK.as_millis() < LATE_AFTER.as_millis());
+const _: () = assert!(2 * TICK.as_millis() < SILENCE_MAX.as_millis());
 
 /// How many bytes of the replication log are kept in memory while it has no reader, such as a replica.
 const UNREAD_LOG_BYTES: usize = 1 << 20;
@@ -37,6 +39,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
         ticks.tick().await;
         clock.tick(core.now());
         core.engine.workers.record_turn(clock.now());
+        core.engine.serving.record_awake(clock.now());
         let stats = &core.engine.stats;
         let totals = Totals {
             commands: stats.processed.load(Relaxed),

@@ -7,6 +7,7 @@
 //! These timeouts count time awake:
 //!
 //! * The silence of a replication, migration, pub/sub or backup link, and a migration without progress.
+//! * The wait of clients through a gap in the lease (`view/serving.rs`).
 //! * An idle client (`timeout`), and the soft limits of `client-output-buffer-limit`.
 //! * A client of PSYNC that does not read. One that sends nothing is timed in real time.
 //! * `disk-timeout` and `disk-failover-timeout`. A write gets one more timeout for each 32 MiB of its largest

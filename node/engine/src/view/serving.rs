@@ -5,15 +5,19 @@
 //!
 //! A *gap* is a time without a lease. Commands and finished replies wait through a gap that is shorter than
 //! the failure timeout. If the lease returns in the same epoch, no other node has served the shard meanwhile,
-//! so the replies are still true (docs/internals/leases.md).
+//! so the replies are still true (docs/internals/leases.md). The time in which this process was suspended
+//! does not count as waiting, because the node could not ask for a lease then.
 
 use super::lease::LeaseSource;
 use capstan_proto::env::{BootInstant, Clock};
 use capstan_proto::ids::ShardEpoch;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
+
+/// If this process shows no sign of life for longer than this, the excess counts as a suspension.
+pub const SILENCE_MAX: Duration = Duration::from_millis(250);
 
 /// One uninterrupted period in which this node holds a lease. If the lease expires and returns, a new tenure
 /// begins, even in the same epoch.
@@ -35,15 +39,35 @@ pub enum ReplyAction {
     Discard,
 }
 
+/// The start of a gap.
+#[derive(Debug, Clone, Copy, Default)]
+struct Gap {
+    begins: BootInstant,
+    /// How long this process has been suspended since `begins`.
+    suspended: Duration,
+}
+
+impl Gap {
+    const fn at(begins: BootInstant) -> Self {
+        Self { begins, suspended: Duration::ZERO }
+    }
+
+    fn wait_ends(self, wait_max: Duration) -> BootInstant {
+        self.begins.after(wait_max + self.suspended)
+    }
+}
+
 /// The part of [`Serving`] that is read only when a lease check has failed, and for monitoring.
 #[derive(Debug, Default)]
 struct Gaps {
     /// How long clients wait through a gap.
     wait_max: Duration,
-    /// When the current gap began, or the next one will unless the lease is renewed.
-    begins: BootInstant,
-    /// When the last gap began that has ended in the current epoch.
-    last_began: Option<BootInstant>,
+    /// The current gap, or the one that will begin unless the lease is renewed.
+    current: Gap,
+    /// The last gap that has ended in the current epoch.
+    last: Option<Gap>,
+    /// When this process was last seen running. `None` if no task calls [`Serving::record_awake`].
+    awake_at: Option<BootInstant>,
     /// When the newest tenure began.
     tenure_began: BootInstant,
     /// The number of the oldest tenure whose replies may still be sent.
@@ -54,7 +78,16 @@ struct Gaps {
 
 impl Gaps {
     fn wait_ends(&self) -> BootInstant {
-        self.begins.after(self.wait_max)
+        self.current.wait_ends(self.wait_max)
+    }
+
+    /// Records a sign of life, and extends the waits by any suspension before it.
+    fn observe(&mut self, now: BootInstant) {
+        let Some(before) = self.awake_at.filter(|before| *before < now) else { return };
+        self.awake_at = Some(now);
+        for gap in std::iter::once(&mut self.current).chain(&mut self.last) {
+            gap.suspended += now.since(before.after(SILENCE_MAX).max(gap.begins));
+        }
     }
 }
 
@@ -87,6 +120,19 @@ impl Serving {
         Self { lease_until, epoch, number, gaps, gap_changed }
     }
 
+    /// Records that this process is running. Once begun, the calls must be less than [`SILENCE_MAX`] apart.
+    pub fn record_awake(&self, now: BootInstant) {
+        self.gaps_at(now).awake_at.get_or_insert(now);
+    }
+
+    /// Locks the gaps and brings them up to `now`. After a suspension, a command may run before the task that
+    /// calls [`Self::record_awake`].
+    fn gaps_at(&self, now: BootInstant) -> MutexGuard<'_, Gaps> {
+        let mut gaps = self.gaps.lock();
+        gaps.observe(now);
+        gaps
+    }
+
     /// Sets the end of the lease.
     pub fn set_until(&self, until: BootInstant) {
         self.lease_until.store(until.0, Ordering::Release);
@@ -100,7 +146,7 @@ impl Serving {
     /// Sets the lease. A new [`Tenure`] begins if the epoch has changed, or if an expired lease becomes valid
     /// again. Calls must not be concurrent.
     pub fn set_lease(&self, epoch: ShardEpoch, until: BootInstant, now: BootInstant) {
-        let mut gaps = self.gaps.lock();
+        let mut gaps = self.gaps_at(now);
         let (is_new_epoch, was_valid) = (self.newest().epoch != epoch, self.covers(now));
         if is_new_epoch || (until > now && !was_valid) {
             // End the old lease first, so that no reader sees a valid lease together with a mix of the old
@@ -109,7 +155,7 @@ impl Serving {
             self.set_epoch(epoch);
             let number = self.number.fetch_add(1, Ordering::AcqRel) + 1;
             gaps.tenure_began = now;
-            gaps.last_began = (!is_new_epoch).then_some(gaps.begins);
+            gaps.last = (!is_new_epoch).then_some(gaps.current);
             if is_new_epoch || now >= gaps.wait_ends() {
                 gaps.oldest_tenure = number;
             }
@@ -117,7 +163,7 @@ impl Serving {
             self.gap_changed.notify_waiters();
         }
         if until > now || was_valid || is_new_epoch {
-            gaps.begins = until.max(now);
+            gaps.current = Gap::at(until.max(now));
         }
         self.set_until(until);
     }
@@ -180,7 +226,7 @@ impl Serving {
     #[cold]
     #[must_use]
     pub fn reply_action(&self, tenure: Tenure, now: BootInstant) -> ReplyAction {
-        let gaps = self.gaps.lock();
+        let gaps = self.gaps_at(now);
         if tenure.epoch != self.newest().epoch || tenure.number < gaps.oldest_tenure {
             ReplyAction::Discard
         } else if self.covers(now) {
@@ -197,13 +243,21 @@ impl Serving {
     /// meanwhile.
     #[must_use]
     pub fn is_worth_waiting(&self, now: BootInstant) -> bool {
-        now < self.gaps.lock().wait_ends()
+        now < self.gaps_at(now).wait_ends()
+    }
+
+    /// Returns whether the lease is valid, or the gap is shorter than the failure timeout in real time. Only
+    /// then may this node tell clients that it is the primary: it may have been replaced while suspended.
+    #[must_use]
+    pub fn is_held_or_recent(&self, now: BootInstant) -> bool {
+        let gaps = self.gaps.lock();
+        self.covers(now) || now < gaps.current.begins.after(gaps.wait_max)
     }
 
     /// Returns how much longer clients wait for the lease. `None` if the lease is valid, or they do not wait.
     #[must_use]
     pub fn remaining_wait(&self, now: BootInstant) -> Option<Duration> {
-        let gaps = self.gaps.lock();
+        let gaps = self.gaps_at(now);
         (!self.covers(now) && now < gaps.wait_ends()).then(|| gaps.wait_ends().since(now))
     }
 
@@ -211,9 +265,8 @@ impl Serving {
     /// something that lapses in a gap and may return later than the lease.
     #[must_use]
     pub fn remaining_wait_of_newest_gap(&self, now: BootInstant) -> Option<Duration> {
-        let gaps = self.gaps.lock();
-        let began = if self.covers(now) { gaps.last_began? } else { gaps.begins };
-        let ends = began.after(gaps.wait_max);
+        let gaps = self.gaps_at(now);
+        let ends = if self.covers(now) { gaps.last? } else { gaps.current }.wait_ends(gaps.wait_max);
         (now < ends).then(|| ends.since(now))
     }
 
@@ -346,6 +399,26 @@ mod tests {
         serving.set_lease(ShardEpoch(1), BootInstant(100), BootInstant(30));
         assert_eq!([30, 60, 100].map(remaining), [Some(30), None, Some(50)]);
         assert_eq!(serving.tenure_count(), tenure.number + 1);
+    }
+
+    #[test]
+    fn suspension_does_not_count_as_waiting_but_ends_the_claim_to_be_the_primary() {
+        let (serving, ms) = (Serving::without_lease(), |ms: u64| BootInstant(ms * 1_000_000));
+        let remaining = |at| serving.remaining_wait(ms(at)).map(|left| left.as_millis());
+        serving.set_wait_max(Duration::from_secs(1));
+        serving.record_awake(ms(0));
+        serving.set_lease(ShardEpoch(1), ms(500), ms(0));
+        let tenure = serving.tenure(ms(0));
+        assert_eq!([7000, 7200].map(remaining), [Some(1000), Some(800)]);
+        assert!(serving.is_worth_waiting(ms(7200)) && !serving.is_held_or_recent(ms(7200)));
+        // A second suspension begins `SILENCE_MAX` after the last sign of life.
+        assert_eq!(remaining(20_000), Some(550));
+        serving.set_lease(ShardEpoch(1), ms(20_200), ms(20_100));
+        assert_eq!(serving.reply_action(tenure, ms(20_100)), ReplyAction::Send);
+        assert_eq!(serving.remaining_wait_of_newest_gap(ms(20_100)), Some(Duration::from_millis(450)));
+
+        (201..=212).for_each(|tick| serving.record_awake(ms(100 * tick)));
+        assert_eq!([21_200, 60_000].map(remaining), [None, None], "a wait that has ended stays ended");
     }
 
     #[test]

@@ -86,9 +86,7 @@ impl Group {
         let (view, now) = (core.engine.view_snapshot(), core.now());
         let (serving, contact) = (&core.engine.serving, &core.control.contact);
         // A replaced primary's clients wait too, while its view still names it. Its lease then has no epoch.
-        let has_lease_or_waits = |epoch| {
-            (serving.covers(now) || serving.is_worth_waiting(now)) && serving.tenure(now).epoch == epoch
-        };
+        let has_lease_or_waits = |epoch| serving.is_held_or_recent(now) && serving.tenure(now).epoch == epoch;
         let is_certain = match view.shard().filter(|shard| view.leads(shard)) {
             Some(shard) if has_lease_or_waits(shard.epoch) => true,
             // A newly promoted primary has had no lease yet.
