@@ -46,8 +46,8 @@ pub(crate) fn publish_view(core: &Control, view: View) {
     let was_primary = core.engine.role() == Role::Primary;
     core.engine.publish_view(view);
     if was_primary && core.engine.role() != Role::Primary {
-        // ROLE has said `master` until now, also after a restart or outside a shard. A client that has seen
-        // that must be gone before reads are served as a replica.
+        // ROLE may have said `master` until now. A client that has seen that must be gone before reads are
+        // served as a replica.
         departure::close_connections(&core.engine, &core.clients, "this node is now a replica");
     }
     core.engine.enforce_view();

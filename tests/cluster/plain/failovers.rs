@@ -47,16 +47,16 @@ fn all_databases_survive_a_full_sync_a_handover_a_crash_and_a_restart() {
 }
 
 #[test]
-fn node_that_called_itself_a_primary_closes_its_connections_when_it_becomes_a_replica() {
+fn spare_node_closes_its_connections_when_it_becomes_a_replica() {
     let mut group = PlainGroup::start(1, &[]);
     let added = group.add_node();
     until("the node registers", || group.attempt("nodes").1.contains(&local(added).to_string()));
     let mut talk = Talk::to(added);
-    assert!(talk.ask("ROLE").contains("master"));
+    assert_eq!(talk.ask("PING"), "+PONG");
     until("it joins", || group.attempt(&format!("add-node {} --shard 1", local(added))).0 == 0);
     group.await_health();
     let reply = talk.0.ask(&["GET", "a"]);
-    assert!(reply.is_err(), "a replica has served a client that took it for the primary: {reply:?}");
+    assert!(reply.is_err(), "a replica has served a client that may take it for the primary: {reply:?}");
 }
 
 /// Adds 1 to forty counters in many lanes, which it does not declare.

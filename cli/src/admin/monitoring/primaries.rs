@@ -157,6 +157,8 @@ async fn primaries_known_to(credentials: &NodeCredentials, seed: &str) -> Result
         Err(why) if why.is_from_plain_node() => {
             let info = credentials.ask(&port, &[b"INFO", b"replication"], ANSWER_TIMEOUT).await?;
             let primary = info_field(&info, "master_host").zip(info_field(&info, "master_port"));
+            // A node that knows no primary reports port 0.
+            let primary = primary.filter(|(_, port)| *port != "0");
             Ok(vec![primary.map_or_else(|| seed.to_owned(), |(host, port)| joined(host, port))])
         }
         nodes => Ok(primaries_in(&nodes?)),

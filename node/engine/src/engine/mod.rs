@@ -197,6 +197,27 @@ impl Engine {
         }
     }
 
+    /// Returns the role that INFO, ROLE and HELLO report. Proxies send writes to any node of a plain group
+    /// that says `master`, so there a node that cannot take them calls itself a replica.
+    #[must_use]
+    pub fn reported_role(&self) -> Role {
+        if !self.is_in_plain_group() {
+            return self.role();
+        }
+        let view = self.view();
+        if view.shard().is_some_and(|shard| view.leads(shard)) && self.serving.is_held_or_recent(self.now()) {
+            return Role::Primary;
+        }
+        let topology = view.topology();
+        match topology.shards.values().next().and_then(|shard| topology.nodes.get(&shard.primary)) {
+            Some(primary) => {
+                Role::Replica { host: primary.addresses.ip.clone(), port: primary.addresses.port }
+            }
+            // Sentinel shows an unknown primary like this.
+            None => Role::Replica { host: "?".into(), port: 0 },
+        }
+    }
+
     /// Returns whether this node belongs to a plain group.
     #[inline]
     #[must_use]

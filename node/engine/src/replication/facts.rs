@@ -25,7 +25,10 @@ pub struct FollowerFacts {
 /// A snapshot of this node's replication state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicationFacts {
+    /// The role that clients are told (`Engine::reported_role`).
     pub role: Role,
+    /// This node is a replica in the cluster state.
+    pub is_replica: bool,
     /// The replication id, which is the same for all nodes of a shard.
     pub id: String,
     /// The newest batch of this node's own log.
@@ -68,10 +71,10 @@ impl ReplicationFacts {
         let now = core.engine.now();
         let view = core.engine.view();
         let (link, repl) = (core.link(), core);
-        let role = core.engine.role();
+        let role = core.engine.reported_role();
         let (first, bytes) = core.engine.log.backlog();
         let in_sync = core.engine.log.in_sync();
-        let is_replica = matches!(role, Role::Replica { .. });
+        let is_replica = matches!(core.engine.role(), Role::Replica { .. });
         Self {
             id: match view.shard() {
                 Some(shard) if core.engine.mode == crate::config::Mode::Cluster => shard.id.to_string(),
@@ -88,7 +91,7 @@ impl ReplicationFacts {
             backlog: (first, bytes as u64),
             backlog_size: core.engine.config.size(Key::ReplBacklogSize),
             followers: followers(core),
-            link_up: link.up && link.copying.is_none() && view.is_synced_replica(),
+            link_up: is_replica && link.up && link.copying.is_none() && view.is_synced_replica(),
             copying: link.copying,
             since_last_io: link.last_io.map(|at| now.since(at)),
             down: link.down_since.filter(|_| is_replica && !link.up).map(|at| now.since(at)),
@@ -100,6 +103,7 @@ impl ReplicationFacts {
                 repl.partial_syncs_refused.load(Relaxed),
             ),
             role,
+            is_replica,
         }
     }
 

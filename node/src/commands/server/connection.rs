@@ -245,7 +245,7 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
         (false, false) => b"cluster",
     });
     ctx.out.bulk(b"role");
-    ctx.out.bulk(ctx.core.engine.role().text().as_bytes());
+    ctx.out.bulk(ctx.core.engine.reported_role().text().as_bytes());
     ctx.out.bulk(b"modules");
     ctx.out.array(0);
     if !zone.is_empty() {

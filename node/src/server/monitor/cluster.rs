@@ -6,7 +6,6 @@ use crate::replication::facts::{FollowerFacts, ReplicationFacts};
 use crate::view::moves::{MoveState, Side};
 use crate::view::render::info::{self, Lease};
 use crate::view::render::lease::LeaseFacts;
-use crate::view::role::Role;
 use capstan_io::metrics::Page;
 use std::time::Duration;
 
@@ -120,7 +119,7 @@ pub(super) fn replicas(page: &mut Page, facts: &ReplicationFacts, lag: impl Fn(u
 
 /// Adds the metrics of a replica's link to its primary.
 pub(super) fn link(page: &mut Page, facts: &ReplicationFacts) {
-    if matches!(facts.role, Role::Replica { .. }) {
+    if facts.is_replica {
         let help = "1 if this replica follows its primary with a complete copy";
         page.gauge("capstan_replication_link_up", help, facts.link_up);
         page.gauge(
