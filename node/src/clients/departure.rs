@@ -3,8 +3,9 @@
 //! Clients that use Sentinel or a proxy look for the primary only when they connect. Without the close, idle,
 //! blocked and subscribed clients would stay with the former primary for ever.
 
-use super::{Client, Clients};
+use super::{Client, Clients, blocking};
 use crate::engine::Engine;
+use crate::resp::Error;
 use std::time::Duration;
 
 /// For how long after a demotion new clients may still take this node for the primary.
@@ -28,6 +29,12 @@ pub(crate) fn close_connections(engine: &Engine, clients: &Clients, reason: &str
         tracing::info!(connections = leaving.len(), "{reason}: closing the clients' connections");
     }
     leaving.iter().for_each(|client| client.finish());
+}
+
+/// Returns whether a blocked client whose wait has ended with `error` is disconnected without a reply. Client
+/// libraries reconnect after a close, but pass UNBLOCKED on to the application.
+pub(crate) fn replaces_with_close(engine: &Engine, error: &Error) -> bool {
+    engine.is_in_plain_group() && *error == blocking::role_changed()
 }
 
 /// Returns whether `client` connected so soon after a demotion that it may have looked the primary up before

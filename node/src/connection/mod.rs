@@ -13,7 +13,7 @@ mod replication;
 mod socket;
 
 use crate::clients::deferred_reply::{DeferredReply, OnDisconnect};
-use crate::clients::{Activity, ClientGuard};
+use crate::clients::{Activity, ClientGuard, departure};
 use crate::commands::framework::session::Session;
 use crate::config::Key;
 use crate::core::NodeCore;
@@ -400,6 +400,10 @@ impl Connection {
             }
         };
         self.client_guard.client().note_blocked(false);
+        if answer.reply.as_ref().is_err_and(|error| departure::replaces_with_close(&self.core.engine, error))
+        {
+            return Err(End::Closed);
+        }
         let conditions = answer.conditions_on(&self.core.engine, was_strict);
         let mut out = Reply::over(output::borrow(), self.session.resp);
         match answer.reply {

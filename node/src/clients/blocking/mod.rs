@@ -233,7 +233,8 @@ fn redirect(core: &Engine, slot: Slot, own_ip: &LocalEndpoint<'_>) -> Option<Err
         return None;
     }
     if core.is_in_plain_group() {
-        return Some(role_changed());
+        // A replica serves XREAD. The clients that blocked before a demotion are disconnected (`departure.rs`).
+        return (access != Access::Replica).then(role_changed);
     }
     let view = core.view();
     let refusal =
