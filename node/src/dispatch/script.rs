@@ -3,7 +3,7 @@
 
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::framework::invoke::call::Call;
-use crate::commands::framework::invoke::locks::{LaneSet, Now, Refused, WaitReason};
+use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::session::Session;
 use crate::commands::server::script::{self, long, reach};
 use crate::commands::{Ctx, Flags, Spec};
@@ -48,6 +48,9 @@ pub(super) fn before<'c>(
     if spec.name.starts_with("eval") {
         script::check_debugger(&session.scripts)?;
     }
+    if call.keys.is_empty() {
+        check_lease_without_keys(core, session)?;
+    }
     if wait_policy == WaitPolicy::Worker && core.running_scripts.count() >= LONG_SCRIPTS_MAX {
         return Err(WaitReason::Long.into());
     }
@@ -77,6 +80,22 @@ pub(super) fn before<'c>(
     let lanes = || LaneSet::of(core, call.keys);
     let may_read = session.readonly && flags.is_none_or(|flags| flags.contains(lua::Flags::NO_WRITES));
     Ok((gate_in_cluster(core, reach, lanes, wait_policy)?, if may_read { &ON_REPLICA } else { spec }))
+}
+
+/// Treats a script that declares no keys like any other command on a primary without a lease. Once it runs,
+/// it can no longer be retried. A transaction with keys is checked when they are locked.
+fn check_lease_without_keys(core: &NodeCore, session: &Session) -> Result<(), Refused> {
+    let engine = &core.engine;
+    if engine.serving.covers(engine.serving.now(&*engine.env.clock)) {
+        return Ok(());
+    }
+    let view = engine.view();
+    let is_primary = view.shard().is_some_and(|shard| shard.primary == view.me());
+    let is_aborted = session.multi.as_ref().is_some_and(|multi| multi.aborted);
+    if is_primary && !is_aborted && super::queue::first_checked_slot(session).is_none() {
+        return Err(locks::without_lease(core, Now::read(core), None));
+    }
+    Ok(())
 }
 
 /// Locks the script gate if `reach` says that the script may use several slots. `next_lanes` returns the

@@ -9,3 +9,4 @@ mod import;
 mod messages;
 mod model;
 mod sentinel;
+mod unserving;

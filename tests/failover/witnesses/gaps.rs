@@ -4,7 +4,7 @@ use super::{LOGIN, start, wait_for_source};
 use crate::cluster::{ClusterAdmin, now, pass_time, pause, signal};
 use crate::pauses::key_of;
 use crate::talk::Talk;
-use crate::wired::Links;
+use crate::wired::{Links, METAS};
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use rustix::process::Signal;
 
@@ -68,4 +68,25 @@ fn commands_of_clients_that_connect_and_leave_during_a_stall_never_run() {
     cluster.wait("the others are gone", || checker.ask("INFO clients").contains("connected_clients:1 "));
     cluster.wait("the primary serves", || checker.ask(&format!("EXISTS {key}")).starts_with(':'));
     assert_eq!(checker.ask(&format!("EXISTS {key}")), ":0");
+}
+
+#[test]
+fn commands_wait_for_the_lease_after_all_servers_were_suspended() {
+    let (cluster, shards) = start(&[0], Links::Direct);
+    let (port, primary) = (shards[0].primary, cluster.worker(shards[0].primary));
+    let [mut writer, mut scripter, mut checker] = [port; 3].map(Talk::to);
+    [&mut writer, &mut scripter].into_iter().for_each(|talk| assert_eq!(talk.ask("PING"), "+PONG"));
+    let metas = Vec::from_iter((1..=METAS).map(|id| cluster.meta_pid(id)));
+    metas.iter().copied().chain([primary]).for_each(pause);
+    pass_time(now(), LEASE_TTL_FLOOR_MS + super::FAILURE_TIMEOUT_MS);
+    writer.say("INCR a");
+    scripter.say("EVAL return(redis.call('INCR','b')) 0");
+
+    signal(primary, Signal::CONT);
+    cluster.wait("the node has seen both commands", || {
+        let clients = checker.ask("CLIENT LIST");
+        clients.contains("cmd=incr") && clients.contains("cmd=eval")
+    });
+    metas.into_iter().for_each(|meta| signal(meta, Signal::CONT));
+    assert_eq!([writer.hear(), scripter.hear()], [":1", ":1"]);
 }

@@ -31,3 +31,23 @@ fn a_command_fails_when_the_gap_has_lasted_too_long() {
     bench.clock.0.store(1500, Ordering::Relaxed);
     assert_eq!(bench.run().0, "-CLUSTERDOWN The cluster is down\r\n");
 }
+
+#[test]
+fn script_without_keys_waits_through_a_gap_and_fails_after_a_long_one() {
+    const SCRIPT: &str = "EVAL \"return redis.call('INCR', 'a')\" 0\n";
+    for (commands, queued, done) in [
+        (SCRIPT.to_owned(), "", ":1\r\n"),
+        (format!("MULTI\n{SCRIPT}EXEC\n"), "+OK\r\n+QUEUED\r\n", "*1\r\n:1\r\n"),
+    ] {
+        let [mut renewed, mut lost] = [in_gap(), in_gap()];
+        for bench in [&mut renewed, &mut lost] {
+            bench.arrive(commands.as_bytes());
+            let (replies, step, _) = bench.run();
+            assert!(replies == queued && matches!(step, NextStep::Paused), "{replies} {step:?}");
+        }
+        renewed.core.engine.serving.set_lease(ShardEpoch(1), BootInstant(2000), BootInstant(1000));
+        assert_eq!(renewed.run().0, done);
+        lost.clock.0.store(1500, Ordering::Relaxed);
+        assert_eq!(lost.run().0, "-CLUSTERDOWN The cluster is down\r\n");
+    }
+}

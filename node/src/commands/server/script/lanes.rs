@@ -20,6 +20,7 @@
 
 use super::long;
 use super::run::Run;
+use crate::clients::peer::PeerState;
 use crate::clients::scripts::{GATE, GateGuard};
 use crate::commands::framework::invoke::locks::{self, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open_slot;
@@ -257,7 +258,7 @@ impl<'c> Run<'_, 'c> {
         }
         let now = Now { wall: ctx.now, boot: ctx.core.now() };
         open_slot::may_run(ctx.core, ctx.session, Some(spec), ctx.data.locked(), undeclared(), now)
-            .map_err(script_error)
+            .map_err(|refused| script_error(ctx.core, refused))
     }
 
     /// Locks the lane of `key` and checks its slot. On success, the lane stays locked until the script ends.
@@ -279,7 +280,7 @@ impl<'c> Run<'_, 'c> {
             locks::has_no_moving_keys(lane, now)
         };
         if let Some(lane) = self.ctx.data.locked().lane(number) {
-            return check(self.ctx, lane).map_err(script_error);
+            return check(self.ctx, lane).map_err(|refused| script_error(core, refused));
         }
         loop {
             let lane = self.lock(number)?;
@@ -289,25 +290,39 @@ impl<'c> Run<'_, 'c> {
                     return Ok(());
                 }
                 Err(Refused::Wait(stop)) => stop,
-                Err(refused) => return Err(script_error(refused)),
+                Err(refused) => return Err(script_error(core, refused)),
             };
             drop(lane);
-            // A pause and a MIGRATE each have their own deadline, after which the check passes or gives an
-            // error, so this loop ends.
+            // A pause, a gap and a MIGRATE each have their own deadline, after which the check passes or gives
+            // an error, so this loop ends.
             self.prepare_wait()?;
+            let is_first_slot = self.ctx.data.locked().all().next().is_none();
             let has_waited = match &stop {
                 WaitReason::Paused => long::block_on(core.engine.pauses.changed(&*core.engine.env.clock)),
-                // The script holds lanes, so it would delay the role change that may end the gap.
-                WaitReason::Lease => false,
+                // A script that holds lanes would delay the role change that may end the gap.
+                WaitReason::Lease => {
+                    is_first_slot
+                        && long::block_on(core.engine.serving.until_gap_ends(&*core.engine.env.clock))
+                }
                 WaitReason::Moving(transfer) => long::block_on(transfer.wait(&*core.engine.env.clock)),
                 // The lane had not yet applied a change of this node's access. Locking it again applies the
                 // change, so there is nothing to wait for.
                 WaitReason::Busy(_) | WaitReason::Long => true,
             };
-            if !has_waited {
-                return Err(script_error(stop.into()));
+            let is_abandoned = is_first_slot
+                && matches!(stop, WaitReason::Paused | WaitReason::Lease)
+                && self.has_client_left();
+            if !has_waited || is_abandoned {
+                return Err(script_error(core, stop.into()));
             }
         }
+    }
+
+    /// Returns whether the script's connection has been closed. Its client may have sent newer commands on
+    /// another one (`connection/paused.rs`).
+    fn has_client_left(&self) -> bool {
+        let client = self.ctx.session.client.as_ref();
+        client.is_some_and(|client| client.is_killed() || client.peer_state() == PeerState::Closed)
     }
 
     #[cold]
@@ -327,7 +342,7 @@ impl<'c> Run<'_, 'c> {
         }
         if spec.flags.contains(Flags::WRITE) {
             locks::may_write_node_wide(core, self.ctx.data.locked(), Now::read(core))
-                .map_err(script_error)?;
+                .map_err(|refused| script_error(core, refused))?;
         }
         let is_leased = core.engine.serving.covers(core.now());
         self.ctx.session.scripts.under_lease |= is_leased;
@@ -412,8 +427,11 @@ fn not_local() -> Error {
 /// Converts a refusal into the error that a script sees. The error is never a redirection, because the script
 /// may have written and must not be retried on another node.
 #[cold]
-fn script_error(refused: Refused) -> Error {
+fn script_error(core: &NodeCore, refused: Refused) -> Error {
     match refused {
+        // A plain group has no redirections, so the script gets what other commands get.
+        Refused::Error(error) if core.engine.is_in_plain_group() => error,
+        Refused::Wait(WaitReason::Lease) if core.engine.is_in_plain_group() => Error::ClusterDown,
         Refused::Error(Error::Moved { .. } | Error::Ask { .. }) => not_local(),
         Refused::Error(Error::ClusterDown | Error::ClusterDownReadsOnly)
         | Refused::Wait(WaitReason::Lease) => {

@@ -9,6 +9,7 @@ use super::long::Progress;
 use crate::clients::scripts::Kind;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Within};
+use crate::commands::framework::invoke::plain;
 use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::framework::{acl_check, work};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
@@ -232,7 +233,13 @@ impl Host for Run<'_, '_> {
         self.key_buffers = key_buffers;
         match outcome {
             Ok(()) => self.progress.commands += 1,
-            Err(error) => call::refuse(core, self.ctx.session, reply, row.filter(is_counted), &error),
+            Err(mut error) => {
+                // READONLY invites a retry, which must not repeat a write.
+                if core.engine.is_in_plain_group() && !self.progress.has_written() {
+                    error = plain::refuse_as_plain_redis(&core.clients, self.ctx.session, error);
+                }
+                call::refuse(core, self.ctx.session, reply, row.filter(is_counted), &error);
+            }
         }
         self.has_failed = reply.bytes().first() == Some(&b'-');
     }
