@@ -23,6 +23,7 @@ use super::log::LockedEffects;
 use super::moving::Moving;
 use super::raw::Entry;
 use super::reclaim::Reclaimer;
+use super::snapshot::Captures;
 use super::usage::{Stamper, Usage};
 use super::waiting::Waiting;
 use super::watch::Watchers;
@@ -175,6 +176,7 @@ pub struct Lane {
     /// The keys that MIGRATE is sending to another server.
     pub moving: Moving,
     pub(super) log: LockedEffects,
+    pub(super) captures: Captures,
     pub(super) reclaimer: Arc<Reclaimer>,
     pub(super) memory: LaneMemory,
     pub(super) stamper: Stamper,
@@ -218,6 +220,7 @@ impl Lane {
             waiting: Waiting::default(),
             moving: Moving::default(),
             log: LockedEffects::default(),
+            captures: Captures::default(),
             reclaimer,
             memory: LaneMemory::new(sum),
         }
@@ -404,8 +407,8 @@ impl Lane {
         self.log.record(&Effect { slot, db: 0, key: b"", change });
     }
 
-    /// Swaps entries with `other`, to install a completed full sync. All watched keys are invalidated. Only
-    /// the contents of each `SlotTable` are swapped, so it keeps its [`Access`] and its address.
+    /// Takes the entries of `other` in place of its own, to install a completed full sync. All watched keys are
+    /// invalidated. Only the contents of each `SlotTable` change, so it keeps its [`Access`] and its address.
     pub(super) fn exchange(&mut self, other: &mut Self) {
         self.watchers.touch_where(|_, _| true);
         self.invalidate_all();
@@ -428,6 +431,10 @@ impl Lane {
         other.enter_accounts();
         std::mem::swap(&mut self.databases, &mut other.databases);
         std::mem::swap(&mut self.deadlines, &mut other.deadlines);
+        // Running snapshots follow the old tables, and get them when `other` is emptied.
+        std::mem::swap(&mut self.captures, &mut other.captures);
+        other.apply_node_wide(NodeWide::FlushAll);
+        std::mem::swap(&mut self.captures, &mut other.captures);
         let slots: Vec<Slot> = self.slots().map(|(slot, _)| slot).collect();
         slots.into_iter().for_each(|slot| self.schedule_slot(slot));
         self.node_wide_changes = self.node_wide_changes.wrapping_add(1);

@@ -40,6 +40,7 @@ pub mod replay;
 pub mod shadow;
 pub mod slot_set;
 pub mod slot_stream;
+pub mod snapshot;
 pub mod tracked;
 pub mod usage;
 pub mod waiting;

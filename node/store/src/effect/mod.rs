@@ -4,7 +4,7 @@
 //! [`apply`] applies an effect to the data, for a primary's commands, a replica's stream, recovery and
 //! import. It uses no clock and no randomness, so the same effects produce the same data everywhere.
 
-use super::lane::{Access, DatabaseCount, Lane, SlotTable};
+use super::lane::{Access, DatabaseCount, Lane};
 use super::object::{
     Array, EncodedCollection, Hash, Kind, List, Preallocation, Set, Stream, Zset, array, hash, list, set,
     stream, zset,
@@ -310,13 +310,17 @@ fn flush_all(lane: &mut Lane) {
     lane.leave_accounts();
     let mut gone = Vec::new();
     let mut bytes = 0;
-    for slot in &mut lane.slots {
-        if slot.entries.num_buckets() > 0 {
-            bytes += slot.bytes + slot.entries.allocation_size();
-            gone.push(std::mem::take(&mut slot.entries));
+    for index in 0..lane.slots.len() {
+        let slot = &mut lane.slots[index];
+        slot.expiring = 0;
+        let size = std::mem::take(&mut slot.bytes) + slot.entries.allocation_size();
+        let entries = std::mem::take(&mut slot.entries);
+        if entries.num_buckets() > 0
+            && let Some(entries) = lane.hand_over_table(index, entries, size)
+        {
+            bytes += size;
+            gone.push(entries);
         }
-        let SlotTable { bytes, expiring, .. } = slot;
-        (*bytes, *expiring) = (0, 0);
     }
     lane.clear_deadlines();
     lane.databases.iter_mut().for_each(|database| *database = Default::default());
@@ -352,7 +356,9 @@ pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     }
     lane.publish_counts();
     lane.account(slot, -(gone as i64));
-    if entries.num_buckets() > 0 {
+    if entries.num_buckets() > 0
+        && let Some(entries) = lane.hand_over_table(lane.index_of(slot), entries, gone)
+    {
         lane.reclaimer.free(Garbage::Tables { tables: vec![entries], bytes: gone });
     }
 }
@@ -364,18 +370,24 @@ fn flush_db(lane: &mut Lane, db: u8) {
     if !others {
         return flush_all(lane);
     }
+    if lane.databases.get(usize::from(db)).is_none_or(|count| count.keys == 0) {
+        return;
+    }
     lane.watchers.touch_where(|there, key| there == db && key_exists(lane, db, key));
     lane.leave_accounts();
     let (mut gone, hasher) = (Vec::new(), lane.hasher.clone());
     let slots: Vec<Slot> = lane.slots().map(|(slot, _)| slot).collect();
     for slot in slots {
         let table = &mut lane.slot_mut(slot).entries;
-        for entry in table.extract_if(|entry| hasher.hash(entry.key()), |entry| entry.db() == db) {
+        for (bucket, entry) in table.extract_if(|entry| hasher.hash(entry.key()), |entry| entry.db() == db) {
             lane.slot_mut(slot).bytes -= entry.allocated();
             if entry.expires().is_some() {
                 lane.recount_expiry(slot, db, entry.expires(), None);
             }
-            gone.push(entry);
+            match lane.captures.claim(lane.index_of(slot), bucket) {
+                Some(claim) => lane.captures.fulfil(claim, entry),
+                None => gone.push(entry),
+            }
         }
     }
     if let Some(database) = lane.databases.get_mut(usize::from(db)) {
@@ -406,6 +418,7 @@ fn swap_db(lane: &mut Lane, a: u8, b: u8) {
     // rename, so make it restart its slot.
     lane.slots.iter_mut().for_each(|slot| slot.renames = slot.renames.wrapping_add(1));
     lane.databases.swap(usize::from(a), usize::from(b));
+    lane.captures.note_swapped(a, b);
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Finds, inserts, moves and removes entries in a lane, and updates every counter that depends on them.
 //!
-//! A replaced entry keeps its bucket, so that an iteration in progress does not miss the key.
+//! A replaced entry keeps its bucket, so that an iteration in progress does not miss the key. Every change
+//! first gives the old value to the running snapshots (`snapshot/capture.rs`).
 
 use crate::field_expiry;
 use crate::lane::Lane;
 use crate::object::{Collection, Hash, Kind, Object, Value, list::ChangeCounters};
 use crate::raw::Entry;
 use crate::reclaim::Garbage;
+use crate::snapshot::Claim;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 
@@ -66,9 +68,10 @@ pub(crate) fn find(lane: &Lane, location: KeyLocation<'_>) -> Option<usize> {
         .find_bucket_index(location.hash, |entry| entry.is(location.db, location.key))
 }
 
-/// Returns the entry in bucket `at`.
+/// Returns the entry in bucket `at`, for a change in place.
 #[inline]
 pub(crate) fn entry_mut(lane: &mut Lane, slot: Slot, at: usize) -> Option<&mut Entry> {
+    lane.preserve(slot, at);
     lane.slot_mut(slot).entries.get_bucket_mut(at)
 }
 
@@ -89,9 +92,10 @@ pub(crate) fn set_at(
     value: &[u8],
     expires: Option<UnixMs>,
 ) {
+    let is_owed = lane.is_captured() && found.is_some_and(|at| lane.owes(location.slot, at));
     if let Some(entry) = found.and_then(|at| lane.use_entry(location.slot, at, touches)) {
         let old = Footprint::of(entry);
-        if old.bytes >= Garbage::BACKGROUND_BYTES_MIN || entry.kind() == Kind::Stream {
+        if old.bytes >= Garbage::BACKGROUND_BYTES_MIN || entry.kind() == Kind::Stream || is_owed {
             let mut new = Entry::new(location.db, location.key, value, expires);
             new.set_access(entry.access());
             return put(lane, location, new);
@@ -109,10 +113,16 @@ pub(crate) fn insert(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entr
     lane.stamper.create(&mut entry);
     let share = Footprint::of(&entry);
     let hasher = lane.hasher.clone();
-    let slot = lane.slot_mut(location.slot);
+    let (index, hash_of) = (lane.index_of(location.slot), |entry: &Entry| hasher.hash(entry.key()));
+    let is_captured = lane.is_captured();
+    let slot = &mut lane.slots[index];
     let before = slot.entries.allocation_size();
     let full = slot.entries.capacity() == slot.entries.len();
-    let at = slot.entries.insert_unique(location.hash, entry, |entry| hasher.hash(entry.key()));
+    if full && is_captured {
+        lane.captures.follow_rebuild(index, |moved| slot.entries.grow(hash_of, moved));
+    }
+    let at = slot.entries.insert_unique(location.hash, entry, hash_of);
+    lane.captures.note_inserted(index, at);
     if full && slot.entries.capacity() > slot.entries.len() {
         // The table was full and now has free capacity, so it was rebuilt and entries have moved.
         slot.moves = slot.moves.wrapping_add(1);
@@ -139,7 +149,8 @@ pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) 
         lane.owe_deadlines(Hash::of(Value::of(&entry)).map_or(0, |hash| hash.len()));
     }
     let found = find(lane, location).inspect(|at| lane.inherit_stamp(location.slot, *at, &mut entry));
-    let Some(there) = found.and_then(|at| entry_mut(lane, location.slot, at)) else {
+    let claim = found.and_then(|at| lane.captures.claim(lane.index_of(location.slot), at));
+    let Some(there) = found.and_then(|at| lane.slot_mut(location.slot).entries.get_bucket_mut(at)) else {
         insert(lane, location, entry);
         return;
     };
@@ -152,7 +163,17 @@ pub(crate) fn put(lane: &mut Lane, location: KeyLocation<'_>, mut entry: Entry) 
         // `recount` has reported only the difference in size as allocated. Report the rest too, because the
         // whole new value was allocated while the old one still exists.
         lane.note_allocated(new.bytes.min(old.bytes));
-        lane.reclaimer.free(Garbage::Entry(gone));
+    }
+    discard(lane, gone, claim);
+}
+
+/// Gives a removed entry to the snapshots that have a `claim` on it, or else frees it.
+#[inline]
+fn discard(lane: &Lane, entry: Entry, claim: Option<Claim>) {
+    if let Some(claim) = claim {
+        lane.captures.fulfil(claim, entry);
+    } else if entry.allocated() >= Garbage::BACKGROUND_BYTES_MIN {
+        lane.reclaimer.free(Garbage::Entry(entry));
     }
 }
 
@@ -186,6 +207,7 @@ pub(crate) fn note_rename(lane: &mut Lane, slot: Slot) {
 }
 
 pub(super) fn write(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, bytes: &[u8]) {
+    lane.preserve_key(location);
     let found = lane.use_key(location);
     if let Some(entry) = found {
         let old = Footprint::of(entry);
@@ -200,6 +222,7 @@ pub(super) fn write(lane: &mut Lane, location: KeyLocation<'_>, offset: usize, b
 }
 
 pub(super) fn expire(lane: &mut Lane, location: KeyLocation<'_>, at: Option<UnixMs>) {
+    lane.preserve_key(location);
     let found = lane.use_key(location);
     if let Some(entry) = found {
         let old = Footprint::of(entry);
@@ -213,6 +236,7 @@ pub(super) fn expire(lane: &mut Lane, location: KeyLocation<'_>, at: Option<Unix
 /// replaces that value, and removing from a missing one does nothing.
 pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, change: T::Change<'_>) {
     let hasher = lane.hasher.clone();
+    lane.preserve_key(location);
     let found = lane.use_key(location);
     match found {
         Some(entry) if entry.kind() == T::KIND => {
@@ -232,18 +256,22 @@ pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, 
 }
 
 pub(crate) fn delete(lane: &mut Lane, location: KeyLocation<'_>) {
-    if let Some(entry) = take(lane, location)
-        && entry.allocated() >= Garbage::BACKGROUND_BYTES_MIN
-    {
-        lane.reclaimer.free(Garbage::Entry(entry));
+    let Some(found) = find(lane, location) else { return };
+    let claim = lane.captures.claim(lane.index_of(location.slot), found);
+    if let Some(entry) = remove(lane, location, found) {
+        discard(lane, entry, claim);
     }
 }
 
 /// Removes and returns a key's entry, and updates the counters.
 pub(crate) fn take(lane: &mut Lane, location: KeyLocation<'_>) -> Option<Entry> {
-    let slot = lane.slot_mut(location.slot);
-    let found = slot.entries.find_bucket_index(location.hash, |entry| entry.is(location.db, location.key))?;
-    let entry = slot.entries.remove(location.hash, found)?;
+    let found = find(lane, location)?;
+    lane.preserve(location.slot, found);
+    remove(lane, location, found)
+}
+
+fn remove(lane: &mut Lane, location: KeyLocation<'_>, bucket: usize) -> Option<Entry> {
+    let entry = lane.slot_mut(location.slot).entries.remove(location.hash, bucket)?;
     shrink(lane, location.slot);
     nudge_readers(lane, location, &entry);
     if let Some(database) = lane.count_mut(location.slot, location.db) {
@@ -256,11 +284,13 @@ pub(crate) fn take(lane: &mut Lane, location: KeyLocation<'_>) -> Option<Entry> 
 /// Shrinks the table of a slot that has become empty or very sparse.
 fn shrink(lane: &mut Lane, slot: Slot) {
     let hasher = lane.hasher.clone();
-    let table = &mut lane.slot_mut(slot).entries;
+    let index = lane.index_of(slot);
+    let table = &mut lane.slots[index].entries;
     let (len, buckets) = (table.len(), table.num_buckets());
     if (len == 0 && buckets > 16) || (buckets > 64 && len < buckets / 16) {
         let before = table.allocation_size();
-        table.shrink_to(len * 2, |entry| hasher.hash(entry.key()));
+        lane.captures
+            .follow_rebuild(index, |moved| table.shrink_to(len * 2, |entry| hasher.hash(entry.key()), moved));
         let after = table.allocation_size();
         let moves = &mut lane.slot_mut(slot).moves;
         *moves = moves.wrapping_add(1);

@@ -18,6 +18,7 @@ pub(super) fn clear(lane: &mut Lane, slot: Slot, db: u8) {
 
 /// Swaps the databases `first` and `second` in `slot`.
 pub(super) fn swap(lane: &mut Lane, slot: Slot, first: u8, second: u8) {
+    (0..lane.slot(slot).table().num_buckets()).for_each(|bucket| lane.preserve(slot, bucket));
     let (mut from_first, mut from_second) = (DatabaseCount::default(), DatabaseCount::default());
     for entry in lane.slot_mut(slot).entries.iter_mut() {
         if entry.db() == first {

@@ -275,9 +275,14 @@ impl Entries {
     /// Inserts an entry for a key that does not exist, and returns its bucket. The table may grow.
     pub fn insert_unique(&mut self, hash: u64, entry: Entry, hash_of: impl Fn(&Entry) -> u64) -> usize {
         if self.len >= self.capacity() {
-            self.resize(grown(self.groups.len()), hash_of);
+            self.grow(hash_of, |_, _| {});
         }
         self.put(hash, entry)
+    }
+
+    /// Grows the table by one step, and calls `moved` with the old and new bucket of each entry.
+    pub(crate) fn grow(&mut self, hash_of: impl Fn(&Entry) -> u64, moved: impl FnMut(usize, usize)) {
+        self.resize(grown(self.groups.len()), hash_of, moved);
     }
 
     /// Inserts `entry` without growing. The table must have a free bucket.
@@ -320,35 +325,41 @@ impl Entries {
         group.entries.get_mut(place % STRIDE)?.take()
     }
 
-    /// Removes and returns all entries for which `is` returns true.
+    /// Removes and returns all entries for which `is` returns true, each with the bucket that it had.
     pub fn extract_if(
         &mut self,
         hash_of: impl Fn(&Entry) -> u64,
         mut is: impl FnMut(&Entry) -> bool,
-    ) -> Vec<Entry> {
+    ) -> Vec<(usize, Entry)> {
         let mut gone = Vec::new();
         for place in 0..self.num_buckets() {
             if let Some(entry) = self.get_bucket(place).filter(|entry| is(entry)) {
                 let hash = hash_of(entry);
-                gone.extend(self.remove(hash, place));
+                gone.extend(self.remove(hash, place).map(|entry| (place, entry)));
             }
         }
         gone
     }
 
-    /// Shrinks the table as far as possible while keeping space for `capacity` entries.
-    pub fn shrink_to(&mut self, capacity: usize, hash_of: impl Fn(&Entry) -> u64) {
+    /// Shrinks the table as far as possible while keeping space for `capacity` entries. If it does shrink, calls
+    /// `moved` with the old and new bucket of each entry.
+    pub fn shrink_to(
+        &mut self,
+        capacity: usize,
+        hash_of: impl Fn(&Entry) -> u64,
+        moved: impl FnMut(usize, usize),
+    ) {
         let mut count = 0;
         while capacity_of(count) < capacity.max(self.len) {
             count = grown(count);
         }
         if count < self.groups.len() {
-            self.resize(count, hash_of);
+            self.resize(count, hash_of, moved);
         }
     }
 
     /// Rebuilds the table with `count` groups, which must be enough for all entries.
-    fn resize(&mut self, count: usize, hash_of: impl Fn(&Entry) -> u64) {
+    fn resize(&mut self, count: usize, hash_of: impl Fn(&Entry) -> u64, mut moved: impl FnMut(usize, usize)) {
         let mut old = std::mem::take(self);
         self.groups = (0..count).map(|_| Box::default()).collect();
         for at in 0..old.groups.len() {
@@ -359,8 +370,10 @@ impl Entries {
                     old.groups[at].entries.iter().flatten().for_each(|entry| entry.first_line().fetch())
                 });
             }
-            for entry in old.groups[at].entries.iter_mut().filter_map(Option::take) {
-                self.put(hash_of(&entry), entry);
+            for (bucket, entry) in (at * STRIDE..).zip(&mut old.groups[at].entries) {
+                if let Some(entry) = entry.take() {
+                    moved(bucket, self.put(hash_of(&entry), entry));
+                }
             }
         }
     }

@@ -94,7 +94,7 @@ proptest! {
                     prop_assert_eq!(gone, before - there.len());
                 }
                 Step::Shrink => {
-                    table.shrink_to(0, hash_of);
+                    table.shrink_to(0, hash_of, |_, _| {});
                     prop_assert!(table.capacity() <= 2 * table.len() + GROUP_BUCKETS);
                 }
             }

@@ -51,11 +51,16 @@ impl RdbWriter {
 
     /// Appends a key. The caller must not append the same key twice.
     pub fn key(&mut self, entry: &Entry) {
+        self.key_in(entry.db(), entry);
+    }
+
+    /// Like [`Self::key`], but puts the key into database `db`.
+    pub fn key_in(&mut self, db: u8, entry: &Entry) {
         let out = &mut self.out;
-        if self.db != Some(entry.db()) {
-            self.db = Some(entry.db());
+        if self.db != Some(db) {
+            self.db = Some(db);
             out.push(DATABASE);
-            output::number(out, entry.db().into());
+            output::number(out, db.into());
         }
         if let Some(field) = stream::activity::field(entry) {
             out.push(AUX);
