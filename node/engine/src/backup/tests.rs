@@ -7,13 +7,14 @@ use crate::config::Config;
 use crate::engine::run_batcher;
 use crate::log::LogWanted;
 use crate::replication::snapshot::with_lane;
-use crate::replication::tests::pair::Shard;
+use crate::replication::tests::pair::{Dice, Shard};
 use crate::services::Services;
 use crate::store::slot_set::SlotSet;
-use crate::store::{Change, Effect, Lanes};
+use crate::store::{Change, Effect, Lanes, NodeWide, codec};
 use capstan_proto::env::{Env, UnixMs};
 use capstan_proto::ids::ShardEpoch;
 use capstan_proto::rules::Rules;
+use std::collections::BTreeSet;
 
 /// Returns a primary without replicas or a disk.
 fn primary() -> Arc<Services> {
@@ -60,6 +61,50 @@ async fn a_pause_times_out_and_writes_after_the_cut_are_not_exported() {
     let _ = core.engine.log.seal();
     let given = rest(&mut giving).await;
     assert!(given.contains("before") && !given.contains("behind"), "{given:?}");
+}
+
+#[tokio::test]
+async fn flushes_and_swaps_add_little_to_an_export_and_it_still_has_the_nodes_keys() {
+    let (core, mut dice, mut slots) = (primary(), Dice::cast(), SlotSet::default());
+    let (lanes, restored) = (&core.engine.lanes, Lanes::new(1, 16, 1));
+    let set = |db, key: String| {
+        let (slot, key) = (Slot::of_key(key.as_bytes()), key.as_bytes());
+        lanes.lock(lanes.of(slot)).apply(&Effect { slot, db, key, change: Change::set(b"v", None) });
+    };
+    let keys_of = |lanes: &Lanes| {
+        let all = lanes.lock_all();
+        let entries = all.iter().flat_map(|lane| lane.slots()).flat_map(|(_, table)| table.entries());
+        BTreeSet::from_iter(entries.map(|entry| (entry.db(), entry.key().to_vec())))
+    };
+    (0..3000).for_each(|number| set(number as u8 % 4, format!("lasting-{number}")));
+    Slot::all().for_each(|slot| slots.add(slot));
+    let (mut export, mut bytes) = (Export::begin(&core.backups, slots).expect("it serves"), 0);
+    for round in 0..3 {
+        for number in 0..100 {
+            set(dice.below(4) as u8, format!("new-{round}-{number}"));
+            lanes.apply_node_wide(NodeWide::SwapDb(dice.below(4) as u8, dice.below(4) as u8));
+            set(7, format!("cached-{number}"));
+            lanes.apply_node_wide(NodeWide::FlushDb(7));
+        }
+        lanes.apply_node_wide([NodeWide::FlushDb(7), NodeWide::FlushDb(2), NodeWide::FlushAll][round]);
+        set(1, format!("last-{round}"));
+        let _ = core.engine.log.seal();
+        loop {
+            let reply = export.next().await.expect("it goes on");
+            let mut rest = &reply.payload[..];
+            while !rest.is_empty() {
+                let (effect, after) = codec::decode(rest).expect("an effect");
+                restored.lock(0).apply(&effect);
+                rest = after;
+            }
+            bytes += reply.payload.len();
+            if reply.done {
+                break;
+            }
+        }
+        assert!(keys_of(&restored) == keys_of(lanes), "round {round}");
+    }
+    assert!(bytes < 2 << 20, "{bytes} bytes");
 }
 
 #[tokio::test]

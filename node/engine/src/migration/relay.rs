@@ -4,13 +4,18 @@
 //! A receiver that applies the output in order always has what the slots held at that point of the log. Each
 //! slot starts with an effect that clears it. Earlier effects on the slot are omitted, because its pieces
 //! already include them. Slot versions are omitted too, since each shard has its own.
+//!
+//! The output has only effects on slots, so FLUSHDB or SWAPDB could add one for every slot, and frequent ones
+//! would outrun the receiver. A flush is therefore sent only for the slots that have got a key since the previous
+//! one. A swap only renumbers the databases of later effects, until [`Relay::settle_swaps`].
 
 use crate::log::FrameError;
+use crate::store::codec::DecodeError;
 use crate::store::effect::KeyChange;
 use crate::store::frame::{Frame, Kind};
 use crate::store::slot_set::SlotSet;
 use crate::store::slot_stream::SlotPiece;
-use crate::store::{Change, Effect, codec};
+use crate::store::{Change, Effect, NodeWide, codec};
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
 
@@ -23,8 +28,10 @@ pub(super) const FINAL_MARKER: u64 = u64::MAX;
 pub(crate) struct Relay {
     copy: u64,
     slots: Arc<SlotSet>,
-    /// The number of databases of this node.
-    databases: usize,
+    /// The receiver's number for each database of this node.
+    numbers: Vec<u8>,
+    /// For each database of the receiver, the slots in which it may have keys.
+    filled: Vec<SlotSet>,
     begun: SlotSet,
     /// A piece that was taken, and whose marker has not appeared in the log yet.
     waiting: Option<SlotPiece>,
@@ -37,7 +44,9 @@ pub(crate) struct Relay {
 impl Relay {
     /// Creates a relay for the copy with id `copy`.
     pub(crate) fn new(copy: u64, slots: Arc<SlotSet>, databases: usize) -> Self {
-        Self { copy, slots, databases, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
+        let (numbers, filled) =
+            ((0..=u8::MAX).take(databases).collect(), vec![SlotSet::default(); databases]);
+        Self { copy, slots, numbers, filled, begun: SlotSet::default(), waiting: None, keys: 0, ended: 0 }
     }
 
     /// Holds copied keys back until the relay reaches the log entry that marks when they were copied.
@@ -64,10 +73,7 @@ impl Relay {
     pub(crate) fn frame(&mut self, frame: &Frame, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match frame.kind() {
             Kind::EpochOpened => {}
-            Kind::NodeWide => {
-                let change = frame.node_wide_change()?;
-                self.begun.slots().for_each(|slot| codec::encode(&change.on_slot(slot, self.databases), out));
-            }
+            Kind::NodeWide => self.node_wide(frame.node_wide_change()?, out),
             Kind::Effects => {
                 let mut rest = frame.body();
                 while !rest.is_empty() {
@@ -75,11 +81,11 @@ impl Relay {
                     let bytes = rest.get(..rest.len() - after.len()).unwrap_or_default();
                     rest = after;
                     if let Change::Key(KeyChange::Marker { copy, piece }) = effect.change {
-                        self.marker(copy, piece, out);
+                        self.marker(copy, piece, out)?;
                     } else if self.begun.has(effect.slot)
                         && !matches!(effect.change, Change::Key(KeyChange::Version(_)))
                     {
-                        out.extend_from_slice(bytes);
+                        self.effect(effect, bytes, out);
                     }
                 }
             }
@@ -87,25 +93,82 @@ impl Relay {
         Ok(())
     }
 
-    fn marker(&mut self, copy: u64, piece: u64, out: &mut Vec<u8>) {
+    /// Appends `effect`, whose encoding is `bytes`, with the receiver's number for its database.
+    fn effect(&mut self, effect: Effect<'_>, bytes: &[u8], out: &mut Vec<u8>) {
+        let db = self.numbers.get(usize::from(effect.db)).copied().unwrap_or(effect.db);
+        if let Some(filled) = self.filled.get_mut(usize::from(db)) {
+            filled.add(effect.slot);
+        }
+        if db == effect.db {
+            out.extend_from_slice(bytes);
+        } else {
+            codec::encode(&Effect { db, ..effect }, out);
+        }
+    }
+
+    fn node_wide(&mut self, change: NodeWide, out: &mut Vec<u8>) {
+        let databases = self.numbers.len();
+        match change {
+            NodeWide::FlushAll => {
+                let mut all = SlotSet::default();
+                self.filled.iter_mut().for_each(|filled| all.add_all(&std::mem::take(filled)));
+                all.slots().for_each(|slot| clear(slot, out));
+            }
+            NodeWide::FlushDb(db) => {
+                let Some(&db) = self.numbers.get(usize::from(db)) else { return };
+                for slot in std::mem::take(&mut self.filled[usize::from(db)]).slots() {
+                    codec::encode(&NodeWide::FlushDb(db).on_slot(slot, databases), out);
+                }
+            }
+            NodeWide::SwapDb(first, second) if usize::from(first.max(second)) < databases => {
+                self.numbers.swap(first.into(), second.into());
+            }
+            NodeWide::SwapDb(..) => {}
+        }
+    }
+
+    /// Appends the swaps after which the receiver's databases have the same numbers as this node's.
+    pub(crate) fn settle_swaps(&mut self, out: &mut Vec<u8>) {
+        let databases = self.numbers.len();
+        for (index, db) in (0..=u8::MAX).take(databases).enumerate() {
+            let other = self.numbers[index];
+            let Some(displaced) =
+                self.numbers.iter().position(|number| *number == db).filter(|_| other != db)
+            else {
+                continue;
+            };
+            let mut slots = self.filled[index].clone();
+            slots.add_all(&self.filled[usize::from(other)]);
+            slots
+                .slots()
+                .for_each(|slot| codec::encode(&NodeWide::SwapDb(db, other).on_slot(slot, databases), out));
+            self.filled.swap(index, other.into());
+            self.numbers.swap(index, displaced);
+        }
+    }
+
+    fn marker(&mut self, copy: u64, piece: u64, out: &mut Vec<u8>) -> Result<(), DecodeError> {
         if copy != self.copy {
-            return;
+            return Ok(());
         }
         if piece == FINAL_MARKER {
             self.ended += 1;
-            return;
+            return Ok(());
         }
-        let Some(taken) = self.waiting.take() else { return };
+        let Some(taken) = self.waiting.take() else { return Ok(()) };
         for slot in taken.begins.into_iter().filter(|slot| self.slots.has(*slot)) {
             self.begun.add(slot);
             clear(slot, out);
         }
         self.keys += taken.keys;
-        if out.is_empty() {
-            *out = taken.effects;
-        } else {
-            out.extend_from_slice(&taken.effects);
+        out.reserve(taken.effects.len());
+        let mut rest = &taken.effects[..];
+        while !rest.is_empty() {
+            let (effect, after) = codec::decode(rest)?;
+            self.effect(effect, &rest[..rest.len() - after.len()], out);
+            rest = after;
         }
+        Ok(())
     }
 }
 
