@@ -4,6 +4,7 @@ use super::{Connection, End};
 use crate::commands::framework::session::sync::{FeedRequest, RdbTransfer, end_mark};
 use crate::engine::outbox::ReplyConditions;
 use crate::replication::feed::{self, Feed, FeedError};
+use crate::resp::Reply;
 use std::time::Duration;
 
 /// A feed ends if its client reads nothing, or sends nothing, for this long. A Redis replica sends a newline
@@ -57,16 +58,22 @@ impl Acknowledgements {
 impl Connection {
     /// Streams an RDB file as fast as the client reads it, and then closes the connection.
     pub(super) async fn send_rdb(&mut self, mut transfer: Box<RdbTransfer>) -> Result<(), End> {
-        loop {
-            // Hold the permit for locking several lanes only while producing the next part of the file,
-            // because the client may take arbitrarily long to read it.
-            let permit = self.core.multi_lane_permits.acquire().await;
-            let next = transfer.next(self.core.clone()).await;
-            drop(permit);
-            let Some((piece, rest)) = next else { return Err(End::Closed) };
-            self.send_when_drained(piece).await?;
-            transfer = rest;
+        let mut first = Reply::over(Vec::new(), self.session.resp);
+        match transfer.next(&self.core).await {
+            Ok(header) => first.raw(&header.unwrap_or_default()),
+            Err(why) => first.error(&why.into()),
         }
+        let mut next = Some(first.into_bytes());
+        while let Some(piece) = next {
+            let sent = crate::engine::awake::timeout(FEED_TIMEOUT, self.send_when_drained(piece)).await;
+            sent.map_err(|_| End::Killed)??;
+            // Without the closing mark, the client knows that the file is incomplete.
+            next = transfer.next(&self.core).await.map_err(|why| {
+                tracing::warn!("a client of SYNC is disconnected: {why}");
+                End::Killed
+            })?;
+        }
+        Err(End::Closed)
     }
 
     async fn send_when_drained(&mut self, bytes: Vec<u8>) -> Result<(), End> {

@@ -239,6 +239,7 @@ fn attempt(
             let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
             if work::may_be_long(spec, call.args)
                 && work::of(spec, call.args, ctx.session.db, lane) > work::LARGE
+                || work::must_preserve_large(core.lanes(), locked, spec, call.args, ctx.session.db)
             {
                 return Err(WaitReason::Long.into());
             }
@@ -321,13 +322,6 @@ fn lock_multi_key<'c>(
     };
     now.renew(core, wait_policy);
     let access = locks::may_touch_all(core, session, spec, &locked, call.keys, *now)?;
-    if spec.flags.contains(Flags::WRITE) {
-        core.disk
-            .saves
-            .frozen
-            .keep(core.lanes(), &locked, call.args.keys(), wait_policy)
-            .ok_or(WaitReason::Long)?;
-    }
     Ok((locked, access))
 }
 

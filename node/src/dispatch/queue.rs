@@ -93,20 +93,19 @@ pub(super) fn lock<'c>(
     if wait_policy == WaitPolicy::Worker && is_long(core, session, &locked) {
         return Err(WaitReason::Long.into());
     }
-    let queue = session.multi.iter().flat_map(|multi| &multi.queue);
-    let writes = queue.filter(|(command, _)| command.spec.flags.contains(Flags::WRITE));
-    let keys = writes.flat_map(|(_, args)| args.args().keys());
-    core.disk.saves.frozen.keep(core.lanes(), &locked, keys, wait_policy).ok_or(WaitReason::Long)?;
     Ok(locked)
 }
 
 /// Returns whether the queued commands together are too much work for a worker thread, estimated from the
 /// data before any of them runs.
 fn is_long(core: &NodeCore, session: &Session, locked: &Locked<'_>) -> bool {
-    let queue = session.multi.iter().flat_map(|multi| &multi.queue);
+    let mut queue = session.multi.iter().flat_map(|multi| &multi.queue);
     let lane = |slot| Some(&**locked.lane(core.lanes().of(slot))?);
-    let work = queue.map(|(command, args)| work::of(command.spec, args.args(), session.db, lane));
+    let work = queue.clone().map(|(command, args)| work::of(command.spec, args.args(), session.db, lane));
     work.fold(0, usize::saturating_add) > work::LARGE
+        || queue.any(|(command, args)| {
+            work::must_preserve_large(core.lanes(), locked, command.spec, args.args(), session.db)
+        })
 }
 
 fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> Result<(), Refused> {

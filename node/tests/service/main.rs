@@ -5,6 +5,7 @@ mod abandoned;
 mod blocking;
 mod cluster_of_one;
 mod disk;
+mod dumps;
 mod events;
 mod eviction;
 mod gated;

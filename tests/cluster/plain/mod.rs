@@ -1,7 +1,9 @@
 //! Plain groups: one shard under a meta group that serves as a Redis without cluster support.
 
 mod backups;
+mod bank;
 mod commands;
+mod copies;
 mod failovers;
 mod fixture;
 mod forming;

@@ -1,18 +1,23 @@
-//! Encodes the node's data piece by piece as an RDB file, for SAVE and SYNC.
+//! Encodes the node's data as an RDB file, piece by piece. SAVE, BGSAVE, SYNC and set-aside entries use it.
 //!
-//! Each slot is copied under its lane lock, so it appears as it was at one instant, with no partial
-//! transactions. Different slots are from different instants. Memory use is one piece, the copy of one slot
-//! and, on a standalone node and in a plain group, the keys that `frozen.rs` preserves.
+//! A dump has the data of one instant, at which all lanes were locked and no replicated batch was half applied.
+//! Clients then go on, and a [`Snapshot`] preserves what they change. Nothing that happens to the node later
+//! affects the dump: no flush, no full sync and no change of role. `completeness.rs` decides whether the node
+//! has anything to dump.
 
-use super::frozen::Frozen;
-use super::{Persistence, versions};
+use super::completeness::{self, CopyError, Purpose};
+use super::{Persistence, stamp, versions};
+use crate::engine::offload::Offload;
+use crate::key::Key;
 use crate::rdb::Origin;
 use crate::rdb::file::RdbWriter;
-use crate::store::{Access, Entry, Lane, LaneGuard, Lanes};
+use crate::store::effect::KeyChange;
+use crate::store::frame::Frame;
+use crate::store::snapshot::Snapshot;
+use crate::store::{Access, Change, Entry, LaneGuard, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
 use capstan_proto::env::UnixMs;
 use capstan_proto::library::Libraries;
-use capstan_proto::topology::ShardVersions;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,75 +26,101 @@ use std::sync::Arc;
 
 /// The auxiliary field that marks a file as written by Capstan.
 pub(super) const VERSION_FIELD: &str = "capstan-ver";
-/// The RDB auxiliary field that records where the WAL ended when the dump began, or was about to end. At
+/// The RDB auxiliary field that records where the WAL ended at the dump's instant, or was about to end. At
 /// startup it shows whether the dump or the WAL is newer.
 pub(super) const LOG_FIELD: &str = "capstan-log";
-/// The target size of one chunk of a dump. A chunk may exceed it by one slot.
-const PIECE_BYTES: usize = 256 * 1024;
+/// The target size of one piece of a dump. A piece may exceed it by one step of the snapshot.
+pub(super) const PIECE_BYTES: usize = 256 * 1024;
 /// A dump is fsynced each time this many bytes have been written, so that the WAL's fsyncs never queue behind
 /// much more.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of times that writing a dump is started. It restarts when, for example, FLUSHALL, SWAPDB or
-/// a full sync intervenes.
-const ATTEMPTS_MAX: usize = 8;
 
-/// Whether all slots in a dump are from the same instant.
+/// The variant of the RDB format that the reader of a dump needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DumpConsistency {
-    /// Each slot is from its own instant, and clients keep running.
-    PerSlot,
-    /// Every lane stays locked until the file is written.
-    PointInTime,
+pub struct Format {
+    pub origin: Origin,
+    /// Whether streams keep the tokens of idempotent XADD, which Redis 7 cannot load.
+    pub keeps_tokens: bool,
 }
 
-/// A dump in progress.
+impl Format {
+    /// The format of SAVE, which loses nothing.
+    pub const REDIS: Self = Self { origin: Origin::Redis, keeps_tokens: true };
+
+    /// Starts a file whose header has Capstan's usual fields and `facts`.
+    pub(super) fn writer(self, now: UnixMs, facts: &[(&str, &str)]) -> RdbWriter {
+        let seconds = (now.0 / 1000).to_string();
+        let about = [
+            ("redis-ver", REDIS_VERSION),
+            (VERSION_FIELD, CAPSTAN_VERSION),
+            ("redis-bits", "64"),
+            ("ctime", &seconds),
+        ];
+        let mut writer = RdbWriter::in_format_of(self.origin, &[&about, facts].concat());
+        if !self.keeps_tokens {
+            writer.omit_tokens();
+        }
+        writer
+    }
+}
+
+/// A dump in progress. Dropping it frees the preserved values, so do not drop it on a worker thread.
 #[derive(Debug)]
 pub struct Dump {
     /// The RDB encoder, or `None` after the last piece.
     writing: Option<RdbWriter>,
-    lane: usize,
-    /// The index of the next slot within the lane.
-    slot: usize,
+    /// The keys, or `None` if the file has none.
+    snapshot: Option<Snapshot>,
     keys: u64,
-    frozen: Arc<Frozen>,
-    /// The slots' version numbers as written to the dump's header, if any. After loading, they show which
-    /// slots have since been released.
-    versions: Option<ShardVersions>,
-    /// Whether a slot was released and then refilled after the header was written. The header then has the
-    /// slot's old version number, so a node that loads this dump would wrongly free the new keys.
-    is_outdated: bool,
-    /// For a feed: the id of the markers that record in the log when each slot was copied.
-    markers: Option<u64>,
     is_loadable: bool,
+    /// A clone of `Saves::running`, if the node's data may change during the dump.
+    _running: Option<Arc<()>>,
 }
 
 impl Dump {
-    /// Starts a dump without this node's WAL position and slot versions, as SYNC sends it.
-    pub fn new(now: UnixMs) -> Self {
-        Self::with(now, Origin::Redis, &[(versions::FIELD, versions::NONE)], Arc::default())
+    /// Starts a dump that has no keys yet, and neither this node's WAL position nor its slot versions.
+    pub fn new(now: UnixMs, format: Format) -> Self {
+        Self::of(format.writer(now, &[(versions::FIELD, versions::NONE)]))
     }
 
-    /// Starts the dump of a feed, in the format of `origin`. After each slot it logs a marker of `copy`,
-    /// whose piece is the number of the lane's next slot, or `u64::MAX` after its last.
-    pub(crate) fn for_feed(now: UnixMs, copy: u64, origin: Origin, keeps_tokens: bool) -> Self {
-        let mut dump = Self::with(now, origin, &[(versions::FIELD, versions::NONE)], Arc::default());
-        dump.markers = Some(copy);
-        if !keeps_tokens {
-            dump.writing.iter_mut().for_each(RdbWriter::omit_tokens);
-        }
-        dump
+    const fn of(writer: RdbWriter) -> Self {
+        Self { writing: Some(writer), snapshot: None, keys: 0, is_loadable: true, _running: None }
     }
 
     /// Starts a dump for the node's own data directory. Blocking.
-    fn of(core: &Persistence) -> Self {
-        let ends = super::stamp_words(core).join(" ");
-        let own = versions::shard(&core.engine).map(|shard| (shard, versions::stored(&core.engine.lanes)));
-        let field =
-            own.as_ref().map_or(versions::NONE.to_owned(), |(shard, all)| versions::write(*shard, all));
+    pub(super) fn for_directory(core: &Persistence, purpose: Purpose) -> Result<Self, CopyError> {
+        let (engine, on_disk) = (&core.engine, stamp::end_on_disk(core));
+        let _between_batches = core.between_batches_blocking();
+        let (mut all, last) = engine.log.lock_all_and_seal();
+        let ends = stamp::stamp_words(core, on_disk, last).join(" ");
+        let field = versions::shard(engine).map_or(versions::NONE.to_owned(), |shard| {
+            versions::write(shard, &versions::stored_in(all.iter().map(|lane| &**lane)))
+        });
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((LOG_FIELD, &*ends)));
         facts.push((versions::FIELD, &field));
-        let dump = Self::with(core.engine.wall_time(), Origin::Redis, &facts, Arc::clone(&core.saves.frozen));
-        Self { versions: own.map(|(_, all)| all), ..dump }.with_libraries(&core.engine.libraries.load())
+        let dump = Self::of(Format::REDIS.writer(engine.wall_time(), &facts));
+        let dump = dump.with_keys(core, &mut all, purpose)?;
+        let libraries = Arc::clone(&engine.libraries.load());
+        drop(all);
+        Ok(dump.with_libraries(&libraries))
+    }
+
+    /// Adds the node's keys as they are now, unless they are no complete data for `purpose`. `all` are the guards
+    /// of all lanes, which were locked between two batches.
+    pub(super) fn with_keys(
+        self,
+        core: &Persistence,
+        all: &mut [LaneGuard<'_>],
+        purpose: Purpose,
+    ) -> Result<Self, CopyError> {
+        let snapshot = Some(completeness::snapshot(core, all, purpose)?);
+        Ok(Self { snapshot, _running: Some(Arc::clone(&core.saves.running)), ..self })
+    }
+
+    /// Adds all keys in `lanes`, complete or not, except those that a migration is still copying here. Blocking.
+    pub fn with_keys_of(self, lanes: &Lanes) -> Result<Self, CopyError> {
+        let snapshot = Snapshot::begin(&mut lanes.lock_all(), |_, table| table.access() != Access::Staged);
+        Ok(Self { snapshot: Some(snapshot.ok_or(CopyError::TooMany)?), ..self })
     }
 
     /// Adds function libraries. Must be called before the first piece is taken.
@@ -101,135 +132,106 @@ impl Dump {
         self
     }
 
-    /// Omits all keys. Must be called before the first piece is taken.
-    #[must_use]
-    pub const fn without_keys(mut self) -> Self {
-        self.lane = usize::MAX;
-        self
-    }
-
-    fn with(now: UnixMs, origin: Origin, facts: &[(&str, &str)], frozen: Arc<Frozen>) -> Self {
-        let seconds = (now.0 / 1000).to_string();
-        let about = [
-            ("redis-ver", REDIS_VERSION),
-            (VERSION_FIELD, CAPSTAN_VERSION),
-            ("redis-bits", "64"),
-            ("ctime", &seconds),
-        ];
-        let writing = Some(RdbWriter::in_format_of(origin, &[&about, facts].concat()));
-        Self {
-            writing,
-            lane: 0,
-            slot: 0,
-            keys: 0,
-            frozen,
-            versions: None,
-            is_outdated: false,
-            markers: None,
-            is_loadable: true,
-        }
-    }
-
     /// Whether the last piece was taken.
     pub const fn has_ended(&self) -> bool {
         self.writing.is_none()
     }
 
     /// Returns whether the server whose format this is can load all pieces so far.
-    pub(crate) const fn is_loadable(&self) -> bool {
+    pub(super) const fn is_loadable(&self) -> bool {
         self.is_loadable
     }
 
-    /// Returns the next chunk of the RDB file. `held` has the guards of all lanes if the caller has locked
-    /// them; if it is empty, each lane is locked as needed. Blocking.
-    pub fn piece(&mut self, lanes: &Lanes, held: &[LaneGuard<'_>]) -> Vec<u8> {
-        let Some(mut writing) = self.writing.take() else { return Vec::new() };
-        while writing.size() < PIECE_BYTES {
-            let entries = match held.get(self.lane) {
-                Some(lane) => self.copy(lane),
-                None if self.lane < lanes.count() => self.copy_and_mark(&mut lanes.lock_long(self.lane)),
-                None => return writing.finish(),
-            };
-            entries.iter().for_each(|entry| writing.key(entry));
-            self.is_loadable = writing.is_loadable();
-            self.keys += entries.len() as u64;
-        }
-        self.writing.insert(writing).take()
+    /// Returns the memory of the old values that wait to be encoded.
+    pub(super) fn preserved_bytes(&self) -> usize {
+        self.snapshot.as_ref().map_or(0, Snapshot::preserved_bytes)
     }
 
-    fn copy_and_mark(&mut self, lane: &mut Lane) -> Vec<Entry> {
-        let entries = self.copy(lane);
-        if let (Some(copy), Some((first, _))) = (self.markers, lane.slot_at(0)) {
-            let next = lane.slot_at(self.slot).filter(|_| self.lane == lane.number());
-            lane.mark(first, copy, next.map_or(u64::MAX, |(slot, _)| slot.number().into()));
+    /// Returns the next piece of the RDB file. Blocking.
+    pub fn piece(&mut self, lanes: &Lanes) -> Vec<u8> {
+        let has_more = self.encode(|snapshot, visit| snapshot.step(lanes, visit));
+        match self.writing.take() {
+            Some(writing) if has_more => self.writing.insert(writing).take(),
+            Some(writing) => writing.finish(),
+            None => Vec::new(),
         }
-        entries
     }
 
-    /// Copies the lane's next non-empty slot. If there is none, advances to the next lane and returns no
-    /// entries.
-    fn copy(&mut self, lane: &Lane) -> Vec<Entry> {
-        while let Some((slot, table)) = lane.slot_at(self.slot) {
-            self.slot += 1;
-            // Skip staged slots: another shard still serves them, and includes them in its own dump.
-            let entries = (table.access() != Access::Staged).then(|| self.frozen.take(lane, slot));
-            if let Some(entries) = entries.filter(|entries| !entries.is_empty()) {
-                self.is_outdated |=
-                    self.versions.as_ref().is_some_and(|all| all.of(slot).is_released_by(table.version));
-                return entries;
+    /// Like [`Self::piece`], but encodes only old values, which frees their memory. Blocking.
+    pub(super) fn preserved_piece(&mut self) -> Vec<u8> {
+        self.encode(|snapshot, visit| snapshot.step_preserved(visit));
+        self.writing.as_mut().map(RdbWriter::take).unwrap_or_default()
+    }
+
+    /// Encodes the keys of one `step` after another. Returns `true` when a piece is full, and `false` as soon as
+    /// `step` does.
+    fn encode(&mut self, step: impl Fn(&mut Snapshot, &mut dyn FnMut(u8, &Entry)) -> bool) -> bool {
+        let (Some(writing), Some(snapshot)) = (&mut self.writing, &mut self.snapshot) else { return false };
+        let mut has_more = true;
+        while has_more && writing.size() < PIECE_BYTES {
+            has_more = step(snapshot, &mut |db, entry| {
+                writing.key_in(db, entry);
+                self.keys += 1;
+            });
+        }
+        self.is_loadable = writing.is_loadable();
+        has_more
+    }
+
+    /// Writes the dump and atomically replaces `path` once it is complete and fsynced. `on_progress` is called
+    /// with the number of keys so far. Blocking.
+    pub(super) fn write(mut self, lanes: &Lanes, path: &Path, on_progress: impl Fn(u64)) -> io::Result<()> {
+        let part = path.with_added_extension("part");
+        let mut write = || {
+            let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
+            let mut unsynced = 0;
+            while !self.has_ended() {
+                let piece = self.piece(lanes);
+                file.write_all(&piece)?;
+                on_progress(self.keys);
+                unsynced += piece.len();
+                if unsynced >= UNSYNCED_BYTES_MAX {
+                    file.sync_data()?;
+                    unsynced = 0;
+                }
             }
-        }
-        (self.lane, self.slot) = (self.lane + 1, 0);
-        Vec::new()
+            file.sync_data()?;
+            rename(&part, path)
+        };
+        // Delete the partial file, because on a full disk the WAL needs the space. If that fails, the next dump
+        // overwrites it.
+        write().inspect_err(|_| drop(std::fs::remove_file(&part)))
     }
 }
 
-/// Writes a dump and atomically replaces `path` once it is complete and fsynced. `on_progress` is called with
-/// the number of keys so far. Blocking.
-pub(super) fn write(
-    core: &Persistence,
-    path: &Path,
-    moment: DumpConsistency,
-    on_progress: impl Fn(u64),
-) -> io::Result<()> {
-    let part = path.with_added_extension("part");
-    let swept = || core.engine.lanes.lock(0).node_wide_changes();
-    let freezes = moment == DumpConsistency::PerSlot && !core.engine.is_sharded;
-    let once = || {
-        let before = swept();
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o640).open(&part)?;
-        let (mut dump, mut unsynced) = (Dump::of(core), 0);
-        if freezes {
-            dump.frozen.begin();
+/// Copies the large values that `frame` is about to change, if a running dump needs them. A replica calls this
+/// before it applies a batch, so that no worker thread has to make those copies.
+pub(crate) async fn preserve_large_values(core: &Persistence, frame: &Frame) {
+    if Arc::strong_count(&core.saves.running) == 1 {
+        return;
+    }
+    let lanes = &core.engine.lanes;
+    // Applying the batch reports an entry that cannot be decoded.
+    for effect in frame.entries().map_while(Result::ok) {
+        if matches!(effect.change, Change::Key(KeyChange::Delete | KeyChange::Put { .. })) {
+            continue;
         }
-        let held =
-            if moment == DumpConsistency::PointInTime { core.engine.lanes.lock_all() } else { Vec::new() };
-        while !dump.has_ended() {
-            let piece = dump.piece(&core.engine.lanes, &held);
-            file.write_all(&piece)?;
-            on_progress(dump.keys);
-            unsynced += piece.len();
-            if unsynced >= UNSYNCED_BYTES_MAX && held.is_empty() {
-                file.sync_data()?;
-                unsynced = 0;
+        let (db, slot, hash) = (effect.db, effect.slot, lanes.hash(effect.key));
+        let is_large = loop {
+            let key = Key { bytes: effect.key, slot, hash };
+            let checked = lanes.enter(lanes.of(slot)).map(|lane| lane.owes_large(db, key));
+            match checked {
+                Ok(is_large) => break is_large,
+                Err(busy) => lanes.turn(busy).await,
             }
+        };
+        if is_large {
+            let (lanes, name) = (Arc::clone(lanes), effect.key.to_vec());
+            let preserve =
+                move || lanes.lock_long(lanes.of(slot)).preserve_early(db, Key { bytes: &name, slot, hash });
+            Offload::of(&core.engine.env).run(preserve).await;
         }
-        drop(held);
-        let is_whole = dump.frozen.end() || !freezes;
-        Ok((!dump.is_outdated && (moment == DumpConsistency::PointInTime || is_whole && swept() == before))
-            .then_some(file))
-    };
-    let write = || {
-        let whole = (0..ATTEMPTS_MAX).find_map(|_| once().transpose());
-        core.saves.frozen.end();
-        whole
-            .unwrap_or_else(|| Err(io::Error::other("all data was replaced again and again")))?
-            .sync_data()?;
-        rename(&part, path)
-    };
-    // Delete the partial file, because on a full disk the WAL needs the space. If that fails, the next dump
-    // overwrites it.
-    write().inspect_err(|_| drop(std::fs::remove_file(&part)))
+    }
 }
 
 /// Renames a file and fsyncs its directory.

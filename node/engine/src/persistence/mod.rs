@@ -11,7 +11,8 @@
 //!    WAL that has become shorter between two incarnations.
 //! 5. [`aside`] saves data that may exist nowhere else before it is replaced. `stamp.rs` determines whether a
 //!    dump is newer than the WAL.
-//! 6. [`saving`] and [`dump`] write RDB files. [`import`] decides which Redis files are read at startup.
+//! 6. [`saving`] and [`dump`] write RDB files, and [`transfer`] sends them, unless [`completeness`] refuses.
+//!    [`import`] decides which Redis files are read at startup.
 //! 7. [`libraries`] stores function libraries in a separate file.
 //!
 //! A *WAL stream* is a log without a gap, identified by its stream id. When the data changes in a way that
@@ -20,14 +21,15 @@
 
 pub mod aside;
 mod checkpoint;
+pub mod completeness;
 pub mod dump;
-mod frozen;
 mod high_water_mark;
 pub mod identity;
 pub mod import;
 pub mod inspect;
 pub mod libraries;
 mod maintenance;
+pub(crate) mod marked_dump;
 mod owner;
 mod reading;
 mod recovery;
@@ -38,6 +40,7 @@ pub(crate) mod stamp;
 pub mod standalone;
 mod start;
 mod status;
+pub mod transfer;
 pub mod versions;
 pub mod watchdog;
 
@@ -45,7 +48,7 @@ use crate::log::wal::format;
 pub use maintenance::{Closed, apply_settings, close};
 pub use owner::until_owned;
 pub use recovery::{Recovered, verify};
-pub(crate) use stamp::{log_end, stamp_words};
+pub(crate) use stamp::log_end;
 pub use start::{has_data, start};
 pub use status::rewrite;
 pub use status::{Persistence, info_fields, refusal};

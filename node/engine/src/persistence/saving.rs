@@ -6,8 +6,9 @@
 //! its data, because a partial dump would replace a complete one.
 
 use super::Persistence;
-use super::dump::{self, DumpConsistency};
-use super::frozen::Frozen;
+use super::completeness::{self, CopyError, Purpose};
+use super::dump::Dump;
+use super::transfer::TRANSFERS_MAX;
 use crate::config::{Key, dumps};
 use crate::engine::awake;
 use capstan_proto::env::{BootInstant, UnixMs};
@@ -17,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, Semaphore, oneshot};
 
 /// After a failed dump, the `save` setting starts no other dump for this long.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -31,6 +32,8 @@ pub enum SaveError {
     NoDir,
     #[error("SAVE is not possible: this node has not read its data yet")]
     Loading,
+    #[error("SAVE is not possible: {0}")]
+    Refused(#[from] CopyError),
     /// Another dump is being written.
     #[error("Background save already in progress")]
     Busy,
@@ -53,13 +56,21 @@ pub enum ShutdownSave {
 }
 
 /// The state of a node's dumps.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Saves {
     turn: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<SaveState>,
-    /// The old values of keys that multi-key writes have changed before the running dump reached them. The
-    /// dump writes these instead.
-    pub frozen: Arc<Frozen>,
+    /// One permit for each dump that may be sent to a client at a time.
+    pub(super) transfers: Arc<Semaphore>,
+    /// Each running dump holds a clone.
+    pub(super) running: Arc<()>,
+}
+
+impl Default for Saves {
+    fn default() -> Self {
+        let transfers = Arc::new(Semaphore::new(TRANSFERS_MAX));
+        Self { turn: Arc::default(), state: Mutex::default(), transfers, running: Arc::default() }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,6 +112,7 @@ impl SaveState {
 pub struct SavePermit {
     core: Arc<Persistence>,
     path: PathBuf,
+    purpose: Purpose,
     _alone: OwnedMutexGuard<()>,
 }
 
@@ -108,6 +120,14 @@ impl SavePermit {
     /// Returns the permit, or fails at once if a dump is being written.
     pub fn try_acquire(core: &Persistence) -> Result<Self, SaveError> {
         Self::with(core, core.saves.turn.clone().try_lock_owned().map_err(|_| SaveError::Busy)?)
+    }
+
+    /// Like [`Self::try_acquire`], for SAVE and BGSAVE, whose file a client may take for a backup.
+    pub fn for_client(core: &Persistence) -> Result<Self, SaveError> {
+        path(core).ok_or(SaveError::NoDir)?;
+        completeness::check(core, Purpose::Copy)?;
+        let permit = Self::try_acquire(core)?;
+        Ok(Self { purpose: Purpose::Copy, ..permit })
     }
 
     /// Waits for any running dump to finish, and returns the permit.
@@ -121,37 +141,44 @@ impl SavePermit {
         let shared = core.me.upgrade().filter(|_| book.saved.is_some()).ok_or(SaveError::Loading)?;
         let keys_in_all = core.engine.lanes.by_database().iter().map(|database| database.keys).sum();
         book.under_way = Some(Progress { began: core.engine.now(), keys: 0, keys_in_all });
-        Ok(Self { core: shared, path, _alone: alone })
+        Ok(Self { core: shared, path, purpose: Purpose::Restart, _alone: alone })
     }
 
-    /// Writes the dump in the background. The outcome is logged and shown in INFO.
-    pub fn in_background(self) {
-        tokio::task::spawn_blocking(|| self.write(DumpConsistency::PerSlot));
+    /// Writes the dump in the background. The outcome is logged and shown in INFO. The result resolves once the
+    /// dump's instant has passed, and may be dropped.
+    pub fn in_background(self) -> oneshot::Receiver<()> {
+        let (passed, has_passed) = oneshot::channel();
+        tokio::task::spawn_blocking(|| self.write(|| _ = passed.send(())));
+        has_passed
     }
 
     /// Starts to write the dump. Writing continues even if the returned future is dropped.
-    pub fn save(self, moment: DumpConsistency) -> impl Future<Output = Result<(), SaveError>> {
+    pub fn save(self) -> impl Future<Output = Result<(), SaveError>> {
         let path = self.path.clone();
-        let written = tokio::task::spawn_blocking(move || self.write(moment));
+        let written = tokio::task::spawn_blocking(move || self.write(|| {}));
         async { written.await.map_err(|ended| SaveError::Disk(path, ended.into()))? }
     }
 
-    fn write(self, moment: DumpConsistency) -> Result<(), SaveError> {
-        let Self { core, path, _alone: alone } = self;
+    /// Writes the dump, and calls `on_instant` once later writes can no longer enter it. Blocking.
+    fn write(self, on_instant: impl FnOnce()) -> Result<(), SaveError> {
+        let Self { core, path, purpose, _alone: alone } = self;
         let (book, clock) = (&core.saves.state, &core.engine.env.clock);
         let (changes, began) = (book.lock().changes(&core), clock.boot());
         let was_flushed = std::mem::take(&mut book.lock().is_flushed);
         let so_far = |keys| book.lock().under_way.iter_mut().for_each(|progress| progress.keys = keys);
-        let written = dump::write(&core, &path, moment, so_far);
+        let dump = Dump::for_directory(&core, purpose);
+        on_instant();
+        let written = dump.map_err(SaveError::from).and_then(|dump| {
+            dump.write(&core.engine.lanes, &path, so_far)
+                .map_err(|error| SaveError::Disk(path.clone(), error))
+        });
         let (mut book, now) = (book.lock(), clock.boot());
         // Unlock first, so that a client that sees the dump as finished can start the next one.
         drop(alone);
         book.is_flushed |= was_flushed && written.is_err();
         let keys = book.under_way.take().map(|progress| progress.keys);
         (book.took, book.failed) = (Some(now.since(began)), written.is_err().then_some(now));
-        written
-            .map_err(|error| SaveError::Disk(path.clone(), error))
-            .inspect_err(|why| tracing::error!("{why}"))?;
+        written.inspect_err(|why| tracing::error!("{why}"))?;
         (book.saved, book.changes, book.count) =
             (Some((now, clock.wall())), book.changes - changes, book.count + 1);
         tracing::info!(file = %path.display(), keys, took_ms = now.since(began).as_millis() as u64, "saved");
@@ -198,8 +225,11 @@ pub fn save_if_due(core: &Persistence) {
                 .saved
                 .is_some_and(|(at, _)| book.is_flushed || dumps::is_dump_due(&points, now.since(at), changes))
     };
-    if is_due && let Ok(turn) = SavePermit::try_acquire(core) {
-        turn.in_background();
+    if is_due
+        && !core.aside.is_torn()
+        && let Ok(turn) = SavePermit::try_acquire(core)
+    {
+        drop(turn.in_background());
     }
 }
 
@@ -210,6 +240,7 @@ impl ShutdownSave {
             Self::AsConfigured => {
                 !core.engine.config.text(Key::Save).is_empty()
                     && path(core).is_some()
+                    && !core.aside.is_torn()
                     && core.saves.state.lock().saved.is_some()
             }
             Self::Save => true,
@@ -230,8 +261,7 @@ pub async fn save_on_shutdown(core: &Persistence) -> Result<(), SaveError> {
     if !wanted.saves(core) {
         return Ok(());
     }
-    let mut saving =
-        std::pin::pin!(async { SavePermit::acquire(core).await?.save(DumpConsistency::PerSlot).await });
+    let mut saving = std::pin::pin!(async { SavePermit::acquire(core).await?.save().await });
     let so_far = || core.saves.state.lock().under_way.map(|progress| progress.keys);
     loop {
         let before = so_far();

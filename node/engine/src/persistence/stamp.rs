@@ -18,9 +18,9 @@ use capstan_proto::ids::{BatchNumber, NodeId, Position, ShardEpoch};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The end of a WAL: its stream id and last batch.
-type End = (u64, u64);
+pub(super) type End = (u64, u64);
 
-fn end_on_disk(core: &Persistence) -> Option<End> {
+pub(super) fn end_on_disk(core: &Persistence) -> Option<End> {
     let found = StoredLog::in_dir(&WalDir::of(&core.engine.env, &core.engine.config)?).transpose()?;
     Some(found.map_or((0, 0), |found| (found.manifest.stream, found.last())))
 }
@@ -35,12 +35,11 @@ pub(crate) fn log_end(core: &Persistence) -> Option<String> {
     end_on_disk(core).map(word)
 }
 
-/// Returns the words of the `Stamp` for a dump that starts now. They let a later start compare the dump with
-/// the WAL.
-pub(crate) fn stamp_words(core: &Persistence) -> Vec<String> {
-    let (on_disk, wal) = (end_on_disk(core), core.engine.log.wal());
+/// Returns the words of the `Stamp` for a dump of this instant, at which the log ends at `last`. They let a
+/// later start compare the dump with the WAL, which ended at `on_disk` a moment ago.
+pub(super) fn stamp_words(core: &Persistence, on_disk: Option<End>, last: Position) -> Vec<String> {
+    let (wal, last) = (core.engine.log.wal(), last.batch.0);
     let next = wal.is_on().then(|| {
-        let last = core.engine.log.seal().batch.0;
         // Sync now: if a power failure shortened the WAL, it would no longer match the stamp.
         wal.request_fsync(last);
         (wal.state.lock().watermarks.current.stream, last)

@@ -2,7 +2,6 @@
 //! fields of INFO.
 
 use super::aside::Aside;
-use super::dump::DumpConsistency;
 use super::saving::{SavePermit, Saves};
 use super::{Frontend, Recovered, maintenance};
 use crate::config::Mode;
@@ -268,13 +267,18 @@ impl Persistence {
         let _ = tokio::time::timeout(LOAD_GRACE_PERIOD, self.until_open()).await;
     }
 
-    /// Takes the lock that keeps a checkpoint from copying a half-applied batch. A replica holds it from
-    /// appending a batch until the batch is applied, and a checkpoint holds it while it takes a piece.
+    /// Takes the lock that keeps a copy from including a half-applied batch. A replica holds it from appending a
+    /// batch until the batch is applied, a checkpoint while it takes a piece, and a dump at its instant.
     pub async fn between_batches(&self) -> tokio::sync::MutexGuard<'_, ()> {
         match self.batches.try_lock() {
             Ok(between) => between,
             Err(_) => self.batches.lock().await,
         }
+    }
+
+    /// Like [`Self::between_batches`], for a thread that may block.
+    pub(super) fn between_batches_blocking(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.batches.blocking_lock()
     }
 
     /// Requests a checkpoint. Returns `false` if one is already running or requested.
@@ -299,7 +303,7 @@ pub fn rewrite(core: &Persistence) -> Result<(), Error> {
             "the log in data/ is switched off: CONFIG SET appendonly yes writes it anew, BGSAVE a dump",
         ));
     }
-    let (saved, core) = (SavePermit::try_acquire(core)?.save(DumpConsistency::PerSlot), core.me.clone());
+    let (saved, core) = (SavePermit::try_acquire(core)?.save(), core.me.clone());
     disk.rewrite_dumps.fetch_add(1, Relaxed);
     tokio::spawn(async move {
         let (has_failed, Some(core)) = (saved.await.is_err(), core.upgrade()) else { return };

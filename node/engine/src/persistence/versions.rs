@@ -8,9 +8,11 @@
 use super::import::sources::{Source, long_aux_field};
 use crate::config::Mode;
 use crate::engine::Engine;
+use crate::store::Lane;
 use capstan_proto::ids::ShardId;
 use capstan_proto::slot::{Slot, SlotRange};
 use capstan_proto::topology::{ShardVersions, SlotVersion};
+use std::ops::Deref;
 
 /// The name of the dump's header field that holds the slot versions.
 pub(super) const FIELD: &str = "capstan-slots";
@@ -73,9 +75,15 @@ pub fn assign(core: &Engine, source: &Source) {
 
 /// Returns the slot versions currently stored in `lanes`. Blocking.
 pub(crate) fn stored(lanes: &crate::store::Lanes) -> ShardVersions {
+    stored_in((0..lanes.count()).map(|lane| lanes.lock(lane)))
+}
+
+/// Returns the slot versions stored in `lanes`, which yields every lane.
+pub(super) fn stored_in(lanes: impl Iterator<Item = impl Deref<Target = Lane>>) -> ShardVersions {
     let mut all = Vec::new();
-    for lane in (0..lanes.count()).map(|lane| lanes.lock(lane)) {
-        all.extend(lane.slots().map(|(slot, table)| (SlotRange { first: slot, last: slot }, table.version)));
+    for lane in lanes {
+        let moved = lane.slots().filter(|(_, table)| table.version != SlotVersion::default());
+        all.extend(moved.map(|(slot, table)| (SlotRange { first: slot, last: slot }, table.version)));
     }
     all.sort_unstable_by_key(|(slots, _)| *slots);
     all.into_iter().collect()

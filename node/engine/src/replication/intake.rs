@@ -12,6 +12,7 @@ use super::wire::{Ack, Answer, Fork, Message, Received};
 use super::{HUGE_FRAME_BYTES, apply, replaced};
 use crate::engine::offload::Offload;
 use crate::persistence::aside::{self, Loss};
+use crate::persistence::dump;
 use crate::replication::Replication;
 use crate::store::frame::{Frame, Kind};
 use crate::view::report::SyncedWith;
@@ -248,14 +249,7 @@ impl<'a> Intake<'a> {
                 applied.ok_or(LinkError::Stopping)
             }
             Kind::Effects => {
-                let frozen = &self.core.disk.saves.frozen;
-                let batch = self.core.engine.is_in_plain_group().then(|| frozen.begin_batch());
-                if batch.is_some() && frozen.is_wanted() {
-                    let (frozen, lanes, frame) = (Arc::clone(frozen), Arc::clone(lanes), frame.clone());
-                    let keeping =
-                        Offload::of(&self.core.engine.env).run(move || frozen.keep_batch(&lanes, &frame));
-                    keeping.await.ok_or(LinkError::Stopping)?;
-                }
+                dump::preserve_large_values(&self.core.disk, frame).await;
                 let applied = match Offload::of(&self.core.engine.env) {
                     Offload::Threads if frame.bytes().len() >= HUGE_FRAME_BYTES => {
                         apply::off_workers(lanes, frame).await
@@ -271,6 +265,7 @@ impl<'a> Intake<'a> {
     /// longer matches the log. Returns `error`.
     fn invalidate_position(&self, error: LinkError) -> LinkError {
         tracing::error!(%error, "a batch cannot be applied: this replica needs a full sync");
+        self.core.disk.aside.mark_torn();
         self.core.disk.aside.remember(aside::origin(&self.core.disk));
         self.core.engine.log.start_over(Position::default(), Vec::new());
         self.core.engine.report.set_synced_with(None);

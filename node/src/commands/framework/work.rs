@@ -9,7 +9,7 @@ use super::{Args, Flags, Spec};
 use crate::key::Key;
 use crate::numbers::text::parse_int;
 use crate::store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
-use crate::store::{Entry, Lane};
+use crate::store::{Entry, Lane, Lanes, Locked};
 use capstan_proto::slot::Slot;
 
 /// A function that estimates a command's work on one of its keys, as a number of typical-sized elements.
@@ -85,6 +85,21 @@ pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) ->
     let Some(work) = work else { return args.len() };
     let values = args.keys().filter_map(|key| Some(Value { lane: lane(key.slot)?, db, key }));
     values.fold(args.len(), |sum, value| sum.saturating_add(work(args, &value)))
+}
+
+/// Returns whether a command would have to copy a large value for a running dump, before it changes that value.
+#[inline]
+#[must_use]
+pub(crate) fn must_preserve_large(
+    lanes: &Lanes,
+    locked: &Locked<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    db: u8,
+) -> bool {
+    let owes_large =
+        |key: Key<'_>| locked.lane(lanes.of(key.slot)).is_some_and(|lane| lane.owes_large(db, key));
+    spec.flags.contains(Flags::WRITE) && locked.is_captured() && args.keys().any(owes_large)
 }
 
 /// Estimates the work of processing the whole value.

@@ -3,7 +3,7 @@
 use super::ImportResult;
 use crate::commands::import;
 use crate::commands::test_harness::TestNode;
-use crate::persistence::dump::Dump;
+use crate::persistence::dump::{Dump, Format};
 use crate::persistence::import::reading::{Unreadable, Window};
 use crate::persistence::import::sources::Source;
 
@@ -28,7 +28,8 @@ fn commands_after_a_dump_see_keys_that_have_since_expired() {
     let mut node = TestNode::new();
     node.run_line("SET kept 1 EX 5");
     node.run_line("SET gone 1 EX 5");
-    let dump = Dump::new(node.now).piece(node.core.lanes(), &[]);
+    let dump =
+        Dump::new(node.now, Format::REDIS).with_keys_of(node.core.lanes()).unwrap().piece(node.core.lanes());
     let later =
         commands("INCR gone; INCR kept; PEXPIREAT kept 7; PERSIST kept; SCRIPT LOAD x; SETEX old 5000 x");
     let (filled, torn) = read(&mut node, &[&dump[..], b"#TS:1\r\n", &later].concat()).unwrap();

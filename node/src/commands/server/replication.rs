@@ -180,7 +180,7 @@ fn accept_feed(ctx: &Ctx<'_>) -> Result<FeedRequest, Error> {
 
 /// `SYNC`
 fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let file = RdbTransfer::begin(ctx.core, ctx.session.sync_contents, ctx.now, ctx.out);
+    let file = RdbTransfer::accept(ctx.core, ctx.session.sync_contents)?;
     ctx.session.rdb_transfer = Some(Box::new(file));
     Ok(())
 }

@@ -3,10 +3,8 @@
 use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
 use crate::commands::framework::table::Categories;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::config::Mode;
 use crate::core::NodeCore;
 use crate::engine::stopping::ShutdownMode;
-use crate::persistence::dump::DumpConsistency;
 use crate::persistence::saving::{self, SavePermit, ShutdownSave};
 use crate::resp::Error;
 use std::sync::Arc;
@@ -44,17 +42,23 @@ pub(crate) static ROWS: &[Spec] = &[
     },
 ];
 
-/// `BGSAVE [SCHEDULE]`. SCHEDULE has no effect, because a running checkpoint does not prevent a dump.
+/// `BGSAVE [SCHEDULE]`. SCHEDULE has no effect, because a running checkpoint does not prevent a dump. The
+/// reply waits for the dump's instant, so that, as in Redis, no later write of the client is in the dump.
 fn bgsave(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     if args.len() > 2 || args.len() == 2 && !args.is(1, "SCHEDULE") {
         return Err(Error::Syntax);
     }
-    SavePermit::try_acquire(&ctx.core.disk)?.in_background();
-    ctx.out.simple(if ctx.within.may_wait() {
-        "Background saving started"
-    } else {
-        "Background saving scheduled"
-    });
+    let instant = SavePermit::for_client(&ctx.core.disk)?.in_background();
+    if !ctx.within.may_wait() {
+        ctx.out.simple("Background saving scheduled");
+        return Ok(());
+    }
+    let answer = async {
+        // INFO shows the outcome, even if the dump has failed already.
+        let _ = instant.await;
+        Answer::without_data(Ok(Some(b"+Background saving started\r\n".into())))
+    };
+    ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
     Ok(())
 }
 
@@ -63,15 +67,9 @@ fn lastsave(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// `SAVE`. A standalone node dumps all slots at one instant, because a command there can change several
-/// slots, and the dump must not contain only part of it. A node with a meta group dumps slot by slot,
-/// because its lanes must stay free for a failover.
+/// `SAVE`. Only the calling client waits.
 fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let moment = match ctx.core.engine.mode {
-        Mode::Emulated => DumpConsistency::PointInTime,
-        Mode::Cluster => DumpConsistency::PerSlot,
-    };
-    let saved = SavePermit::try_acquire(&ctx.core.disk)?.save(moment);
+    let saved = SavePermit::for_client(&ctx.core.disk)?.save();
     let answer =
         async { Answer::without_data(saved.await.map(|()| Some(b"+OK\r\n".into())).map_err(Into::into)) };
     ctx.session.later = Some(DeferredReply::new(OnDisconnect::Continue, answer));
@@ -81,7 +79,7 @@ fn save(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 /// Writes a dump and then shuts down. If the dump fails, the node keeps running. If clients write after the
 /// dump, another one is written just before the exit.
 pub(super) async fn then_shut_down(core: Arc<NodeCore>, hurry: ShutdownMode) -> Answer {
-    let saved = async { SavePermit::acquire(&core.disk).await?.save(DumpConsistency::PerSlot).await }.await;
+    let saved = async { SavePermit::acquire(&core.disk).await?.save().await }.await;
     if saved.is_ok() {
         ShutdownSave::IfChanged.choose(&core.disk);
         core.engine.stopping.shut_down(hurry);

@@ -2,6 +2,7 @@
 
 use super::shards::{FROM, Shards, TO};
 use crate::replication::Receiver;
+use crate::replication::tests::dumps::dumped_keys;
 use crate::replication::tests::pair::{Dice, node, until};
 use crate::store::object::hash;
 use crate::store::{Access, Change};
@@ -149,7 +150,7 @@ async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_writt
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn migrating_keys_are_counted_only_by_their_owner() {
+async fn migrating_keys_are_counted_and_dumped_only_by_their_owner() {
     let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
     for n in 0..20_000u32 {
         shards.world.write(format!("key{n}").as_bytes(), Change::set(b"v", None));
@@ -173,6 +174,9 @@ async fn migrating_keys_are_counted_only_by_their_owner() {
         let lanes = &shards.core(byte).engine.lanes;
         let lane = lanes.lock(lanes.of(slot));
         assert_eq!((lane.slot(slot).access(), lane.slot(slot).is_empty()), (Access::Staged, false));
+    }
+    for (byte, keys) in (1..=4).zip(before) {
+        assert_eq!(dumped_keys(shards.core(byte)).await.expect("a file"), keys, "node {byte}");
     }
     shards.finish(id, &mut rng).await;
     shards.free().await;

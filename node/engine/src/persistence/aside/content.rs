@@ -6,7 +6,7 @@ use super::entries::Reason;
 use crate::key::Key;
 use crate::log::Kind;
 use crate::persistence::Persistence;
-use crate::persistence::dump::Dump;
+use crate::persistence::dump::{Dump, Format};
 use crate::rdb::file::RdbWriter;
 use crate::store::effect::KeyChange;
 use crate::store::{Change, NodeWide};
@@ -51,9 +51,11 @@ impl Content {
         if let Some(file) = &self.gathered {
             return each(file);
         }
-        let mut dump = Dump::new(core.engine.wall_time());
+        let mut dump = Dump::new(core.engine.wall_time(), Format::REDIS)
+            .with_keys_of(&core.engine.lanes)
+            .map_err(io::Error::other)?;
         while !dump.has_ended() {
-            each(&dump.piece(&core.engine.lanes, &[]))?;
+            each(&dump.piece(&core.engine.lanes))?;
         }
         Ok(())
     }

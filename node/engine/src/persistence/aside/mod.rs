@@ -80,6 +80,8 @@ struct State {
     /// A random id that identifies the current keys in a set-aside file's name if they have no log position.
     /// It is cleared when the keys change.
     token: Option<u64>,
+    /// The keys in memory include part of a batch, so the shard never had exactly this data.
+    is_torn: bool,
     entries: Vec<Entry>,
     blocked: String,
 }
@@ -108,7 +110,21 @@ impl Aside {
     /// longer counts as a copy of them.
     pub fn mark_data_changed(&self) {
         let mut state = self.state.lock();
-        (state.origin, state.token) = (None, None);
+        (state.origin, state.token, state.is_torn) = (None, None, false);
+    }
+
+    /// Records that only part of a batch was applied. That holds until [`Self::mark_data_changed`].
+    pub(crate) fn mark_torn(&self) {
+        self.state.lock().is_torn = true;
+    }
+
+    pub(super) fn is_torn(&self) -> bool {
+        self.state.lock().is_torn
+    }
+
+    /// Returns whether the node waits for an operator, because its keys cannot be set aside.
+    pub(super) fn is_blocked(&self) -> bool {
+        !self.state.lock().blocked.is_empty()
     }
 
     /// Records that this node is the primary of `shard` in `epoch`. Clients can now change its keys, so this

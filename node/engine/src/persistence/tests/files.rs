@@ -2,7 +2,7 @@
 //! removed or reused.
 
 use super::super::recovery::{RecoveryMode, StoredLog};
-use super::super::{log_end, maintenance, stamp_words, verify};
+use super::super::{log_end, maintenance, stamp, verify};
 use super::{Machine, poll};
 use crate::log::LogWanted;
 use crate::log::wal::error::DiskError;
@@ -297,7 +297,7 @@ fn dump_stamp_detects_a_wal_that_lacks_the_last_writes() {
         machine.write(&core, 2);
         is_anew.then(|| core.engine.log.wal().restart_stream(core.engine.log.last()));
         set(&core, "key", b"in memory only");
-        let ends = stamp_words(&core.disk);
+        let ends = stamp::stamp_words(&core.disk, stamp::end_on_disk(&core.disk), core.engine.log.seal());
         let is_known = || log_end(&core.disk).is_some_and(|end| ends.contains(&end));
         assert!(is_known());
         machine.checkpoint(&core);

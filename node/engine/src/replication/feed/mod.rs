@@ -13,7 +13,7 @@ use crate::engine::Engine;
 use crate::engine::offload::Offload;
 use crate::log::BacklogError;
 use crate::log::holds::Hold;
-use crate::persistence::dump::Dump;
+use crate::persistence::marked_dump::MarkedDump as Dump;
 use crate::rdb::Origin;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardEpoch};
@@ -151,7 +151,7 @@ impl Feed {
     pub async fn next_file_piece(&mut self) -> Result<Option<Vec<u8>>, FeedError> {
         let Some(mut dump) = self.dump.take().filter(|dump| !dump.has_ended()) else { return Ok(None) };
         let engine = Arc::clone(&self.engine);
-        let copying = Offload::of(&self.engine.env).run(move || (dump.piece(&engine.lanes, &[]), dump));
+        let copying = Offload::of(&self.engine.env).run(move || (dump.piece(&engine.lanes), dump));
         let (piece, dump) = copying.await.ok_or(FeedError::Stopping)?;
         // A replica exits if it cannot load a file that has arrived whole.
         dump.is_loadable().then_some(()).ok_or(FeedError::NotLoadable)?;

@@ -1,15 +1,15 @@
 //! SYNC: sends the node's data as an RDB file, for `redis-cli --rdb` and backups. Also the session's part of
 //! PSYNC, which `replication/feed/` answers.
 //!
-//! No lock is held while the client reads, and the file is produced piece by piece, only as fast as the
-//! client reads it. No replication stream follows the file: the connection closes after it.
+//! The file has the data of one instant, and no lock is held while the client reads it
+//! (`persistence/transfer.rs`). No replication stream follows the file: the connection closes after it.
 
 use crate::core::NodeCore;
-use crate::persistence::dump::Dump;
+use crate::persistence::completeness::{self, CopyError, Purpose};
+use crate::persistence::dump::{Dump, Format};
+use crate::persistence::transfer::Transfer;
 use crate::replication::feed::{Dialect, Progress};
-use crate::resp::{Error, Reply};
-use capstan_proto::env::UnixMs;
-use std::sync::Arc;
+use crate::resp::Error;
 
 /// The length of the random delimiter that precedes and follows an RDB file of unknown length. Clients cannot
 /// guess the delimiter, so they cannot put it into a value.
@@ -20,8 +20,16 @@ const SHOWN_BYTES_MAX: usize = 128;
 /// An RDB file that is being streamed to a client.
 #[derive(Debug)]
 pub struct RdbTransfer {
+    contents: Contents,
     mark: String,
-    dump: Dump,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Accepted,
+    Sending(Transfer),
+    Sent,
 }
 
 /// What the file contains, as chosen by `REPLCONF rdb-filter-only`.
@@ -77,32 +85,40 @@ pub(crate) fn end_mark(core: &NodeCore) -> String {
 }
 
 impl RdbTransfer {
-    /// Starts a file with `contents` as of `now`, and writes its header to `out`.
-    pub(crate) fn begin(core: &NodeCore, contents: Contents, now: UnixMs, out: &mut Reply) -> Self {
-        let mark = end_mark(core);
-        out.raw(format!("$EOF:{mark}\r\n").as_bytes());
-        let (dump, libraries) = (Dump::new(now), core.engine.libraries.load());
-        let dump = match contents {
-            Contents::All => dump.with_libraries(&libraries),
-            Contents::Functions => dump.with_libraries(&libraries).without_keys(),
-            Contents::Nothing => dump.without_keys(),
-        };
-        Self { mark, dump }
+    /// Accepts a request for a file with `contents`, unless that needs data which this node lacks.
+    pub(crate) fn accept(core: &NodeCore, contents: Contents) -> Result<Self, CopyError> {
+        if matches!(contents, Contents::All) {
+            completeness::check(&core.disk, Purpose::Copy)?;
+        }
+        Ok(Self { contents, mark: end_mark(core), stage: Stage::Accepted })
     }
 
-    /// Returns the next bytes of the file, and `self` for the next call. Returns `None` at the end.
-    pub async fn next(mut self: Box<Self>, core: Arc<NodeCore>) -> Option<(Vec<u8>, Box<Self>)> {
-        if self.dump.has_ended() {
-            return None;
+    /// Returns the next bytes for the client, or `None` at the end. The first call fixes the instant of the file.
+    pub async fn next(&mut self, core: &NodeCore) -> Result<Option<Vec<u8>>, CopyError> {
+        match &mut self.stage {
+            Stage::Accepted => self.begin(core).await.map(Some),
+            Stage::Sending(transfer) => Ok(transfer.next().await?.or_else(|| {
+                self.stage = Stage::Sent;
+                Some(self.mark.clone().into())
+            })),
+            Stage::Sent => Ok(None),
         }
-        let copy = move || {
-            let mut bytes = self.dump.piece(core.lanes(), &[]);
-            if self.dump.has_ended() {
-                bytes.extend_from_slice(self.mark.as_bytes());
+    }
+
+    async fn begin(&mut self, core: &NodeCore) -> Result<Vec<u8>, CopyError> {
+        self.stage = Stage::Sent;
+        let (header, keyless) =
+            (format!("$EOF:{}\r\n", self.mark), Dump::new(core.engine.wall_time(), Format::REDIS));
+        let mut keyless = match self.contents {
+            Contents::All => {
+                let _permit = core.multi_lane_permits.acquire().await;
+                self.stage = Stage::Sending(Transfer::begin(&core.disk, Format::REDIS).await?);
+                return Ok(header.into());
             }
-            (bytes, self)
+            Contents::Functions => keyless.with_libraries(&core.engine.libraries.load()),
+            Contents::Nothing => keyless,
         };
-        tokio::task::spawn_blocking(copy).await.ok()
+        Ok([header.as_bytes(), &keyless.piece(core.lanes()), self.mark.as_bytes()].concat())
     }
 }
 
@@ -115,16 +131,14 @@ mod tests {
 
     /// Sends SYNC and returns the file.
     async fn fetch(node: &mut TestNode) -> Vec<u8> {
-        let head = node.run_line("SYNC");
-        let mark = head.strip_prefix("$EOF:").and_then(|rest| rest.strip_suffix("\\r\\n")).expect("a mark");
-        let (mut bytes, mut next) = (Vec::new(), node.session.rdb_transfer.take());
-        while let Some(pouring) = next {
-            next = pouring.next(node.core.clone()).await.map(|(mut piece, rest)| {
-                bytes.append(&mut piece);
-                rest
-            });
+        assert_eq!(node.run_line("SYNC"), "");
+        let (mut bytes, mut transfer) =
+            (Vec::new(), node.session.rdb_transfer.take().expect("it is accepted"));
+        while let Some(mut piece) = transfer.next(&node.core).await.expect("it goes on") {
+            bytes.append(&mut piece);
         }
-        bytes.strip_suffix(mark.as_bytes()).expect("the mark again").to_vec()
+        let (mark, rest) = bytes.strip_prefix(b"$EOF:").expect("a mark").split_at(super::EOF_MARK_LEN);
+        rest[2..].strip_suffix(mark).expect("the mark again").to_vec()
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::commands::import;
 use crate::commands::test_harness::TestNode;
-use crate::persistence::dump::Dump;
+use crate::persistence::dump::{Dump, Format};
 use crate::persistence::import::reading::Window;
 use crate::rdb::{functions, payload};
 
@@ -62,8 +62,9 @@ fn import_replays_function_commands_and_names_a_broken_library() {
     for (library, function) in [("kept", "f"), ("gone", "g")] {
         node.run(&[b"FUNCTION", b"LOAD", &source(library, function)]);
     }
-    let mut file =
-        Dump::new(node.now).with_libraries(&node.core.engine.libraries.load()).piece(node.core.lanes(), &[]);
+    let mut file = Dump::new(node.now, Format::REDIS)
+        .with_libraries(&node.core.engine.libraries.load())
+        .piece(node.core.lanes());
     let added = source("added", "g");
     for [verb, argument] in [[&b"DELETE"[..], b"gone"], [b"LOAD", &added], [b"LOAD", b"#!js name=other\n"]] {
         let head = format!("*3\r\n$8\r\nFUNCTION\r\n${}\r\n{}\r\n", verb.len(), verb.escape_ascii());

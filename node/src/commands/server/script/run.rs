@@ -16,7 +16,6 @@ use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
 use crate::config::Mode;
 use crate::key::{KeyAt, same};
 use crate::resp::{Error, Reply};
-use crate::store::WaitPolicy;
 use crate::view::role::Role;
 use capstan_node_lua::{self as lua, Host, Tick};
 use capstan_proto::slot::Slot;
@@ -164,14 +163,14 @@ impl<'r, 'c> Run<'r, 'c> {
         }
         if spec.flags.contains(Flags::WRITE) {
             self.progress.begin_writing()?;
-            // A point-in-time dump that is in progress must contain none of the script's changes, so preserve
-            // the keys' old values for it first.
-            let keep = |ctx: &Ctx<'_>, wait_policy| {
-                core.disk.saves.frozen.keep(core.lanes(), ctx.data.locked(), args.keys(), wait_policy)
-            };
-            if keep(self.ctx, WaitPolicy::Worker).is_none() {
+            if work::must_preserve_large(
+                core.lanes(),
+                self.ctx.data.locked(),
+                spec,
+                args,
+                self.ctx.session.db,
+            ) {
                 self.mark_long();
-                keep(self.ctx, WaitPolicy::Blocks);
             }
         }
         let now = core.now();
