@@ -2,9 +2,31 @@
 
 use capstan_node::core::NodeCore;
 use capstan_node::store::object::Kind;
-use capstan_node::store::{SlotTable, rebuild};
-use capstan_proto::slot::SlotRange;
+use capstan_node::store::{Entry, SlotTable, rebuild};
+use capstan_proto::slot::{Slot, SlotRange};
 use std::collections::BTreeMap;
+
+/// A key and its database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Key {
+    pub(crate) db: u8,
+    pub(crate) name: String,
+}
+
+impl Key {
+    fn of(entry: &Entry) -> Self {
+        Self { db: entry.db(), name: String::from_utf8_lossy(entry.key()).into_owned() }
+    }
+
+    pub(crate) fn slot(&self) -> Slot {
+        Slot::of_key(self.name.as_bytes())
+    }
+
+    /// Returns the text under which the ledger and the comparisons know the key.
+    pub(crate) fn label(&self) -> String {
+        if self.db == 0 { self.name.clone() } else { format!("{} in database {}", self.name, self.db) }
+    }
+}
 
 /// Every key, with what it is rebuilt from.
 fn all(core: &NodeCore) -> BTreeMap<String, String> {
@@ -31,8 +53,7 @@ fn add(table: &SlotTable, found: &mut BTreeMap<String, String>) {
         if entry.kind() != Kind::List {
             changes.sort();
         }
-        let key = String::from_utf8_lossy(entry.key()).into_owned();
-        found.insert(key, format!("{changes:?} until {:?}", entry.expires()));
+        found.insert(Key::of(entry).label(), format!("{changes:?} until {:?}", entry.expires()));
     }
 }
 
@@ -43,8 +64,7 @@ pub(crate) fn serials(core: &NodeCore) -> BTreeMap<String, u64> {
         let lane = core.engine.lanes.lock(number);
         for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
             let Some(value) = entry.text().filter(|_| entry.key().starts_with(b"v:")) else { continue };
-            let (key, value) = (String::from_utf8_lossy(entry.key()), String::from_utf8_lossy(value));
-            found.insert(key.into_owned(), value.parse().unwrap_or(0));
+            found.insert(Key::of(entry).label(), String::from_utf8_lossy(value).parse().unwrap_or(0));
         }
     }
     found

@@ -1,7 +1,7 @@
 //! The faults that the driver injects into processes and links.
 
 use crate::deaths::Death;
-use crate::plan::{Cut, Fault, Kill, Lag, METAS, NODES, NodeSelector, Outage};
+use crate::plan::{Cut, Fault, Kill, Lag, METAS, NodeSelector, Outage};
 use crate::world::{DriverAction, World, link, machine_of, meta_name};
 use capstan_proto::settings::NODE_TIMEOUT;
 use std::sync::atomic::Ordering;
@@ -125,14 +125,14 @@ impl World {
             }
             Kill::Everything { down_ms } => {
                 self.kill(ms, Kill::AllMetas { down_ms });
-                self.kill_nodes(ms, 0..NODES, End::Unwitnessed, down_ms);
+                self.kill_nodes(ms, 0..self.stage.setup.layout.nodes(), End::Unwitnessed, down_ms);
             }
             Kill::WithWitnesses { shard, down_ms } => {
                 self.kill_nodes(ms, self.primary_and_witnesses(shard), End::PowerLoss, down_ms);
             }
             Kill::Site { down_ms } => {
                 self.kill(ms, Kill::AllMetas { down_ms });
-                self.kill_nodes(ms, 0..NODES, End::PowerLoss, down_ms);
+                self.kill_nodes(ms, 0..self.stage.setup.layout.nodes(), End::PowerLoss, down_ms);
             }
         }
     }
@@ -334,7 +334,7 @@ impl World {
     /// A process has ended by itself: what it had started ends with it.
     pub(crate) fn ended(&mut self, ms: u64, machine: &str) {
         self.sim.crash(machine);
-        let home = (0..NODES).find(|node| self.home(*node) == machine);
+        let home = (0..self.stage.setup.layout.nodes()).find(|node| self.home(*node) == machine);
         if let Some(node) = home {
             self.node_disks[node].lose_power();
             let down_ms = self.handing_over.remove(machine).unwrap_or(RESPAWN_MS);

@@ -2,10 +2,10 @@
 //! same data, no planned failover has lost a write (I10), and no other has lost more than it may.
 
 use crate::contents;
-use crate::ledger::Opened;
+use crate::ledger::{Opened, Told};
 use crate::losses::LOST_TOO_MUCH;
 use crate::operator::Kind;
-use crate::plan::SHARDS;
+use crate::plain;
 use crate::stage::{Shared, Stage, at};
 use capstan_proto::slot::{SLOTS, Slot};
 use capstan_proto::topology::ShardRow;
@@ -20,17 +20,21 @@ pub(crate) fn check(stage: &Stage, served_since_ms: u64) {
     }
     {
         let shared = stage.shared.lock();
-        found.extend((0..SHARDS).filter_map(|place| served(&shared, place, served_since_ms)));
+        let count = stage.setup.layout.shards();
+        found.extend((0..count).filter_map(|place| served(&shared, (place, count), served_since_ms)));
         let newest = shared.checks.newest();
         let shards = newest.into_iter().flat_map(|topology| topology.shards.values());
         found.extend(shards.filter_map(|shard| level(&shared, shard).or_else(|| copies(&shared, shard))));
     }
     found.extend(promotions(stage));
+    if stage.setup.layout.is_plain() {
+        found.extend(plain::connection::wrong_directions(stage));
+    }
     found.into_iter().for_each(|what| stage.broken(what));
 }
 
-fn served(shared: &Shared, place: usize, since_ms: u64) -> Option<String> {
-    let bound = |at: usize| (at * usize::from(SLOTS)).div_ceil(SHARDS) as u16;
+fn served(shared: &Shared, (place, shards): (usize, usize), since_ms: u64) -> Option<String> {
+    let bound = |at: usize| (at * usize::from(SLOTS)).div_ceil(shards) as u16;
     let slots = (bound(place)..bound(place + 1)).filter_map(Slot::new);
     let last = slots.filter_map(|slot| shared.checks.last_served(slot)).map(|served| served.at).max();
     let last_ms = last.map(|at| at / 1_000_000);
@@ -79,8 +83,8 @@ fn level(shared: &Shared, shard: &ShardRow) -> Option<String> {
     })
 }
 
-/// Returns why `shard` is incomplete: its primary does not serve, a replica is not whole, or it is not ready
-/// for an outage of the meta group although it should be.
+/// Returns why `shard` is incomplete: its primary does not serve, a replica is not whole or not in the
+/// in-sync set, or it is not ready for an outage of the meta group although it should be.
 pub(crate) fn incomplete(shared: &Shared, shard: &ShardRow) -> Option<String> {
     let number = shard.number;
     let Some(primary) = shared.process_of(shard.primary).filter(|process| process.leads().is_some()) else {
@@ -95,6 +99,10 @@ pub(crate) fn incomplete(shared: &Shared, shard: &ShardRow) -> Option<String> {
         if shared.process_of(*replica).is_none() || !row.whole || row.dead {
             let who = at(row.addresses.port).map(|node| node + 1);
             return Some(format!("liveness: replica {who:?} of shard {number} is not whole in a healed run"));
+        }
+        if topology.is_strict(shard) && shard.safety.in_sync.incarnation_of(*replica) != Some(row.incarnation)
+        {
+            return Some(format!("liveness: replica {replica} of shard {number} is not in the in-sync set"));
         }
     }
     let set = &shard.witness_set;
@@ -130,6 +138,25 @@ fn excess_loss(stage: &Stage, opened: &Opened, kind: Option<Kind>) -> Option<Str
     Some(format!("{LOST_TOO_MUCH}: {by} opens epoch {epoch} of shard {number} without {why}"))
 }
 
+/// Returns what a promotion in a strict shard has lost of what clients were told, unless an operator accepted
+/// the loss or no copy was left. That may have happened in an earlier epoch that was never opened.
+fn strict_loss(stage: &Stage, opened: &Opened) -> Option<String> {
+    let Opened { number, previous, epoch, by, forgotten, .. } = opened;
+    let (key, told) = forgotten.as_ref().filter(|_| stage.setup.layout.is_strict())?;
+    let kind = |epoch| stage.wishes(|wishes| wishes.kinds.get(&(*number, epoch)).copied());
+    if (previous.0 + 1..=epoch.0).filter_map(kind).any(|kind| matches!(kind, Kind::Forced | Kind::NoCopyLeft))
+    {
+        return None;
+    }
+    let (invariant, serial, how) = match *told {
+        Told::Written(serial) => ("I7", serial, "acknowledged"),
+        Told::Read(serial) => ("I8", serial, "read"),
+    };
+    Some(format!(
+        "{invariant}: {by} opens epoch {epoch} of shard {number} without {key} = {serial}, which was {how}"
+    ))
+}
+
 /// Judges each promotion by what the history calls it.
 fn promotions(stage: &Stage) -> Vec<String> {
     let kinds = stage.wishes(|wishes| wishes.kinds.clone());
@@ -140,6 +167,7 @@ fn promotions(stage: &Stage) -> Vec<String> {
         let kind = kinds.get(&(one.number, one.epoch.0)).copied();
         let name = kind.map_or("in no history", Kind::name);
         stage.count_more(&format!("acknowledged and lost: {name}"), one.lost);
+        found.extend(strict_loss(stage, &one));
         found.extend(excess_loss(stage, &one, kind));
         match kind {
             Some(Kind::Planned) if one.lost > 0 => {

@@ -4,7 +4,7 @@
 //! A step is 10 ms, and the clients are busy, so that every 300 ms have some writes.
 
 use crate::losses::LOST_TOO_MUCH;
-use crate::plan::{self, Cut, Fault, Kill, Lag, NodeSelector, Plan, Setup};
+use crate::plan::{self, Cut, Fault, Kill, Lag, Layout, NodeSelector, Plan, Setup};
 use crate::seeds::{self, Scenario};
 use crate::{histogram, run};
 use capstan_proto::rules::Rule;
@@ -28,7 +28,7 @@ const BUDGET: usize = 10;
 
 /// What happens in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Story {
+pub(crate) enum Story {
     /// The replicas have lagged for a while, and the primary is silent for less than the failure timeout.
     /// Nothing may be lost.
     ShortSilence,
@@ -85,11 +85,16 @@ impl Story {
 }
 
 fn plan(seed: u64) -> Plan {
-    let (rng, story) = (&mut SmallRng::seed_from_u64(seed), Story::of(seed));
+    let rng = &mut SmallRng::seed_from_u64(seed);
+    plan_of(Story::of(seed), Setup::draw(rng).layout, rng)
+}
+
+/// Returns a plan in which `story` happens to a shard of `layout`.
+pub(crate) fn plan_of(story: Story, layout: Layout, rng: &mut SmallRng) -> Plan {
     let is_lossless = matches!(story, Story::ShortSilence | Story::BorrowedWitness);
-    let setup = Setup { step_ms: STEP_MS, lease_ms: None, is_busy: true, is_lossless, ..Setup::draw(rng) };
-    // The first two shards have replicas in both layouts.
-    let (begin_ms, shard) = (FIRST_MS + rng.gen_range(0..1_000), rng.gen_range(0..2));
+    let setup = Setup { layout, step_ms: STEP_MS, is_busy: true, is_lossless, ..Setup::default() };
+    // The first two shards have replicas in every layout.
+    let (begin_ms, shard) = (FIRST_MS + rng.gen_range(0..1_000), rng.gen_range(0..layout.shards().min(2)));
     let (mut faults, end_ms) = story.faults(shard, rng);
     faults.iter_mut().for_each(|(at_ms, _)| *at_ms += begin_ms);
     Plan { setup, heal_ms: begin_ms + end_ms + 100, faults, drifts_ppm: plan::drifts_ppm(rng) }

@@ -6,7 +6,8 @@
 //! promoted by any kind of failover, the write must be there.
 //!
 //! A planned failover must not lose other acknowledged writes either (I10). `losses.rs` limits how many of
-//! them the replacement of a silent primary may lose.
+//! them the replacement of a silent primary may lose. In strict mode, a failover must keep every value that
+//! a reply has acknowledged (I7) or shown (I8).
 
 use crate::losses::{Acknowledged, Loss};
 use crate::plan::DRIFT_MAX_PPM;
@@ -24,10 +25,26 @@ struct Written {
     acknowledged: bool,
 }
 
+/// A value of a key, and how a reply has told a client about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Told {
+    Written(u64),
+    Read(u64),
+}
+
+impl Told {
+    const fn serial(self) -> u64 {
+        let (Self::Written(serial) | Self::Read(serial)) = self;
+        serial
+    }
+}
+
 #[derive(Debug, Default)]
 struct Shard {
     epoch: ShardEpoch,
     written: BTreeMap<String, Written>,
+    /// For each key, the newest value that a client was told about, in this epoch or an earlier one.
+    told: BTreeMap<String, Told>,
     /// For each replica, the batch up to which it must have all writes.
     held: BTreeMap<ProcessId, u64>,
     /// The acknowledged writes of this epoch, each with its key.
@@ -61,6 +78,8 @@ pub(crate) struct Opened {
     pub(crate) number: u32,
     /// The epoch that was opened.
     pub(crate) epoch: ShardEpoch,
+    /// The last epoch that was opened before it.
+    pub(crate) previous: ShardEpoch,
     /// The name of the new primary's process.
     pub(crate) by: String,
     /// Whether the new primary has had a complete copy in this incarnation.
@@ -69,6 +88,8 @@ pub(crate) struct Opened {
     pub(crate) lost: u64,
     /// What the previous primary has left behind. `None` if an epoch between the two was never opened.
     pub(crate) loss: Option<Loss>,
+    /// A key for which the new primary lacks a value that a client was told about.
+    pub(crate) forgotten: Option<(String, Told)>,
 }
 
 /// A new primary, and its data when it opens its epoch.
@@ -124,16 +145,21 @@ impl Ledger {
                     .push(format!("{key} = {} of batch {}, it has {there}", written.serial, written.batch));
             }
         }
+        let is_kept =
+            |key: &String, told: Told| opening.contents.get(key).copied().unwrap_or(0) >= told.serial();
+        let (told, forgotten): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut shard.told).into_iter().partition(|(key, told)| is_kept(key, *told));
         if shard.epoch > ShardEpoch(0) {
-            let Opening { number, epoch, by, had_full_copy: whole, .. } = *opening;
+            let Opening { number, epoch, by, had_full_copy, .. } = *opening;
             let loss = (epoch.0 == shard.epoch.0 + 1).then(|| shard.loss(opening));
-            self.opened.push(Opened { number, epoch, by: by.to_owned(), had_full_copy: whole, lost, loss });
+            let (previous, by, forgotten) = (shard.epoch, by.to_owned(), forgotten.into_iter().next());
+            self.opened.push(Opened { number, epoch, previous, by, had_full_copy, lost, loss, forgotten });
         }
         let entry = |(key, &serial): (&String, &u64)| {
             (key.clone(), Written { serial, batch: opening.batch, acknowledged: true })
         };
         let written = opening.contents.iter().map(entry).collect();
-        *shard = Shard { epoch: opening.epoch, written, ..Shard::default() };
+        *shard = Shard { epoch: opening.epoch, written, told, ..Shard::default() };
         if let Some((key, serial)) = opening.contents.iter().find(|(_, it)| self.never_executed.contains(it))
         {
             return Some(format!(
@@ -173,6 +199,15 @@ impl Ledger {
             .push((key.to_owned(), Acknowledged { was_sent: write.batch <= shard.sent, ..write }));
         if let Some(written) = shard.written.get_mut(key).filter(|written| written.serial == write.serial) {
             written.acknowledged = true;
+        }
+    }
+
+    /// Records that a reply has told a client about a value of `key`.
+    pub(crate) fn told(&mut self, shard: ShardId, epoch: ShardEpoch, key: &str, told: Told) {
+        if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.epoch == epoch)
+            && shard.told.get(key).map_or(0, |known| known.serial()) < told.serial()
+        {
+            shard.told.insert(key.to_owned(), told);
         }
     }
 
@@ -268,6 +303,18 @@ mod tests {
         ledger.holds(SHARD, ShardEpoch(1), incarnation(2), 9);
         assert!(open(&mut ledger, 2, 2, &[]).is_some());
         assert_eq!(open(&mut ledger, 2, 3, &[]), None, "an epoch is opened once");
+    }
+
+    #[test]
+    fn value_that_a_client_was_told_about_is_expected_in_all_later_epochs() {
+        let mut ledger = Ledger::default();
+        assert_eq!(open(&mut ledger, 1, 1, &[]), None);
+        ledger.told(SHARD, ShardEpoch(1), "a", Told::Read(5));
+        ledger.told(SHARD, ShardEpoch(1), "a", Told::Written(4));
+        assert_eq!(open(&mut ledger, 2, 2, &[("a", 6)]), None);
+        assert_eq!(open(&mut ledger, 3, 3, &[("a", 4)]), None);
+        let forgotten = Vec::from_iter(ledger.opened.into_iter().map(|opened| opened.forgotten));
+        assert_eq!(forgotten, [None, Some(("a".to_owned(), Told::Read(5)))]);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //!
 //! In the failover scenario a step is 1 ms. Faults come for 40 s (`plan.rs`), and then everything heals. Each
 //! seed draws a lease of 1, 3 or 5 s and a layout, and a fifth of the seeds have no witnesses. The nodes have
-//! no WALs. The outage and lag scenarios share its checks:
+//! no WALs. The outage, lag and plain scenarios share its checks:
 //!
 //! * Every version of the cluster state keeps I1 to I3, and every batch of every log keeps I6.
 //! * Every command keeps I4, and a read sees the last write.
@@ -43,6 +43,7 @@ mod matrix;
 mod node;
 mod operator;
 mod outages;
+mod plain;
 mod plan;
 mod process;
 mod run;
@@ -80,7 +81,7 @@ const EXECUTED_FLOOR: u64 = 10_000;
 const BUDGET: u64 = 100;
 
 /// The rules that the simulation can switch off.
-const SWITCHABLE: [Rule; 21] = [
+const SWITCHABLE: [Rule; 23] = [
     Rule::DecisionsNameTheirLeader,
     Rule::PromotionIsJudged,
     Rule::LeaderCountsLonger,
@@ -102,6 +103,8 @@ const SWITCHABLE: [Rule; 21] = [
     Rule::FenceEndsPromises,
     Rule::DroppedReplicaIsOutdated,
     Rule::RecordLagFirst,
+    Rule::RepliesWaitForInSync,
+    Rule::ReadsWaitForInSync,
 ];
 
 fn rules(without: Option<Rule>) -> Rules {

@@ -4,7 +4,6 @@
 
 use crate::deaths::Deaths;
 use crate::node::{port, secret};
-use crate::plan::{NODES, SHARDS};
 use crate::stage::Stage;
 use bytes::Bytes;
 use capstan_meta::planner::witnesses;
@@ -251,7 +250,8 @@ fn next_step(stage: &Stage, topology: &Topology, env: &Env) -> Forming {
     let join = |node: &NodeRow, shard: Option<Bytes>, new_shard: Bytes| {
         Forming::Next(Verb::Join(v1::JoinVerb { node: node.id.0.to_vec().into(), shard, new_shard }))
     };
-    let founders: Option<Vec<&NodeRow>> = (0..SHARDS).map(|place| at(topology, place)).collect();
+    let (layout, shards) = (stage.setup.layout, stage.setup.layout.shards());
+    let founders: Option<Vec<&NodeRow>> = (0..shards).map(|place| at(topology, place)).collect();
     let Some(founders) = founders else { return Forming::Wait };
     for (place, node) in founders.iter().enumerate() {
         let Some(shard) = node.shard else {
@@ -260,16 +260,16 @@ fn next_step(stage: &Stage, topology: &Topology, env: &Env) -> Forming {
             return join(node, None, shard.to_vec().into());
         };
         if topology.runs_of(shard).is_empty() {
-            let bound = |at: usize| (at * usize::from(SLOTS)).div_ceil(SHARDS) as u32;
+            let bound = |at: usize| (at * usize::from(SLOTS)).div_ceil(shards) as u32;
             let run = v1::SlotRun { first: bound(place), last: bound(place + 1) - 1, owner: None };
             let shard = shard.0.to_vec().into();
             return Forming::Next(Verb::AddSlots(v1::AddSlotsVerb { shard, runs: vec![run] }));
         }
     }
-    for place in SHARDS..NODES {
+    for place in shards..layout.nodes() {
         let Some(node) = at(topology, place) else { return Forming::Wait };
         if node.shard.is_none() {
-            let shard = founders.get(stage.setup.layout.shard_of(place)).and_then(|founder| founder.shard);
+            let shard = founders.get(layout.shard_of(place)).and_then(|founder| founder.shard);
             return join(node, shard.map(|shard| shard.0.to_vec().into()), Bytes::new());
         }
     }

@@ -4,6 +4,7 @@
 //! often, so that runs differ in character. In the last part of each run, everything is restarted and
 //! reconnected.
 
+use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::timing::LEASE_TTL_FLOOR_MS;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -12,9 +13,9 @@ use std::ops::Range;
 
 /// Number of meta servers.
 pub(crate) const METAS: usize = 3;
-/// Number of shards. Node `n` founds shard `n`.
+/// Number of shards of a cluster. Node `n` founds shard `n`.
 pub(crate) const SHARDS: usize = 3;
-/// Number of data nodes. Each has its own machine and a spare machine.
+/// Number of data nodes of a cluster. Each has its own machine and a spare machine.
 pub(crate) const NODES: usize = 2 * SHARDS;
 /// The earliest time of a fault. The cluster forms before it.
 const FIRST_MS: u64 = 4_000;
@@ -34,20 +35,41 @@ pub(crate) enum Layout {
     Even,
     /// The shards have two replicas, one, and none. The last primary must borrow its witness.
     Uneven,
+    /// A plain group, whose one shard has all nodes.
+    Plain { nodes: usize, safety: WriteSafety },
 }
 
 impl Layout {
+    pub(crate) const fn shards(self) -> usize {
+        if self.is_plain() { 1 } else { SHARDS }
+    }
+
+    pub(crate) const fn nodes(self) -> usize {
+        match self {
+            Self::Even | Self::Uneven => NODES,
+            Self::Plain { nodes, .. } => nodes,
+        }
+    }
+
+    pub(crate) const fn is_plain(self) -> bool {
+        matches!(self, Self::Plain { .. })
+    }
+
+    pub(crate) const fn is_strict(self) -> bool {
+        matches!(self, Self::Plain { safety: WriteSafety::Strict, .. })
+    }
+
     /// Returns the shard that `node` belongs to.
     pub(crate) const fn shard_of(self, node: usize) -> usize {
         match self {
             Self::Uneven if node == NODES - 1 => 0,
-            Self::Even | Self::Uneven => node % SHARDS,
+            Self::Even | Self::Uneven | Self::Plain { .. } => node % self.shards(),
         }
     }
 
     /// Returns the nodes of `shard`.
     pub(crate) fn members(self, shard: usize) -> Vec<usize> {
-        (0..NODES).filter(|node| self.shard_of(*node) == shard).collect()
+        (0..self.nodes()).filter(|node| self.shard_of(*node) == shard).collect()
     }
 }
 
@@ -273,6 +295,8 @@ pub(crate) fn drifts_ppm(rng: &mut SmallRng) -> Vec<i64> {
 pub(crate) struct Swarm {
     kinds: Vec<u32>,
     pause_ms: u64,
+    /// The layout whose nodes and shards the faults name.
+    layout: Layout,
 }
 
 impl Swarm {
@@ -280,7 +304,12 @@ impl Swarm {
         let mut kinds: Vec<u32> = (0..KINDS).collect();
         kinds.shuffle(rng);
         kinds.truncate(rng.gen_range(4..=KINDS as usize));
-        Self { kinds, pause_ms: rng.gen_range(1_200..5_000) }
+        Self { kinds, pause_ms: rng.gen_range(1_200..5_000), layout: Layout::Even }
+    }
+
+    /// Aims the faults at `layout`, in place of a cluster.
+    pub(crate) fn aimed_at(self, layout: Layout) -> Self {
+        Self { layout, ..self }
     }
 
     /// Draws the faults that begin within `span_ms`, in order.
@@ -289,15 +318,16 @@ impl Swarm {
         let mut at = span_ms.start + rng.gen_range(0..self.pause_ms);
         while at < span_ms.end {
             let kind = self.kinds[rng.gen_range(0..self.kinds.len())];
-            faults.push((at, fault(kind, rng)));
+            faults.push((at, fault(kind, self.layout, rng)));
             at += rng.gen_range(self.pause_ms / 4..self.pause_ms * 2);
         }
         faults
     }
 }
 
-fn fault(kind: u32, rng: &mut SmallRng) -> Fault {
-    let (meta, node, shard) = (rng.gen_range(0..METAS), rng.gen_range(0..NODES), rng.gen_range(0..SHARDS));
+fn fault(kind: u32, layout: Layout, rng: &mut SmallRng) -> Fault {
+    let (meta, node, shard) =
+        (rng.gen_range(0..METAS), rng.gen_range(0..layout.nodes()), rng.gen_range(0..layout.shards()));
     let who = if rng.gen_bool(0.6) { NodeSelector::Primary(shard) } else { NodeSelector::Node(node) };
     let down_ms = *[50, 400, 1_500, 4_000, 8_000].choose(rng).unwrap_or(&400);
     let for_ms = rng.gen_range(200..9_000);

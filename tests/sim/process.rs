@@ -3,6 +3,7 @@
 use crate::contents;
 use crate::ledger::{Ledger, Opening, ProcessId};
 use crate::logs::Logs;
+use crate::plain;
 use crate::plan::Setup;
 use capstan_node::core::NodeCore;
 use capstan_node::view::View;
@@ -84,7 +85,7 @@ impl Process {
             return None;
         }
         let contents = contents::serials(&self.core);
-        ledger.opens(&Opening {
+        let missing = ledger.opens(&Opening {
             shard: shard.id,
             number: shard.number,
             epoch: shard.epoch,
@@ -95,6 +96,10 @@ impl Process {
             contents: &contents,
             now_ms,
             failure_timeout_ms: view.topology().failure_timeout_ms(),
+        });
+        missing.or_else(|| {
+            let half = plain::commands::split_pair(&contents)?;
+            Some(format!("atomicity: {} opens epoch {} with {half}", self.name, shard.epoch))
         })
     }
 

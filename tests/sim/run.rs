@@ -1,13 +1,17 @@
-//! One run of the failover, outage or lag scenario: applies the plan, heals every fault, and waits for the
-//! cluster to recover.
+//! One run of the failover, outage, lag or plain scenario: applies the plan, heals every fault, and waits
+//! for the cluster to recover.
 //!
-//! The cluster must recover by itself, with one exception. If the primary and all its witnesses have vanished
-//! and one of them returns from a copy of its directory, nothing shows that the original has stopped. The
-//! operator then states with `capstan confirm-stopped` that their processes are gone, which gives up no disk.
+//! The cluster must recover by itself, with two exceptions. If the primary and all its witnesses have
+//! vanished and one of them returns from a copy of its directory, nothing shows that the original has
+//! stopped. The operator then states with `capstan confirm-stopped` that their processes are gone, which
+//! gives up no disk.
+//!
+//! And if a strict shard has lost the processes of its primary and its whole in-sync set, the operator
+//! accepts the loss with `capstan failover --force`.
 
 use crate::faults::LINKS_SETTLE_MS;
 use crate::healed;
-use crate::plan::{Plan, SHARDS};
+use crate::plan::Plan;
 use crate::stage::Outcome;
 use crate::world::{World, machine_of};
 use capstan_proto::rules::Rules;
@@ -68,10 +72,17 @@ impl World {
             world.ms >= settled_ms.max(since_ms + stable_ms)
         };
         let mut has_recovered = self.within(RECOVERY_MS, &mut is_stable);
-        let stuck: Vec<usize> = (0..SHARDS).filter(|shard| self.needs_operator(*shard)).collect();
+        let shards = 0..self.stage.setup.layout.shards();
+        let stuck: Vec<usize> = shards.clone().filter(|shard| self.needs_operator(*shard)).collect();
         if !has_recovered && !stuck.is_empty() {
             self.stage.count_more("healed: a shard needed the operator", stuck.len() as u64);
             self.stage.wishes(|wishes| wishes.stopped.extend(stuck));
+            has_recovered = self.within(RECOVERY_MS, &mut is_stable);
+        }
+        let stuck: Vec<usize> = shards.filter(|shard| self.needs_consent(*shard)).collect();
+        if !has_recovered && !stuck.is_empty() {
+            self.stage.count_more("healed: a strict shard needed consent", stuck.len() as u64);
+            self.stage.wishes(|wishes| wishes.failovers.extend(stuck.into_iter().map(|shard| (shard, true))));
             has_recovered = self.within(RECOVERY_MS, &mut is_stable);
         }
         if !has_recovered && !self.stage.is_broken() {
@@ -80,6 +91,17 @@ impl World {
                 .broken(why.unwrap_or_else(|| "liveness: the cluster does not stay recovered".to_owned()));
         }
         self.ms.saturating_sub(stable_ms)
+    }
+
+    /// Returns whether `shard` is strict, and no process of its primary or its in-sync set is left.
+    fn needs_consent(&self, shard: usize) -> bool {
+        let shared = self.stage.shared.lock();
+        let Some(row) = shared.shard_of(shard).filter(|_| self.stage.setup.layout.is_strict()) else {
+            return false;
+        };
+        let members = row.safety.in_sync.members.iter().map(|member| (member.node, member.incarnation));
+        let all: Vec<_> = members.chain([(row.primary, row.incarnation)]).collect();
+        shared.processes.values().filter_map(|process| process.incarnation()).all(|id| !all.contains(&id))
     }
 
     /// Returns whether the primary of `shard` and all its witnesses have vanished, and the directory of one

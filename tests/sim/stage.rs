@@ -4,7 +4,7 @@
 use crate::checks::{Checks, Served};
 use crate::clients::{Clients, is_able};
 use crate::deaths::Death;
-use crate::ledger::{Ledger, ProcessId};
+use crate::ledger::{Ledger, ProcessId, Told};
 use crate::logs::Logs;
 use crate::losses::Acknowledged;
 use crate::node::FIRST_PORT;
@@ -89,6 +89,8 @@ pub(crate) struct Answered<'a> {
     pub(crate) key: &'a str,
     /// The command, if it is a write that the ledger tracks.
     pub(crate) write: Option<Acknowledged>,
+    /// The value that the reply acknowledges or shows, if the ledger tracks the key.
+    pub(crate) told: Option<Told>,
 }
 
 impl Stage {
@@ -226,6 +228,9 @@ impl Stage {
                 "reply-under-lease: {machine} answers {key} (slot {slot}) of epoch {epoch}, epoch {present} is served"
             );
             shared.checks.broken.push(why);
+        }
+        if let Some(told) = answered.told {
+            shared.ledger.told(shard, answered.epoch, answered.key, told);
         }
         if let Some(write) = answered.write {
             let followers = shared.processes.get(machine).map(|process| process.core.engine.log.followers());

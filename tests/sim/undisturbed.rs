@@ -11,7 +11,7 @@
 use crate::clients::is_able;
 use crate::faults::LINKS_SETTLE_MS;
 use crate::healed;
-use crate::plan::{NODES, SHARDS};
+use crate::plan::NODES;
 use crate::stage::{Shared, Stage};
 use capstan_node::core::NodeCore;
 use capstan_proto::ids::AttemptId;
@@ -56,7 +56,7 @@ impl Undisturbed {
     pub(crate) fn outage_begins(&mut self, stage: &Stage, until_ms: u64) {
         let (shared, now_ms) = (stage.shared.lock(), stage.now.millis());
         self.outage_until_ms = until_ms;
-        for shard in 0..SHARDS {
+        for shard in 0..stage.setup.layout.shards() {
             let is_new = self.watched.iter().all(|watched| watched.shard != shard);
             let is_calm = |it: &Watched| it.nodes.iter().all(|node| self.calm_from_ms[*node] <= now_ms);
             self.watched.extend(Watched::new(&shared, shard).filter(|it| is_new && is_calm(it)));

@@ -11,7 +11,7 @@ use capstan_meta::bootstrap::Peer;
 use capstan_meta::server::{self, MetaConfig};
 use capstan_proto::env::MemDisk;
 use capstan_proto::rules::Rules;
-use capstan_proto::settings::{NODE_TIMEOUT, REPLICA_MIGRATION, SERVE_WITHOUT_META};
+use capstan_proto::settings::{NODE_TIMEOUT, REPLICA_MIGRATION, SERVE_WITHOUT_META, WRITE_SAFETY};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -102,7 +102,8 @@ fn machines(plan: &Plan) -> impl Iterator<Item = String> {
     let spares = plan.faults.iter().filter_map(|(_, fault)| {
         if let Fault::MoveNode { node, .. } = fault { Some(machine_of(*node, 'b')) } else { None }
     });
-    (0..METAS).map(meta_name).chain((0..NODES).map(|node| machine_of(node, 'a'))).chain(spares)
+    let homes = (0..plan.setup.layout.nodes()).map(|node| machine_of(node, 'a'));
+    (0..METAS).map(meta_name).chain(homes).chain(spares)
 }
 
 /// Returns the settings that the operator changes before it forms the cluster.
@@ -111,7 +112,8 @@ fn settings(setup: Setup) -> VecDeque<(&'static str, String)> {
     let witnesses = (!setup.has_witnesses).then(|| (SERVE_WITHOUT_META, "no".to_owned()));
     // A replica would otherwise move to the shard that has none.
     let migration = (setup.layout == Layout::Uneven).then(|| (REPLICA_MIGRATION, "no".to_owned()));
-    [lease, witnesses, migration].into_iter().flatten().collect()
+    let safety = setup.layout.is_strict().then(|| (WRITE_SAFETY, "strict".to_owned()));
+    [lease, witnesses, migration, safety].into_iter().flatten().collect()
 }
 
 /// A net without machines, whose time moves in such steps and whose messages take up to this long.
@@ -172,7 +174,7 @@ pub(crate) fn add_meta(
 impl World {
     pub(crate) fn new(seed: u64, plan: &Plan, rules: Rules, aloud: bool) -> Self {
         let [step, latency] = [plan.setup.step_ms, plan.setup.latency_ms()].map(Duration::from_millis);
-        let sim = simulation(seed, step, latency);
+        let (sim, nodes) = (simulation(seed, step, latency), plan.setup.layout.nodes());
         let mut deeds: BTreeMap<u64, Vec<DriverAction>> = BTreeMap::new();
         for (at, fault) in &plan.faults {
             deeds.entry(*at).or_default().push(DriverAction::Fault(*fault));
@@ -183,8 +185,8 @@ impl World {
             stage: Stage::new(plan.setup, aloud),
             actions: deeds,
             meta_disks: (0..METAS).map(|_| MemDisk::new(FLUSH)).collect(),
-            node_disks: (0..NODES).map(|_| MemDisk::new(Duration::ZERO)).collect(),
-            homes: Arc::new(Mutex::new((0..NODES).map(|node| machine_of(node, 'a')).collect())),
+            node_disks: (0..nodes).map(|_| MemDisk::new(Duration::ZERO)).collect(),
+            homes: Arc::new(Mutex::new((0..nodes).map(|node| machine_of(node, 'a')).collect())),
             boots: machines(plan).map(|name| (name, Arc::default())).collect(),
             copies: machines(plan).map(|name| (name, Arc::default())).collect(),
             cut_until: BTreeMap::new(),
@@ -216,7 +218,7 @@ impl World {
             let (machine, disk) = (machine(meta, meta_name(meta)), world.meta_disks[meta].clone());
             add_meta(&mut world.sim, &world.stage, (meta, METAS), machine, disk, rules);
         }
-        for node in 0..NODES {
+        for node in 0..nodes {
             for (spare, letter) in ['a', 'b'].into_iter().enumerate() {
                 let name = machine_of(node, letter);
                 if boots.contains_key(&name) {
@@ -269,7 +271,10 @@ impl World {
             let (stage, name) = (stage.clone(), name.clone());
             async move {
                 if at_home {
-                    let settings = [("meta", metas().join(",")), ("appendonly", "no".to_owned())];
+                    let mut settings = vec![("meta", metas().join(",")), ("appendonly", "no".to_owned())];
+                    if stage.setup.layout.is_plain() {
+                        settings.push(("cluster-enabled", "no".to_owned()));
+                    }
                     live(&stage, &name, node, &settings, env, incarnation).await;
                 }
                 // The machine stays, without a process.

@@ -1,6 +1,7 @@
 //! The two ends of a client's connection, and how CLIENT LIST, MONITOR and the slow log show them.
 
-use super::Client;
+use super::{Client, ClientGuard, Clients, TooManyClients};
+use capstan_proto::env::BootInstant;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -28,6 +29,18 @@ impl Endpoints {
     pub(crate) fn of_unix_socket(path: Arc<str>) -> Self {
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         Self { from: local, to: local, unix_socket: Some(path) }
+    }
+}
+
+impl Clients {
+    /// Registers a client of the address `to` that has no socket, as the simulation's clients are.
+    pub fn register_without_socket(
+        self: &Arc<Self>,
+        to: SocketAddr,
+        now: BootInstant,
+    ) -> Result<ClientGuard, TooManyClients> {
+        let from = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        self.add(None, Endpoints { from, to, unix_socket: None }, -1, u64::MAX, now)
     }
 }
 

@@ -54,7 +54,8 @@ impl ReplyConditions {
     /// its writes. A client must not see a write that the in-sync set lacks (I8, rule
     /// `primary-expires-keys`).
     #[inline]
-    fn with_reads(self, core: &Engine) -> Self {
+    #[must_use]
+    pub fn with_reads(self, core: &Engine) -> Self {
         if !(self.under_lease
             && core.log.in_sync().is_strict()
             && core.env.rules.on(Rule::ReadsWaitForInSync))
