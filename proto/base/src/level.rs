@@ -69,8 +69,13 @@ impl Level {
     /// One log entry may begin and complete an announced migration. A new token may replace an expired one.
     /// An operator's command that autopilot would undo also pauses it.
     pub const EIGHTH: Self = Self(8);
+    /// Adds the stored forms of release 0.5.0.
+    ///
+    /// A raise from below level 7 stores the settings that an operator had set to their default. The history
+    /// calls no primary empty that has keys without a log position.
+    pub const NINTH: Self = Self(9);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::EIGHTH;
+    pub const NEWEST: Self = Self::NINTH;
 
     /// Converts the level field of a message. The first release does not set the field, so 0 means the first
     /// level.
