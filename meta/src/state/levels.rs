@@ -32,13 +32,18 @@ pub(super) fn raise(state: &State, level: Level, evidence: &str, now: UnixMs) ->
         evidence: evidence.to_owned(),
         subject: Subject::default(),
     };
+    // Level 7 changes a default. A cluster that has passed it already runs with the new one, and keeps it.
+    let keeps_defaults = before < Level::SEVENTH && level >= Level::NINTH;
+    let mut rows = if keeps_defaults { super::settings::unstored_defaults(state) } else { Vec::new() };
+    let has_timeout = state.topology.settings.contains_key(NODE_TIMEOUT)
+        || rows.iter().any(|row| matches!(row, Row::Setting { name, .. } if name == NODE_TIMEOUT));
+    rows.insert(0, Row::Level(level));
     // A new level can lower the default lease, while grants of the old length are still running (rule
     // `delay-shorter-lease`).
-    let uses_default =
-        !state.topology.settings.contains_key(NODE_TIMEOUT) && !state.topology.shards.is_empty();
+    let uses_default = !has_timeout && !state.topology.shards.is_empty();
     let lowered =
         super::settings::lowered_ttl(state, default_lease_ttl_ms(level), now).filter(|_| uses_default);
-    Ok(Change { lowered, ..Change::with_event(Done::Updated, vec![Row::Level(level)], told) })
+    Ok(Change { lowered, ..Change::with_event(Done::Updated, rows, told) })
 }
 
 /// Returns the form in which `outcome` is stored for retries of its request, or `None` if it is not stored.

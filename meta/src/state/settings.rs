@@ -12,8 +12,8 @@ use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::level::Level;
 use capstan_proto::rules::Rules;
 use capstan_proto::settings::{
-    ClusterSetting, Form, HISTORY_LENGTH, MIGRATION_BARRIER, NODE_TIMEOUT, REPLICA_MIGRATION, RESTART_WAIT,
-    VALIDITY_FACTOR, VALUE_MAX, WRITE_SAFETY, is_mark,
+    CLUSTER_SETTINGS, ClusterSetting, Form, HISTORY_LENGTH, MIGRATION_BARRIER, NODE_TIMEOUT,
+    REPLICA_MIGRATION, RESTART_WAIT, VALIDITY_FACTOR, VALUE_MAX, WRITE_SAFETY, is_mark,
 };
 use capstan_proto::timing::{counted_by_leader, failure_timeout_ms};
 use capstan_proto::topology::Row;
@@ -115,6 +115,21 @@ pub(super) fn init_setting(
         told.subject = Subject::node(node);
     }
     Ok(change)
+}
+
+/// Returns a row for each setting that has none although the history shows that it was set. Below feature
+/// level 6, a value equal to the default was not stored, so a later level's default would replace it.
+pub(super) fn unstored_defaults(state: &State) -> Vec<Row> {
+    let topology = &state.topology;
+    let unstored = CLUSTER_SETTINGS.iter().filter(|row| !topology.settings.contains_key(row.name));
+    unstored
+        .map(|row| row.at_level(topology.level))
+        .filter(|row| {
+            let change = format!("set {} to {} (", row.name, row.default);
+            state.history().iter().any(|event| event.what.starts_with(&change))
+        })
+        .map(|row| Row::Setting { name: row.name.to_owned(), value: row.default.to_owned() })
+        .collect()
 }
 
 /// Returns the old lease duration and how long it stays in force, or `None` if `new_ttl_ms` is not lower

@@ -123,3 +123,29 @@ fn the_configuration_version_advances_only_when_a_primary_has_something_to_apply
     bench.done(set("hold-limit"));
     assert_eq!(config(&bench), changed, "a setting of the meta group, and a repetition");
 }
+
+/// Sets `cluster-node-timeout` to each of `values` at level 1, passes through `levels`, and returns the lease.
+fn lease_ms_after(values: &[&str], levels: &[Level]) -> u64 {
+    let mut bench = Fixture::cluster();
+    for value in values {
+        bench.done(Operation::SetSetting { name: "cluster-node-timeout".into(), value: (*value).into() });
+    }
+    for level in levels {
+        bench.done(Operation::Raise { level: *level, evidence: String::new() });
+    }
+    bench.state.topology().lease_ttl_ms()
+}
+
+#[test]
+fn setting_that_equals_an_old_default_survives_the_raise_to_level_9() {
+    assert_eq!(lease_ms_after(&["5000"], &[Level::NINTH]), 5000);
+    assert_eq!(lease_ms_after(&["8000", "5000"], &[Level::SIXTH, Level::NINTH]), 5000);
+    assert_eq!(lease_ms_after(&["5000", "8000"], &[Level::NINTH]), 8000);
+    assert_eq!(lease_ms_after(&[], &[Level::NINTH]), 1000);
+}
+
+#[test]
+fn raise_to_level_8_applies_the_new_default_as_older_releases_do() {
+    assert_eq!(lease_ms_after(&["5000"], &[Level::EIGHTH]), 1000);
+    assert_eq!(lease_ms_after(&["5000"], &[Level::EIGHTH, Level::NINTH]), 1000);
+}
