@@ -1,8 +1,9 @@
 //! Tests of a real node's resident memory: huge pages, compaction, and `maxmemory` as a percentage.
 
-use capstan_testkit::process::{Server, capstan_node};
+use capstan_testkit::process::{Server, capstan_binary, capstan_node};
 use capstan_testkit::talk::ask;
 use capstan_testkit::wait::until;
+use std::path::Path;
 
 const MIB: u64 = 1 << 20;
 /// With values of about 1 KiB, this many keys take 100 MiB.
@@ -59,6 +60,23 @@ fn only_a_large_heap_gets_huge_pages() {
         assert_eq!(tell(&node, "MEMORY PURGE"), "+OK");
         status(node.pid(), "THP_enabled") == 0
     });
+}
+
+#[test]
+fn large_heap_gets_no_huge_pages_if_the_environment_forbids_them() {
+    if status(std::process::id(), "THP_enabled") == 0 {
+        return capstan_testkit::skip::skip("needs transparent huge pages");
+    }
+    let binary = capstan_binary().expect("the capstan binary").display().to_string();
+    let forbidden = Server::start(Path::new("env"), |port, _| {
+        let words = ["MIMALLOC_ALLOW_THP=0", &binary, "node", "--save", "", "--port", &port.to_string()];
+        words.map(str::to_owned).to_vec()
+    });
+    let (forbidden, allowed) = (forbidden.expect("a node"), capstan_node(&[]).expect("a node"));
+    for_each_key(&forbidden, FILL);
+    for_each_key(&allowed, FILL);
+    until("the node that was filled later has huge pages", || status(allowed.pid(), "THP_enabled") == 1);
+    assert_eq!(status(forbidden.pid(), "THP_enabled"), 0);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //!
 //! The switch belongs to the process, and its children inherit it. So it is used only in a program that asks
 //! for that with [`start_with_small_pages`](crate::start_with_small_pages), and never if the operator has
-//! already turned huge pages off.
+//! already turned huge pages off, for the process or with `MIMALLOC_ALLOW_THP`.
 //!
 //! The kernel makes a huge page of any 2 MiB in which one small page is in use, and so refills returned
 //! memory. Huge pages are therefore also turned off after compaction has left many holes, and that data stays
@@ -18,8 +18,8 @@
 
 use super::prefault;
 use super::raw::pages::{self, HUGE_PAGE_BYTES};
-use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{LazyLock, Once};
 
 pub use super::raw::pages::PageSize;
 
@@ -33,6 +33,19 @@ const SYSTEM_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 /// Whether this module has taken over the process's switch.
 static IS_MANAGED: AtomicBool = AtomicBool::new(false);
 
+/// Whether the environment tells mimalloc to use no huge pages. [`suspend`] cannot consult this: it runs
+/// before mimalloc has read the variable, and must not allocate.
+static IS_FORBIDDEN: LazyLock<bool> = LazyLock::new(|| {
+    let variable = std::env::vars_os().find(|(name, _)| name.eq_ignore_ascii_case("MIMALLOC_ALLOW_THP"));
+    variable.is_some_and(|(_, value)| is_off(&value.to_string_lossy()))
+});
+
+/// Returns whether mimalloc reads `value` as an option that is off.
+fn is_off(value: &str) -> bool {
+    ["false", "no", "off"].iter().any(|word| value.eq_ignore_ascii_case(word))
+        || value.trim_start().parse() == Ok(0_i64)
+}
+
 /// Turns huge pages off until [`use_pages`] or [`restore`] turns them on. Runs before `main`.
 pub extern "C" fn suspend() {
     if pages::are_huge_pages_allowed() {
@@ -43,7 +56,7 @@ pub extern "C" fn suspend() {
 
 /// Undoes [`suspend`]. A process must call this before it starts another program.
 pub fn restore() {
-    if IS_MANAGED.swap(false, Relaxed) {
+    if IS_MANAGED.swap(false, Relaxed) && !*IS_FORBIDDEN {
         pages::limit_page_size(PageSize::Huge);
     }
 }
@@ -74,6 +87,7 @@ impl DenseRegion {
 #[must_use]
 pub fn use_pages(size: PageSize) -> Vec<DenseRegion> {
     static FIRST_HUGE_PAGES: Once = Once::new();
+    let size = if *IS_FORBIDDEN { PageSize::Small } else { size };
     let mut dense = Vec::new();
     prefault::set_page_size(size);
     if IS_MANAGED.load(Relaxed) {
@@ -103,4 +117,10 @@ fn classify_early_regions() -> Vec<DenseRegion> {
     let is_allowed =
         std::fs::read_to_string(SYSTEM_SETTING).is_ok_and(|setting| !setting.contains("[never]"));
     if is_allowed { dense } else { Vec::new() }
+}
+
+#[test]
+fn option_is_off_in_each_spelling_that_mimalloc_accepts() {
+    assert!(["0", "00", "false", "No", "OFF"].into_iter().all(is_off));
+    assert!(!["", "1", "2", "on", "never"].into_iter().any(is_off));
 }
