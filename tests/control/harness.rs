@@ -297,6 +297,13 @@ impl Node {
         Self::running(Self::core(env, metas, dir))
     }
 
+    /// A node that acts as if its client port listened on every IPv4 address.
+    pub(crate) fn on_wildcard(env: Env, metas: &Metas, dir: PathBuf) -> Self {
+        let core = Self::core(env, metas, dir);
+        core.engine.local.bound.set(vec![std::net::Ipv4Addr::UNSPECIFIED.into()]).expect("not bound yet");
+        Self::running(core)
+    }
+
     /// A node that also serves its peer port, so that it can be a witness.
     pub(crate) async fn with_peer_port(metas: &Metas, dir: PathBuf) -> Self {
         let core = Self::core(Env::real(), metas, dir);

@@ -5,6 +5,7 @@
 //! `witnesses.rs`. The tests stop and start complete servers, with their directories and ports. What clients
 //! see of a lease is tested through the client port.
 
+mod addresses;
 mod asked;
 mod disks;
 mod failovers;

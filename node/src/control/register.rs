@@ -30,6 +30,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The longest wait before the next registration request, even if a meta server asks for more.
 const REQUESTED_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Why a node waits that does not know the IP at which its peers can reach it.
+const NO_ADDRESS: &str = "this node does not know its own IP address, because no name in --meta resolves to an \
+    address of a family that it listens on: check those names and `bind`, or set cluster-announce-ip";
 
 /// A permanent failure to register this incarnation.
 #[derive(Debug, thiserror::Error)]
@@ -159,6 +162,10 @@ impl Registration<'_> {
             Err(error) => return Ok(self.retry_later(waiting, &error.to_string())),
         };
         addresses::discover_route(&self.core.engine, &address).await;
+        if !addresses::is_ip_known(&self.core.engine) {
+            self.group.mark_unreachable(&address);
+            return Ok(self.retry_later(waiting, NO_ADDRESS));
+        }
         identity.group = self.core.engine.group_binding.adopter().or(identity.group);
         let request = self.request(identity, waiting.predecessor(identity.last));
         let mut client = NodesClient::new(channel);
@@ -185,6 +192,9 @@ impl Registration<'_> {
             }
         };
         self.group.set_leader(&address);
+        // This server's name may have begun to resolve only now, and give a better route than loopback.
+        // Heartbeats report the change.
+        addresses::discover_route(&self.core.engine, &address).await;
         match self.handle_reply(identity, reply, waiting) {
             Ok(next) => next,
             Err(bad) => Ok(self.retry_later(waiting, &format!("{address}: {bad}"))),

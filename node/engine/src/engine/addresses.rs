@@ -82,6 +82,18 @@ pub fn announced(core: &Engine) -> Addresses {
     }
 }
 
+/// Returns whether this node knows the IP to announce. It does not while the choice depends on a route to the
+/// meta group that [`discover_route`] has not found yet.
+#[must_use]
+pub fn is_ip_known(core: &Engine) -> bool {
+    !core.config.text(Key::ClusterAnnounceIp).is_empty() || can_choose(&bound(core), *core.local.route.lock())
+}
+
+fn can_choose(bound: &[IpAddr], route: Option<IpAddr>) -> bool {
+    choose(bound, route)
+        .is_some_and(|ip| route.is_some() || !ip.is_loopback() || bound.iter().all(IpAddr::is_loopback))
+}
+
 /// Returns the addresses that the client port is bound to. If they were not recorded, returns the numeric
 /// addresses in `bind`.
 pub(crate) fn bound(core: &Engine) -> Vec<IpAddr> {
@@ -152,6 +164,21 @@ pub async fn discover_route(core: &Engine, meta: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ip_is_unknown_while_it_depends_on_a_missing_route() {
+        for (bound, is_known) in [
+            ("0.0.0.0", false),
+            ("0.0.0.0 ::1", false),
+            ("127.0.0.1 10.0.0.5", false),
+            ("10.0.0.5 127.0.0.1", true),
+            ("127.0.0.1 ::1", true),
+        ] {
+            let ips: Vec<IpAddr> = bound.split(' ').map(|ip| ip.parse().expect("an address")).collect();
+            assert_eq!(can_choose(&ips, None), is_known, "{bound}");
+            assert!(can_choose(&ips, "10.0.0.5".parse().ok()), "{bound}");
+        }
+    }
 
     #[test]
     fn a_wildcard_is_announced_as_the_address_that_reaches_the_meta_group() {
