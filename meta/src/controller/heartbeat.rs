@@ -1,10 +1,10 @@
 //! Validates a node's heartbeat, and converts it for the lease table and the planner.
 
 use crate::lease::{Heartbeat, StreamId};
-use crate::planner::LastHeartbeat;
 use crate::planner::disks::{Disk, PrimaryProgress};
 use crate::planner::migrations::ImportReport;
 use crate::planner::migrations::announcements::AnnouncementReport;
+use crate::planner::{Contents, LastHeartbeat};
 use crate::state::{MIGRATIONS_MAX, SHARDS_MAX};
 use capstan_proto::env::BootInstant;
 use capstan_proto::holding::LagCounter;
@@ -123,6 +123,7 @@ fn planner_input(
             .collect(),
         imports: last.taken_in.iter().map(import_report).collect::<Result<_, _>>()?,
         disk: last.disk.as_ref().map(disk),
+        contents: contents(last),
         outrun_by: nodes(last.disk.iter().flat_map(|disk| &disk.outrun_by))?,
         disconnected: nodes(last.disk.iter().flat_map(|disk| &disk.disconnected))?,
         in_sync: last.in_sync.as_ref().map(in_sync).transpose()?,
@@ -157,6 +158,16 @@ fn in_sync(
 ) -> Result<(ShardEpoch, capstan_proto::in_sync::InSyncSet), BadMessage> {
     let set = report.set.as_ref().filter(|set| set.members.len() <= crate::state::REPLICAS_MAX);
     Ok((ShardEpoch(report.epoch), set.ok_or(BadMessage::Missing("in-sync set"))?.clone().try_into()?))
+}
+
+fn contents(last: &v1::HeartbeatRequest) -> Contents {
+    if last.in_force.is_some_and(|version| version.index == 0) {
+        Contents::Loading
+    } else if last.health.as_ref().is_some_and(|health| health.keys > 0) {
+        Contents::Keys
+    } else {
+        Contents::Empty
+    }
 }
 
 fn disk(report: &v1::DiskLog) -> Disk {

@@ -169,7 +169,11 @@ fn forced(view: &View<'_>, shard: &ShardRow, request: &ManualFailover) -> Result
         fence: Fence::ProvenDead,
         attempt: None,
         consent: Consent::Operator { who: request.who.clone() },
-        why: format!("requested by {}", request.who),
+        why: format!(
+            "requested by {}{}",
+            request.who,
+            crate::planner::restart::note_on_keys(view, candidate)
+        ),
         evidence: format!("incarnation {incarnation} has registered after {}", holder(shard)),
     }))
 }

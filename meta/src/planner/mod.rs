@@ -53,6 +53,16 @@ use migrations::ImportReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Whether a node has keys. Without a WAL, this is all that it reports about a dump of unknown age.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum Contents {
+    /// The node has put no cluster state in force yet, which it does only after it has loaded its files.
+    Loading,
+    #[default]
+    Empty,
+    Keys,
+}
+
 /// The contents of a node's last heartbeat to this leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LastHeartbeat {
@@ -96,6 +106,7 @@ pub struct LastHeartbeat {
     pub imports: Vec<ImportReport>,
     /// The state of the node's WAL, or `None` if it keeps no WAL.
     pub disk: Option<disks::Disk>,
+    pub contents: Contents,
     /// While the node's writes are waiting for its own disk, the replicas that have already fsynced those
     /// writes. They are candidates to replace a primary with a stalled disk.
     pub outrun_by: Vec<NodeId>,

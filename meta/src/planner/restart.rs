@@ -6,10 +6,14 @@
 //! for no lease. A restarted primary never simply resumes serving. As long as a member has a copy, or may
 //! have one on disk, [`super::failover`] promotes that member or waits for it. A copy that lacks slots which
 //! migrated to the shard later (rule `target-has-all-data`) is still preferred to no data.
+//!
+//! A member without a WAL may have loaded a dump. That does not affect which member is promoted, but the
+//! history must not call it empty, so the promotion waits until the member has reported what it has.
 
 use super::candidates::{self, CandidatePosition};
-use super::{Decision, Promotion, View, disks, holder, last_heartbeat};
-use crate::state::{Consent, Fence, in_sync};
+use super::{Contents, Decision, Promotion, View, disks, holder, last_heartbeat};
+use crate::state::{Consent, Fence, KEYS_OF_UNKNOWN_AGE, in_sync};
+use capstan_proto::ids::{NodeId, Position};
 use capstan_proto::topology::{NodeRow, ShardRow, Topology};
 
 /// Returns the promotion of the best remaining member, if the primary has restarted or is lost and no
@@ -30,6 +34,10 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
     if best.dead || !may_succeed || !missing.is_empty() || !candidates::of(view, shard).is_empty() {
         return None;
     }
+    let heartbeat = view.current_heartbeat(best.id);
+    if heartbeat.is_some_and(|it| it.disk.is_none() && it.contents == Contents::Loading) {
+        return None;
+    }
     let old = holder(shard);
     let ended = if is_back {
         "the primary's process was replaced by its next incarnation"
@@ -37,21 +45,45 @@ pub fn plan(view: &View<'_>, shard: &ShardRow) -> Option<Decision> {
         "the primary is lost"
     };
     let heard = last_heartbeat(view, old);
-    let loss = has(best).map(|has| format!("; loss of writes after {has}, including slots that moved here"));
+    let dumped = final_dump(view, shard, best.id);
+    let left = match (has(best), dumped) {
+        (Some(has), _) => {
+            format!(
+                ", and no complete copy is left; loss of writes after {has}, including slots that moved here"
+            )
+        }
+        (None, Some(_)) => "; its dump had all that was acknowledged".to_owned(),
+        (None, None) => format!(", and no complete copy is left{}", note_on_keys(view, best.id)),
+    };
     Some(Decision::Promote(Box::new(Promotion {
         old,
         candidate: best.id,
         incarnation: best.incarnation,
-        position,
+        position: dumped.unwrap_or(position),
         fence: Fence::ProvenDead,
         attempt: None,
-        consent: Consent::NoCopyLeft,
-        why: format!("{ended}, and no complete copy is left{}", loss.unwrap_or_default()),
+        consent: dumped.and_then(|_| disks::consent(view, shard)).unwrap_or(Consent::NoCopyLeft),
+        why: format!("{ended}{left}"),
         evidence: format!(
             "incarnation {} was primary, incarnation {} is registered; {heard}; no in-sync replica is alive",
             shard.incarnation, node.incarnation
         ),
     })))
+}
+
+/// Returns the position of `node` if it is the shard's restarted primary, and has loaded the dump that it wrote
+/// at the end of the current epoch. That dump has every acknowledged write. No other file gives a position to
+/// a node without a WAL.
+pub(super) fn final_dump(view: &View<'_>, shard: &ShardRow, node: NodeId) -> Option<Position> {
+    let heartbeat = view.current_heartbeat(node).filter(|heartbeat| heartbeat.disk.is_none())?;
+    let has_restarted = node == shard.primary && heartbeat.incarnation != shard.incarnation;
+    heartbeat.position.filter(|at| has_restarted && at.epoch == shard.epoch && Some(*at) >= shard.floor)
+}
+
+/// Returns the end of the reason for promoting `node`, which says so if it has keys but no complete copy.
+pub(crate) fn note_on_keys(view: &View<'_>, node: NodeId) -> &'static str {
+    let has_keys = view.current_heartbeat(node).is_some_and(|it| it.contents == Contents::Keys);
+    if has_keys { KEYS_OF_UNKNOWN_AGE } else { "" }
 }
 
 fn has_synced_replica(topology: &Topology, shard: &ShardRow) -> bool {
@@ -61,7 +93,7 @@ fn has_synced_replica(topology: &Topology, shard: &ShardRow) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{PRIMARY, SHARD, Scene, nth_incarnation};
+    use super::super::scene::{PRIMARY, SHARD, Scene, at, nth_incarnation};
     use super::*;
     use capstan_proto::ids::ShardEpoch;
 
@@ -86,6 +118,25 @@ mod tests {
         assert_eq!((promotion.candidate, promotion.incarnation), (PRIMARY, nth_incarnation(2)));
         assert_eq!((promotion.old.incarnation, promotion.old.epoch), (nth_incarnation(1), ShardEpoch(4)));
         assert_eq!((promotion.fence, &promotion.consent), (Fence::ProvenDead, &Consent::NoCopyLeft));
+    }
+
+    #[test]
+    fn restarted_primary_without_a_wal_is_promoted_only_after_loading() {
+        let mut scene = alone(2);
+        scene.heartbeat(PRIMARY).contents = Contents::Loading;
+        assert_eq!(scene.plan(), []);
+    }
+
+    #[test]
+    fn only_the_final_dump_of_the_current_epoch_counts_as_complete() {
+        for (position, is_complete) in [(Some(at(4, 9)), true), (Some(at(3, 9)), false), (None, false)] {
+            let mut scene = alone(2);
+            let heartbeat = scene.heartbeat(PRIMARY);
+            (heartbeat.position, heartbeat.contents) = (position, Contents::Keys);
+            let promotion = scene.promotion();
+            assert_eq!(promotion.position, position.filter(|_| is_complete).unwrap_or_default());
+            assert_eq!(promotion.why.ends_with(KEYS_OF_UNKNOWN_AGE), !is_complete, "{}", promotion.why);
+        }
     }
 
     #[test]

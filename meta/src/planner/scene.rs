@@ -110,6 +110,7 @@ impl Scene {
             number: self.beats,
             addresses: row.addresses.clone(),
             dir_birth_ns: None,
+            contents: Default::default(),
             claim: leads.map(|shard| (shard.id, shard.epoch)),
             position: None,
             handed_over: None,

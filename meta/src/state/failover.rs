@@ -20,6 +20,16 @@ use capstan_proto::rules::{Rule, Rules};
 use capstan_proto::topology::{NodeRow, Row, ShardPhase, ShardRow};
 use capstan_proto::witness::WitnessSet;
 
+/// The end of a promotion's reason if the candidate has keys that no log position describes, as from a dump.
+pub(crate) const KEYS_OF_UNKNOWN_AGE: &str = "; the new primary has keys of unknown age";
+
+impl Promote {
+    /// Returns whether the candidate is empty, given that it is not in sync.
+    pub(crate) fn has_no_keys(&self) -> bool {
+        self.position == Position::default() && !self.why.ends_with(KEYS_OF_UNKNOWN_AGE)
+    }
+}
+
 /// Validates a promotion and returns its change. These checks run when the command is applied, so they hold
 /// whatever the meta leader decided (rule `validate-promotion`).
 pub(super) fn promote(
@@ -83,7 +93,7 @@ pub(super) fn promote(
     Ok(Change::with_event(
         Done::Promoted { epoch, config_epoch },
         rows,
-        promotion_event(shard, candidate, promote, epoch),
+        promotion_event(shard, candidate, promote, (epoch, state.topology.level)),
     ))
 }
 
@@ -179,10 +189,22 @@ fn validate_copy(
     }
 }
 
-fn promotion_event(shard: &ShardRow, candidate: &NodeRow, promote: &Promote, epoch: ShardEpoch) -> EventText {
+fn promotion_event(
+    shard: &ShardRow,
+    candidate: &NodeRow,
+    promote: &Promote,
+    (epoch, level): (ShardEpoch, Level),
+) -> EventText {
     let loss = match &promote.consent {
         Consent::None => "",
-        _ if !candidate.whole && promote.position == Position::default() => ", empty: data lost",
+        // Older releases call every such candidate empty, and all servers must record the same text (I1).
+        _ if !candidate.whole && promote.position == Position::default() => {
+            if promote.has_no_keys() || level < Level::NINTH {
+                ", empty: data lost"
+            } else {
+                ", possible loss"
+            }
+        }
         Consent::Recovered | Consent::NoCopyLeft if !candidate.whole => ", with what it had on disk",
         Consent::Recovered | Consent::NoCopyLeft | Consent::Operator { .. } => ", possible loss",
     };

@@ -122,9 +122,10 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             .lock()
             .follow(&topology, topology.nodes.get(&incarnation.node).and_then(|node| node.shard));
         end_pause_of_unseen_attempt(&incarnation, &before, &duty);
-        incarnation.in_force.send_replace(version);
+        // The first state in force tells the meta leader that this node has loaded its data.
+        let is_first = incarnation.in_force.send_replace(version) == Version::default();
         incarnation.core.contact.state_changed.notify_one();
-        if is_new_role {
+        if is_new_role || is_first {
             incarnation.heartbeat_now.notify_one();
         }
     }

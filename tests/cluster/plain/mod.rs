@@ -10,5 +10,6 @@ mod forming;
 mod import;
 mod messages;
 mod model;
+mod restarts;
 mod sentinel;
 mod unserving;

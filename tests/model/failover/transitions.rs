@@ -371,6 +371,7 @@ pub(crate) fn nothing_new(incarnation: Incarnation, received: BootInstant) -> La
         number: 0,
         addresses: Addresses { ip: "127.0.0.1".into(), port: 7000, ..Addresses::default() },
         dir_birth_ns: None,
+        contents: Default::default(),
         claim: None,
         position: None,
         handed_over: None,

@@ -114,6 +114,7 @@ impl Process {
             number: 0,
             addresses: Addresses { port: 7000, ..Addresses::default() },
             dir_birth_ns: None,
+            contents: Default::default(),
             claim,
             position: Some(at),
             handed_over: None,

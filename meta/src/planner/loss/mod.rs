@@ -10,7 +10,7 @@
 //! the candidate's last epoch. No start is known if the candidate lacks slots that were migrated to the
 //! shard.
 
-use super::{View, candidates, disks, in_sync};
+use super::{View, candidates, disks, in_sync, restart};
 use crate::state::{Consent, Fence, Promote};
 use capstan_proto::env::{BootInstant, UnixMs};
 use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
@@ -73,7 +73,7 @@ pub(crate) fn assess(view: &View<'_>, shard: &ShardRow, promote: &Promote, times
         return Loss::None;
     }
     let until = times.candidate_now.map_or(times.now, |theirs| theirs.max(times.now));
-    if promote.consent == Consent::NoCopyLeft && promote.position == Position::default() {
+    if promote.consent == Consent::NoCopyLeft && promote.has_no_keys() {
         return Loss::All { until };
     }
     let after = candidate_position(view, shard, promote);
@@ -96,6 +96,7 @@ fn is_lossless(view: &View<'_>, shard: &ShardRow, promote: &Promote) -> bool {
         (Consent::None | Consent::Recovered | Consent::NoCopyLeft, _) => {
             promote.why.ends_with(in_sync::NOTHING_LOST)
                 || disks::of_primary(view, shard, best).is_some_and(|disk| disk.intact)
+                || restart::final_dump(view, shard, promote.candidate) == Some(promote.position)
         }
     }
 }

@@ -154,6 +154,22 @@ fn restarted_primary_without_copies_needs_a_promotion_that_records_the_loss() {
 }
 
 #[test]
+fn primary_with_keys_of_unknown_age_is_not_called_empty_from_level_9() {
+    use capstan_proto::level::Level;
+    for (level, ending) in [(Level::EIGHTH, ", empty: data lost"), (Level::NINTH, ", possible loss")] {
+        let mut bench = Fixture::cluster();
+        bench.done(Operation::Raise { level, evidence: String::new() });
+        bench.done(Operation::Register(register(4, 40, Some(bench.incarnation(4)))));
+        let mut promote = super::builders::promotion(&bench.state, shard(2), node(4));
+        (promote.fence, promote.consent) = (Fence::ProvenDead, Consent::NoCopyLeft);
+        promote.why = format!("it has restarted{}", crate::state::KEYS_OF_UNKNOWN_AGE);
+        bench.done(Operation::Promote(promote));
+        let event = bench.state.history().iter().next_back().expect("an event");
+        assert!(event.what.ends_with(ending), "{event:?}");
+    }
+}
+
+#[test]
 fn restarted_replica_is_in_sync_only_after_reporting_its_shard_and_epoch() {
     let mut bench = Fixture::cluster();
     let last = bench.incarnation(2);
