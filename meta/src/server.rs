@@ -6,7 +6,7 @@
 //! example on a storage error), or when it is removed from the group.
 
 use crate::bootstrap::{self, Admission, Peer};
-use crate::controller::Controller;
+use crate::controller::{Controller, watchdog};
 use crate::directory::{Directory, Loaded};
 use crate::host::{GroupMember, Host};
 use crate::maintenance;
@@ -344,6 +344,7 @@ async fn run_member(
     tasks.spawn(members::discovery::run(raft.clone()));
     tasks.spawn(members::reachability::run(raft.clone(), Arc::clone(&host.callers)));
     tasks.spawn(maintenance::run(raft.clone(), controller.clone()));
+    tasks.spawn(watchdog::run(Arc::clone(&controller)));
     tasks.spawn(controller.run());
     let ended = tokio::select! {
         biased;

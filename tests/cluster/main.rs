@@ -12,6 +12,8 @@ mod nodes;
 mod operator;
 mod plain;
 mod redis_cli;
+#[cfg(debug_assertions)]
+mod stalled_leader;
 mod tls;
 mod traffic;
 mod users;

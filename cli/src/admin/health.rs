@@ -159,6 +159,16 @@ fn meta_findings(view: &View, members: &v1::MembersReply) -> Vec<Finding> {
         let what = format!("the meta group has no quorum: {effect}");
         findings.push(Finding::new(Kind::NoQuorum, "", what).advise(QUORUM_REMEDY));
     }
+    let leader = members.members.iter().find(|member| member.leader);
+    if let Some((v1::Member { id, address, .. }, stall_ms)) = leader.zip(view.leader_stall_ms) {
+        let what = format!(
+            "meta server {id} at {address} is the leader, but has answered no heartbeat for {}: no lease is renewed",
+            output::duration(stall_ms)
+        );
+        findings.push(
+            Finding::new(Kind::MetaStalled, address, what).advise("if this lasts, restart that server"),
+        );
+    }
     for v1::Member { id, address, reachable, disk_hangs_ms, lag, .. } in &members.members {
         if !reachable {
             let what = format!("meta server {id} at {address} is unreachable");

@@ -57,6 +57,8 @@ pub(crate) struct View {
     /// Whether the meta leader was just elected, so that a node that has not reported yet may still be
     /// healthy.
     pub(crate) leader_is_new: bool,
+    /// For how long the meta leader has answered no heartbeats, if it has stalled.
+    pub(crate) leader_stall_ms: Option<u64>,
     /// The feature levels that the nodes support.
     pub(crate) levels: Levels,
     /// Set if the meta group has no quorum. There are no reports then.
@@ -92,7 +94,8 @@ impl Role {
 impl View {
     /// Fetches the view with a linearizable read.
     pub(crate) async fn fetch(client: &mut Client) -> Result<Self, AskError> {
-        Ok(Self::read(client.state(true).await?)?)
+        let view = Self::read(client.state(true).await?)?;
+        Ok(Self { leader_stall_ms: client.leader_stall_ms(), ..view })
     }
 
     /// Fetches the view with a linearizable read if `quorum` is true. Otherwise, or if that fails, returns

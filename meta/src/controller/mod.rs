@@ -8,6 +8,7 @@
 //!
 //! * [`streams`] receives heartbeats, and [`rounds`] answers them once a quorum has confirmed the leader.
 //! * [`reconcile`] runs the planner and proposes its decisions.
+//! * [`watchdog`] makes a leader hand over that answers no heartbeats.
 //! * `leader_state` holds everything that belongs to one leader id.
 //! * `fencing` stops incarnations that are to be replaced or declared dead.
 //! * `manual_failover`, `importing`, `leaving` and `restarts` check requests against what the nodes have
@@ -28,6 +29,8 @@ mod drains;
 mod fencing;
 mod heartbeat;
 mod importing;
+#[cfg(debug_assertions)]
+mod injected_hang;
 mod layout;
 mod leader_state;
 mod leaving;
@@ -43,6 +46,7 @@ mod restarts;
 pub mod rounds;
 pub mod streams;
 mod users;
+pub mod watchdog;
 
 pub(crate) use autopilot::RoundSummary;
 pub(crate) use fencing::FenceResult;
@@ -79,6 +83,7 @@ pub struct Controller {
     leader_state: Mutex<Option<LeaderState>>,
     streams: Mutex<Streams>,
     heartbeat_arrived: Notify,
+    vitals: watchdog::Vitals,
     /// Wakes the reconcile loop when a heartbeat brings news for the planner.
     planner_wakeup: Notify,
     /// Signalled by each heartbeat that reports a pause for an announced migration.
@@ -108,6 +113,7 @@ impl Controller {
             leader_state: Mutex::new(None),
             streams: Mutex::new(Streams::default()),
             heartbeat_arrived: Notify::new(),
+            vitals: watchdog::Vitals::default(),
             planner_wakeup: Notify::new(),
             announcement_reported: tokio::sync::watch::Sender::new(()),
             lowered: Mutex::default(),
@@ -116,12 +122,28 @@ impl Controller {
         })
     }
 
-    /// Runs the leader's tasks whenever this server is the leader. Returns only when Raft has shut down.
+    /// Runs the leader's tasks whenever this server is the leader, and starts them afresh when the watchdog
+    /// asks for that. Returns only when Raft has shut down.
     pub async fn run(self: Arc<Self>) {
+        loop {
+            let leading = self.lead_when_elected();
+            #[cfg(debug_assertions)]
+            let leading = injected_hang::around(&self.raft, leading);
+            tokio::select! {
+                biased;
+                () = self.vitals.restart_requested() => self.close_streams(),
+                () = leading => return,
+            }
+        }
+    }
+
+    async fn lead_when_elected(&self) {
+        // Test only the value whose change is awaited. `MetaRaft::leads` also reads the clock, so it can be
+        // `None` for a moment without any change to wake this loop afterwards.
         let mut leader = self.raft.leader();
         loop {
-            leader.mark_unchanged();
-            if let Some(leader_id) = self.raft.leads() {
+            let mine = leader.borrow_and_update().filter(|leader| leader.node == self.raft.me());
+            if let Some(leader_id) = mine {
                 self.begin(leader_id);
                 tokio::select! {
                     biased;
@@ -130,7 +152,7 @@ impl Controller {
                     () = self.migrate_replicas(leader_id) => {}
                     () = self.follow_layout(leader_id) => {}
                     () = self.run_autopilot(leader_id) => {}
-                    () = leadership_lost(&self.raft, &mut leader, leader_id) => {}
+                    () = async { drop(leader.wait_for(|leader| *leader != mine).await) } => {}
                 }
                 tracing::info!(term = leader_id.term, "this server is no longer the meta leader");
                 // Redirect the nodes to the next leader. Keep the `LeaderState`, in case this server regains
@@ -192,25 +214,15 @@ impl Controller {
     }
 }
 
-/// Waits until this server is no longer the leader under `leader_id`.
-async fn leadership_lost(
-    raft: &MetaRaft,
-    leader: &mut tokio::sync::watch::Receiver<Option<LeaderId>>,
-    leader_id: LeaderId,
-) {
-    while raft.leads() == Some(leader_id) {
-        if leader.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 impl Controller {
     /// Serves one incarnation's heartbeat stream for as long as this server is the leader.
     pub(crate) fn heartbeat(&self, heartbeats: Heartbeats) -> Result<HeartbeatReplies, Status> {
         let not_leader = || redirect::not_leader(self.raft.leader_address().as_deref());
         let leader_id = self.raft.leads().ok_or_else(not_leader)?;
-        self.with_leader(leader_id, |_, _| ()).ok_or_else(not_leader)?;
+        if self.with_leader(leader_id, |_, _| ()).is_none() {
+            self.vitals.note_heartbeat();
+            return Err(not_leader());
+        }
         self.open_stream(leader_id, heartbeats)
     }
 

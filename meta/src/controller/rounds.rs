@@ -85,6 +85,7 @@ impl Controller {
                         ..reply(&answer, ttl_ms)
                     };
                     streams.reply(answer.stream, reply);
+                    self.vitals.note_answer();
                 }
             }
         }

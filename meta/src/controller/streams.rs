@@ -207,6 +207,7 @@ impl Controller {
             self.streams.lock().reply(stream, reply);
             return Ok(());
         }
+        self.vitals.note_heartbeat();
         let reports_announcement = !beat.last.announced.is_empty();
         let taken = self.with_leader(leader_id, |leader, now| {
             let users = beat.last.users.and_then(|version| version.try_into().ok()).unwrap_or_default();

@@ -73,7 +73,7 @@ impl Source for Monitor {
         let Some(host) = host.upgrade().filter(|host| !*host.stopping().borrow()) else {
             return vec![Reason::new("stopping", "the server is shutting down")];
         };
-        let Ok(GroupMember { raft, .. }) = host.member() else {
+        let Ok(GroupMember { raft, controller }) = host.member() else {
             let text = "the server waits for the other founders, or for `capstan meta members add`";
             return vec![Reason::new("no-group", text)];
         };
@@ -89,6 +89,11 @@ impl Source for Monitor {
         if stall >= DISK_STALL {
             let text = format!("the disk has been stalled for {} s", stall.as_secs());
             reasons.push(Reason::new("disk-stalled", text));
+        }
+        if let Some(stall) = controller.stall() {
+            let text =
+                format!("the server is the leader, but has answered no heartbeat for {} s", stall.as_secs());
+            reasons.push(Reason::new("controller-stalled", text));
         }
         reasons
     }

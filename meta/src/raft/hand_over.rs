@@ -81,6 +81,12 @@ impl MetaRaft {
         (successor.0 == candidate).then_some(vote)
     }
 
+    /// Returns whether a voter other than this server and `except` answers.
+    pub(crate) fn has_successor_besides(&self, except: MetaId) -> bool {
+        let is_other = |row: &&MemberRow| row.voter && row.id != self.me() && row.id != except;
+        self.members().iter().filter(is_other).any(|row| self.rank_as_successor(row).0)
+    }
+
     /// Ranks a voter: first by whether it answers, then by its log, and then by whether it answers at its
     /// recorded address, which is the one that the data nodes know.
     fn rank_as_successor(&self, row: &MemberRow) -> (bool, Option<u64>, bool, u64) {

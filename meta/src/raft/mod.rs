@@ -266,6 +266,9 @@ impl MetaRaft {
 
     /// Subscribes to the current leader. The value is `None` if no leader is known, or if this server is the
     /// leader but no quorum has acknowledged it within [`QUORUM_WINDOW`].
+    ///
+    /// A loop that waits for a change must test this value, not [`MetaRaft::leads`], which also depends on
+    /// the clock and can change and change back unannounced.
     #[must_use]
     pub fn leader(&self) -> watch::Receiver<Option<LeaderId>> {
         self.shared.lead.watch()

@@ -1,4 +1,5 @@
-//! The standard gRPC health service. A server reports `SERVING` while it is in a group that has a leader.
+//! The standard gRPC health service. A server reports `SERVING` while it is in a group that has a leader,
+//! unless it is that leader and has stalled.
 
 use crate::host::Host;
 use capstan_proto::rpc::v1::{admin_server, watch_server};
@@ -18,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct HealthService(pub(crate) Arc<Host>);
 
 fn status(host: &Host, service: &str) -> ServingStatus {
-    let raft = host.in_group().ok().map(|member| &member.raft).filter(|_| !*host.stopping().borrow());
+    let member = host.in_group().ok().filter(|member| member.controller.stall().is_none());
+    let raft = member.map(|member| &member.raft).filter(|_| !*host.stopping().borrow());
     let is_serving = match service {
         LEADER => raft.is_some_and(|raft| raft.leads().is_some()),
         "" | admin_server::SERVICE_NAME | watch_server::SERVICE_NAME => {

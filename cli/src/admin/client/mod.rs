@@ -10,6 +10,7 @@ mod from_options;
 mod lag;
 mod quorum;
 mod server;
+mod state;
 mod usage;
 
 pub(super) use from_options::{connect, connect_with_secret};
@@ -104,6 +105,8 @@ pub(crate) struct Client {
     has_met_leader: bool,
     /// Whether to warn the user, once, that no server answers or no leader is elected.
     warns: bool,
+    /// For how long the server that last sent the cluster state had stalled as the leader.
+    leader_stall_ms: Option<u64>,
 }
 
 const _: () = assert!(CALL_TIMEOUT_MIN.as_millis() > DIAL_LIMIT.as_millis());
@@ -134,6 +137,7 @@ impl Client {
             patience: Patience::FullElection,
             has_met_leader: false,
             warns: false,
+            leader_stall_ms: None,
         }
     }
 
@@ -173,16 +177,6 @@ impl Client {
             Ok(_) | Err(AskError::Refused(_)) => Ok(()),
             Err(error) => Err(error),
         }
-    }
-
-    /// Fetches the cluster state. With `linearizable` it is at least as new as the request; otherwise it is
-    /// any server's copy.
-    pub(crate) async fn state(&mut self, linearizable: bool) -> Result<v1::StateReply, AskError> {
-        let request = v1::StateRequest { linearizable };
-        let call = move |mut admin: Admin| -> BoxFuture<'static, _> {
-            Box::pin(async move { admin.state(request).await })
-        };
-        if linearizable { self.read_at_leader(&call).await } else { self.read(&call).await }
     }
 
     /// Fetches the history of decisions.

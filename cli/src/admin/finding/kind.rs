@@ -64,6 +64,9 @@ kinds! {
         MetaBehind = "meta-behind", Error, "A meta server lacks committed entries of the Raft log.";
         LastQuorum = "last-quorum", Warning, "The meta group loses its quorum if one more server fails.";
     }
+    "meta-leader-stalled" {
+        MetaStalled = "meta-stalled", Error, "The meta leader answers no heartbeats.";
+    }
     "shard-not-served" {
         NotServed = "not-served", Error, "A shard has slots, but no serving primary.";
     }

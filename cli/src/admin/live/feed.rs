@@ -6,6 +6,7 @@
 use super::{MetaReplies, Picture, ReadFailure};
 use crate::admin::client::{AskError, Client, Patience};
 use crate::admin::monitoring::status;
+use crate::admin::view::View;
 use capstan_proto::env::{Clock, RealClock};
 use capstan_proto::rpc::v1;
 use std::cell::RefCell;
@@ -106,7 +107,7 @@ impl Feed<'_> {
             let mut replies = replies.borrow_mut();
             (replies.events, replies.search_texts) = (Arc::new(events), Arc::default());
         }
-        replies.borrow_mut().view = view;
+        replies.borrow_mut().view = View { leader_stall_ms: client.leader_stall_ms(), ..view };
         Ok(())
     }
 

@@ -183,7 +183,7 @@ pub(super) async fn observe(
         tokio::time::sleep(view.poll_delay(RETRY_INTERVAL)).await;
         view = View::fetch_or_stale(client, true).await?;
     }
-    Ok((view, members))
+    Ok((View { leader_stall_ms: client.leader_stall_ms(), ..view }, members))
 }
 
 /// Converts `reply` to a view that has only the heartbeats which count in the present state of the group.

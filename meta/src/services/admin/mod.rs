@@ -13,6 +13,7 @@ use super::in_force::{self, Awaited};
 use super::settled::settled;
 use super::{assignment, layout, lost, past, propose_status, read_status, restart, users};
 use crate::controller::FailoverCommands;
+use crate::controller::watchdog::STALL_KEY;
 use crate::group_fencing::{self, RestoreWait};
 use crate::host::{GroupMember, Host};
 use crate::members;
@@ -359,7 +360,11 @@ impl v1::admin_server::Admin for AdminService {
         }
         let mut reply = state(member);
         Caller::of(&request)?.remove_hidden_rows(&mut reply.rows);
-        Ok(Response::new(reply))
+        let mut response = Response::new(reply);
+        if let Some(stall) = member.controller.stall() {
+            response.metadata_mut().insert(STALL_KEY, (stall.as_millis() as u64).into());
+        }
+        Ok(response)
     }
 
     async fn history(
