@@ -20,6 +20,8 @@ use toml_edit::{Array, DocumentMut, Item, Table, Value};
 pub(super) struct Declared {
     /// Every cluster setting with its canonical value, or empty if the file has no `[settings]`.
     pub(super) settings: BTreeMap<&'static str, String>,
+    /// The settings that the file lists, as opposed to those that it leaves at their defaults.
+    pub(super) listed: Vec<String>,
     /// Every shard, or empty if the file has no `[[shard]]`.
     pub(super) shards: Vec<Shard>,
     /// Notes on values that do not take effect as written.
@@ -57,6 +59,7 @@ pub(super) fn read(text: &str, view: &View) -> Result<Declared, String> {
         match (key, item) {
             ("settings", Item::Table(table)) => {
                 declared.settings = settings(table, view.topology.level, &mut declared.notes)?;
+                declared.listed = table.iter().map(|(name, _)| name.to_ascii_lowercase()).collect();
             }
             ("shard", Item::ArrayOfTables(tables)) => {
                 for (table, place) in tables.iter().zip(1..) {

@@ -10,6 +10,7 @@ use crate::admin::view::View;
 use capstan_proto::ids::NodeId;
 use capstan_proto::level::Level;
 use capstan_proto::rpc::v1::{self, verb::Verb};
+use capstan_proto::settings::ClusterSetting;
 use capstan_proto::timing::PRECAUTION_AFTER_MS;
 use capstan_proto::topology::ShardRow;
 use std::collections::BTreeSet;
@@ -20,6 +21,19 @@ fn silent_shards(view: &View) -> impl Iterator<Item = &ShardRow> {
         view.topology.nodes.get(&shard.primary).is_some_and(|row| !row.dead)
             && view.reports.get(&shard.primary).is_none_or(|it| it.heartbeat_age_ms >= PRECAUTION_AFTER_MS)
     })
+}
+
+/// Returns the requests for the listed settings that need no step only because they equal a default which a
+/// later feature level changes.
+pub(super) fn passing_defaults(view: &View, declared: &Declared) -> Vec<Verb> {
+    let request = |name: &String| {
+        let (row, value) = (ClusterSetting::find(name)?, declared.settings.get(name.as_str())?);
+        let is_passing = !view.topology.settings.contains_key(name)
+            && row.at_level(view.topology.level).default == value
+            && row.default != value;
+        is_passing.then(|| Verb::SetSetting(v1::Setting { name: name.clone(), value: value.clone() }))
+    };
+    declared.listed.iter().filter_map(request).collect()
 }
 
 /// Returns the requests that repeat the settings and overrides of `declared` which `plan` leaves as they are.
