@@ -13,6 +13,7 @@ pub mod memory;
 pub mod offload;
 pub mod outbox;
 pub mod output;
+pub mod readers;
 pub(crate) mod release;
 pub mod slot_handoff;
 mod state;
@@ -84,6 +85,8 @@ pub struct Engine {
     view_changed: tokio::sync::Notify,
     /// The clients that are paused for a planned failover or a migration.
     pub pauses: SlotPauses,
+    /// Keeps a replica's readers from seeing half of a batch.
+    pub readers: readers::Readers,
     /// Slots that this node is handing to another shard.
     pub slot_handoff: SlotHandoff,
     /// Migrations that the meta leader has announced to this node, and not yet committed.
@@ -160,6 +163,7 @@ impl Engine {
             view: ArcSwap::from_pointee(view),
             view_changed: Default::default(),
             pauses: SlotPauses::default(),
+            readers: readers::Readers::default(),
             slot_handoff: SlotHandoff::default(),
             announcements: Announcements::default(),
             gatherings: Gatherings::default(),

@@ -250,7 +250,9 @@ impl<'a> Intake<'a> {
             }
             Kind::Effects => {
                 dump::preserve_large_values(&self.core.disk, frame).await;
+                let lane_by_lane = self.core.engine.readers.lane_by_lane(lanes, self.core.engine.now());
                 let applied = match Offload::of(&self.core.engine.env) {
+                    offload if lane_by_lane.is_none() => apply::together::frame(lanes, frame, offload).await,
                     Offload::Threads if frame.bytes().len() >= HUGE_FRAME_BYTES => {
                         apply::off_workers(lanes, frame).await
                     }

@@ -3,10 +3,13 @@
 //!
 //! Each group takes three passes: the first decodes the effects, hashes their keys and prefetches their
 //! slots; the second prefetches the entries; the third applies. A lane stays locked across consecutive
-//! effects in that lane, so readers see a transaction atomically. A batch starts only after every lane has
+//! effects in that lane. A batch starts only after every lane has
 //! applied the previous one, so a position stands for the same data as on the primary (I6).
 //!
-//! The lanes of a batch are not locked together, because readers would then wait for all its commands.
+//! This file locks one lane at a time, which would show readers half of a command. A replica that has readers
+//! uses `together.rs` instead; `engine/readers.rs` chooses between the two.
+
+pub(crate) mod together;
 
 use super::snapshot::with_lane;
 use crate::store::codec::{self, DecodeError};
@@ -147,6 +150,16 @@ struct Item<'a> {
     end: usize,
 }
 
+impl Item<'_> {
+    #[inline]
+    fn apply(&self, lane: &mut Lane) {
+        // Skip markers: they concern a copy for some other node, and change no data.
+        if !matches!(self.effect.change, Change::Key(KeyChange::Marker { .. })) {
+            lane.apply_hashed(self.hash, &self.effect);
+        }
+    }
+}
+
 /// Applies the effects of `body` from offset `at`, and advances `at` past each applied effect.
 fn effects(lanes: &Lanes, body: &[u8], at: &mut usize) -> Result<(), Stop> {
     let mut held: Option<LaneGuard<'_>> = None;
@@ -221,10 +234,7 @@ fn next_group<'a, 'l>(
         {
             return Err(Stop::Room(room));
         }
-        // Skip markers: they concern a copy for some other node, and change no data.
-        if !matches!(item.effect.change, Change::Key(KeyChange::Marker { .. })) {
-            lane.apply_hashed(item.hash, &item.effect);
-        }
+        item.apply(lane);
         *at = item.end;
     }
     Ok(true)

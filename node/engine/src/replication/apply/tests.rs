@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn numbered(count: u32) -> Vec<u8> {
+pub(super) fn numbered(count: u32) -> Vec<u8> {
     let mut body = Vec::new();
     for n in 0..count {
         let key = format!("key{}", n % 100);
@@ -19,7 +19,7 @@ fn numbered(count: u32) -> Vec<u8> {
     body
 }
 
-fn keys(lanes: &Lanes) -> u64 {
+pub(super) fn keys(lanes: &Lanes) -> u64 {
     (0..lanes.count()).map(|lane| lanes.lock(lane).databases()[0].keys).sum()
 }
 
@@ -61,7 +61,7 @@ fn an_unknown_entry_is_an_error() {
 
 /// Encodes one effect per pick: a deletion of the picked key, or a value whose size depends on the effect's
 /// index.
-fn changes(picks: &[(u16, bool)]) -> Vec<u8> {
+pub(super) fn changes(picks: &[(u16, bool)]) -> Vec<u8> {
     let mut body = Vec::new();
     for (n, (key, deletes)) in picks.iter().enumerate() {
         let (key, value) = (format!("key{key}"), vec![b'v'; n % 200]);
@@ -72,7 +72,7 @@ fn changes(picks: &[(u16, bool)]) -> Vec<u8> {
     body
 }
 
-fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, Vec<u8>> {
+pub(super) fn content(lanes: &Lanes) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let lane = |number| -> Vec<(Vec<u8>, Vec<u8>)> {
         let lane = lanes.lock(number);
         let slots = (0..capstan_proto::slot::SLOTS).filter_map(Slot::new);
