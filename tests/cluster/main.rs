@@ -14,6 +14,7 @@ mod plain;
 mod redis_cli;
 #[cfg(debug_assertions)]
 mod stalled_leader;
+mod replicas;
 mod tls;
 mod traffic;
 mod users;

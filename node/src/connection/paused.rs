@@ -167,6 +167,7 @@ async fn wait_until_servable(core: &NodeCore) {
         () = core.acl.until_trust_changes(), if awaits_users => {}
         () = engine.serving.until_gap_ends(&*engine.env.clock), if is_in_gap => {}
         () = engine.pauses.changed(&*engine.env.clock), if is_paused => {}
+        () = engine.readers.until_batch_ends(), if engine.readers.are_waiting() => {}
         else => {}
     }
 }

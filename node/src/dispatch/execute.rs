@@ -1,17 +1,17 @@
 //! The second half of the hot path: checks a connection's commands one at a time, in the same order as Redis,
 //! and runs them under the locks of their lanes.
 //!
-//! The steps are: do the checks that need no lane (`call::admit`); queue the command if MULTI is open; check
+//! The steps are: do the checks that need no lane (`call::admit`, `refusals`); queue the command if MULTI is open; check
 //! owner, role and lease under the lane lock (rule `check-under-lane-lock`); check that it is short enough
 //! for a worker thread; run it (`call::call`).
 
-use super::{RunSummary, script};
+use super::{RunSummary, refusals, script};
 use crate::clients::blocking;
 use crate::commands::framework::acl_check;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Call, Within};
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
-use crate::commands::framework::invoke::{open_slot, plain};
+use crate::commands::framework::invoke::{open_slot, plain, replica};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::{ReplyMode, Session};
 use crate::commands::framework::work;
@@ -80,7 +80,7 @@ impl LongCall {
         ran.under_lease = match run_command(core, session, out, &call, &mut runner) {
             Ok(under_lease) => under_lease,
             Err(WaitReason::Moving(transfer)) => return Err(Some(transfer)),
-            // `Busy` and `Long` do not occur on a thread that may block.
+            // On a thread that may block, `Long` does not occur, and `Busy` never stands for a locked lane.
             Err(WaitReason::Paused | WaitReason::Lease | WaitReason::Busy(_) | WaitReason::Long) => {
                 return Err(None);
             }
@@ -204,12 +204,15 @@ fn attempt(
     let command = call::admit(core, session, call)
         .map_err(|error| acl_check::wait_or_refuse(core, session, call.command, runner.now.boot, error))?;
     let spec = command.spec;
+    let leased = core.engine.serving.covers(runner.now.boot);
+    if let Err(error) = refusals::check(core, session, (spec, call), !leased && replica::is_replica(core)) {
+        return Err(refusals::unless_misrouted(core, session, (spec, call), runner, error));
+    }
     let (wait_policy, now, account) = (runner.wait_policy, &mut runner.now, &mut runner.account);
     if session.multi.is_some() && !spec.flags.contains(Flags::UNQUEUED) {
         pause::check(core, session, (spec, call.args), now.boot)?;
         return super::queue::push(core, session, out, call, command, (*now, wait_policy)).map(|()| false);
     }
-    let leased = core.engine.serving.covers(now.boot);
     let runs_scripts =
         spec.flags.intersects(Flags::SCRIPT.union(Flags::EXEC)) && script::runs_script(session, spec);
     let (_gate, routed) =
@@ -326,7 +329,7 @@ fn lock_multi_key<'c>(
 }
 
 /// Locks the lanes of a command without keys: those of the transaction for EXEC, all lanes for a write to the
-/// whole node, and otherwise none.
+/// whole node, those that `lock_for_replica_read` chooses, and otherwise none.
 fn lock_keyless<'c>(
     core: &'c NodeCore,
     session: &Session,
@@ -340,11 +343,32 @@ fn lock_keyless<'c>(
     if wait_policy == WaitPolicy::Worker && spec.flags.contains(Flags::LONG) {
         return Err(WaitReason::Long.into());
     }
+    if spec.flags.contains(Flags::WHOLE_NODE.union(Flags::READONLY))
+        && !core.engine.serving.covers(now.boot)
+        && replica::is_replica(core)
+    {
+        return lock_for_replica_read(core, spec, wait_policy);
+    }
     if !(spec.flags.contains(Flags::WHOLE_NODE) && spec.flags.contains(Flags::WRITE)) {
         return Ok(Locked::nothing(wait_policy));
     }
     let locked = locks::claim_all(core, wait_policy)?;
     now.renew(core, wait_policy);
     locks::may_write_node_wide(core, &locked, *now)?;
+    Ok(locked)
+}
+
+/// Locks the lanes for a read of the whole node on a replica. KEYS and DBSIZE describe all keys at once, so
+/// they hold every lane, or they would show half of a batch. SCAN and RANDOMKEY promise no such thing.
+fn lock_for_replica_read<'c>(
+    core: &'c NodeCore,
+    spec: &Spec,
+    wait_policy: WaitPolicy,
+) -> Result<Locked<'c>, Refused> {
+    let locked = match spec.name {
+        "keys" | "dbsize" => locks::claim_all(core, wait_policy)?,
+        _ => Locked::nothing(wait_policy),
+    };
+    core.engine.readers.admit()?;
     Ok(locked)
 }

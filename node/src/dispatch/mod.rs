@@ -11,6 +11,7 @@ mod execute;
 pub mod input;
 pub(crate) mod prefetch;
 mod queue;
+mod refusals;
 mod script;
 
 use crate::commands::Flags;

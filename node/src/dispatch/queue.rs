@@ -3,7 +3,7 @@
 //! The transaction commands (`commands::server::transaction`) open, run and discard the queue. This file
 //! ensures that EXEC holds the lanes of all queued commands and all watched keys.
 
-use crate::commands::Flags;
+use super::script;
 use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::invoke::open_slot;
@@ -11,6 +11,7 @@ use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::framework::work;
 use crate::commands::keys::sort_needs_all_lanes;
+use crate::commands::{Flags, Spec};
 use crate::config::Key;
 use crate::core::NodeCore;
 use crate::resp::{Error, Reply};
@@ -25,18 +26,9 @@ pub(super) fn push(
     out: &mut Reply,
     call: &Call<'_>,
     command: Command,
-    (mut now, wait_policy): (Now, WaitPolicy),
+    (now, wait_policy): (Now, WaitPolicy),
 ) -> Result<(), Refused> {
-    for key in call.keys {
-        let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
-        now.renew(core, wait_policy);
-        if locks::may_touch(core, session, command.spec, &held, key, now)?.is_open() {
-            // `may_run` has checked all keys of the command, which are in this one slot.
-            let (spec, held) = (Some(command.spec), Locked::One(held));
-            open_slot::may_run(core, session, spec, &held, call.args.keys(), now)?;
-            break;
-        }
-    }
+    route(core, session, (command.spec, call), (now, wait_policy))?;
     let most = core.config().size(Key::ClientQueryBufferLimit);
     let args = call.args.to_owned();
     let Some(multi) = &mut session.multi else { return Ok(()) };
@@ -48,6 +40,26 @@ pub(super) fn push(
     multi.flags |= command.spec.flags;
     multi.queue.push((command, args));
     out.simple("QUEUED");
+    Ok(())
+}
+
+/// Checks that this node serves the keys of a command that does not run now, and keeps no lane.
+pub(super) fn route(
+    core: &NodeCore,
+    session: &Session,
+    (spec, call): (&'static Spec, &Call<'_>),
+    (mut now, wait_policy): (Now, WaitPolicy),
+) -> Result<(), Refused> {
+    let routed = script::routing_row(core, session, (spec, call.args), now);
+    for key in call.keys {
+        let held = core.lanes().claim(core.lanes().of(key.slot), wait_policy)?;
+        now.renew(core, wait_policy);
+        if locks::may_touch(core, session, routed, &held, key, now)?.is_open() {
+            // `may_run` has checked all keys of the command, which are in this one slot.
+            open_slot::may_run(core, session, Some(spec), &Locked::One(held), call.args.keys(), now)?;
+            break;
+        }
+    }
     Ok(())
 }
 
@@ -119,13 +131,15 @@ fn check(core: &NodeCore, session: &Session, locked: &Locked<'_>, now: Now) -> R
     }
     let mut is_open = false;
     for (command, args) in &multi.queue {
-        is_open |=
-            locks::may_touch_all(core, session, command.spec, locked, args.key_positions(), now)?.is_open();
+        let routed = script::routing_row(core, session, (command.spec, args.args()), now);
+        is_open |= locks::may_touch_all(core, session, routed, locked, args.key_positions(), now)?.is_open();
         let flags = command.spec.flags;
         if flags.contains(Flags::WHOLE_NODE) && flags.contains(Flags::WRITE) {
             locks::may_write_node_wide(core, locked, now)?;
         }
     }
+    // On a replica, commands without keys read the held lanes too, and so does the check of watched keys.
+    core.engine.readers.admit()?;
     if is_open {
         let keys = multi.queue.iter().flat_map(|(_, args)| args.args().keys());
         open_slot::may_run(core, session, None, locked, keys, now)?;

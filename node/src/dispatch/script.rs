@@ -6,9 +6,10 @@ use crate::commands::framework::invoke::call::Call;
 use crate::commands::framework::invoke::locks::{self, LaneSet, Now, Refused, WaitReason};
 use crate::commands::framework::session::Session;
 use crate::commands::server::script::{self, long, reach};
-use crate::commands::{Ctx, Flags, Spec};
+use crate::commands::{Args, Ctx, Flags, Spec};
 use crate::config::Mode;
 use crate::core::NodeCore;
+use crate::engine::readers::BATCH;
 use crate::store::{Busy, WaitPolicy};
 use capstan_node_engine::scripting::Reach;
 use capstan_node_lua as lua;
@@ -26,6 +27,40 @@ const FIRST_RUN_POLL: Duration = Duration::from_millis(10);
 /// A read-only row of the command table. A script that a replica may serve is routed by this row instead of
 /// its own.
 static ON_REPLICA: Spec = Spec { flags: Flags::READONLY, ..Spec::DEFAULT };
+/// The row by which a script that declares writes is routed, even if EVAL_RO or FCALL_RO calls it.
+static ON_PRIMARY: Spec = Spec::DEFAULT;
+
+/// Returns the row that decides whether this node may serve a script with the `declared` flags. As on a Redis
+/// replica, a script without flags starts, and fails at its first write.
+fn row_for_flags(
+    core: &NodeCore,
+    session: &Session,
+    spec: &'static Spec,
+    declared: Option<lua::Flags>,
+) -> &'static Spec {
+    if declared.is_some_and(|flags| !flags.contains(lua::Flags::NO_WRITES)) {
+        &ON_PRIMARY
+    } else if session.readonly || !core.engine.is_sharded {
+        &ON_REPLICA
+    } else {
+        spec
+    }
+}
+
+/// Returns the row that decides whether this node may serve a command. A node with a lease is no replica, so
+/// it need not look up a script's flags.
+#[inline]
+pub(super) fn routing_row(
+    core: &NodeCore,
+    session: &Session,
+    (spec, args): (&'static Spec, Args<'_>),
+    now: Now,
+) -> &'static Spec {
+    if !spec.flags.contains(Flags::SCRIPT) || core.engine.serving.covers(now.boot) {
+        return spec;
+    }
+    row_for_flags(core, session, spec, script::declared_flags(core, spec, args))
+}
 
 /// Returns whether a command is a script, or the EXEC of a transaction that contains one.
 #[inline]
@@ -61,14 +96,11 @@ pub(super) fn before<'c>(
     }
     if !core.engine.is_sharded {
         session.scripts.checked_slot = super::queue::first_checked_slot(session);
-        // As on a Redis replica, a script without flags starts, and fails at its first write.
-        let may_read = !spec.flags.contains(Flags::EXEC)
-            && script::declared_flags(core, spec, call.args)
-                .is_none_or(|flags| flags.contains(lua::Flags::NO_WRITES));
-        return Ok((
-            Some(core.running_scripts.gate.claim(wait_policy)?),
-            if may_read { &ON_REPLICA } else { spec },
-        ));
+        let routed = match spec.flags.contains(Flags::EXEC) {
+            true => spec,
+            false => row_for_flags(core, session, spec, script::declared_flags(core, spec, call.args)),
+        };
+        return Ok((Some(core.running_scripts.gate.claim(wait_policy)?), routed));
     }
     session.scripts.source_digest = None;
     if spec.flags.contains(Flags::EXEC) {
@@ -78,8 +110,7 @@ pub(super) fn before<'c>(
     let flags = script::declared_flags(core, spec, call.args);
     let reach = reach::of_call(core, (spec, call.args), flags, &mut session.scripts.source_digest);
     let lanes = || LaneSet::of(core, call.keys);
-    let may_read = session.readonly && flags.is_none_or(|flags| flags.contains(lua::Flags::NO_WRITES));
-    Ok((gate_in_cluster(core, reach, lanes, wait_policy)?, if may_read { &ON_REPLICA } else { spec }))
+    Ok((gate_in_cluster(core, reach, lanes, wait_policy)?, row_for_flags(core, session, spec, flags)))
 }
 
 /// Treats a script that declares no keys like any other command on a primary without a lease. Once it runs,
@@ -152,7 +183,7 @@ pub(super) fn unless_overdue(core: &NodeCore, call: &Call<'_>, stop: WaitReason)
     error.map_or(Refused::Wait(stop), Refused::Error)
 }
 
-/// Waits until the lane or gate in `busy` can be tried again, or until the script that holds it is past
+/// Waits until the lane, gate or batch in `busy` can be tried again, or until the script that holds it is past
 /// `busy-reply-threshold`.
 pub async fn wait_for_lane(core: &NodeCore, busy: Busy) {
     let overdue = async {
@@ -169,7 +200,8 @@ pub async fn wait_for_lane(core: &NodeCore, busy: Busy) {
     tokio::select! {
         biased;
         () = core.running_scripts.gate.turn(), if busy.lane == GATE => {}
-        () = core.lanes().turn(busy), if busy.lane != GATE => {}
+        () = core.engine.readers.until_batch_ends(), if busy.lane == BATCH => {}
+        () = core.lanes().turn(busy), if busy.lane != GATE && busy.lane != BATCH => {}
         // Retry after `FIRST_RUN_WAIT_MAX`, because a script's first run may then proceed without the gate.
         // Other commands just wait again.
         () = tokio::time::sleep(reach::FIRST_RUN_WAIT_MAX), if busy.lane == GATE && is_young_holder() => {}

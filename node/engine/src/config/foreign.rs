@@ -102,9 +102,9 @@ const INTERNALS: &str = "\
     rdbcompression=yes, repl-backlog-ttl=3600, repl-disable-tcp-nodelay=no, repl-diskless-load=disabled, \
     repl-diskless-sync=yes, repl-diskless-sync-delay=5, repl-diskless-sync-max-replicas=0, repl-ping-replica-period=10, \
     repl-ping-slave-period=10, repl-timeout=60, replica-ignore-disk-write-errors=no, replica-ignore-maxmemory=yes, \
-    replica-lazy-flush=no, replica-serve-stale-data=yes, sanitize-dump-payload=no, server_cpulist=, set-proc-title=yes, \
+    replica-lazy-flush=no, sanitize-dump-payload=no, server_cpulist=, set-proc-title=yes, \
     shutdown-timeout=10, slave-ignore-maxmemory=yes, \
-    slave-lazy-flush=no, slave-serve-stale-data=yes, socket-mark-id=0, \
+    slave-lazy-flush=no, socket-mark-id=0, \
     stream-node-max-bytes=4096, stream-node-max-entries=100, syslog-facility=local0, syslog-ident=redis";
 
 /// Ignored directives that `CONFIG GET *` does not list in Redis 7.2: its hidden ones, and those of older

@@ -185,6 +185,7 @@ rows! {
         ClusterPreferredEndpointType "cluster-preferred-endpoint-type": ENDPOINTS, "ip", Node, Running, "Form of a node's address in redirects and CLUSTER SLOTS";
         ReplicaMaxLag "replica-max-lag": Kind::Int { min: 0, max: INT_MAX }, "0" in "ms", Node, Running, "Lag above which a replica redirects reads to its primary; 0 means no limit";
         ReplicaReadOnly "replica-read-only" | "slave-read-only": Kind::Fixed("replicas never take writes"), "yes", Node, Running, "Replicas never accept writes";
+        ReplicaServeStaleData "replica-serve-stale-data" | "slave-serve-stale-data": Kind::YesNo, "yes", Node, Running, "Whether a replica serves reads while its link to the primary is down; with no, it answers MASTERDOWN";
         Save "save": Kind::Checked(dumps::read), "", Node, Running, "Pairs of seconds and changes after which an RDB dump is written; if set, also at shutdown. Empty means only on request. On a standalone node with a data directory and no WAL the default is 3600 1 300 100 60 10000";
         Dbfilename "dbfilename": Kind::Checked(dump_name), "dump.rdb", Node, Start, "RDB dump in the data directory: SAVE writes it, and a node without a WAL loads it at startup";
         LeaveOutUnknown "leave-out-unknown": Kind::YesNo, "no", Node, Start, "Load Redis files without their unsupported keys instead of refusing them";

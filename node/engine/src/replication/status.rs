@@ -8,7 +8,7 @@ use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{NodeId, Position, ShardEpoch};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 /// The status of a replica's link to its primary.
@@ -52,6 +52,8 @@ pub struct Replication {
     pub(super) disk: Arc<Persistence>,
     secret: OnceLock<Secret>,
     link: Mutex<LinkStatus>,
+    /// Whether `link` is up and has no full sync running. Commands read this instead of taking the lock.
+    is_following: AtomicBool,
     served: Mutex<BTreeMap<NodeId, SessionPhase>>,
     /// When each connected replica last reported that it is still applying a huge frame.
     pub(super) applying_replicas: Mutex<BTreeMap<NodeId, BootInstant>>,
@@ -88,6 +90,7 @@ impl Replication {
             disk,
             secret: Default::default(),
             link: Default::default(),
+            is_following: Default::default(),
             served: Default::default(),
             applying_replicas: Default::default(),
             tried_rewind: Default::default(),
@@ -141,13 +144,24 @@ impl Replication {
 
     /// Runs `change` on the link status, under its lock.
     pub fn with_link<T>(&self, change: impl FnOnce(&mut LinkStatus) -> T) -> T {
-        change(&mut self.link.lock())
+        let mut link = self.link.lock();
+        let result = change(&mut link);
+        self.is_following.store(link.up && link.copying.is_none(), Relaxed);
+        result
+    }
+
+    /// Returns whether this replica follows its primary's log and has a complete copy, which INFO reports as
+    /// `master_link_status:up`.
+    #[must_use]
+    pub fn is_link_up(&self) -> bool {
+        self.is_following.load(Relaxed) && self.engine.view().is_synced_replica()
     }
 
     pub(super) fn set_link_down(&self, now: BootInstant) {
-        let mut link = self.link.lock();
-        let since = if link.up { Some(now) } else { link.down_since.or(Some(now)) };
-        *link = LinkStatus { down_since: since, last_io: link.last_io, ..LinkStatus::default() };
+        self.with_link(|link| {
+            let since = if link.up { Some(now) } else { link.down_since.or(Some(now)) };
+            *link = LinkStatus { down_since: since, last_io: link.last_io, ..LinkStatus::default() };
+        });
     }
 
     /// Returns the phase of each replica's session.

@@ -135,7 +135,7 @@ impl KeyPoller {
         let under_lease = access.is_served() && engine.serving.covers(now) && !lane.is_stale();
         let may_look = match self.writes {
             true => under_lease && !(self.is_paused)(now) && lane.moving.transfer_of(key.hash, now).is_none(),
-            false => under_lease || access == Access::Replica,
+            false => under_lease || access == Access::Replica && engine.readers.admit().is_ok(),
         };
         may_look.then_some(())?;
         let _keeps = (!self.writes).then(KeepExpired::begin);

@@ -114,7 +114,10 @@ fn not_in_a_cluster(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
             "{name} is not supported: only nodes of a cluster replicate. `capstan import` copies from a Redis"
         )));
     }
-    Err(Error::err(format!("{name} not allowed in cluster mode.")))
+    Err(Error::err(match args.is(0, "FAILOVER") {
+        true => "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
+        false => "REPLICAOF not allowed in cluster mode.",
+    }))
 }
 
 /// `REPLCONF`: accepts the options that replicas and `redis-cli --rdb` send before SYNC or PSYNC.
@@ -196,10 +199,11 @@ mod tests {
         assert!(node.run_line("psync ? -1").starts_with("-ERR PSYNC needs REPLCONF listening-port"));
         assert!(node.session.closing, "a Redis that wants to follow does not go on with SYNC");
         assert_eq!(node.run_line("replconf capa eof rdb-only 1"), "+OK\\r\\n");
-        for (words, name) in
-            [("replicaof no one", "REPLICAOF"), ("slaveof h 1", "SLAVEOF"), ("failover", "FAILOVER")]
-        {
-            assert_eq!(node.run_line(words), format!("-ERR {name} not allowed in cluster mode.\\r\\n"));
+        for words in ["replicaof no one", "slaveof h 1"] {
+            assert_eq!(node.run_line(words), "-ERR REPLICAOF not allowed in cluster mode.\\r\\n");
         }
+        assert!(
+            node.run_line("failover").starts_with("-ERR FAILOVER not allowed in cluster mode. Use CLUSTER")
+        );
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A client's command takes three steps:
 //!
-//! 1. [`admit`] performs the checks that need no lane.
+//! 1. [`admit`] performs the checks that need no lane, and `dispatch/refusals.rs` those of the node's state.
 //! 2. `locks` determines which lanes the command needs, and whether it may access them.
 //! 3. [`call`] runs the command with its lanes locked. It is the only caller of a command's function, so
 //!    calls, failures and durations are counted there.
@@ -57,7 +57,7 @@ impl Within {
 }
 
 /// Performs the checks that need no lane: command name, arity, authentication and permissions, use in MULTI,
-/// cross-slot keys, memory, disk health and replica count.
+/// cross-slot keys and shard channels.
 #[inline]
 pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Result<Command, Error> {
     let Some(command) = call.command else { return Err(unknown(call.args)) };
@@ -72,11 +72,11 @@ pub(crate) fn admit(core: &NodeCore, session: &Session, call: &Call<'_>) -> Resu
 fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) -> Result<(), Error> {
     let spec = command.spec;
     check_arity(spec, call)?;
-    if !session.authenticated | session.login.is_checked {
-        acl_check::admit(core, session, command, call.args)?;
-    }
     if spec.flags.contains(Flags::NO_MULTI) && session.multi.is_some() {
         return Err(Error::NotInMulti);
+    }
+    if !session.authenticated | session.login.is_checked {
+        acl_check::admit(core, session, command, call.args)?;
     }
     if core.engine.is_sharded
         && let [first, rest @ ..] = call.keys
@@ -84,27 +84,8 @@ fn check(core: &NodeCore, session: &Session, command: Command, call: &Call<'_>) 
     {
         return Err(Error::CrossSlot);
     }
-    if spec.group == Group::Cluster && core.config().is_plain() {
-        return Err(Error::err("This instance has cluster support disabled"));
-    }
-    if session.receives_pushes || spec.flags.contains(Flags::PUBSUB) {
+    if spec.flags.contains(Flags::PUBSUB) {
         pubsub::admit(core, session, spec, call.args)?;
-    }
-    // For EXEC, check the combined flags of the queued commands.
-    let queued = session.multi.as_ref().filter(|_| spec.flags.contains(Flags::EXEC));
-    let does = queued.map_or(spec.flags, |multi| multi.flags);
-    if does.contains(Flags::DENYOOM) && !expiry::make_room(core) {
-        return Err(Error::OutOfMemory);
-    }
-    if core.disk.is_troubled() {
-        crate::persistence::refusal(
-            &core.disk,
-            (does.contains(Flags::WRITE), does.contains(Flags::LOADING)),
-            call.keys,
-        )?;
-    }
-    if does.contains(Flags::WRITE) && core.engine.log.lacks_replicas() {
-        return Err(Error::NoReplicas);
     }
     Ok(())
 }
@@ -151,7 +132,7 @@ fn unknown(args: Args<'_>) -> Error {
 
 /// Wraps the `error` for which EXEC was refused in an EXECABORT error.
 #[cold]
-fn discarded(error: &Error) -> Error {
+pub(crate) fn discarded(error: &Error) -> Error {
     let text = error.to_string();
     let text = text.strip_prefix("ERR ").unwrap_or(&text);
     Error::Custom(format!("EXECABORT Transaction discarded because of: {text}").into())
@@ -202,6 +183,9 @@ pub(crate) fn call(
     }
     let measured = ctx.core.hotkeys.is_active().then(|| ctx.core.now());
     let mut outcome = match ctx.session.tracking {
+        _ if command.spec.group == Group::Cluster && ctx.core.config().is_plain() => {
+            Err(no_cluster_support())
+        }
         None => command.spec.run.call(ctx, args),
         Some(_) => tracking::run(ctx, command.spec, args),
     };
@@ -234,6 +218,11 @@ pub(crate) fn call(
     }
     account.record(ctx.session, command, args);
     Ok(())
+}
+
+#[cold]
+fn no_cluster_support() -> Error {
+    Error::err("This instance has cluster support disabled")
 }
 
 /// Replaces whatever the command has written since offset `before` with `error`, and counts the failure.

@@ -141,6 +141,7 @@ pub(crate) fn may_touch(
             let is_too_stale = access == Access::Replica && core.replication.is_too_stale(now.boot);
             if core.engine.is_in_plain_group() {
                 super::plain::route(&core.engine.view(), access, intent_of(spec), is_too_stale)?;
+                core.engine.readers.admit()?;
                 return Ok(access);
             }
             // A replica's copy of a slot may be empty because the slot has moved to another shard. The
@@ -152,6 +153,7 @@ pub(crate) fn may_touch(
             let access =
                 if is_too_stale || table.is_empty() && may_have_left() { Access::Elsewhere } else { access };
             check_route(core, session, spec, key.slot, access)?;
+            core.engine.readers.admit()?;
             Ok(access)
         }
     }
@@ -276,8 +278,8 @@ fn check_route(
         .map_err(|refusal| refusal.error(&view, slot, &own_ip))
 }
 
-const fn intent_of(spec: &Spec) -> Intent {
-    if spec.flags.contains(Flags::READONLY) { Intent::Read } else { Intent::Write }
+fn intent_of(spec: &Spec) -> Intent {
+    if spec.flags.contains(Flags::READONLY) || spec.name == "watch" { Intent::Read } else { Intent::Write }
 }
 
 /// The clock readings that commands use for their checks. Commands that run back to back share one `Now`.
@@ -308,7 +310,7 @@ impl Now {
 /// What a command has to wait for before it can run.
 #[derive(Debug)]
 pub(crate) enum WaitReason {
-    /// A lane that is currently locked.
+    /// A lane that is currently locked, or a batch that this replica is applying.
     Busy(Busy),
     /// The end of the pause on the command's slot.
     Paused,

@@ -10,5 +10,6 @@ pub(crate) mod open_slot;
 pub(crate) mod plain;
 pub(crate) mod pubsub;
 pub(crate) mod relock;
+pub(crate) mod replica;
 pub(crate) mod stopwatch;
 mod tracking;

@@ -20,9 +20,7 @@ pub(super) fn route(view: &View, access: Access, intent: Intent, is_too_stale: b
         Intent::Read if access != Access::Replica || !view.is_synced_replica() => {
             Err(Error::Custom("LOADING This replica has no complete copy of the data yet".into()))
         }
-        Intent::Read if is_too_stale => Err(Error::Custom(
-            "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.".into(),
-        )),
+        Intent::Read if is_too_stale => Err(super::replica::master_down()),
         Intent::Read => Ok(()),
     }
 }

@@ -25,11 +25,9 @@ const IN_SUBSCRIBER_MODE: [&str; 9] = [
     "reset",
 ];
 
-/// Checks shard channel routing and subscriber mode before a command is run or queued. Called for pub/sub
-/// commands, and for all commands of a client that receives pushes.
-#[inline(never)]
-pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
-    check_command(core, session, spec, args)?;
+/// Refuses a command that a RESP2 subscriber may not send.
+#[inline]
+pub(crate) fn check_subscriber_mode(session: &Session, spec: &Spec) -> Outcome {
     if session.is_in_subscriber_mode()
         && !(spec.container.is_empty() && IN_SUBSCRIBER_MODE.contains(&spec.name))
     {
@@ -45,8 +43,9 @@ pub(crate) fn not_in_subscriber_mode(command: &str) -> Error {
     ))
 }
 
-/// Checks the shard channels of a command, if it has any.
-fn check_command(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
+/// Checks the shard channels of a command, if it has any, before it is run or queued.
+#[inline(never)]
+pub(crate) fn admit(core: &NodeCore, session: &Session, spec: &Spec, args: Args<'_>) -> Outcome {
     if !spec.flags.contains(Flags::PUBSUB) || spec.keys.specs().is_empty() {
         return Ok(());
     }

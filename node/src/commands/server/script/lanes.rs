@@ -283,7 +283,7 @@ impl<'c> Run<'_, 'c> {
             return check(self.ctx, lane).map_err(|refused| script_error(core, refused));
         }
         loop {
-            let lane = self.lock(number)?;
+            let lane = self.lock_between_batches(number)?;
             let stop = match check(self.ctx, &lane) {
                 Ok(()) => {
                     self.add_lane(lane);
@@ -333,7 +333,7 @@ impl<'c> Run<'_, 'c> {
         self.ctx.data.spread();
         for number in 0..core.lanes().count() {
             if self.ctx.data.locked().lane(number).is_none() {
-                let lane = self.lock(number)?;
+                let lane = self.lock_between_batches(number)?;
                 self.add_lane(lane);
             }
         }
@@ -354,6 +354,21 @@ impl<'c> Run<'_, 'c> {
     fn add_lane(&mut self, lane: LaneGuard<'c>) {
         self.ctx.data.add_lane(lane);
         self.publish_held_locks();
+    }
+
+    /// Like [`Self::lock`], but waits while this replica has applied only part of a batch. That can happen
+    /// only for the script's first lane.
+    fn lock_between_batches(&mut self, number: usize) -> Result<LaneGuard<'c>, Error> {
+        let readers = &self.ctx.core.engine.readers;
+        loop {
+            let lane = self.lock(number)?;
+            if readers.admit().is_ok() {
+                return Ok(lane);
+            }
+            drop(lane);
+            self.prepare_wait()?;
+            long::block_on(readers.until_batch_ends());
+        }
     }
 
     /// Locks lane `number`, waiting for it without releasing the lanes that the script already holds. A

@@ -9,7 +9,7 @@ use super::long::Progress;
 use crate::clients::scripts::Kind;
 use crate::commands::framework::invoke::account::Account;
 use crate::commands::framework::invoke::call::{self, Within};
-use crate::commands::framework::invoke::plain;
+use crate::commands::framework::invoke::{plain, replica};
 use crate::commands::framework::lookup::{Command, CommandTable};
 use crate::commands::framework::{acl_check, work};
 use crate::commands::{Args, Ctx, Flags, Outcome, Spec};
@@ -51,6 +51,8 @@ pub(super) struct Run<'r, 'c> {
     account: Account<'c>,
     key_buffers: KeyBuffers,
     is_read_only: bool,
+    /// Whether the script may call only the commands that a replica runs without a link to its primary.
+    is_stale: bool,
     /// Whether `DENYOOM` commands are rejected until the script's first write.
     is_out_of_memory: bool,
     /// Whether the last command failed. Its error has already been counted in the statistics.
@@ -74,6 +76,10 @@ impl<'r, 'c> Run<'r, 'c> {
             !is_read_only && !flags.contains(lua::Flags::ALLOW_OOM) && ctx.session.scripts.is_out_of_memory;
         if flags.contains(lua::Flags::NO_CLUSTER) && core.engine.is_sharded {
             return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        let is_stale = replica::refuses_stale_reads(core);
+        if is_stale && !flags.contains(lua::Flags::ALLOW_STALE) {
+            return Err(replica::master_down());
         }
         if declared.is_some() && !flags.contains(lua::Flags::NO_WRITES) {
             if form == Form::ReadOnly {
@@ -99,6 +105,7 @@ impl<'r, 'c> Run<'r, 'c> {
             ctx,
             args,
             is_read_only,
+            is_stale,
             is_out_of_memory,
             has_failed: false,
         })
@@ -191,6 +198,9 @@ impl<'r, 'c> Run<'r, 'c> {
         }
         if flags.contains(Flags::NOSCRIPT) {
             return Err(Error::err("This Redis command is not allowed from script"));
+        }
+        if self.is_stale && !flags.contains(Flags::STALE) {
+            return Err(Error::err("Can not execute the command on a stale replica"));
         }
         acl_check::permit_scripted(self.ctx, command, args)?;
         if self.is_read_only && (flags.contains(Flags::WRITE) || REPLICATED.contains(&spec.name)) {

@@ -53,7 +53,8 @@ pub(super) fn exec(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
     }
     let is_permitted =
         |(command, args): &(_, OwnedArgs)| acl_check::may_run(ctx.session, *command, args.args());
-    if multi.queue.iter().all(is_permitted)
+    if !ctx.core.config().is_plain()
+        && multi.queue.iter().all(is_permitted)
         && let Some(later) = cluster::exec_cluster_changes(ctx.core, ctx.session.resp, &multi.queue)
     {
         if let Some((_, first)) = multi.queue.first() {

@@ -1,0 +1,37 @@
+//! How a replica classifies a command: as a write, which it refuses, or as a read, which it may refuse while
+//! it has no link to its primary (`replica-serve-stale-data no`).
+
+use crate::commands::framework::Flags;
+use crate::config::Key;
+use crate::core::NodeCore;
+use crate::resp::Error;
+use capstan_node_lua as lua;
+
+/// Returns whether this node is in a shard that another node leads.
+pub(crate) fn is_replica(core: &NodeCore) -> bool {
+    let view = core.engine.view();
+    view.shard().is_some_and(|shard| shard.primary != view.me())
+}
+
+/// Returns whether this node may run only the commands that have `Flags::STALE`.
+#[inline]
+pub(crate) fn refuses_stale_reads(core: &NodeCore) -> bool {
+    core.config().number(Key::ReplicaServeStaleData) == 0
+        && is_replica(core)
+        && !core.replication.is_link_up()
+}
+
+/// Returns the error for a read of data that may be too stale.
+pub(crate) fn master_down() -> Error {
+    Error::Custom("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.".into())
+}
+
+/// Returns the flags of a call to a script. As in Redis, the flags that the script has `declared` replace those
+/// of the command's `row`. A script that declares none counts as a read, and fails at its first write.
+pub(crate) fn script_flags(row: Flags, declared: Option<lua::Flags>) -> Flags {
+    let Some(declared) = declared else { return row };
+    let mut flags = row;
+    flags.set(Flags::WRITE, !declared.contains(lua::Flags::NO_WRITES));
+    flags.set(Flags::STALE, declared.contains(lua::Flags::ALLOW_STALE));
+    flags
+}
