@@ -3,7 +3,7 @@
 use super::super::intake::Intake;
 use super::super::receiver::Target;
 use super::super::wire::{Answer, Message, Received};
-use super::pair::{SHARD, Shard, node, until};
+use super::pair::{SHARD, Shard, node};
 use crate::persistence::completeness::{self, CopyError, Purpose};
 use crate::persistence::dump::Format;
 use crate::persistence::transfer::Transfer;
@@ -40,20 +40,13 @@ fn write(core: &Services, key: &[u8]) {
     core.engine.lanes.lock(core.engine.lanes.of(Slot::of_key(key))).apply(&set(key));
 }
 
-async fn until_level(shard: &Shard) {
-    let last = shard.core(1).engine.log.seal();
-    let replica = &shard.core(2).engine;
-    until("it is in sync", || replica.log.last() == last && replica.report.snapshot().synced_with.is_some())
-        .await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dump_has_exactly_the_writes_up_to_its_position_even_after_a_demotion() {
     let mut shard = Shard::start(1, 1 << 20, Rules::ALL).await;
     write(shard.core(1), b"before");
     let transfer = Transfer::begin(&shard.core(1).disk, Format::REDIS).await.expect("it leads");
     write(shard.core(1), b"after");
-    until_level(&shard).await;
+    shard.until_synced(1, 2).await;
     let later = shard.core(1).engine.log.read_after(transfer.position(), usize::MAX).expect("frames");
     let effects = later.iter().flat_map(Frame::entries).map(|effect| effect.expect("an effect"));
     let written = effects.filter(|effect| matches!(effect.change, Change::Text(_)));
@@ -67,7 +60,7 @@ async fn dump_has_exactly_the_writes_up_to_its_position_even_after_a_demotion() 
 async fn replica_refuses_dumps_from_a_half_applied_batch_until_its_full_sync() {
     let mut shard = Shard::start(1, 1 << 20, Rules::ALL).await;
     write(shard.core(1), b"whole");
-    until_level(&shard).await;
+    shard.until_synced(1, 2).await;
     shard.nodes[1].receiver.take().expect("it follows").stop_and_join().await;
     let replica = shard.core(2).clone();
     assert_eq!(dumped_keys(&replica).await.ok(), Some(1), "its data is complete without a link");
@@ -86,7 +79,7 @@ async fn replica_refuses_dumps_from_a_half_applied_batch_until_its_full_sync() {
     assert!(matches!(completeness::check(&replica.disk, Purpose::Restart), Err(CopyError::Torn)));
 
     shard.follow(2, 1, 1);
-    until_level(&shard).await;
+    shard.until_synced(1, 2).await;
     assert_eq!(dumped_keys(&replica).await.ok(), Some(1));
     shard.stop().await;
 }
