@@ -1,7 +1,7 @@
 //! One connection. A pipeline is written while its replies are read, so neither side's buffers can block it.
 
 use crate::resp::{self, Reply};
-use crate::{Error, Result};
+use crate::{Error, Renames, Result};
 use bytes::Bytes;
 use capstan_proto::env::Stream;
 use capstan_resp_client::{Decoder, Limits};
@@ -36,12 +36,13 @@ pub(crate) struct Reader {
 pub(crate) struct Writer {
     half: WriteHalf<Stream>,
     label: String,
+    renames: Renames,
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Stream, label: String, timeout: Duration) -> Self {
+    pub(crate) fn new(stream: Stream, label: String, timeout: Duration, renames: Renames) -> Self {
         let (read, write) = tokio::io::split(stream);
-        let writer = Writer { half: write, label: label.clone() };
+        let writer = Writer { half: write, label: label.clone(), renames };
         let decoder = Decoder::for_replica(LIMITS);
         Self { reader: Reader { half: read, decoder, received: 0, label, timeout }, writer }
     }
@@ -66,9 +67,10 @@ impl Connection {
 }
 
 impl Writer {
-    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
+    /// Sends whole encoded commands, under the names that the server knows.
+    pub(crate) async fn send(&mut self, commands: &[u8]) -> Result<()> {
         let broken = |why| Error::Unavailable(format!("cannot write to {}: {why}", self.label));
-        self.half.write_all(bytes).await.map_err(broken)?;
+        self.half.write_all(&self.renames.apply(commands)).await.map_err(broken)?;
         self.half.flush().await.map_err(broken)
     }
 }
@@ -137,7 +139,8 @@ mod tests {
     async fn read(bytes: Vec<u8>) -> Result<(Reply, u64)> {
         let (ours, mut theirs) = tokio::io::duplex(1);
         tokio::spawn(async move { theirs.write_all(&bytes).await });
-        let mut reader = Connection::new(Box::new(ours), "it".into(), Duration::from_secs(60)).reader;
+        let mut reader =
+            Connection::new(Box::new(ours), "it".into(), Duration::from_secs(60), Renames::default()).reader;
         Ok((reader.reply().await?, reader.consumed()))
     }
 

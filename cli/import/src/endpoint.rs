@@ -4,7 +4,7 @@ use crate::client::unless_transient;
 use crate::connection::Connection;
 use crate::layout::Route;
 use crate::resp::Reply;
-use crate::{Error, Result};
+use crate::{Error, Renames, Result};
 use capstan_io::tls::Connector;
 use capstan_proto::env::{Net, RealNet};
 use std::time::Duration;
@@ -75,6 +75,8 @@ pub struct Endpoint {
     pub tls: Option<Connector>,
     /// How long a server may be unresponsive or unavailable.
     pub timeout: Duration,
+    /// The commands that the servers have renamed.
+    pub renames: Renames,
 }
 
 impl Endpoint {
@@ -92,7 +94,7 @@ impl Endpoint {
             .await
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             .map_err(|why| Error::Unavailable(format!("cannot connect to {label}{with_tls}: {why}")))?;
-        Ok(Connection::new(stream, label, self.timeout))
+        Ok(Connection::new(stream, label, self.timeout, self.renames.clone()))
     }
 
     /// Returns whether a server answers at the endpoint's own address, even if only with an error.

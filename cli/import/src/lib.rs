@@ -13,12 +13,14 @@ mod endpoint;
 mod id;
 pub mod import;
 mod layout;
+mod renames;
 mod resp;
 mod selection;
 mod values;
 mod walk;
 
 pub use endpoint::{Address, Endpoint};
+pub use renames::Renames;
 pub use selection::Selection;
 
 use capstan_proto::env::{BootInstant, Clock, RealClock};

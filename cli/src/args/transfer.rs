@@ -46,6 +46,12 @@ pub(crate) struct Sides {
     /// File with the source's password [default: the variable CAPSTAN_SOURCE_PASSWORD]
     #[arg(long, value_name = "FILE")]
     pub(crate) source_password_file: Option<PathBuf>,
+    /// A command that the source has renamed, and its new name; may be repeated
+    #[arg(long, num_args = 2, value_names = ["COMMAND", "NEW-NAME"])]
+    pub(crate) source_rename_command: Vec<String>,
+    /// The source's redis.conf, of which only the rename-command lines are used
+    #[arg(long, value_name = "FILE")]
+    pub(crate) source_config: Option<PathBuf>,
     /// ACL user at the target
     #[arg(long, value_name = "NAME")]
     pub(crate) target_user: Option<String>,
@@ -96,6 +102,9 @@ pub(crate) struct ImportArgs {
     /// Leave out values that the target cannot store, such as those of modules
     #[arg(long)]
     pub(crate) skip_unsupported: bool,
+    /// Ignore this unknown command in the replication stream, because it changes no keys; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(crate) skip_command: Vec<String>,
     /// Do not copy function libraries
     #[arg(long)]
     pub(crate) no_functions: bool,

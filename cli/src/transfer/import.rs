@@ -47,6 +47,7 @@ fn options(args: &ImportArgs) -> Result<Options, Ended> {
         },
         allows_target_writes: args.allow_target_writes,
         skips_unsupported: args.skip_unsupported,
+        skipped_commands: args.skip_command.clone(),
         copies_functions: !args.no_functions,
         copies_users: !args.no_users,
     })

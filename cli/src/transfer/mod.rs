@@ -4,9 +4,11 @@ mod compare;
 mod import;
 
 use crate::args::transfer::{Sides, TransferCommand};
+use crate::config_file;
 use crate::output::Ended;
-use capstan_import::{Address, Endpoint, Selection};
+use capstan_import::{Address, Endpoint, Renames, Selection};
 use capstan_io::tls::{ClientOptions, Connector};
+use capstan_node::config::Key;
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -50,6 +52,7 @@ fn interruption() -> Result<impl Future<Output = ()>, Ended> {
 /// Builds the source, the target and the key selection from the flags.
 fn read(sides: &Sides) -> Result<(Endpoint, Endpoint, Selection), Ended> {
     let source = endpoint(sides, "source", &sides.source, &sides.source_user, &sides.source_password_file)?;
+    let source = Endpoint { renames: source_renames(sides).map_err(Ended::usage)?, ..source };
     let target = endpoint(sides, "target", &sides.target, &sides.target_user, &sides.target_password_file)?;
     let has_tls_flags =
         sides.cacert.is_some() || sides.cert.is_some() || sides.sni.is_some() || sides.insecure;
@@ -58,6 +61,23 @@ fn read(sides: &Sides) -> Result<(Endpoint, Endpoint, Selection), Ended> {
     }
     let database = sides.db.map(|db| (db, sides.target_db.unwrap_or(db)));
     Ok((source, target, Selection { patterns: sides.patterns.clone(), database }))
+}
+
+/// Returns the renames of `--source-config`, followed by those of `--source-rename-command`.
+fn source_renames(sides: &Sides) -> Result<Renames, String> {
+    let mut renames = Renames::default();
+    if let Some(path) = &sides.source_config {
+        let bytes = config_file::bytes(path).map_err(|why| format!("{}: {why}", path.display()))?;
+        let contents = config_file::contents(path, &bytes).map_err(|why| why.to_string())?;
+        for entry in contents.entries.iter().filter(|entry| entry.name == Key::RenameCommand.row().name) {
+            let added = entry.value.lines().try_for_each(|line| renames.add_directive(line));
+            added.map_err(|why| entry.error(why).to_string())?;
+        }
+    }
+    for [old_name, new_name] in sides.source_rename_command.as_chunks().0 {
+        renames.add(old_name.as_bytes(), new_name.as_bytes());
+    }
+    Ok(renames)
 }
 
 fn endpoint(
@@ -89,6 +109,7 @@ fn endpoint(
         password: password.filter(|password| !password.is_empty()),
         tls: address.is_tls.then(|| Connector::new(&options)).transpose().map_err(Ended::usage)?,
         timeout: Duration::from_secs(sides.timeout),
+        renames: Renames::default(),
     })
 }
 

@@ -106,7 +106,13 @@ impl Backlog {
             return Err(Error::Unavailable("another primary continues this replication stream".into()));
         };
         let (offset, db) = (span.end, position.db);
-        let change = changes::of(words, db.unwrap_or_default());
+        let change = match changes::of(words, db.unwrap_or_default()) {
+            // The link has checked that the command has keys, which are among its arguments.
+            Change::Unknown => {
+                Change::Keys(words[1..].iter().map(|key| (db.unwrap_or_default(), *key)).collect())
+            }
+            known => known,
+        };
         if db.is_none()
             && selection.database.is_none()
             && matches!(change, Change::Keys(_) | Change::Replayable(_))
@@ -138,7 +144,7 @@ impl Backlog {
                 self.work.rescan.extend(ranges.into_iter().flatten().filter_map(Slot::new));
             }
             (Change::Functions, _) => self.work.functions = true,
-            (Change::Replayable(_) | Change::Nothing, _) => {}
+            (Change::Replayable(_) | Change::Unknown | Change::Nothing, _) => {}
         }
         Ok(())
     }

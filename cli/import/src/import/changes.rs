@@ -1,7 +1,7 @@
 //! Determines which keys a command of a replication stream may have changed.
 //!
-//! Reporting too many keys is harmless, since each is then read from the source. So every argument of an
-//! unknown command counts as a key. Delivery counts of pending stream entries can change without a replicated
+//! Reporting too many keys is harmless, since each is then read from the source. So for the rarer commands,
+//! every argument counts as a key. Delivery counts of pending stream entries can change without a replicated
 //! command; `pending.rs` handles them.
 
 use crate::resp::number;
@@ -23,6 +23,8 @@ pub(super) enum Change<'a> {
     /// Any key of these slots.
     Slots(Vec<RangeInclusive<u16>>),
     Functions,
+    /// The command is not one of Redis or Valkey, or is a script without keys (`unknown.rs`).
+    Unknown,
     Nothing,
 }
 
@@ -45,8 +47,9 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYSCORE" | b"XADD" | b"XDEL"
         | b"XTRIM" | b"XACK" | b"XCLAIM" => replayable(0),
         b"XGROUP" => replayable(1),
-        // Only Capstan replicates scripts, and each has one key.
+        // Capstan replicates scripts that have one key. Redis 6 can be set to replicate any script.
         b"EVAL" if is(1, "1") => keys(2, 1, 1),
+        b"EVAL" | b"EVALSHA" if !is(1, "0") => keys(2, 1, usize::MAX),
         b"SET" | b"SETNX" | b"SETEX" | b"PSETEX" | b"GETSET" | b"INCR" | b"DECR" | b"INCRBY" | b"DECRBY"
         | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"PERSIST" | b"RESTORE"
         | b"RESTORE-ASKING" | b"PFADD" | b"GEOADD" | b"HSETEX" | b"HPEXPIREAT" | b"HPERSIST" | b"XSETID"
@@ -73,7 +76,17 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         b"PING" | b"MULTI" | b"EXEC" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"CLUSTER" => {
             Change::Nothing
         }
-        _ => keys(0, 1, usize::MAX),
+        b"ARDEL" | b"ARDELRANGE" | b"ARINSERT" | b"ARMSET" | b"ARRING" | b"ARSEEK" | b"ARSET" | b"BITOP"
+        | b"BLMOVE" | b"BLMPOP" | b"BLPOP" | b"BRPOP" | b"BRPOPLPUSH" | b"BZMPOP" | b"BZPOPMAX"
+        | b"BZPOPMIN" | b"DEL" | b"DELEX" | b"DELIFEQ" | b"GEORADIUS" | b"GEORADIUSBYMEMBER"
+        | b"GEOSEARCHSTORE" | b"GETDEL" | b"GETEX" | b"HEXPIRE" | b"HEXPIREAT" | b"HGETDEL" | b"HGETEX"
+        | b"HINCRBYFLOAT" | b"HPEXPIRE" | b"INCRBYFLOAT" | b"INCREX" | b"LMPOP" | b"MSETEX" | b"PFCOUNT"
+        | b"PFDEBUG" | b"PFMERGE" | b"SDIFFSTORE" | b"SINTERSTORE" | b"SORT" | b"SPOP" | b"SUNIONSTORE"
+        | b"UNLINK" | b"XACKDEL" | b"XAUTOCLAIM" | b"XCFGSET" | b"XDELEX" | b"XIDMPRECORD" | b"XNACK"
+        | b"XREADGROUP" | b"ZDIFFSTORE" | b"ZINTERSTORE" | b"ZMPOP" | b"ZRANGESTORE" | b"ZUNIONSTORE" => {
+            keys(0, 1, usize::MAX)
+        }
+        _ => Change::Unknown,
     }
 }
 
@@ -112,6 +125,7 @@ mod tests {
         assert_eq!(change("XTRIM s MAXLEN = 5 ACKED"), Change::Replayable(b"s"));
         assert_eq!(change("TRIMSLOTS RANGES 2 0 1 7 9"), Change::Slots(vec![0..=1, 7..=9]));
         assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
+        assert_eq!([change("wipe"), change("EVAL script 0 a")], [Change::Unknown, Change::Unknown]);
         assert_eq!(change("SELECT 256"), Change::Select(None));
     }
 }

@@ -3,6 +3,7 @@
 //! does not grow while the snapshot is loaded.
 
 use super::backlog::Position;
+use super::unknown::Identifier;
 use super::{CAPSTAN_STREAM_ID, Shared, state};
 use crate::client::{check_reply, optional};
 use crate::connection::{Connection, Reader, Writer};
@@ -71,7 +72,7 @@ pub(super) async fn run(
     shared.received.notify_one();
     let Connection { reader, writer } = &mut connection;
     tokio::select! {
-        ended = receive(shared, reader, (&stream, is_capstan(&info)), offset) => Ok(ended?),
+        ended = receive(shared, (reader, route), (&stream, is_capstan(&info)), offset) => Ok(ended?),
         ended = acknowledge(writer) => Ok(ended?),
     }
 }
@@ -186,14 +187,20 @@ async fn download(shared: &Shared, reader: &mut Reader, path: &Path) -> Result<O
 
 async fn receive(
     shared: &Shared,
-    reader: &mut Reader,
+    (reader, route): (&mut Reader, &Route),
     (stream, counts_batches): (&Arc<str>, bool),
     mut offset: u64,
 ) -> Result<Infallible> {
+    let mut identifier = Identifier::new(&shared.options, route);
     loop {
         let start = reader.consumed();
         let Reply::Array(command) = reader.reply().await? else { return Err(reader.malformed()) };
-        let words: Vec<&[u8]> = command.iter().map(Reply::bytes).collect();
+        let mut words: Vec<&[u8]> = command.iter().map(Reply::bytes).collect();
+        let name = identifier.original_name(&words).await?;
+        match (&name, words.first_mut()) {
+            (Some(name), Some(first)) => *first = name,
+            _ => words.clear(),
+        }
         let end = match (counts_batches, &words[..]) {
             (false, _) => offset + (reader.consumed() - start),
             (true, [b"PING", text]) => text.strip_prefix(b"batch ").and_then(resp::number).unwrap_or(offset),

@@ -32,6 +32,7 @@ mod state;
 mod sweep;
 mod target;
 mod unconfirmed;
+mod unknown;
 mod upgrade;
 mod usage;
 mod users;
@@ -126,6 +127,8 @@ pub struct Options {
     pub allows_target_writes: bool,
     /// Whether a value that the target cannot store is left out instead of ending the import.
     pub skips_unsupported: bool,
+    /// Unknown commands of the replication stream that the user says change no keys.
+    pub skipped_commands: Vec<String>,
     /// Whether function libraries are copied.
     pub copies_functions: bool,
     /// Whether ACL users are copied.
