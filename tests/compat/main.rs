@@ -17,6 +17,7 @@ mod events;
 mod every_type;
 mod exceptions;
 mod files;
+mod followers;
 mod functions;
 mod generated;
 mod hotkeys;

@@ -1,15 +1,18 @@
 //! The connections that SYNC and PSYNC have taken over. They run no more commands.
 
 use super::{Connection, End};
-use crate::commands::framework::session::sync::{FeedRequest, RdbTransfer, end_mark};
+use crate::commands::framework::session::sync::{FeedRequest, Protocol, RdbTransfer, random_id};
 use crate::engine::outbox::ReplyConditions;
-use crate::replication::feed::{self, Feed, FeedError};
-use crate::resp::Reply;
+use crate::replication::feed::{self, Feed, FeedError, RdbFile};
+use crate::resp::{Error, Reply};
+use std::convert::Infallible;
 use std::time::Duration;
 
 /// A feed ends if its client reads nothing, or sends nothing, for this long. A Redis replica sends a newline
 /// every second while it loads, and an acknowledgement every second afterwards.
 const FEED_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between the newlines for a client that waits for the length of its file, as in Redis.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest line that the client of a feed may send.
 const LINE_BYTES_MAX: usize = 1024;
 
@@ -86,7 +89,7 @@ impl Connection {
         self.send(bytes, ReplyConditions::default()).await
     }
 
-    /// Answers PSYNC, until the feed or the connection ends.
+    /// Sends a feed, until it or the connection ends.
     pub(super) async fn send_feed(&mut self, request: Box<FeedRequest>) -> Result<(), End> {
         self.client_guard.client().note_feed();
         let client = request.progress.lock().address;
@@ -107,48 +110,115 @@ impl Connection {
         Err(End::Killed)
     }
 
-    async fn run_feed(&mut self, request: &FeedRequest) -> Result<std::convert::Infallible, FeedEnd> {
+    async fn run_feed(&mut self, request: &FeedRequest) -> Result<Infallible, FeedEnd> {
         let core = self.core.clone();
-        let mut feed = Feed::begin(&core.engine, request.dialect).await?;
-        let (mark, mut offset) = (end_mark(&core), feed.batch());
-        self.send_in_time(
-            format!("+FULLRESYNC {} {offset}\r\n$EOF:{mark}\r\n", feed::id(&core.engine)).into(),
-        )
-        .await?;
-        loop {
-            let permit = core.multi_lane_permits.acquire().await;
-            let Some(piece) = feed.next_file_piece().await? else { break };
-            drop(permit);
+        let permit = core.multi_lane_permits.acquire().await;
+        let begun = Feed::begin(&core.replication, request.dialect).await;
+        drop(permit);
+        let (feed, file) = match begun {
+            Ok(begun) => begun,
+            Err(why) => return Err(self.refuse(why).await),
+        };
+        let mut offset = 0;
+        if request.protocol == Protocol::Psync {
+            // To Redis, an id and an offset name one state of the data. Offsets in bytes differ from feed to feed, so
+            // with a shared id one replica could continue another's stream at the wrong place.
+            let id =
+                if request.dialect.is_capstan_import { feed::id(&core.engine) } else { random_id(&core) };
+            offset = feed.batch();
+            self.send_in_time(format!("+FULLRESYNC {id} {offset}\r\n").into()).await?;
+        }
+        self.send_file(&feed, file, request).await?;
+        if request.handshake.wants_only_file {
+            self.send_in_time(Vec::new()).await?;
+            return Err(End::Closed.into());
+        }
+        self.send_commands(feed, offset, request).await
+    }
+
+    /// Tells the client why it gets no file.
+    async fn refuse(&mut self, why: FeedError) -> FeedEnd {
+        let mut reply = Reply::over(Vec::new(), self.session.resp);
+        reply.error(&Error::from(&why));
+        // The reason is worth logging even if the client has left.
+        if self.send_in_time(reply.into_bytes()).await.is_ok() {
+            let _ = self.send_in_time(Vec::new()).await;
+        }
+        why.into()
+    }
+
+    /// Sends `file` between two marks, or after its length if the client knows no marks.
+    async fn send_file(
+        &mut self,
+        feed: &Feed,
+        mut file: RdbFile,
+        request: &FeedRequest,
+    ) -> Result<(), FeedEnd> {
+        let mark = request.handshake.reads_to_end_mark.then(|| random_id(&self.core));
+        let header = match &mark {
+            Some(mark) => format!("$EOF:{mark}\r\n"),
+            None => format!("${}\r\n", self.measure(&mut file).await?),
+        };
+        self.send_in_time(header.into()).await?;
+        while let Some(piece) = file.next_piece().await? {
+            feed.check_role()?;
             self.send_in_time(piece).await?;
         }
-        self.send_in_time(mark.into()).await?;
-        // The client finds the end of the file by its last bytes, so nothing may follow until it has answered.
-        let (mut acknowledged, mut last_heard) = (Acknowledgements::default(), core.now());
+        self.send_in_time(mark.unwrap_or_default().into()).await
+    }
+
+    /// Returns the length of `file`, and keeps the connection alive until that is known.
+    async fn measure(&mut self, file: &mut RdbFile) -> Result<u64, FeedEnd> {
+        let mut last_sent = self.core.now();
         loop {
-            let is_online = acknowledged.offset.is_some();
+            match file.measure().await {
+                Ok(Some(len)) => return Ok(len),
+                Ok(None) if self.core.now().since(last_sent) < KEEPALIVE_INTERVAL => {}
+                Ok(None) => {
+                    self.send_in_time(b"\n".into()).await?;
+                    last_sent = self.core.now();
+                }
+                Err(why) => return Err(self.refuse(why).await),
+            }
+        }
+    }
+
+    /// Sends the commands that follow the file, which begin at `offset`.
+    async fn send_commands(
+        &mut self,
+        mut feed: Feed,
+        mut offset: u64,
+        request: &FeedRequest,
+    ) -> Result<Infallible, FeedEnd> {
+        let (mut acknowledged, mut last_heard) = (Acknowledgements::default(), self.core.now());
+        loop {
+            // A client finds a mark in the last bytes that it has read, so nothing may follow until it has answered.
+            let may_send = acknowledged.offset.is_some() || !request.handshake.reads_to_end_mark;
             tokio::select! {
                 biased;
                 read = self.read() => {
-                    last_heard = core.now();
+                    last_heard = self.core.now();
                     match read? {
                         Some(read) if read.len == 0 => return Err(End::Closed.into()),
                         Some(_) => self.read_acknowledgements(&mut acknowledged)?,
                         None => self.send_in_time(Vec::new()).await?,
                     }
                 }
-                () = feed.until_due(), if is_online => {
+                () = feed.until_due(), if may_send => {
                     let commands = feed.next_commands().await?;
                     offset += commands.len() as u64;
                     self.send_in_time(commands).await?;
                 }
-                () = tokio::time::sleep(FEED_TIMEOUT), if !is_online => {}
+                () = tokio::time::sleep(FEED_TIMEOUT), if !may_send => {}
             }
-            if core.now().since(last_heard) >= FEED_TIMEOUT {
+            let may_be_silent = may_send && request.protocol == Protocol::Sync;
+            if !may_be_silent && self.core.now().since(last_heard) >= FEED_TIMEOUT {
                 return Err(FeedEnd::TimedOut);
             }
             let mut progress = request.progress.lock();
-            (progress.is_online, progress.batch) = (acknowledged.offset.is_some(), feed.batch());
-            progress.unacknowledged_bytes = offset.saturating_sub(acknowledged.offset.unwrap_or(offset));
+            (progress.is_online, progress.batch) =
+                (may_be_silent || acknowledged.offset.is_some(), feed.batch());
+            progress.unacknowledged_bytes = offset.saturating_sub(acknowledged.offset.unwrap_or(0));
         }
     }
 

@@ -6,6 +6,7 @@ mod commands;
 mod copies;
 mod failovers;
 mod fixture;
+mod followers;
 mod forming;
 mod import;
 mod messages;

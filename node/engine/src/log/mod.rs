@@ -203,7 +203,10 @@ impl Log {
     /// unless the frame has the next batch number, and an epoch no older than the last frame's (I5).
     pub fn append_received(&self, frame: &Frame) -> Result<(), OutOfSequence> {
         let mut shared = self.shared.lock();
-        shared.ring.append(frame.clone()).map(|()| self.wal.push(frame))
+        shared.ring.append(frame.clone()).map(|()| self.wal.push(frame))?;
+        drop(shared);
+        self.progress.notify_waiters();
+        Ok(())
     }
 
     /// Empties the log and continues it from position `at`, after a full sync. `epochs` says where each

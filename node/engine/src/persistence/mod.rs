@@ -29,7 +29,6 @@ pub mod import;
 pub mod inspect;
 pub mod libraries;
 mod maintenance;
-pub(crate) mod marked_dump;
 mod owner;
 mod reading;
 mod recovery;

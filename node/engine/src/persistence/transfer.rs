@@ -84,7 +84,7 @@ impl Transfer {
 }
 
 /// A temporary file that is a queue of bytes.
-struct Spill {
+pub(crate) struct Spill {
     writer: Arc<dyn File>,
     reader: Arc<dyn File>,
     /// The offset of the first byte that has not been read.
@@ -95,7 +95,7 @@ struct Spill {
 }
 
 impl Spill {
-    fn create(engine: &Engine) -> io::Result<Self> {
+    pub(crate) fn create(engine: &Engine) -> io::Result<Self> {
         let files = engine.env.disk.files().ok_or(io::ErrorKind::Unsupported)?;
         let dir = engine.config.text(Key::Dir);
         let dir = if dir.is_empty() { std::env::temp_dir() } else { PathBuf::from(&*dir) };
@@ -106,7 +106,11 @@ impl Spill {
         Ok(Self { writer, reader: reader?, start: 0, end: 0, end_max })
     }
 
-    fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.end == 0
+    }
+
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.end + bytes.len() as u64;
         (end <= self.end_max).then_some(()).ok_or(io::ErrorKind::StorageFull)?;
         self.writer.write_at(&mut [IoSlice::new(bytes)], self.end)?;
@@ -114,7 +118,7 @@ impl Spill {
         Ok(())
     }
 
-    fn pop(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn pop(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; (self.end - self.start).min(PIECE_BYTES as u64) as usize];
         self.reader.read_at(&mut bytes, self.start)?;
         self.start += bytes.len() as u64;
@@ -183,7 +187,7 @@ impl Producer {
 
     /// Blocking.
     fn next_piece(&mut self) -> Piece {
-        let piece = if let Some(spill) = self.spill.as_mut().filter(|spill| spill.end > 0) {
+        let piece = if let Some(spill) = self.spill.as_mut().filter(|spill| !spill.is_empty()) {
             Some(spill.pop().map_err(CopyError::Spill)?)
         } else {
             self.held.take().or_else(|| (!self.dump.has_ended()).then(|| self.dump.piece(&self.engine.lanes)))

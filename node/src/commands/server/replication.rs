@@ -2,12 +2,14 @@
 //! follows only the primary that the cluster state assigns, so REPLICAOF works on the admin port alone.
 
 use crate::commands::cluster::dragonfly::replicaof;
-use crate::commands::session::sync::{Contents, FeedRequest, RdbTransfer};
+use crate::commands::session::sync::{FeedRequest, Handshake, Protocol, RdbTransfer, parse_filters};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
+use crate::persistence::dump::Format;
 use crate::rdb::Origin;
-use crate::replication::feed::{self, Dialect};
+use crate::replication::feed::{self, Dialect, FeedError};
 use crate::resp::Error;
 use crate::view::role::Role;
+use std::net::Ipv4Addr;
 
 const BASE: Spec = Spec {
     group: Group::Server,
@@ -85,7 +87,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         since: "1.0.0",
         complexity: "O(n), n = keys of all databases",
-        summary: "Sends all data as an RDB file, with no replication stream after it",
+        summary: "Sends all data as an RDB file, and after `REPLCONF capa eof` every change as commands",
         run: Handler::Node(sync),
         ..STREAM
     },
@@ -128,7 +130,7 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     for at in (1..args.len()).step_by(2) {
         let (value, handshake) = (args.at(at + 1), &mut ctx.session.handshake);
         match &args.at(at).to_ascii_lowercase()[..] {
-            b"rdb-filter-only" => ctx.session.sync_contents = Contents::parse(value)?,
+            b"rdb-filter-only" => ctx.session.sync_contents = parse_filters(value)?,
             b"listening-port" => {
                 handshake.listening_port = Some(u16::try_from(args.int(at + 1)?).map_err(|_| Error::Syntax)?)
             }
@@ -142,7 +144,8 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
                     value.split(|byte| *byte == b'.').next().and_then(crate::numbers::text::parse_int);
                 handshake.reads_valkey_format = major.is_some_and(|major| major >= 9);
             }
-            b"ip-address" | b"rdb-only" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
+            b"rdb-only" => handshake.wants_only_file = value != b"0",
+            b"ip-address" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
             other => {
                 return Err(Error::err(format!(
                     "Unrecognized REPLCONF option: {}",
@@ -158,31 +161,45 @@ fn replconf(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 /// `PSYNC replicationid offset`, which always gets a full sync. A refusal closes the connection, because a Redis
 /// replica would otherwise fall back to SYNC, and load one RDB file after another.
 fn psync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    let request = accept_feed(ctx).inspect_err(|_| ctx.session.closing = true)?;
-    ctx.session.feed = Some(Box::new(request));
+    let handshake = ctx.session.handshake;
+    // The import of release 0.3.0 states a version, but unlike Valkey no port. It cannot tell when it has caught up,
+    // because the offset in INFO is a batch number. After a refusal it copies with SCAN.
+    let is_old_import =
+        handshake.reads_valkey_format && handshake.listening_port.is_none() && !handshake.is_capstan_import;
+    let request = match is_old_import {
+        true => Err(Error::err("PSYNC needs REPLCONF listening-port PORT after REPLCONF version")),
+        false => accept_feed(ctx, Protocol::Psync).map_err(|why| Error::from(&why)),
+    };
+    ctx.session.feed = Some(request.inspect_err(|_| ctx.session.closing = true)?);
     Ok(())
 }
 
-fn accept_feed(ctx: &Ctx<'_>) -> Result<FeedRequest, Error> {
-    let handshake = ctx.session.handshake;
-    // The import of release 0.3.0 names no port. It would take the batch number in INFO for an offset in bytes,
-    // and believe that it has caught up.
-    let port = handshake.listening_port.or(handshake.is_capstan_import.then_some(0));
-    let (Some(port), Some(client), true) = (port, &ctx.session.client, handshake.reads_to_end_mark) else {
-        return Err(Error::err("PSYNC needs REPLCONF listening-port PORT capa eof first"));
+fn accept_feed(ctx: &Ctx<'_>, protocol: Protocol) -> Result<Box<FeedRequest>, FeedError> {
+    let (handshake, replication) = (ctx.session.handshake, &ctx.core.replication);
+    feed::check_available(replication)?;
+    let ip = ctx.session.client.as_ref().map_or(Ipv4Addr::UNSPECIFIED.into(), |client| client.from.ip());
+    let address = (ip, handshake.listening_port.unwrap_or(0)).into();
+    let progress = replication.feeds.add(address).ok_or(FeedError::TooMany)?;
+    let Handshake { reads_valkey_format, is_capstan_import, .. } = handshake;
+    let origin = if reads_valkey_format { Origin::Valkey } else { Origin::Redis };
+    let format = match protocol {
+        Protocol::Psync => Format { origin, keeps_tokens: is_capstan_import },
+        Protocol::Sync => Format::REDIS,
     };
-    // Replicas take this code for a reason to try again later.
-    let later =
-        |why: &dyn std::fmt::Display| Error::Custom(format!("NOMASTERLINK Can't SYNC now: {why}").into());
-    feed::check_available(&ctx.core.engine).map_err(|why| later(&why))?;
-    let progress = ctx.core.replication.feeds.add((client.from.ip(), port).into());
-    let progress = progress.ok_or_else(|| later(&"too many clients of PSYNC are connected"))?;
-    let origin = if handshake.reads_valkey_format { Origin::Valkey } else { Origin::Redis };
-    Ok(FeedRequest { dialect: Dialect { origin, is_capstan_import: handshake.is_capstan_import }, progress })
+    let dialect = Dialect { format, contents: ctx.session.sync_contents, is_capstan_import };
+    Ok(Box::new(FeedRequest { protocol, handshake, dialect, progress }))
 }
 
-/// `SYNC`
+/// `SYNC`. Without the handshake of a replica, the connection closes after the file: programs that save the file read
+/// to the end. It also does so if the node cannot begin a feed, because older versions of `redis-cli --rdb` do not say
+/// that they want only the file.
 fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
+    let Handshake { reads_to_end_mark, listening_port, wants_only_file, .. } = ctx.session.handshake;
+    let wants_feed = (reads_to_end_mark || listening_port.is_some()) && !wants_only_file;
+    if wants_feed && let Ok(request) = accept_feed(ctx, Protocol::Sync) {
+        ctx.session.feed = Some(request);
+        return Ok(());
+    }
     let file = RdbTransfer::accept(ctx.core, ctx.session.sync_contents)?;
     ctx.session.rdb_transfer = Some(Box::new(file));
     Ok(())
@@ -193,9 +210,10 @@ mod tests {
     use crate::commands::test_harness::TestNode;
 
     #[test]
-    fn psync_needs_a_handshake_and_replicaof_is_refused() {
+    fn psync_of_an_old_import_and_replicaof_are_refused() {
         let mut node = TestNode::new();
         assert!(node.run_line("replconf speed 1").starts_with("-ERR Unrecognized REPLCONF option: speed"));
+        assert_eq!(node.run_line("replconf capa eof capa psync2 version 9.1.0"), "+OK\\r\\n");
         assert!(node.run_line("psync ? -1").starts_with("-ERR PSYNC needs REPLCONF listening-port"));
         assert!(node.session.closing, "a Redis that wants to follow does not go on with SYNC");
         assert_eq!(node.run_line("replconf capa eof rdb-only 1"), "+OK\\r\\n");

@@ -1,8 +1,9 @@
 //! The commands for the effects on hashes, lists, sets, sorted sets and arrays.
 
-use super::output::{Output, decimal};
+use super::output::{Output, Words, decimal};
 use crate::numbers::double;
 use crate::object::{End, array, hash, list, set, zset};
+use crate::{Change, Entry, rebuild};
 
 /// Inserts `ARGV[2]` before index `ARGV[1]`. LINSERT finds its place by value, so the element there is
 /// replaced by the placeholder `ARGV[3]` meanwhile.
@@ -11,6 +12,37 @@ const INSERT_AT_INDEX: &[u8] = b"local next = redis.call('LINDEX', KEYS[1], ARGV
     redis.call('LSET', KEYS[1], ARGV[1], ARGV[3]) \
     redis.call('LINSERT', KEYS[1], 'AFTER', ARGV[3], next) \
     redis.call('LSET', KEYS[1], ARGV[1], ARGV[2])";
+
+/// Replaces the elements at the indices from `ARGV[2]` on with the placeholder `ARGV[1]`.
+const MARK_INDICES: &[u8] = b"for i = 2, #ARGV do redis.call('LSET', KEYS[1], ARGV[i], ARGV[1]) end";
+/// Up to this many elements are marked by one LSET each, which needs no script.
+const LSETS_MAX: usize = 4;
+
+/// Writes the commands that replace the value of `entry`'s key with `entry`. It must be a hash without expiring
+/// fields, a list, a set or a sorted set.
+pub(super) fn replace(out: &mut Output, entry: &Entry) {
+    let (mut name, mut elements): (&[u8], _) = (b"", Words::default());
+    rebuild::all(entry, |change| {
+        let mut add = |command: &'static [u8], words: &[&[u8]]| {
+            name = command;
+            words.iter().for_each(|word| elements.push(word));
+        };
+        if let Change::Hash(hash::Change::Set { field, value }) = change {
+            add(b"HSET", &[field, value]);
+        } else if let Change::List(list::Change::Push { end: End::Right, value }) = change {
+            add(b"RPUSH", &[value]);
+        } else if let Change::Set(set::Change::Add { member }) = change {
+            add(b"SADD", &[member]);
+        } else if let Change::Zset(zset::Change::Set { member, score }) = change {
+            add(b"ZADD", &[&double::text(score.value()), member]);
+        }
+    });
+    out.command(&[b"UNLINK", entry.key()]);
+    out.command_with(&[name, entry.key()], &elements);
+    if let Some(at) = entry.expires() {
+        out.command(&[b"PEXPIREAT", entry.key(), &decimal(at.0)]);
+    }
+}
 
 pub(super) fn hash(out: &mut Output, key: &[u8], change: hash::Change<'_>) {
     match change {
@@ -40,8 +72,13 @@ pub(super) fn list(out: &mut Output, key: &[u8], change: list::Change<'_>, place
             out.command(&[b"EVAL", INSERT_AT_INDEX, b"1", key, &decimal(index), value, placeholder]);
         }
         list::Change::Remove { indices } => {
-            indices.iter().for_each(|index| out.command(&[b"LSET", key, &decimal(index), placeholder]));
-            out.command(&[b"LREM", key, &decimal(indices.iter().count()), placeholder]);
+            let (count, indices) = (indices.iter().count(), indices.iter().map(decimal));
+            if count <= LSETS_MAX {
+                indices.for_each(|index| out.command(&[b"LSET", key, &index, placeholder]));
+            } else {
+                out.command_with(&[b"EVAL", MARK_INDICES, b"1", key, placeholder], &indices.collect());
+            }
+            out.command(&[b"LREM", key, &decimal(count), placeholder]);
         }
     }
 }

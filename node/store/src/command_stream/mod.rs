@@ -7,6 +7,9 @@
 //! The translation does not read the data. Redis deletes a collection that becomes empty, while effects leave
 //! that to a separate one. So a command must not empty and refill a collection, or it must log the expiry
 //! again.
+//!
+//! The commands for one effect name its key only a few times, however many elements the effect has. So their size
+//! stays proportional to that of the effect.
 
 mod collections;
 mod output;
@@ -16,7 +19,7 @@ use crate::effect::{KeyChange, TextChange};
 use crate::hash::Hasher;
 use crate::object::{Array, Collection, Kind, Stream, array};
 use crate::rdb::payload;
-use crate::{Change, Effect, Entry, NodeWide, rebuild};
+use crate::{Change, Effect, Entry, NodeWide};
 use output::{Output, decimal};
 
 /// An effect that no command expresses, because it concerns a whole slot. The replica needs a full sync.
@@ -38,7 +41,7 @@ pub struct CommandWriter {
 
 impl CommandWriter {
     /// Creates a writer. `random` must be unpredictable. `knows_all_commands` says that the replica has all
-    /// commands and encodings of Redis 8.8. Call [`Self::set_room`] before the first effect.
+    /// commands and encodings of Redis 8.8.
     #[must_use]
     pub fn new(random: [u64; 2], knows_all_commands: bool) -> Self {
         let mut out = Output::default();
@@ -47,16 +50,15 @@ impl CommandWriter {
         Self { out, placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
     }
 
-    /// Limits the following commands to about `bytes`. They can be far larger than their effects, because
-    /// each repeats its key.
-    pub const fn set_room(&mut self, bytes: usize) {
-        self.out.room_bytes = bytes;
+    /// Returns the size of the current batch's commands that have not been taken yet.
+    #[must_use]
+    pub const fn pending_bytes(&self) -> usize {
+        self.out.pending_bytes()
     }
 
-    /// Returns whether the room is used up, so that commands may be missing.
-    #[must_use]
-    pub const fn is_full(&self) -> bool {
-        self.out.room_bytes == 0
+    /// Appends the current batch's commands so far to `stream`. The replica runs them when the batch ends.
+    pub fn take_part(&mut self, stream: &mut Vec<u8>) {
+        self.out.take_part(stream);
     }
 
     /// Adds the commands for `effect` to the current batch.
@@ -87,12 +89,7 @@ impl CommandWriter {
     fn key_change(&mut self, db: u8, key: &[u8], change: KeyChange<'_>) -> Result<(), Untranslatable> {
         match change {
             KeyChange::Put { value, expires } => {
-                self.out.command(&[b"UNLINK", key]);
-                let mut translated = Ok(());
-                rebuild::all(&value.entry((db, key), expires, &self.hasher), |change| {
-                    translated = translated.and(self.change(db, key, change));
-                });
-                return translated;
+                collections::replace(&mut self.out, &value.entry((db, key), expires, &self.hasher));
             }
             KeyChange::Preallocate(room) if matches!(room.kind, Kind::Stream | Kind::Array) => {
                 self.rebuilding = Some(room.entry((db, key), &self.hasher));

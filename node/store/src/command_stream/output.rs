@@ -5,15 +5,38 @@ use std::io::Write;
 /// Runs command `ARGV[1]` on a key.
 const CALL: &[u8] = b"return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
 
+/// The last words of a command, in RESP.
+#[derive(Debug, Default)]
+pub(super) struct Words {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl Words {
+    pub(super) fn push(&mut self, word: &[u8]) {
+        encode_word(word, &mut self.bytes);
+        self.count += 1;
+    }
+}
+
+impl<W: AsRef<[u8]>> FromIterator<W> for Words {
+    fn from_iter<I: IntoIterator<Item = W>>(words: I) -> Self {
+        let mut all = Self::default();
+        words.into_iter().for_each(|word| all.push(word.as_ref()));
+        all
+    }
+}
+
 /// The commands of the current batch.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     /// Whether the replica is known to have every command and every encoding of values.
     pub(super) knows_all_commands: bool,
-    /// How many more bytes may be written. Once that is 0, commands are dropped.
-    pub(super) room_bytes: usize,
+    /// The commands that have not been taken yet.
     bytes: Vec<u8>,
     count: usize,
+    /// Whether the batch's MULTI has been taken.
+    is_in_transaction: bool,
     /// The database in which the next command is to run.
     wanted_db: u8,
     /// The database that the replica has selected, or `None` if that is not certain.
@@ -27,16 +50,16 @@ impl Output {
     }
 
     pub(super) fn command(&mut self, words: &[&[u8]]) {
-        let len_before = self.bytes.len();
-        if self.room_bytes == 0 {
-            return;
-        }
+        self.command_with(words, &Words::default());
+    }
+
+    /// Writes the command that consists of `first` and `rest`.
+    pub(super) fn command_with(&mut self, first: &[&[u8]], rest: &Words) {
         if self.selected_db.replace(self.wanted_db) != Some(self.wanted_db) {
             encode(&[b"SELECT", &decimal(self.wanted_db)], &mut self.bytes);
         }
-        encode(words, &mut self.bytes);
+        encode_with(first, rest, &mut self.bytes);
         self.count += 1;
-        self.room_bytes = self.room_bytes.saturating_sub(self.bytes.len() - len_before);
     }
 
     /// Writes a command that older replicas lack. Its second word must be its only key.
@@ -52,28 +75,44 @@ impl Output {
         }
     }
 
-    pub(super) fn end_batch(&mut self, stream: &mut Vec<u8>) {
-        let (bytes, is_transaction) = (std::mem::take(&mut self.bytes), std::mem::take(&mut self.count) > 1);
-        if is_transaction {
+    pub(super) const fn pending_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Appends the commands so far to `stream`, inside a transaction that [`Self::end_batch`] ends.
+    pub(super) fn take_part(&mut self, stream: &mut Vec<u8>) {
+        if !std::mem::replace(&mut self.is_in_transaction, true) {
             encode(&[b"MULTI"], stream);
         }
-        stream.extend_from_slice(&bytes);
-        if is_transaction {
-            encode(&[b"EXEC"], stream);
-            // A transaction that the replica aborts selects no database.
-            self.selected_db = None;
+        stream.extend_from_slice(&std::mem::take(&mut self.bytes));
+    }
+
+    pub(super) fn end_batch(&mut self, stream: &mut Vec<u8>) {
+        if std::mem::take(&mut self.count) <= 1 && !self.is_in_transaction {
+            return stream.extend_from_slice(&std::mem::take(&mut self.bytes));
         }
+        self.take_part(stream);
+        encode(&[b"EXEC"], stream);
+        // A transaction that the replica aborts selects no database.
+        (self.is_in_transaction, self.selected_db) = (false, None);
     }
 }
 
 fn encode(words: &[&[u8]], out: &mut Vec<u8>) {
+    encode_with(words, &Words::default(), out);
+}
+
+fn encode_with(first: &[&[u8]], rest: &Words, out: &mut Vec<u8>) {
     // Writing to a vector cannot fail.
-    let _ = write!(out, "*{}\r\n", words.len());
-    for word in words {
-        let _ = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
+    let _ = write!(out, "*{}\r\n", first.len() + rest.count);
+    first.iter().for_each(|word| encode_word(word, out));
+    out.extend_from_slice(&rest.bytes);
+}
+
+fn encode_word(word: &[u8], out: &mut Vec<u8>) {
+    let _ = write!(out, "${}\r\n", word.len());
+    out.extend_from_slice(word);
+    out.extend_from_slice(b"\r\n");
 }
 
 pub(super) fn decimal(number: impl itoa::Integer) -> Vec<u8> {

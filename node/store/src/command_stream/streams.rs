@@ -8,6 +8,11 @@ use crate::object::stream::{Change, Counters, Delivery, Id, Progress, RawId};
 const SET_GROUP: &[u8] = b"redis.pcall('XGROUP', 'CREATE', KEYS[1], ARGV[1], 0) \
     redis.call('XGROUP', 'SETID', KEYS[1], ARGV[1], ARGV[2], 'ENTRIESREAD', ARGV[3])";
 
+/// Releases the entries from `ARGV[3]` on in group `ARGV[1]`, with the delivery count `ARGV[2]`. On a replica that
+/// lacks XNACK, a script fails without aborting its transaction.
+const RELEASE: &[u8] = b"for i = 3, #ARGV do \
+    redis.call('XNACK', KEYS[1], ARGV[1], 'FAIL', 'IDS', 1, ARGV[i], 'RETRYCOUNT', ARGV[2], 'FORCE') end";
+
 pub(super) fn write(out: &mut Output, key: &[u8], change: Change<'_>, placeholder: &[u8]) {
     match change {
         Change::Add { id, fields, .. } => {
@@ -48,22 +53,7 @@ pub(super) fn write(out: &mut Output, key: &[u8], change: Change<'_>, placeholde
             with_ids(out, &[b"XCLAIM", key, group, owner, b"0"], ids, &options);
         }
         Change::Deliver { group, owner: None, delivery, ids } => {
-            // One command for each id, because a script cannot pass on thousands of arguments.
-            let count = decimal(delivery.count);
-            for id in ids.iter().map(|id| text(Id::of_raw(*id))) {
-                out.newer_command(&[
-                    b"XNACK",
-                    key,
-                    group,
-                    b"FAIL",
-                    b"IDS",
-                    b"1",
-                    &id,
-                    b"RETRYCOUNT",
-                    &count,
-                    b"FORCE",
-                ]);
-            }
+            with_ids(out, &[b"EVAL", RELEASE, b"1", key, group, &decimal(delivery.count)], ids, &[]);
         }
         Change::Acknowledge { group, ids } => with_ids(out, &[b"XACK", key, group], ids, &[]),
         Change::IndexByTime(_) | Change::Idempotency(_) | Change::Token { .. } | Change::ForgetTokens => {}

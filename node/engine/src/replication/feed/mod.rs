@@ -1,22 +1,27 @@
-//! Feeds a client of PSYNC, such as a Redis replica: an RDB file, and then the log as commands.
+//! Feeds a client of PSYNC or SYNC, such as a Redis replica: an RDB file, and then the log as commands.
 //!
-//! The file is copied slot by slot while clients write, and a marker in the log records when each slot was
-//! copied (rule `marker-begins-copy`). The stream leaves out a slot's effects up to its marker. A feed only
-//! reads the backlog, so no reply and no failover waits for it. It cannot be resumed.
+//! The file has the data at one position of the log, and the commands are those of all later batches. A replica logs
+//! the batches that it receives, so it feeds clients as a primary does. A feed only reads the backlog, so no reply
+//! and no failover waits for it. It cannot be resumed.
 
+mod file;
 mod registry;
 mod translator;
 
+pub use file::RdbFile;
 pub use registry::{FeedFacts, Feeds, Progress};
 
+use super::Replication;
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
 use crate::log::BacklogError;
 use crate::log::holds::Hold;
-use crate::persistence::marked_dump::MarkedDump as Dump;
-use crate::rdb::Origin;
+use crate::persistence::completeness::{self, CopyError, Purpose};
+use crate::persistence::dump::{Dump, Format};
+use crate::persistence::transfer::Transfer;
+use crate::resp::Error;
 use capstan_proto::env::BootInstant;
-use capstan_proto::ids::{Position, ShardEpoch};
+use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use std::sync::Arc;
 use std::time::Duration;
 use translator::Translator;
@@ -31,55 +36,100 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Why a feed ends, or cannot begin.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
-    #[error("this node does not serve as a primary")]
-    NotPrimary,
+    #[error("this node neither serves as a primary nor has the data of a replica")]
+    NotServing,
+    #[error("this node has changed its role")]
+    RoleChanged,
     #[error("slots are moving to this node")]
     Migrating,
+    #[error("too many clients of PSYNC are connected")]
+    TooMany,
+    #[error("{0}")]
+    Copy(#[from] CopyError),
     #[error("{0}")]
     Untranslatable(#[from] crate::store::command_stream::Untranslatable),
-    #[error("a database was flushed or swapped while the RDB file was being written")]
-    FileOutdated,
+    #[error("the temporary RDB file for a client without `REPLCONF capa eof` has failed: {0}")]
+    TemporaryFile(std::io::Error),
     #[error(
-        "Valkey cannot load arrays, or stream entries that XNACK has released: delete them, or use Redis 8.8"
+        "the client reads too slowly, or this node has had a full sync ({0}): for a slow client, raise the replica \
+         class of client-output-buffer-limit"
     )]
-    NotLoadable,
-    #[error("the commands for one batch are too large")]
-    TooLarge,
-    #[error("the client reads too slowly ({0}): raise the replica class of client-output-buffer-limit")]
-    TooSlow(#[from] BacklogError),
+    TooSlow(BacklogError),
+    #[error("this replica has discarded writes that the client already has")]
+    Diverged,
     #[error("the log cannot be read: {0}")]
     Log(#[from] crate::log::FrameError),
     #[error("this node is stopping")]
     Stopping,
 }
 
-/// What the client has said about itself.
+impl From<BacklogError> for FeedError {
+    fn from(error: BacklogError) -> Self {
+        match error {
+            BacklogError::TooOld(_) => Self::TooSlow(error),
+            BacklogError::Diverged(_) => Self::Diverged,
+        }
+    }
+}
+
+impl From<&FeedError> for Error {
+    fn from(why: &FeedError) -> Self {
+        // Replicas take this code for a reason to try again later.
+        Self::Custom(format!("NOMASTERLINK Can't SYNC now: {why}").into())
+    }
+}
+
+/// What an RDB file contains, as chosen by `REPLCONF rdb-filter-only`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Contents {
+    /// Keys and function libraries.
+    #[default]
+    All,
+    /// Only the function libraries, for `redis-cli --functions-rdb`.
+    Functions,
+    /// Neither keys nor libraries, for `redis-cli --replica`.
+    Nothing,
+}
+
+/// What the client wants to get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dialect {
-    /// The server whose RDB format it reads.
-    pub origin: Origin,
+    pub format: Format,
+    pub contents: Contents,
     /// Whether the client is `capstan import`. It knows all commands and types, and wants `PING "batch N"`
-    /// after each read of the log, to compare with `master_repl_offset`.
+    /// after each piece of commands, to compare with `master_repl_offset`.
     pub is_capstan_import: bool,
 }
 
-/// Returns the id of this node's feeds: 40 hex digits that change with the process and the epoch.
+/// Returns the id of the feeds whose offsets are batch numbers: 40 hex digits that change with the process and the
+/// epoch.
 #[must_use]
 pub fn id(engine: &Engine) -> String {
     format!("{:.24}{:016x}", engine.run_id(), engine.log.primary_epoch().0)
 }
 
 /// Checks that this node can begin a feed.
-pub fn check_available(engine: &Engine) -> Result<(), FeedError> {
-    let view = engine.view();
+pub fn check_available(core: &Replication) -> Result<(), FeedError> {
+    completeness::check(&core.disk, Purpose::Copy)?;
+    let (engine, view) = (&core.engine, core.engine.view());
     let shard = view.shard().map(|shard| shard.id);
-    if !engine.serving.covers(engine.now()) {
-        Err(FeedError::NotPrimary)
+    // The start of the log describes no data.
+    let is_replica = view.shard().is_some_and(|shard| shard.primary != view.me())
+        && engine.log.primary_epoch().0 == 0
+        && engine.log.last() != Position::default();
+    if !is_replica && !engine.serving.covers(engine.now()) {
+        Err(FeedError::NotServing)
     } else if view.topology().migrations.values().any(|migration| migration.target == shard) {
         Err(FeedError::Migrating)
     } else {
         Ok(())
     }
+}
+
+/// Returns the node's shard, and the epoch in which it is the primary. A feed ends when either changes: a client
+/// that connects through a proxy must find the new primary, and positions compare only within a shard.
+fn role(engine: &Engine) -> (Option<ShardId>, ShardEpoch) {
+    (engine.view().shard().map(|shard| shard.id), engine.log.primary_epoch())
 }
 
 /// Makes the node record its effects, even if it has neither a replica nor a WAL.
@@ -95,103 +145,115 @@ impl Drop for Recording {
     }
 }
 
-/// The data for one client of PSYNC.
+/// The commands for one client of PSYNC or SYNC.
 #[allow(missing_debug_implementations)]
 pub struct Feed {
     engine: Arc<Engine>,
-    epoch: ShardEpoch,
-    /// The log has been translated up to this position.
+    role: (Option<ShardId>, ShardEpoch),
+    /// The log has been read up to this position.
     position: Position,
-    /// `dump` and `translator` are `None` while a blocking thread has them.
-    dump: Option<Dump>,
+    /// `None` while a blocking thread has it.
     translator: Option<Translator>,
+    /// The version of the function libraries that the client has, or an older one.
+    libraries_version: u64,
     last_sent: BootInstant,
     hold: Hold,
     _recording: Recording,
 }
 
 impl Feed {
-    /// Begins a feed at the end of the log.
-    pub async fn begin(engine: &Arc<Engine>, dialect: Dialect) -> Result<Self, FeedError> {
-        let recorded = Arc::clone(engine);
+    /// Begins a feed at the end of the log, and returns it with its RDB file. This locks all lanes briefly.
+    pub async fn begin(core: &Replication, dialect: Dialect) -> Result<(Self, RdbFile), FeedError> {
+        let (engine, recorded) = (&core.engine, Arc::clone(&core.engine));
         let recording = Offload::of(&engine.env).run(move || {
             recorded.log.adjust_readers(recorded.mode, 1);
             Recording(recorded)
         });
         let _recording = recording.await.ok_or(FeedError::Stopping)?;
         let hold = engine.log.hold(None, engine.config.output_limits().replica);
-        let (epoch, position, copy) =
-            (engine.log.primary_epoch(), engine.log.last(), engine.env.random.u64());
+        let (role, libraries_version) = (role(engine), engine.libraries.version());
+        let slot_versions = || role.0.map(|shard| engine.topology().slot_versions.of(shard));
+        let versions_before = slot_versions();
+        let (position, file) = begin_file(core, dialect).await?;
         hold.advance(position.batch.0);
-        // A migration that begins after this check clears its slots after `position`, which ends the feed.
-        check_available(engine)?;
-        let translator = Translator::new(engine, copy, dialect);
-        let dump = Dump::for_feed(engine.wall_time(), copy, dialect.origin, dialect.is_capstan_import)
-            .with_libraries(&engine.libraries.load());
+        // The file lacks the keys that a migration was copying in, even if that has ended since. A migration that
+        // begins later clears its slots after `position`, which ends the feed.
+        check_available(core)?;
+        (slot_versions() == versions_before).then_some(()).ok_or(FeedError::Migrating)?;
+        let random = [engine.env.random.u64(), engine.env.random.u64()];
+        let translator = Some(Translator::new(random, dialect.is_capstan_import, position.batch.0));
         let (engine, last_sent) = (Arc::clone(engine), engine.now());
-        Ok(Self {
-            engine,
-            epoch,
-            position,
-            dump: Some(dump),
-            translator: Some(translator),
-            last_sent,
-            hold,
-            _recording,
-        })
+        let feed =
+            Self { engine, role, position, translator, libraries_version, last_sent, hold, _recording };
+        feed.check_role().map(|()| (feed, file))
     }
 
-    /// Returns the newest batch whose commands have been returned, or that the RDB file includes.
+    /// Returns the newest batch whose commands have all been returned, or that the RDB file includes.
     #[must_use]
-    pub const fn batch(&self) -> u64 {
-        self.position.batch.0
+    pub fn batch(&self) -> u64 {
+        self.translator.as_ref().map_or(0, Translator::batch)
     }
 
-    /// Returns the next piece of the RDB file, or `None` after the last.
-    pub async fn next_file_piece(&mut self) -> Result<Option<Vec<u8>>, FeedError> {
-        let Some(mut dump) = self.dump.take().filter(|dump| !dump.has_ended()) else { return Ok(None) };
-        let engine = Arc::clone(&self.engine);
-        let copying = Offload::of(&self.engine.env).run(move || (dump.piece(&engine.lanes), dump));
-        let (piece, dump) = copying.await.ok_or(FeedError::Stopping)?;
-        // A replica exits if it cannot load a file that has arrived whole.
-        dump.is_loadable().then_some(()).ok_or(FeedError::NotLoadable)?;
-        self.dump = Some(dump);
-        self.check_epoch()?;
-        Ok(Some(piece))
+    /// Fails if the node's role has changed since the feed began.
+    pub fn check_role(&self) -> Result<(), FeedError> {
+        (role(&self.engine) == self.role).then_some(()).ok_or(FeedError::RoleChanged)
     }
 
-    fn check_epoch(&self) -> Result<(), FeedError> {
-        (self.engine.log.primary_epoch() == self.epoch).then_some(()).ok_or(FeedError::NotPrimary)
-    }
-
-    /// Waits until the log has grown, or for a short time. This may be cancelled.
+    /// Waits until there are commands to send, or for a short time. This may be cancelled.
     pub async fn until_due(&self) {
-        let grown = self.engine.log.until(|log| (log.last() != self.position).then_some(()));
-        // A timeout only means that the log is idle.
-        let _ = tokio::time::timeout(POLL_INTERVAL, grown).await;
+        if self.translator.as_ref().is_some_and(Translator::is_idle) {
+            let grown = self.engine.log.until(|log| (log.last() != self.position).then_some(()));
+            // A timeout only means that the log is idle.
+            let _ = tokio::time::timeout(POLL_INTERVAL, grown).await;
+        }
     }
 
     /// Returns the next commands, which may be none.
     pub async fn next_commands(&mut self) -> Result<Vec<u8>, FeedError> {
-        let frames = self.engine.log.read_after(self.position, LOG_READ_BYTES);
-        // Check after the read: frames that this node received as a replica must not be sent.
-        self.check_epoch()?;
-        let (frames, mut translator) = (frames?, self.translator.take().ok_or(FeedError::Stopping)?);
-        self.position = frames.last().map_or(self.position, |frame| frame.position());
-        self.hold.advance(self.batch());
-        let is_idle = frames.is_empty();
-        let translate = move || (translator.translate(&frames), translator);
-        let (commands, mut translator) = match is_idle {
-            true => translate(),
-            false => Offload::of(&self.engine.env).run(translate).await.ok_or(FeedError::Stopping)?,
+        let mut translator = self.translator.take().ok_or(FeedError::Stopping)?;
+        if translator.is_idle() {
+            let frames = self.engine.log.read_after(self.position, LOG_READ_BYTES);
+            // Check after the read, so that no frame from another role is sent.
+            self.check_role()?;
+            let frames = frames?;
+            self.position = frames.last().map_or(self.position, |frame| frame.position());
+            self.hold.advance(self.position.batch.0);
+            translator.add(frames);
+        }
+        let (commands, mut translator) = if translator.is_idle() {
+            (Ok(Vec::new()), translator)
+        } else {
+            let translating =
+                Offload::of(&self.engine.env).run(move || (translator.next_piece(), translator));
+            translating.await.ok_or(FeedError::Stopping)?
         };
         let (mut commands, now) = (commands?, self.engine.now());
-        translator.follow_libraries(&self.engine, &mut commands);
-        if commands.is_empty() && now.since(self.last_sent) >= PING_INTERVAL {
-            translator.ping(&mut commands);
+        if translator.is_idle() {
+            let version = self.engine.libraries.version();
+            if std::mem::replace(&mut self.libraries_version, version) != version {
+                translator.replace_libraries(&self.engine.libraries.load(), &mut commands);
+            }
+            if commands.is_empty() && now.since(self.last_sent) >= PING_INTERVAL {
+                translator.ping(&mut commands);
+            }
         }
         self.last_sent = if commands.is_empty() { self.last_sent } else { now };
         self.translator = Some(translator);
         Ok(commands)
     }
+}
+
+/// Begins an RDB file, and returns it with the position of the log that it corresponds to.
+async fn begin_file(core: &Replication, dialect: Dialect) -> Result<(Position, RdbFile), FeedError> {
+    let engine = &core.engine;
+    let keyless = || Dump::new(engine.wall_time(), dialect.format);
+    let mut dump = match dialect.contents {
+        Contents::All => {
+            let transfer = Transfer::begin(&core.disk, dialect.format).await?;
+            return Ok((transfer.position(), RdbFile::new(engine, Vec::new(), Some(transfer))));
+        }
+        Contents::Functions => keyless().with_libraries(&engine.libraries.load()),
+        Contents::Nothing => keyless(),
+    };
+    Ok((engine.log.last(), RdbFile::new(engine, dump.piece(&engine.lanes), None)))
 }

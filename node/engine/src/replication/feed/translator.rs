@@ -1,94 +1,129 @@
 //! Turns the frames of the log into the commands that follow a feed's RDB file. It does no I/O.
+//!
+//! The commands come in pieces, so a feed's memory does not depend on the size of a batch.
 
-use super::{Dialect, FeedError};
-use crate::engine::Engine;
-use crate::log::{Frame, Kind};
+use super::FeedError;
+use crate::log::{Frame, FrameError, Kind};
+use crate::store::codec;
 use crate::store::command_stream::CommandWriter;
-use crate::store::effect::KeyChange;
-use crate::store::{Change, Effect};
+use capstan_proto::library::Libraries;
+use std::collections::VecDeque;
 
-/// By how many bytes the commands for the frames of one read may exceed the frames.
-const GROWTH_BYTES_MAX: usize = 256 << 20;
+/// A piece of commands ends at this size. It may exceed it by the commands for one effect.
+const PIECE_BYTES: usize = 256 * 1024;
 
 pub(super) struct Translator {
     writer: CommandWriter,
-    dialect: Dialect,
-    /// The id in the markers of the RDB file.
-    copy: u64,
-    /// For each lane, the first slot whose marker has not been read yet. Effects on lower slots are sent; the
-    /// RDB file already includes the others.
-    copied_below: Vec<u64>,
-    libraries_version: u64,
+    /// Whether the client is told the batch numbers.
+    is_capstan_import: bool,
+    /// The frames that have not been translated to their end.
+    frames: VecDeque<Frame>,
+    /// The bytes of the first frame's body that have been translated.
+    translated_bytes: usize,
+    /// The newest batch that has been translated to its end.
+    batch: u64,
 }
 
 impl Translator {
-    /// Must be called before the libraries are read for the RDB file.
-    pub(super) fn new(engine: &Engine, copy: u64, dialect: Dialect) -> Self {
-        let writer =
-            CommandWriter::new([engine.env.random.u64(), engine.env.random.u64()], dialect.is_capstan_import);
-        let (copied_below, libraries_version) = (vec![0; engine.lanes.count()], engine.libraries.version());
-        Self { writer, dialect, copy, copied_below, libraries_version }
+    /// Creates a translator for the frames after `batch`. `random` must be unpredictable.
+    pub(super) fn new(random: [u64; 2], is_capstan_import: bool, batch: u64) -> Self {
+        let writer = CommandWriter::new(random, is_capstan_import);
+        Self { writer, is_capstan_import, frames: VecDeque::new(), translated_bytes: 0, batch }
     }
 
-    pub(super) fn translate(&mut self, frames: &[Frame]) -> Result<Vec<u8>, FeedError> {
-        let mut commands = Vec::new();
-        self.writer
-            .set_room(frames.iter().map(|frame| frame.bytes().len()).sum::<usize>() + GROWTH_BYTES_MAX);
-        for frame in frames {
+    pub(super) const fn batch(&self) -> u64 {
+        self.batch
+    }
+
+    /// Returns whether all frames have been translated.
+    pub(super) fn is_idle(&self) -> bool {
+        self.frames.is_empty()
+    }
+
+    pub(super) fn add(&mut self, frames: Vec<Frame>) {
+        self.frames.extend(frames);
+    }
+
+    /// Returns the next piece of commands, which may end inside a transaction.
+    pub(super) fn next_piece(&mut self) -> Result<Vec<u8>, FeedError> {
+        let (mut commands, batch_before) = (Vec::new(), self.batch);
+        while commands.len() < PIECE_BYTES
+            && let Some(frame) = self.frames.front().cloned()
+        {
             match frame.kind() {
                 Kind::EpochOpened => {}
-                Kind::Effects => frame.entries().try_for_each(|effect| self.effect(&effect?))?,
-                Kind::NodeWide if self.copied_below.iter().all(|below| *below == u64::MAX) => {
-                    self.writer.node_wide(frame.node_wide_change()?);
+                Kind::NodeWide => self.writer.node_wide(frame.node_wide_change()?),
+                Kind::Effects => {
+                    self.translate_effects(frame.body())?;
+                    if self.translated_bytes < frame.body().len() {
+                        self.writer.take_part(&mut commands);
+                        return Ok(commands);
+                    }
                 }
-                // The whole file is newer.
-                Kind::NodeWide if self.copied_below.iter().all(|below| *below == 0) => {}
-                Kind::NodeWide => return Err(FeedError::FileOutdated),
             }
             self.writer.end_batch(&mut commands);
-            if self.writer.is_full() {
-                return Err(FeedError::TooLarge);
-            }
+            self.frames.pop_front();
+            (self.translated_bytes, self.batch) = (0, frame.number());
         }
-        self.writer.set_room(usize::MAX);
-        if let Some(last) = frames.last().filter(|_| self.dialect.is_capstan_import) {
-            self.writer.command(&[b"PING", format!("batch {}", last.number()).as_bytes()]);
+        if self.is_capstan_import && self.batch != batch_before {
+            self.writer.command(&[b"PING", format!("batch {}", self.batch).as_bytes()]);
             self.writer.end_batch(&mut commands);
         }
         Ok(commands)
     }
 
-    fn effect(&mut self, effect: &Effect<'_>) -> Result<(), FeedError> {
-        let lane = effect.slot.index() % self.copied_below.len();
-        let is_after_marker = u64::from(effect.slot.number()) < self.copied_below[lane];
-        match effect.change {
-            Change::Key(KeyChange::Marker { copy, piece }) if copy == self.copy => {
-                self.copied_below[lane] = piece
-            }
-            // A `Clear` ends the feed even before its slot's marker, because the file lacks the keys that
-            // a migration is copying in.
-            change if is_after_marker || change == Change::Key(KeyChange::Clear) => {
-                self.writer.effect(effect)?
-            }
-            _ => {}
+    /// Translates more of the first frame's `body`, up to its end or to the size of a piece.
+    fn translate_effects(&mut self, body: &[u8]) -> Result<(), FeedError> {
+        while self.translated_bytes < body.len() && self.writer.pending_bytes() < PIECE_BYTES {
+            let (effect, rest) = codec::decode(&body[self.translated_bytes..]).map_err(FrameError::from)?;
+            self.writer.effect(&effect)?;
+            self.translated_bytes = body.len() - rest.len();
         }
         Ok(())
     }
 
-    /// Appends the commands that replace the function libraries, if those have changed.
-    pub(super) fn follow_libraries(&mut self, engine: &Engine, commands: &mut Vec<u8>) {
-        let version = engine.libraries.version();
-        if std::mem::replace(&mut self.libraries_version, version) != version {
-            self.writer.command(&[b"FUNCTION", b"FLUSH"]);
-            for library in engine.libraries.load().iter() {
-                self.writer.command(&[b"FUNCTION", b"LOAD", &library.code]);
-            }
-            self.writer.end_batch(commands);
+    /// Appends the commands that replace the function libraries. The translator must be idle.
+    pub(super) fn replace_libraries(&mut self, libraries: &Libraries, commands: &mut Vec<u8>) {
+        self.writer.command(&[b"FUNCTION", b"FLUSH"]);
+        for library in libraries.iter() {
+            self.writer.command(&[b"FUNCTION", b"LOAD", &library.code]);
         }
+        self.writer.end_batch(commands);
     }
 
+    /// Appends a PING. The translator must be idle.
     pub(super) fn ping(&mut self, commands: &mut Vec<u8>) {
         self.writer.command(&[b"PING"]);
         self.writer.end_batch(commands);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::frame::FRAME_HEADER_BYTES;
+    use crate::store::{Change, Effect};
+    use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
+    use capstan_proto::slot::Slot;
+
+    #[test]
+    fn large_batch_comes_in_small_pieces_as_one_transaction() {
+        let (key, mut bytes) = (&[b'k'; 10_000][..], vec![0; FRAME_HEADER_BYTES]);
+        let effect = Effect { slot: Slot::of_key(key), db: 0, key, change: Change::set(b"v", None) };
+        (0..300).for_each(|_| codec::encode(&effect, &mut bytes));
+        let position = Position { epoch: ShardEpoch(1), batch: BatchNumber(8) };
+        let mut translator = Translator::new([1, 2], true, 7);
+        translator.add(vec![Frame::seal(bytes[..].into(), position, Kind::Effects, 300)]);
+        let mut all = String::new();
+        while !translator.is_idle() {
+            assert_eq!(translator.batch(), 7);
+            let piece = translator.next_piece().unwrap();
+            assert!(piece.len() < PIECE_BYTES + 2 * key.len(), "{} bytes", piece.len());
+            all.push_str(str::from_utf8(&piece).unwrap());
+        }
+        let words = all.lines().filter(|line| !line.starts_with(['*', '$', 'k', 'v']));
+        let wanted =
+            [&["MULTI", "SELECT", "0"][..], &["SET"; 300], &["EXEC", "SELECT", "0", "PING", "batch 8"]];
+        assert_eq!((Vec::from_iter(words), translator.batch()), (wanted.concat(), 8));
     }
 }

@@ -77,7 +77,7 @@ pub struct Session {
     /// The deferred reply of the last command. The connection runs no further command until it is ready.
     pub later: Option<DeferredReply>,
     /// What to include in the RDB file that SYNC sends.
-    pub sync_contents: sync::Contents,
+    pub sync_contents: crate::replication::feed::Contents,
     /// The RDB file that SYNC streams after the last reply. Nothing else is sent after it.
     pub rdb_transfer: Option<Box<RdbTransfer>>,
     /// What the client has said with REPLCONF, for PSYNC.

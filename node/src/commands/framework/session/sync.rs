@@ -1,5 +1,5 @@
 //! SYNC: sends the node's data as an RDB file, for `redis-cli --rdb` and backups. Also the session's part of
-//! PSYNC, which `replication/feed/` answers.
+//! a feed, which `replication/feed/` sends for PSYNC, and for SYNC after the handshake of a replica.
 //!
 //! The file has the data of one instant, and no lock is held while the client reads it
 //! (`persistence/transfer.rs`). No replication stream follows the file: the connection closes after it.
@@ -8,7 +8,7 @@ use crate::core::NodeCore;
 use crate::persistence::completeness::{self, CopyError, Purpose};
 use crate::persistence::dump::{Dump, Format};
 use crate::persistence::transfer::Transfer;
-use crate::replication::feed::{Dialect, Progress};
+use crate::replication::feed::{Contents, Dialect, Progress};
 use crate::resp::Error;
 
 /// The length of the random delimiter that precedes and follows an RDB file of unknown length. Clients cannot
@@ -32,31 +32,17 @@ enum Stage {
     Sent,
 }
 
-/// What the file contains, as chosen by `REPLCONF rdb-filter-only`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Contents {
-    /// Keys and function libraries.
-    #[default]
-    All,
-    /// Only the function libraries, for `redis-cli --functions-rdb`.
-    Functions,
-    /// Neither keys nor libraries.
-    Nothing,
-}
-
-impl Contents {
-    /// Parses a list of filters that are separated by spaces.
-    pub(crate) fn parse(filters: &[u8]) -> Result<Self, Error> {
-        let mut contents = Self::Nothing;
-        for filter in filters.split(u8::is_ascii_whitespace).filter(|filter| !filter.is_empty()) {
-            if !filter.eq_ignore_ascii_case(b"functions") {
-                let shown = filter[..filter.len().min(SHOWN_BYTES_MAX)].escape_ascii();
-                return Err(Error::err(format!("Unsupported rdb-filter-only option: {shown}")));
-            }
-            contents = Self::Functions;
+/// Parses the filters of `REPLCONF rdb-filter-only`, which are separated by spaces.
+pub(crate) fn parse_filters(filters: &[u8]) -> Result<Contents, Error> {
+    let mut contents = Contents::Nothing;
+    for filter in filters.split(u8::is_ascii_whitespace).filter(|filter| !filter.is_empty()) {
+        if !filter.eq_ignore_ascii_case(b"functions") {
+            let shown = filter[..filter.len().min(SHOWN_BYTES_MAX)].escape_ascii();
+            return Err(Error::err(format!("Unsupported rdb-filter-only option: {shown}")));
         }
-        Ok(contents)
+        contents = Contents::Functions;
     }
+    Ok(contents)
 }
 
 /// What a client has said about itself with REPLCONF.
@@ -68,17 +54,30 @@ pub struct Handshake {
     /// Whether it is Valkey 9 or later.
     pub(crate) reads_valkey_format: bool,
     pub(crate) is_capstan_import: bool,
+    /// Whether it wants no commands after the RDB file.
+    pub(crate) wants_only_file: bool,
 }
 
-/// An accepted PSYNC.
+/// The command with which a client has asked for a feed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// The client gets an id and an offset, and must acknowledge what it receives.
+    Psync,
+    /// The client knows no offsets, and may stay silent.
+    Sync,
+}
+
+/// An accepted request for a feed.
 #[derive(Debug)]
 pub struct FeedRequest {
+    pub(crate) protocol: Protocol,
+    pub(crate) handshake: Handshake,
     pub(crate) dialect: Dialect,
     pub(crate) progress: Progress,
 }
 
-/// Returns a new delimiter for an RDB file of unknown length.
-pub(crate) fn end_mark(core: &NodeCore) -> String {
+/// Returns 40 random hex digits: a replication id, or the delimiter for an RDB file of unknown length.
+pub(crate) fn random_id(core: &NodeCore) -> String {
     let mut random_bytes = [0; EOF_MARK_LEN / 2];
     core.engine.env.random.fill(&mut random_bytes);
     random_bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -90,7 +89,7 @@ impl RdbTransfer {
         if matches!(contents, Contents::All) {
             completeness::check(&core.disk, Purpose::Copy)?;
         }
-        Ok(Self { contents, mark: end_mark(core), stage: Stage::Accepted })
+        Ok(Self { contents, mark: random_id(core), stage: Stage::Accepted })
     }
 
     /// Returns the next bytes for the client, or `None` at the end. The first call fixes the instant of the file.
