@@ -322,11 +322,8 @@ async fn run_member(
         raft.stop().await;
         return Err(dir(error));
     }
-    tracing::info!(
-        number = admission.id,
-        address = host.address,
-        "this server is a member of the meta group"
-    );
+    let (number, address) = (admission.id, host.address.as_str());
+    tracing::info!(number, address, "this server is a member of the meta group");
     let controller = Controller::new(&host.env, raft.clone());
     host.set_member(GroupMember { raft: raft.clone(), controller: Arc::clone(&controller) });
     let mut tasks = JoinSet::new();
