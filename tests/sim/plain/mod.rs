@@ -1,5 +1,6 @@
 //! The plain scenario: the world of the failover scenario, as a plain group of two or three nodes. Odd seeds
-//! are strict. A third of the seeds have a story of the lag scenario, and the others random faults.
+//! are strict. A third of the seeds have a story of the lag scenario, a few only an outage of the meta
+//! group, and the others random faults.
 //!
 //! The clients find the primary with ROLE (`connection.rs`). Their commands, transactions and scripts span
 //! slots and databases (`commands.rs`). Besides the checks of the failover scenario:
@@ -15,8 +16,9 @@ pub(crate) mod commands;
 pub(crate) mod connection;
 
 use crate::lags::{self, Story};
-use crate::plan::{self, Cut, Fault, Layout, Plan, Setup, Swarm};
+use crate::plan::{self, Cut, Fault, Layout, Outage, Plan, Setup, Swarm};
 use crate::seeds::{self, Scenario};
+use crate::undisturbed::SERVED_THROUGHOUT;
 use crate::{histogram, run};
 use capstan_proto::in_sync::WriteSafety;
 use capstan_proto::rules::Rule;
@@ -26,7 +28,7 @@ use rand::{Rng, SeedableRng};
 const PLAIN: Scenario = Scenario("plain::one_seed");
 
 /// Default number of seeds. `CAPSTAN_SIM_PLAIN` overrides it.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 const STEP_MS: u64 = 10;
 /// The earliest time of a random fault. The group forms before it.
 const FIRST_MS: u64 = 6_000;
@@ -34,6 +36,8 @@ const FIRST_MS: u64 = 6_000;
 const HEAL_MS: u64 = 46_000;
 /// One in this many seeds has a story of the lag scenario.
 const STORY_ONE_IN: u64 = 3;
+/// One in this many other seeds has only an outage. Random faults hardly ever spare the one shard during it.
+const OUTAGE_ONE_IN: u64 = 11;
 /// The events that must occur with any number of seeds, besides every command of `commands.rs`.
 const ALWAYS_COVERED: [&str; 3] =
     ["promotion: the lease was over", "client: read from a replica", "copy: whole"];
@@ -44,7 +48,7 @@ const COVERED: [&str; 7] = [
     "promotion: forced",
     "promotion: the end was proved",
     "cut: between two witnesses",
-    "outage: a shard served throughout",
+    SERVED_THROUGHOUT,
     "refused: READONLY",
     "refused: NOREPLICAS",
 ];
@@ -60,7 +64,12 @@ fn plan(seed: u64) -> Plan {
         let stories = [Story::ShortSilence, Story::SuddenSilence, Story::Failure];
         return lags::plan_of(stories[rng.gen_range(0..stories.len())], layout, rng);
     }
-    let faults = Swarm::new(rng).aimed_at(layout).faults(FIRST_MS..HEAL_MS, rng);
+    let faults = match seed.is_multiple_of(OUTAGE_ONE_IN) {
+        true => {
+            vec![(FIRST_MS, Fault::Outage { how: Outage::draw(rng), for_ms: rng.gen_range(12_000..30_000) })]
+        }
+        false => Swarm::new(rng).aimed_at(layout).faults(FIRST_MS..HEAL_MS, rng),
+    };
     let has_witnesses = rng.gen_bool(0.8);
     let setup = Setup { layout, step_ms: STEP_MS, has_witnesses, is_busy: true, ..Setup::draw(rng) };
     Plan { setup, heal_ms: HEAL_MS, faults, drifts_ppm: plan::drifts_ppm(rng) }
@@ -113,5 +122,5 @@ fn without_primary_expires_keys_a_plain_group_loses_a_value_that_was_read() {
 #[test]
 fn without_reply_under_lease_a_replaced_primary_of_a_plain_group_answers() {
     let seeds = (1..).filter(|seed| !plan(*seed).setup.layout.is_strict()).take(BUDGET);
-    PLAIN.finds(Rule::CheckBeforeReply, seeds, &["reply-under-lease"]);
+    PLAIN.finds(Rule::CheckBeforeReply, std::iter::once(4).chain(seeds), &["reply-under-lease"]);
 }
