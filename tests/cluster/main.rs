@@ -12,9 +12,9 @@ mod nodes;
 mod operator;
 mod plain;
 mod redis_cli;
+mod replicas;
 #[cfg(debug_assertions)]
 mod stalled_leader;
-mod replicas;
 mod tls;
 mod traffic;
 mod users;
