@@ -151,6 +151,11 @@ fn evictions_are_in_the_wal_and_the_unread_log_stays_small() {
     assert_eq!(fill(&mut client, "key", 1000, ""), 0);
     within_limit(&mut client);
     wait_until("the log is trimmed", || node.core.engine.log.backlog().1 < 3 << 20);
+    // No reply waits for an eviction to reach the WAL, so end them, and then wait for a later write.
+    client.ok("CONFIG SET maxmemory 0");
+    client.ok("SET last 1");
+    assert_eq!(client.ask("DEL last"), Value::Integer(1));
+    client.ask("WAITAOF 1 0 0");
     let before = keys(&mut client);
     assert!((50..=128).contains(&before.len()), "{} keys", before.len());
     drop((client, node));
