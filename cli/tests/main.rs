@@ -16,6 +16,7 @@ mod terminal;
 mod manners;
 mod outage;
 mod past;
+mod released_api;
 mod reshape;
 mod servers;
 mod stored;
