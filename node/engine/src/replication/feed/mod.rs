@@ -12,6 +12,7 @@ pub use file::RdbFile;
 pub use registry::{FeedFacts, Feeds, Progress};
 
 use super::Replication;
+use crate::config::Mode;
 use crate::engine::Engine;
 use crate::engine::offload::Offload;
 use crate::log::BacklogError;
@@ -129,7 +130,9 @@ pub fn check_available(core: &Replication) -> Result<(), FeedError> {
 /// Returns the node's shard, and the epoch in which it is the primary. A feed ends when either changes: a client
 /// that connects through a proxy must find the new primary, and positions compare only within a shard.
 fn role(engine: &Engine) -> (Option<ShardId>, ShardEpoch) {
-    (engine.view().shard().map(|shard| shard.id), engine.log.primary_epoch())
+    // The shard of a standalone node is made up, and its id changes at the first CLUSTER command.
+    let shard = engine.view().shard().map(|shard| shard.id).filter(|_| engine.mode == Mode::Cluster);
+    (shard, engine.log.primary_epoch())
 }
 
 /// Makes the node record its effects, even if it has neither a replica nor a WAL.
