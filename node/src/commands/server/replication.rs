@@ -87,7 +87,7 @@ pub(crate) static ROWS: &[Spec] = &[
         arity: 1,
         since: "1.0.0",
         complexity: "O(n), n = keys of all databases",
-        summary: "Sends all data as an RDB file, and after `REPLCONF capa eof` every change as commands",
+        summary: "Sends all data as an RDB file, and after `REPLCONF capa eof` every change",
         run: Handler::Node(sync),
         ..STREAM
     },
