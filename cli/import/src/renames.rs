@@ -44,6 +44,11 @@ impl Renames {
         found.map_or(name, |rename| &rename.original)
     }
 
+    /// Returns whether the server knows the command `name` under another name.
+    pub(crate) fn is_renamed(&self, name: &[u8]) -> bool {
+        !self.current(name).eq_ignore_ascii_case(name)
+    }
+
     fn current<'a>(&'a self, name: &'a [u8]) -> &'a [u8] {
         let found = self.0.iter().find(|rename| rename.original.eq_ignore_ascii_case(name));
         found.map_or(name, |rename| &rename.current)

@@ -51,7 +51,7 @@ fn renamed_commands_with_keys_are_followed_if_the_source_describes_them() {
 
 #[test]
 fn import_and_compare_use_the_names_in_the_configuration_file_of_the_source() {
-    let renames = [["PSYNC", "a"], ["DUMP", "b"], ["SCAN", "c"], ["CLIENT", "d"], ["FLUSHALL", "e"]];
+    let renames = [["REPLCONF", "a"], ["DUMP", "b"], ["SCAN", "c"], ["CLIENT", "d"], ["FLUSHALL", "e"]];
     let Some(source) = redis(&flags("--rename-command", &renames)) else { return };
     let target = capstan_node(&[]).expect("a node");
     let job = Job::new(source.address(), target.address());
@@ -63,6 +63,19 @@ fn import_and_compare_use_the_names_in_the_configuration_file_of_the_source() {
     job.import(&[&["--source-config", "redis.conf"][..], &CUTOVER].concat());
     job.compare(&["--source-config", "redis.conf"], 0);
     assert_eq!([run(&target, "DBSIZE"), run(&target, "GET kept")], [":1", "1"]);
+}
+
+#[test]
+fn import_scans_a_source_that_has_renamed_psync_and_refuses_a_cutover() {
+    let renames = [["PSYNC", "follow"]];
+    let Some(source) = redis(&flags("--rename-command", &renames)) else { return };
+    let target = capstan_node(&[]).expect("a node");
+    run(&source, "SET kept 1");
+    let (job, told) =
+        (Job::new(source.address(), target.address()), flags("--source-rename-command", &renames));
+    job.import(&[&told[..], &["--once"]].concat());
+    assert_eq!(run(&target, "GET kept"), "1");
+    job.refused(&[&told[..], &CUTOVER].concat(), "has renamed PSYNC");
 }
 
 #[test]

@@ -99,6 +99,12 @@ async fn synchronize(
     connection: &mut Connection,
 ) -> std::result::Result<(Arc<str>, u64), LinkError> {
     let label = connection.reader.label.clone();
+    // Redis takes a renamed PSYNC for SYNC, and then sends neither an id nor an offset.
+    if shared.options.source.renames.is_renamed(b"PSYNC") {
+        return Err(LinkError::Forbidden(format!(
+            "{label} has renamed PSYNC, which works only under its own name"
+        )));
+    }
     let known = position_for(shared, info).await;
     // No listening port is announced, so Sentinel cannot promote this replica.
     let mut reply = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
