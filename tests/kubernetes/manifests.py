@@ -323,6 +323,15 @@ class RenderOnly(unittest.TestCase):
             self.assertEqual((secret["immutable"], usual.get("immutable")), (True, None))
             self.assertNotEqual(secret["type"], usual["type"])
 
+    def test_pruning_spares_secrets_and_servers(self) -> None:
+        option = "argocd.argoproj.io/sync-options"
+        for secret in rendered.all("Secret"):
+            annotations = secret["metadata"]["annotations"]
+            self.assertEqual(annotations[option], "Prune=false,Delete=false")
+            self.assertEqual(annotations["kustomize.toolkit.fluxcd.io/prune"], "disabled")
+        self.assertEqual([found["metadata"]["annotations"][option] for found in rendered.all("StatefulSet")], ["Prune=confirm"] * 2)
+        self.assertEqual({found["metadata"]["annotations"][option] for found in everything.all("Service", "external")}, {"PruneLast=true"})
+
     def test_reverted_values_run_the_job_again(self) -> None:
         job = rendered.one("Job")
         self.assertEqual(job["metadata"]["annotations"]["argocd.argoproj.io/hook"], "Sync")

@@ -128,7 +128,9 @@ livenessProbe: {{ include "capstan.override" (list $alive (last .).livenessProbe
 # A claim may hold the only copy of some keys, for example after `kubectl scale`.
 persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
 volumeClaimTemplates:
-  - metadata:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata:
       name: data
     spec:
       accessModes: [ReadWriteOnce]

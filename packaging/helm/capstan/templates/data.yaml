@@ -8,6 +8,7 @@ metadata:
     {{- include "capstan.labels" (list . "data") | nindent 4 }}
   annotations:
     {{- include "capstan.fixedValues" . | nindent 4 }}
+    argocd.argoproj.io/sync-options: Prune=confirm
     capstan/replicas-for-writes: {{ include "capstan.replicasForWrites" . | quote }}
     # Argo CD does not compare hooks, so it would not notice a change that reaches only the Job.
     capstan/settings: {{ list .Values.shards .Values.replicas .Values.writeSafety .Values.clusterSettings | toJson | sha256sum | quote }}

@@ -17,6 +17,7 @@ metadata:
     {{- include "capstan.labels" (list . "meta") | nindent 4 }}
   annotations:
     {{- include "capstan.fixedValues" . | nindent 4 }}
+    argocd.argoproj.io/sync-options: Prune=confirm
 spec:
   serviceName: {{ $name }}-meta
   replicas: {{ .Values.meta.servers }}

@@ -15,6 +15,13 @@ immutable: true
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* Argo CD and Flux's Kustomization prune a Secret that is no longer rendered, in spite of Helm's annotation. */}}
+{{- define "capstan.keep" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+argocd.argoproj.io/compare-options: IgnoreExtraneous
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end }}
 {{- $name := include "capstan.name" . }}
 {{- if not .Values.auth.existingSecret }}
 {{- $stored := lookup "v1" "Secret" .Release.Namespace (include "capstan.authSecret" .) }}
@@ -26,7 +33,7 @@ metadata:
   labels:
     {{- include "capstan.labels" (list . "auth") | nindent 4 }}
   annotations:
-    helm.sh/resource-policy: keep
+    {{- include "capstan.keep" . | nindent 4 }}
 data:
   password: {{ dig "data" "password" (randAlphaNum 32 | b64enc) $stored | quote }}
   cluster-secret: {{ dig "data" "cluster-secret" (randAlphaNum 64 | b64enc) $stored | quote }}
@@ -60,7 +67,7 @@ metadata:
   labels:
     {{- include "capstan.labels" (list . "tls") | nindent 4 }}
   annotations:
-    helm.sh/resource-policy: keep
+    {{- include "capstan.keep" . | nindent 4 }}
     capstan/issued: {{ quote $request }}
 data:
   {{- toYaml $data | nindent 2 }}

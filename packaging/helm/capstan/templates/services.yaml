@@ -49,7 +49,9 @@ metadata:
     {{- include "capstan.labels" (list $ "external") | nindent 4 }}
   annotations:
     {{- $hostname := dict "external-dns.alpha.kubernetes.io/hostname" (printf "%s.%s" $pod $.Values.external.domain) }}
-    {{- merge $hostname $.Values.external.annotations | toYaml | nindent 4 }}
+    {{- /* Argo CD would otherwise prune it although the removal of its pod is refused. */}}
+    {{- $pruneLast := dict "argocd.argoproj.io/sync-options" "PruneLast=true" }}
+    {{- merge $hostname $.Values.external.annotations $pruneLast | toYaml | nindent 4 }}
 spec:
   type: LoadBalancer
   # Clients may be redirected to a pod before it counts as ready.
