@@ -345,6 +345,12 @@ class RenderOnly(unittest.TestCase):
             self.assertNotEqual(changed.one("StatefulSet", "data"), rendered.one("StatefulSet", "data"))
             self.assertNotEqual(changed.one("Pod")["metadata"]["name"], rendered.one("Pod")["metadata"]["name"])
 
+    def test_each_apply_clears_the_confirmation_and_states_the_shape(self) -> None:
+        annotations = rendered.one("StatefulSet", "data")["metadata"]["annotations"]
+        self.assertEqual((annotations["capstan/emptied"], annotations["capstan/shape"]), ("", "--shards=3 --replicas=1"))
+        message = rendered.one("ValidatingAdmissionPolicy", "guard")["spec"]["validations"][-1]["messageExpression"]
+        self.assertRegex(message, r"^'cache-capstan-data-' .* and later pods may hold data.*capstan/shape")
+
     def test_own_secrets_make_the_output_repeatable(self) -> None:
         self.assertEqual(Release(ADAPTED, None).objects, Release(ADAPTED, None).objects)
 

@@ -10,6 +10,11 @@ metadata:
     {{- include "capstan.fixedValues" . | nindent 4 }}
     argocd.argoproj.io/sync-options: Prune=confirm
     capstan/replicas-for-writes: {{ include "capstan.replicasForWrites" . | quote }}
+    {{- if include "capstan.isRenderOnly" . }}
+    # Each accepted apply ends the confirmation that the admission policy asks for.
+    capstan/emptied: ""
+    capstan/shape: --shards={{ include "capstan.shards" . }} --replicas={{ .Values.replicas }}
+    {{- end }}
     # Argo CD does not compare hooks, so it would not notice a change that reaches only the Job.
     capstan/settings: {{ list .Values.shards .Values.replicas .Values.writeSafety .Values.clusterSettings | toJson | sha256sum | quote }}
 spec:

@@ -2,7 +2,7 @@
 For tools that only render the chart, the API server does the work of scale-in.yaml and of the look-ups in checks.yaml.
 
 The Job of a refused revision still lowers the shape, so autopilot empties the pods meanwhile. The confirmation names the
-StatefulSet's generation and its next size, and so cannot be left over from an earlier removal.
+StatefulSet's generation and its next size, and each accepted apply clears it.
 */ -}}
 {{- if and .Values.admissionPolicy (include "capstan.isRenderOnly" .) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
 {{- $name := include "capstan.name" . }}
@@ -37,8 +37,9 @@ spec:
         object.metadata.name != '{{ $name }}-data' || object.spec.replicas >= oldObject.spec.replicas
         || variables.before[?'capstan/emptied'].orValue('') == variables.confirmation
       messageExpression: >-
-        'the pods from {{ $name }}-data-' + string(object.spec.replicas) + ' on may hold data. Empty them, confirm that, and apply again: '
-        + '{{ $kubectl }} exec {{ $name }}-meta-1 -- capstan autopilot set --yes --wait=1h --until=retired'
+        '{{ $name }}-data-' + string(object.spec.replicas) + ' and later pods may hold data. Empty them, confirm that, and apply again: '
+        + '{{ $kubectl }} exec {{ $name }}-meta-1 -- capstan autopilot set --yes --wait=1h --until=retired '
+        + variables.after[?'capstan/shape'].orValue('')
         + ' --keep=$(seq -s, -f {{ $name }}-data-%g 0 ' + string(object.spec.replicas - 1) + ')'
         + ' && {{ $kubectl }} annotate --overwrite statefulset/{{ $name }}-data capstan/emptied=' + variables.confirmation
 ---
