@@ -351,12 +351,24 @@ class RenderOnly(unittest.TestCase):
         message = rendered.one("ValidatingAdmissionPolicy", "guard")["spec"]["validations"][-1]["messageExpression"]
         self.assertRegex(message, r"^'cache-capstan-data-' .* and later pods may hold data.*capstan/shape")
 
+    def test_job_and_client_service_are_compared_with_the_meta_statefulset(self) -> None:
+        policy, binding = (rendered.one(f"ValidatingAdmissionPolicy{suffix}", "fixed-values") for suffix in ("", "Binding"))
+        meta = rendered.one("StatefulSet", "meta")["metadata"]
+        self.assertEqual(binding["spec"]["policyName"], policy["metadata"]["name"])
+        self.assertEqual(binding["spec"]["paramRef"], {"name": meta["name"], "namespace": "shop", "parameterNotFoundAction": "Allow"})
+        fixed = {key: value for key, value in meta["annotations"].items() if key.startswith("capstan/")}
+        self.assertEqual({re.findall("'(.*?)'", rule["expression"])[0] for rule in policy["spec"]["validations"]}, set(fixed))
+        selector = policy["spec"]["matchConstraints"]["objectSelector"]["matchLabels"]
+        for found in (rendered.one("Job"), rendered.one("Service", "client")):
+            self.assertLessEqual(fixed.items(), found["metadata"]["annotations"].items())
+            self.assertLessEqual(selector.items(), found["metadata"]["labels"].items())
+
     def test_own_secrets_make_the_output_repeatable(self) -> None:
         self.assertEqual(Release(ADAPTED, None).objects, Release(ADAPTED, None).objects)
 
     def test_admission_policy_replaces_the_scale_in_job(self) -> None:
-        policy = rendered.one("ValidatingAdmissionPolicy")
-        self.assertEqual(rendered.one("ValidatingAdmissionPolicyBinding")["spec"]["policyName"], policy["metadata"]["name"])
+        policy = rendered.one("ValidatingAdmissionPolicy", "guard")
+        self.assertEqual(rendered.one("ValidatingAdmissionPolicyBinding", "guard")["spec"]["policyName"], policy["metadata"]["name"])
         (rule,) = policy["spec"]["matchConstraints"]["resourceRules"]
         self.assertEqual(rule["resourceNames"], [found["metadata"]["name"] for found in rendered.all("StatefulSet")])
         self.assertEqual(rendered.all("Job", "scale-in"), [])

@@ -52,4 +52,46 @@ metadata:
 spec:
   policyName: {{ $policy }}
   validationActions: [Deny]
+---
+{{- /*
+A tool goes on after a refusal, so the Job and the client Service of that revision must be refused too. They are compared with
+the meta StatefulSet, and pass while there is none.
+
+An API server may stop watching StatefulSets when the last binding with such a parameter is deleted. Until that server restarts,
+a later installation is compared with the StatefulSet as it was then, or with none.
+*/}}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: fixed.{{ $policy }}
+  labels:
+    {{- include "capstan.labels" (list . "fixed-values") | nindent 4 }}
+spec:
+  paramKind: {apiVersion: apps/v1, kind: StatefulSet}
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}
+    objectSelector:
+      matchLabels: {app.kubernetes.io/name: capstan, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+    resourceRules:
+      - {apiGroups: [batch], apiVersions: [v1], operations: [CREATE], resources: [jobs]}
+      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [services]}
+  validations:
+    {{- range $key, $_ := include "capstan.fixedValues" . | fromYaml }}
+    - expression: >-
+        !has(object.metadata.annotations) || !('{{ $key }}' in object.metadata.annotations)
+        || object.metadata.annotations['{{ $key }}'] == params.metadata.annotations['{{ $key }}']
+      message: "{{ trimPrefix "capstan/" $key }} cannot change after installation: install a new release, and restore a backup into it"
+    {{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: fixed.{{ $policy }}
+  labels:
+    {{- include "capstan.labels" (list . "fixed-values") | nindent 4 }}
+spec:
+  policyName: fixed.{{ $policy }}
+  paramRef: {name: {{ $name }}-meta, namespace: {{ quote .Release.Namespace }}, parameterNotFoundAction: Allow}
+  validationActions: [Deny]
 {{- end }}

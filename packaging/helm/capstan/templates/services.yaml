@@ -5,7 +5,7 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "capstan.labels" (list . "client") | nindent 4 }}
-  annotations: {{ toJson .Values.service.annotations }}
+  annotations: {{ merge (include "capstan.fixedValues" . | fromYaml) .Values.service.annotations | toJson }}
 spec:
   type: {{ .Values.service.type }}
   {{- with .Values.service.clusterIP }}

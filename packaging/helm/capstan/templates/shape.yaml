@@ -9,6 +9,7 @@ metadata:
     {{- include "capstan.labels" (list . "shape") | nindent 4 }}
   {{- if $isRenderOnly }}
   annotations:
+    {{- include "capstan.fixedValues" . | nindent 4 }}
     argocd.argoproj.io/hook: Sync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
   {{- end }}
