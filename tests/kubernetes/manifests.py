@@ -4,6 +4,7 @@ The environment names the programs: HELM, KUBERNETES_VALIDATE and CAPSTAN_BIN.
 """
 
 import base64
+import copy
 import json
 import os
 import re
@@ -294,6 +295,27 @@ class Upgrades(unittest.TestCase):
         changes: list[Any] = [{"plain": True}, {"meta": {"servers": 5}}, {"tls": {"enabled": True}}, {"fullnameOverride": "other"}]
         for values in changes:
             self.assertIn("cannot change", template(values, default.objects).stderr)
+
+    def test_reinstall_needs_the_fixed_values_of_the_kept_secret(self) -> None:
+        kept = default.all("Secret")
+        changes: list[Any] = [{"plain": True}, {"meta": {"servers": 5}}, {"tls": {"enabled": True}}]
+        for values in changes:
+            self.assertIn("start afresh: kubectl -n shop delete pvc,secret", template(values, kept).stderr)
+        self.assertEqual(Release({"shards": 4}, kept).all("Secret"), kept)
+        # Chart 0.4.0 recorded nothing.
+        Release({"plain": True}, [kept[0] | {"metadata": {"name": "cache-capstan-auth"}}])
+
+    def test_claims_cannot_change(self) -> None:
+        for field, value in [("enabled", False), ("size", "2G")]:
+            self.assertIn(f" storage.{field} is", template({"storage": {field: value}}, default.objects).stderr)
+            self.assertIn(f"meta.storage.{field} is", template({"meta": {"storage": {field: value}}}, default.objects).stderr)
+        self.assertIn("storage.enabled is false", template({}, Release({"storage": {"enabled": False}}).objects).stderr)
+
+    def test_size_may_be_written_differently(self) -> None:
+        installed = copy.deepcopy(default.one("StatefulSet", "data"))
+        for size, stored in [("1.5Gi", "1536Mi"), ("0.1Gi", "107374182400m"), ("1000M", "1G"), ("1.1M", "1100k"), ("1024Gi", "1Ti")]:
+            installed["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"] = stored
+            Release({"storage": {"size": size}}, [installed])
 
     def test_reused_values_may_lack_all_that_is_optional(self) -> None:
         schema = json.loads(Path(CHART, "values.schema.json").read_text())

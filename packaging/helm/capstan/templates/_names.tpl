@@ -40,6 +40,13 @@ capstan/plain: {{ quote .Values.plain }}
 capstan/tls.enabled: {{ quote .Values.tls.enabled }}
 {{- end }}
 
+{{/* Converts a quantity to whole bytes. Kubernetes rewrites quantities: 1.5Gi as 1536Mi, and 0.1Gi as 107374182400m. */}}
+{{- define "capstan.bytes" -}}
+{{- $units := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 -}}
+{{- $number := regexFind "^[0-9.]+" . -}}
+{{ mulf $number (get $units (trimPrefix $number .)) | ceil | int64 }}
+{{- end }}
+
 {{- define "capstan.image" -}}
 {{- $repository := .Values.image.repository -}}
 {{- with (.Values.global).imageRegistry -}}

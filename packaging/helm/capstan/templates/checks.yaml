@@ -55,21 +55,41 @@
   {{- fail "backup.enabled needs backup.url, such as s3://BUCKET/PREFIX" -}}
 {{- end -}}
 
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-meta" (include "capstan.name" .)) -}}
-  {{- $annotations := .metadata.annotations -}}
-  {{- range $value, $wanted := dict "meta.servers" $.Values.meta.servers "tls.enabled" $.Values.tls.enabled "plain" $.Values.plain -}}
-    {{- $installed := get $annotations (printf "capstan/%s" $value) -}}
-    {{- if ne $installed (toString $wanted) -}}
-      {{- fail (printf "%s is %s, and cannot change after installation: install a new release, and restore a backup into it" $value $installed) -}}
+{{- /* After `helm uninstall`, the generated Secret has the fixed values with which the kept claims were written. */ -}}
+{{- $meta := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-meta" (include "capstan.name" .)) -}}
+{{- $record := $meta | default (lookup "v1" "Secret" .Release.Namespace (printf "%s-auth" (include "capstan.name" .))) -}}
+{{- range $key, $wanted := include "capstan.fixedValues" . | fromYaml -}}
+  {{- $value := trimPrefix "capstan/" $key -}}
+  {{- $installed := dig "metadata" "annotations" $key $wanted $record -}}
+  {{- if and (ne $installed $wanted) $meta -}}
+    {{- fail (printf "%s is %s, and cannot change after installation: install a new release, and restore a backup into it" $value $installed) -}}
+  {{- else if ne $installed $wanted -}}
+    {{- $delete := printf "kubectl -n %s delete pvc,secret -l app.kubernetes.io/name=capstan,app.kubernetes.io/instance=%s" $.Release.Namespace $.Release.Name -}}
+    {{- fail (printf "%s was %s in the earlier installation: use that value, or delete its data to start afresh: %s" $value $installed $delete) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- /* Kubernetes refuses other claims too, but only after Helm has applied the rest of the revision. */ -}}
+{{- range $component, $storage := dict "data" .Values.storage "meta" .Values.meta.storage -}}
+  {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" (include "capstan.name" $) $component) -}}
+    {{- $value := ternary "storage" "meta.storage" (eq $component "data") -}}
+    {{- $hasClaims := not (empty .spec.volumeClaimTemplates) -}}
+    {{- if ne $hasClaims (ne (toString $storage.enabled) "false") -}}
+      {{- fail (printf "%s.enabled is %t, and cannot change after installation: install a new release, and restore a backup into it" $value $hasClaims) -}}
+    {{- else if $hasClaims -}}
+      {{- $size := (first .spec.volumeClaimTemplates).spec.resources.requests.storage | toString -}}
+      {{- if ne (include "capstan.bytes" $size) (include "capstan.bytes" $storage.size) -}}
+        {{- fail (printf "%s.size is %s, and cannot change after installation: restore that value, and resize the claims with kubectl" $value $size) -}}
+      {{- end -}}
     {{- end -}}
   {{- end -}}
-{{- else -}}
-  {{- /* Under another name, Helm would remove the cluster and start an empty one. */ -}}
-  {{- if .Release.IsUpgrade -}}
-    {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
-      {{- if eq (toJson .spec.selector.matchLabels) (include "capstan.selector" (list $ "meta") | fromYaml | toJson) -}}
-        {{- fail (printf "the release is installed as %s, and its name cannot change: restore fullnameOverride" (trimSuffix "-meta" .metadata.name)) -}}
-      {{- end -}}
+{{- end -}}
+
+{{- /* Under another name, Helm would remove the cluster and start an empty one. */ -}}
+{{- if and (not $meta) .Release.IsUpgrade -}}
+  {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+    {{- if eq (toJson .spec.selector.matchLabels) (include "capstan.selector" (list $ "meta") | fromYaml | toJson) -}}
+      {{- fail (printf "the release is installed as %s, and its name cannot change: restore fullnameOverride" (trimSuffix "-meta" .metadata.name)) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

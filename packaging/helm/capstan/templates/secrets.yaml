@@ -34,6 +34,7 @@ metadata:
     {{- include "capstan.labels" (list . "auth") | nindent 4 }}
   annotations:
     {{- include "capstan.keep" . | nindent 4 }}
+    {{- include "capstan.fixedValues" . | nindent 4 }}
 data:
   password: {{ dig "data" "password" (randAlphaNum 32 | b64enc) $stored | quote }}
   cluster-secret: {{ dig "data" "cluster-secret" (randAlphaNum 64 | b64enc) $stored | quote }}
