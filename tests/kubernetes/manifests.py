@@ -360,6 +360,11 @@ class RenderOnly(unittest.TestCase):
         self.assertIn("ttlSecondsAfterFinished", job["spec"])
         self.assertNotIn("ttlSecondsAfterFinished", default.one("Job", "shape")["spec"])
 
+    def test_ttl_of_the_job_can_be_changed_or_omitted(self) -> None:
+        for seconds in (0, 600, None):
+            job = Release({"jobs": {"ttlSecondsAfterFinished": seconds}}, None).one("Job")["spec"]
+            self.assertEqual(job.get("ttlSecondsAfterFinished"), seconds)
+
     def test_changed_settings_show_outside_of_hooks(self) -> None:
         changes: list[Any] = [{"writeSafety": "strict"}, {"clusterSettings": {"hold-limit": 1}}, {"shards": 2, "replicas": 2}]
         for values in changes:
@@ -438,6 +443,11 @@ class Adaptations(unittest.TestCase):
         self.assertEqual({adapted.pod(name)["serviceAccountName"] for name in ("data", "meta", "shape", "test", "backup")}, {"store"})
         named = Release({"serviceAccount": {"name": "own"}})
         self.assertEqual(({pod["spec"]["serviceAccountName"] for pod in named.pods()}, named.all("ServiceAccount")), ({"own"}, []))
+
+    def test_job_annotations_reach_every_pod_that_must_complete(self) -> None:
+        release = Release({"jobs": {"podAnnotations": {"inject": "false"}}, "backup": EVERYTHING["backup"]})
+        marked = [pod["metadata"] for pod in release.pods() if pod["metadata"]["annotations"].get("inject") == "false"]
+        self.assertEqual({found["labels"]["app.kubernetes.io/component"] for found in marked}, {"shape", "scale-in", "test", "backup"})
 
     def test_global_registry_replaces_that_of_the_image(self) -> None:
         self.assertEqual({found["image"] for found in adapted.containers()}, {f"mirror.example:5000/capstan:1@{DIGEST}"})

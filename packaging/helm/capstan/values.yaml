@@ -195,5 +195,10 @@ jobs:
   # Whether `helm test` also fails on warnings, such as a shard on one node. Turn it off to accept one, as with only two zones.
   # It has no effect with replicas=0, meta.servers=1 or placement=preferred.
   strictTest: true
+  # Also of the backup pods. Use them to turn off an injected sidecar, which would keep a Job from completing.
+  podAnnotations: {}
+  # For tools that only render the chart: when the finished Job that sets the shape is deleted. With null it stays, and the
+  # tool must prune it, or a return to earlier values runs no Job.
+  ttlSecondsAfterFinished: 15
   resources:
     requests: {cpu: 50m, memory: 64Mi}

@@ -15,6 +15,9 @@ spec:
       template:
         metadata:
           labels: {{ include "capstan.podLabels" (list . "backup") }}
+          {{- with .Values.jobs.podAnnotations }}
+          annotations: {{ toJson . }}
+          {{- end }}
         spec:
           {{- include "capstan.pod" . | nindent 10 }}
             {{- include "capstan.items" (list 12 $backup.extraVolumes) }}

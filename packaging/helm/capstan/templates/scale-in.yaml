@@ -22,6 +22,9 @@ spec:
   template:
     metadata:
       labels: {{ include "capstan.podLabels" (list . "scale-in") }}
+      {{- with .Values.jobs.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- /* A hook runs before Helm creates the chart's own account. */}}
       {{- $lacksAccount := and (.Values.serviceAccount).create (not (lookup "v1" "ServiceAccount" .Release.Namespace (include "capstan.serviceAccount" .))) }}

@@ -14,14 +14,17 @@ metadata:
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
   {{- end }}
 spec:
-  {{- if $isRenderOnly }}
+  {{- if and $isRenderOnly (not (kindIs "invalid" .Values.jobs.ttlSecondsAfterFinished)) }}
   # Reverted values render the same name again, and a Job that still exists would not run. The delay lets a tool see the result.
-  ttlSecondsAfterFinished: 15
+  ttlSecondsAfterFinished: {{ int .Values.jobs.ttlSecondsAfterFinished }}
   {{- end }}
   backoffLimit: 100
   template:
     metadata:
       labels: {{ include "capstan.podLabels" (list . "shape") }}
+      {{- with .Values.jobs.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "capstan.subcommandPod" . | nindent 6 }}
       restartPolicy: OnFailure
