@@ -245,6 +245,9 @@ class Chart(unittest.TestCase):
             ({"tls": {"caKey": "ca"}}, "tls.existingSecret"),
             ({"storage": {"enabled": False}, "replicas": 0}, "lose a shard"),
             ({"meta": {"storage": {"enabled": False}, "servers": 1}}, "lose the cluster"),
+            ({"podSecurityContext": {"enabled": True}}, "remove podSecurityContext.enabled"),
+            ({"readinessProbe": {"enabled": True}}, "remove readinessProbe.enabled"),
+            ({"meta": {"livenessProbe": {"enabled": False}}}, "remove meta.livenessProbe.enabled"),
             ({"fullnameOverride": "x" * 41}, "40 characters"),
             ({"console": {"hosts": ["https://console.example"]}}, "hosts"),
         ]
@@ -419,6 +422,11 @@ class Adaptations(unittest.TestCase):
             self.assertEqual(container["securityContext"], default.container("node")["securityContext"] | {"readOnlyRootFilesystem": False})
         changed = Release({"podSecurityContext": {"runAsUser": 5, "runAsGroup": None}}).pod("meta")["securityContext"]
         self.assertEqual([changed.get(key, "absent") for key in sorted(ids)], [10001, "absent", 5])
+
+    def test_own_handler_replaces_that_of_a_probe(self) -> None:
+        handler = {"tcpSocket": {"port": "metrics"}}
+        probe = Release({"livenessProbe": handler}).container("node")["livenessProbe"]
+        self.assertEqual(probe, handler | {"timeoutSeconds": 5, "failureThreshold": 6})
 
     def test_additions_reach_their_own_pods(self) -> None:
         for component, name, values in [("data", "node", ADAPTED), ("meta", "meta", ADAPTED["meta"])]:

@@ -51,7 +51,7 @@ affinity: {}
 # Replaces the chart's preference for an even spread over nodes and zones. With DoNotSchedule, a pod whose volume is bound
 # to a zone or node may find no place.
 topologySpreadConstraints: []
-# Fields that replace the chart's, such as timeoutSeconds.
+# Fields that replace the chart's, such as timeoutSeconds. A handler such as tcpSocket replaces httpGet.
 readinessProbe: {}
 livenessProbe: {}
 

@@ -113,13 +113,20 @@ volumeMounts:
     fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
 {{- end }}
 
+{{/* Like capstan.override, for a probe, which can have only one handler. */}}
+{{- define "capstan.probe" -}}
+{{- $own := last . | default dict -}}
+{{- $hasHandler := or $own.exec $own.tcpSocket $own.grpc | empty | not -}}
+{{ include "capstan.override" (list (ternary (omit (first .) "httpGet") (first .) $hasHandler) $own) }}
+{{- end }}
+
 {{/* Takes a list of the root context and the pod's values. */}}
 {{- define "capstan.probes" -}}
 {{- $ready := dict "httpGet" (dict "path" "/readyz" "port" "metrics") "initialDelaySeconds" (first .).Values.dnsCacheSeconds
   "periodSeconds" 2 "timeoutSeconds" 5 "failureThreshold" 5 -}}
 {{- $alive := dict "httpGet" (dict "path" "/healthz" "port" "metrics") "timeoutSeconds" 5 "failureThreshold" 6 -}}
-readinessProbe: {{ include "capstan.override" (list $ready (last .).readinessProbe) }}
-livenessProbe: {{ include "capstan.override" (list $alive (last .).livenessProbe) }}
+readinessProbe: {{ include "capstan.probe" (list $ready (last .).readinessProbe) }}
+livenessProbe: {{ include "capstan.probe" (list $alive (last .).livenessProbe) }}
 {{- end }}
 
 {{/* Takes `storage` or `meta.storage`. */}}

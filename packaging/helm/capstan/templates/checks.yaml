@@ -27,6 +27,14 @@
   {{- end -}}
 {{- end -}}
 
+{{- range $value, $fields := dict "podSecurityContext" .Values.podSecurityContext "containerSecurityContext" .Values.containerSecurityContext
+  "readinessProbe" .Values.readinessProbe "meta.readinessProbe" .Values.meta.readinessProbe
+  "livenessProbe" .Values.livenessProbe "meta.livenessProbe" .Values.meta.livenessProbe -}}
+  {{- if hasKey ($fields | default dict) "enabled" -}}
+    {{- fail (printf "%s is always on, and takes only the fields of Kubernetes: remove %s.enabled" $value $value) -}}
+  {{- end -}}
+{{- end -}}
+
 {{- if and (eq (toString .Values.storage.enabled) "false") (eq (int .Values.replicas) 0) -}}
   {{- fail "without volumes and replicas, each restart of a pod would lose a shard: raise replicas, or set storage.enabled" -}}
 {{- end -}}
