@@ -104,6 +104,11 @@ class Chart(unittest.TestCase):
             done = run(os.environ["KUBERNETES_VALIDATE"], "--strict", file.name)
         self.assertEqual(done.returncode, 0, done.stdout)
 
+    def test_namespaced_objects_name_their_namespace(self) -> None:
+        for found in (found for release in RELEASES for found in release.objects):
+            wanted = None if found["kind"].startswith("ValidatingAdmissionPolicy") else "shop"
+            self.assertEqual(found["metadata"].get("namespace"), wanted, found["metadata"]["name"])
+
     def test_program_accepts_every_command_line(self) -> None:
         for container in (container for release in RELEASES for container in release.containers()):
             words = [word.replace("$(POD_INDEX)", "1") for word in container["args"]]

@@ -4,6 +4,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "capstan.name" $ }}-{{ $component }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list $ $component) | nindent 4 }}
 spec:

@@ -4,6 +4,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}-data
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "data") | nindent 4 }}
   annotations:

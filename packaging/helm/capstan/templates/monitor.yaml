@@ -3,6 +3,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ include "capstan.name" . }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "monitor") | fromYaml | merge (dict) .Values.serviceMonitor.labels | toYaml | nindent 4 }}
 spec:
@@ -27,6 +28,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ include "capstan.name" . }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "monitor") | fromYaml | merge (dict) (.Values.prometheusRule.labels | default dict) | toYaml | nindent 4 }}
 spec:

@@ -12,6 +12,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-scale-in
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "scale-in") | nindent 4 }}
   annotations:

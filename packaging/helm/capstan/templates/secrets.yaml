@@ -30,6 +30,7 @@ kind: Secret
 {{ include "capstan.secretType" (list . $stored "Opaque") }}
 metadata:
   name: {{ include "capstan.authSecret" . }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "auth") | nindent 4 }}
   annotations:
@@ -65,6 +66,7 @@ kind: Secret
 {{ include "capstan.secretType" (list . $stored "kubernetes.io/tls") }}
 metadata:
   name: {{ include "capstan.tlsSecret" . }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "tls") | nindent 4 }}
   annotations:

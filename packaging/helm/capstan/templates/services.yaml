@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "client") | nindent 4 }}
   annotations: {{ merge (include "capstan.fixedValues" . | fromYaml) .Values.service.annotations | toJson }}
@@ -25,6 +26,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-{{ $component }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list $ $component) | nindent 4 }}
 spec:
@@ -45,6 +47,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $pod }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list $ "external") | nindent 4 }}
   annotations:
@@ -75,6 +78,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-console
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "console") | nindent 4 }}
 spec:

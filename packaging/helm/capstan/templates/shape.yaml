@@ -5,6 +5,7 @@ kind: Job
 metadata:
   # A Job cannot be changed, so each revision has its own.
   name: {{ include "capstan.name" . }}-shape-{{ include "capstan.revision" . }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "capstan.labels" (list . "shape") | nindent 4 }}
   {{- if $isRenderOnly }}

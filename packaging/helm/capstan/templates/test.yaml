@@ -3,6 +3,7 @@ kind: Pod
 metadata:
   {{- /* `kubectl apply` creates hooks too, and cannot change a pod. */}}
   name: {{ include "capstan.name" . }}-test{{ if include "capstan.isRenderOnly" . }}-{{ include "capstan.revision" . }}{{ end }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{ merge (include "capstan.labels" (list . "test") | fromYaml) (.Values.podLabels | default dict) | toJson }}
   annotations:
     helm.sh/hook: test
