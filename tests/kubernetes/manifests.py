@@ -293,6 +293,11 @@ class Upgrades(unittest.TestCase):
         for before in (everything, rendered):
             self.assertEqual(Release(before.values, before.objects).all("Secret"), before.all("Secret"))
 
+    def test_named_secret_leaves_the_release_but_stays_in_use(self) -> None:
+        self.assertEqual(default.one("Secret")["metadata"]["annotations"]["helm.sh/resource-policy"], "keep")
+        named = Release({"auth": {"existingSecret": "cache-capstan-auth"}}, default.objects)
+        self.assertEqual((named.all("Secret"), named.all("StatefulSet")), ([], default.all("StatefulSet")))
+
     def test_pods_are_emptied_before_they_are_removed(self) -> None:
         smaller = Release({"shards": 2, "serviceAccount": {"create": True}}, default.objects)
         self.assertEqual(smaller.one("Job", "scale-in")["metadata"]["annotations"]["helm.sh/hook"], "pre-rollback,pre-upgrade")

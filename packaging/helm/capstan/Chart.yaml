@@ -6,8 +6,9 @@
 # * The number of meta servers is fixed, because autopilot may remove other ones than the StatefulSet does.
 # * A hook empties pods before they are removed. A preStop hook could neither tell a restart from a removal, nor refuse.
 #   The hook names the pods that stay: in a rollback it cannot know today's pods, and an unscheduled pod has no node.
-# * Readiness is each server's own. With the cluster's health, no restarted pod would be ready while one node is dead.
-#   It waits for DNS, or a rolling update could make all meta servers' names stale, or promote an unreachable name.
+# * Readiness is /readyz: the server does its job and, for a data node, all slots are served. If it also demanded every
+#   copy, no restarted pod would be ready while one Kubernetes node is dead.
+#   Readiness waits for DNS, or a rolling update could make all meta servers' names stale, or promote an unreachable name.
 # * All data pods are one StatefulSet. One for each shard would tie roles to pods, and need logic to remove replicas.
 # * A tool that only renders the chart cannot see what is installed, and may apply it in any order. So the API server
 #   refuses a new Secret or fewer pods. Argo CD's PreSync hook would serve one tool, and also run before the installation.

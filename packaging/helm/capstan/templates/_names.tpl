@@ -6,7 +6,8 @@
 {{- $name -}}
 {{- end }}
 
-{{/* Not empty if the chart is rendered without access to Kubernetes, as by Argo CD. Otherwise even an empty list has fields. */}}
+{{/* Not empty if the chart is rendered without access to Kubernetes, as by Argo CD.
+With access, the result of `lookup` has fields even if it lists no Secret. */}}
 {{- define "capstan.isRenderOnly" -}}
 {{ if not (lookup "v1" "Secret" .Release.Namespace "") }}true{{ end }}
 {{- end }}
