@@ -33,7 +33,7 @@ const SERVER_GROUPS: &[Group] = &[
     (
         "Clients",
         "maxclients timeout client-* proto-max-bulk-len databases busy-reply-threshold notify-keyspace-events \
-         tracking-table-max-keys announced-redis-version",
+         tracking-table-max-keys announced-redis-version follower-modules",
     ),
     (
         "Security",

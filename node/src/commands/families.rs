@@ -3,15 +3,15 @@
 //! Neither the framework nor a family imports this module. A command finds the table in its context.
 
 use super::framework::lookup::CommandTable;
+use super::framework::registered;
 use super::{Spec, cluster, keys, server, types};
 use std::sync::LazyLock;
 
 /// The rows of the command table, one slice for each family of related commands. To add a family, add a line
-/// here.
+/// here. The registered data types bring their own rows.
 static FAMILIES: &[&[Spec]] = &[
     server::acks::ROWS,
     server::acl::ROWS,
-    types::array::ROWS,
     types::bitmap::ROWS,
     server::client::ROWS,
     cluster::ROWS,
@@ -58,6 +58,8 @@ static FAMILIES: &[&[Spec]] = &[
 #[inline]
 #[must_use]
 pub(crate) fn table() -> &'static CommandTable {
-    static TABLE: LazyLock<CommandTable> = LazyLock::new(|| CommandTable::new(FAMILIES));
+    static REGISTERED_ROWS: LazyLock<Vec<Spec>> = LazyLock::new(registered::rows);
+    static TABLE: LazyLock<CommandTable> =
+        LazyLock::new(|| CommandTable::new(&[FAMILIES, &[&REGISTERED_ROWS]].concat()));
     &TABLE
 }

@@ -3,7 +3,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `framework` | the types of a row, the contexts, the session, and the checks around a call |
-//! | `types` | the commands of each data type, which get the narrow `DataCtx` |
+//! | `types` | the commands of each built-in data type, which get the narrow `DataCtx` |
 //! | `keys` | the commands on keys of any type and on whole databases |
 //! | `server`, `cluster` | the commands about connections, the node and the cluster |
 //! | `families` | the list of all of these, from which the table is built |
@@ -20,6 +20,8 @@ pub(crate) mod import;
 pub(crate) mod keys;
 #[cfg(test)]
 mod reference;
+#[cfg(test)]
+mod registered_tests;
 pub(crate) mod sentinel;
 pub(crate) mod server;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Tests over the whole command table: a write's changes can be rebuilt from its effects alone, and a read
 //! records no effects. A new row fails these tests until it has an example here.
 
+use super::framework::lookup::Command;
 use super::test_harness::TestNode;
 use super::{Flags, Group};
 use crate::commands::table;
@@ -34,7 +35,6 @@ const SETUP: &[&str] = &[
     "XADD stream 2-1 f w",
     "XGROUP CREATE stream group 0",
     "XREADGROUP GROUP group ann COUNT 1 STREAMS stream >",
-    "ARRING array 4 1 2 3 4 x",
     "PFADD {t}hll a b c",
     "GEOADD {t}geo 13.4 38.1 a 15.1 37.5 b",
 ];
@@ -278,6 +278,11 @@ const COLLECTIONS: &[(&str, &[&str])] = &[
 /// Commands that change data only after another server has replied. They have their own tests.
 const NEED_ANOTHER_SERVER: &[&str] = &["migrate"];
 
+/// Iterates over all rows but those of the registered types, which `registered_tests.rs` covers.
+fn built_in_rows() -> impl Iterator<Item = &'static Command> {
+    table().all().iter().filter(|row| !matches!(row.spec.group, Group::Registered(_)))
+}
+
 /// Returns a node with the data of [`SETUP`] and no recorded effects.
 fn prepared() -> TestNode {
     let mut node = TestNode::new();
@@ -301,7 +306,7 @@ fn node_wide(name: &str) -> Option<NodeWide> {
 
 #[test]
 fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
-    for row in table().all() {
+    for row in built_in_rows() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
         // Libraries are not keys and have no effects. Their examples are in `function/tests.rs`.
         if NEED_ANOTHER_SERVER.contains(&&*name) || name.starts_with("function|") {
@@ -311,7 +316,6 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
             .iter()
             .chain(COLLECTIONS)
             .chain(crate::commands::types::stream::tests::EXAMPLES)
-            .chain(crate::commands::types::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name)
             .map(|(_, examples)| *examples);
         if !flags.intersects(Flags::WRITE.union(Flags::READONLY)) {
@@ -377,7 +381,7 @@ fn an_expired_key_is_deleted_by_an_effect_before_a_write_and_on_a_read() {
 
 #[test]
 fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
-    for row in table().all() {
+    for row in built_in_rows() {
         let (name, flags) = (row.spec.full_name(), row.spec.flags);
         // These commands accept a key of any type, or overwrite it.
         let family = row.spec.group;
@@ -391,7 +395,6 @@ fn commands_on_a_value_of_another_type_are_refused_and_change_nothing() {
             .iter()
             .chain(COLLECTIONS)
             .chain(crate::commands::types::stream::tests::EXAMPLES)
-            .chain(crate::commands::types::array::tests::EXAMPLES)
             .find(|(there, _)| *there == name);
         let example = examples.map(|(_, examples)| examples[0]).expect("every row has an example");
         let mut node = prepared();

@@ -6,14 +6,15 @@ use crate::commands::framework::invoke::call::{Within, call};
 use crate::commands::framework::lookup::Command;
 use crate::commands::framework::session::Session;
 use crate::commands::table;
-use crate::config::{Change, Config, Key, Value};
+use crate::config::{Change, Config, Key, Value, load::load};
 use crate::core::NodeCore;
 use crate::key::{KeyAt, Span};
 use crate::resp::args::Args;
 use crate::resp::{Reply, Resp};
 use crate::store::object::Kind;
-use crate::store::{Data, Effect, Locked, codec, rebuild};
+use crate::store::{Access, Data, Effect, Locked, codec, rebuild};
 use capstan_proto::env::{BootInstant, Env, UnixMs};
+use capstan_proto::level::Level;
 use capstan_proto::slot::Slot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,11 +34,24 @@ pub(crate) struct TestNode {
 impl TestNode {
     /// Creates an empty standalone node whose lanes record effects.
     pub(crate) fn new() -> Self {
-        let core = NodeCore::new(Env::real(), Config::default());
+        Self::with_config(Config::default())
+    }
+
+    fn with_config(config: Config) -> Self {
+        let core = NodeCore::new(Env::real(), config);
         for number in 0..core.lanes().count() {
             core.lanes().lock(number).gathered().set_enabled(true);
         }
         Self { core, session: Session::default(), now: UnixMs(1_700_000_000_000), within: Within::Connection }
+    }
+
+    /// Creates an empty cluster node that serves every slot, at the feature level `level`.
+    pub(crate) fn at_level(level: Level) -> Self {
+        let flags = [("meta".to_owned(), "127.0.0.1:1".to_owned())];
+        let node = Self::with_config(load(None, |_| None, flags).expect("a valid setting"));
+        node.core.lanes().set_access(|_| Access::Mine);
+        node.core.lanes().open_batch().raise_level(level);
+        node
     }
 
     /// Sets `enable-debug-command yes`.

@@ -5,6 +5,7 @@ use crate::commands::framework::session::sync::{FeedRequest, Protocol, RdbTransf
 use crate::engine::outbox::ReplyConditions;
 use crate::replication::feed::{self, Feed, FeedError, RdbFile};
 use crate::resp::{Error, Reply};
+use crate::store::command_stream::Follower;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -130,8 +131,8 @@ impl Connection {
         if request.protocol == Protocol::Psync {
             // To Redis, an id and an offset name one state of the data. Offsets in bytes differ from feed to feed, so
             // with a shared id one replica could continue another's stream at the wrong place.
-            let id =
-                if request.dialect.is_capstan_import { feed::id(&core.engine) } else { random_id(&core) };
+            let is_import = request.dialect.follower == Follower::CapstanImport;
+            let id = if is_import { feed::id(&core.engine) } else { random_id(&core) };
             offset = feed.batch();
             self.send_in_time(format!("+FULLRESYNC {id} {offset}\r\n").into()).await?;
         }

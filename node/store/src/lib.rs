@@ -36,6 +36,7 @@ pub mod raw;
 pub mod rdb;
 pub mod rebuild;
 pub mod reclaim;
+pub mod registered;
 pub mod replay;
 pub mod shadow;
 pub mod slot_set;

@@ -9,7 +9,7 @@
 use super::effect::{Change, KeyChange};
 use super::field_expiry;
 use super::object::{
-    EncodedCollection, End, Kind, Places, Preallocation, Value, array, encoded, hash, list, set, zset,
+    EncodedCollection, End, Kind, Places, Preallocation, Value, ValueType, encoded, hash, list, set, zset,
 };
 use super::raw::Entry;
 use capstan_base::level::Level;
@@ -23,7 +23,7 @@ pub const PIECE_BYTES: usize = 256 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EntryCursor(pub(super) usize);
 
-const _: () = assert!(usize::BITS >= u64::BITS, "a cursor must hold an array index");
+const _: () = assert!(usize::BITS >= u64::BITS, "a cursor must hold a position of a registered type");
 
 /// Calls `each` with the changes that rebuild the next piece of `entry`, starting at `from`. The receiver
 /// must not have an old value of the key. Returns the start of the next piece, or `None` after the last.
@@ -67,9 +67,9 @@ pub(super) fn part(
             each(Change::Zset(zset::Change::Set { member, score }));
             member.len()
         }),
-        Value::Array(it) => it
-            .describe((from.0 as u64, array::INDEX_MAX), max_bytes, |change| each(Change::Array(change)))
-            .map(|index| EntryCursor(index as usize)),
+        Value::Registered(value) => value
+            .describe(from.0 as u64..u64::MAX, max_bytes, &mut |change| each(Change::Registered(change)))
+            .map(|position| EntryCursor(position as usize)),
         // A stream is emitted in a single call, as many small changes, regardless of `max_bytes`. A caller
         // that needs to unlock the lane in between uses the stream's own `Walk`.
         Value::Stream(stream) => {
@@ -109,9 +109,8 @@ pub fn all(entry: &Entry, mut each: impl FnMut(Change<'_>)) {
 pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
     match entry.kind() {
         Kind::Text => return all(entry, each),
-        // `Put` cannot carry a stream or an array, so replace the old value with an empty one and then fill
-        // it.
-        Kind::Stream | Kind::Array => {
+        // `Put` cannot carry these types, so replace the old value with an empty one and then fill it.
+        Kind::Stream | Kind::Registered => {
             each(Change::Key(KeyChange::Preallocate(Preallocation::like(entry))));
             return all(entry, each);
         }
@@ -143,7 +142,7 @@ pub fn replace(entry: &Entry, level: Level, mut each: impl FnMut(Change<'_>)) {
 /// Returns the lowest feature level that can represent `entry`.
 #[must_use]
 pub fn level(entry: &Entry) -> Level {
-    if field_expiry::earliest(entry).is_some() { Level::SIXTH } else { entry.kind().level() }
+    if field_expiry::earliest(entry).is_some() { Level::SIXTH } else { ValueType::of(entry).level() }
 }
 
 /// The bytes that each element counts towards the size of a piece, in addition to its contents.

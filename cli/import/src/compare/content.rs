@@ -4,7 +4,7 @@
 use crate::values::Dump;
 use capstan_node_store::hash::Hasher;
 use capstan_node_store::object::stream::{Id, Stream};
-use capstan_node_store::object::{Value, hash};
+use capstan_node_store::object::{Value, ValueType, hash};
 use capstan_node_store::rdb::decode::TargetKey;
 use capstan_node_store::rdb::payload;
 use serde::Serialize;
@@ -96,7 +96,7 @@ pub(super) fn difference(
     let hasher = Hasher::seeded(now);
     let decode = |dump: &Dump| payload::read(&dump.payload, TargetKey { db: 0, key: b"", hasher: &hasher });
     let (Ok(a), Ok(b)) = (decode(source), decode(target)) else { return Some(Kind::Opaque) };
-    if a.kind() != b.kind() {
+    if ValueType::of(&a) != ValueType::of(&b) {
         return Some(Kind::Type);
     }
     let is_equal = match (Value::of(&a), Value::of(&b)) {
@@ -110,8 +110,8 @@ pub(super) fn difference(
                 .or(of_ttl);
         }
         (Value::Stream(a), Value::Stream(b)) => return stream_difference(a, b).or(of_ttl),
-        // For the remaining types, equal contents encode to equal bytes, so compare them re-encoded.
-        _ => payload::write(&a) == payload::write(&b),
+        (Value::Registered(a), Value::Registered(b)) => a.checksum() == b.checksum(),
+        _ => false,
     };
     if is_equal { of_ttl } else { Some(Kind::Value) }
 }

@@ -21,7 +21,7 @@ use crate::engine::memory::{Incoming, Placing};
 use crate::migration::replica_acks;
 use crate::store::effect::{KeyChange, TextChange};
 use crate::store::log::take_logged;
-use crate::store::object::{Kind, Preallocation};
+use crate::store::object::{Preallocation, ValueType};
 use crate::store::shadow::Shadow;
 use crate::store::slot_set::SlotSet;
 use crate::store::{Change, Effect, SlotTable, codec, rebuild};
@@ -227,7 +227,9 @@ fn bytes_of_keys(table: &SlotTable) -> usize {
 /// announces its full length, and then in parts. So for strings the length counts, instead of the encoded
 /// size of one effect.
 fn written_bytes(change: Change<'_>, encoded_bytes: usize) -> usize {
-    if let Change::Key(KeyChange::Preallocate(Preallocation { kind: Kind::Text, size, .. })) = change {
+    if let Change::Key(KeyChange::Preallocate(Preallocation { value_type: ValueType::TEXT, size, .. })) =
+        change
+    {
         size as usize
     } else if let Change::Text(TextChange::Write { offset, bytes }) = change {
         offset as usize + bytes.len()

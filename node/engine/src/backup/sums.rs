@@ -8,9 +8,9 @@ use super::wire::{Reply, SlotChecksum};
 use super::{Refusal, has_lease, run_blocking};
 use crate::backup::Backups;
 use crate::log::Drained;
-use crate::rdb::crc64;
-use crate::store::object::Value;
+use crate::store::object::{Value, ValueType};
 use crate::store::{Entry, SlotTable};
+use capstan_node_datatype::checksum::{in_any_order, in_order};
 use capstan_proto::ids::Position;
 use capstan_proto::slot::Slot;
 use std::sync::Arc;
@@ -110,31 +110,19 @@ fn of_entry(entry: &Entry) -> u64 {
             });
             sum
         }
-        Value::Array(array) => {
-            let elements =
-                in_any_order(array.iter().map(|(index, value)| in_order([&index.to_le_bytes()[..], value])));
-            in_order([&elements.to_le_bytes()[..], &array.cursor().to_le_bytes()])
-        }
+        Value::Registered(value) => value.checksum(),
         // Adding 0.0 normalizes -0.0 to 0.0.
         Value::Zset(zset) => in_any_order(
             zset.iter().map(|(member, score)| in_order([member, &(score.value() + 0.0).to_le_bytes()])),
         ),
     };
     let expires = entry.expires().map_or(0, |at| at.0);
-    let sum =
-        in_order([entry.key(), entry.kind().name().as_bytes(), &value.to_le_bytes(), &expires.to_le_bytes()]);
+    let sum = in_order([
+        entry.key(),
+        ValueType::of(entry).name().as_bytes(),
+        &value.to_le_bytes(),
+        &expires.to_le_bytes(),
+    ]);
     // Database 0 adds nothing, so that the checksums of a cluster equal those of older releases.
     if entry.db() == 0 { sum } else { in_order([&sum.to_le_bytes()[..], &[entry.db()]]) }
-}
-
-fn in_order<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {
-    let add = |sum, text: &[u8]| crc64::update(crc64::update(sum, &(text.len() as u64).to_le_bytes()), text);
-    texts.into_iter().fold(1, add)
-}
-
-/// Combines checksums regardless of their order. Each is mixed first: a CRC is linear, so two swapped values
-/// could otherwise cancel out.
-fn in_any_order(sums: impl Iterator<Item = u64>) -> u64 {
-    let mixed = sums.map(|sum| sum.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    mixed.fold(0, |all, sum| all.wrapping_add(sum ^ (sum >> 32)))
 }

@@ -63,7 +63,7 @@ impl Rewinding {
                     | Change::List(_)
                     | Change::Set(_)
                     | Change::Stream(_)
-                    | Change::Array(_)
+                    | Change::Registered(_)
                     | Change::Zset(_) => None,
                 };
                 for key in other.into_iter().chain([effect.key]) {

@@ -2,11 +2,13 @@
 //! explicitly where Redis deviates.
 
 use super::table::{Flags, Group, Spec};
+use crate::store::registered::TYPES;
+use capstan_node_datatype::Descriptor;
 
 bitflags::bitflags! {
     /// A set of ACL categories.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-    pub struct Categories: u32 {
+    pub struct Categories: u64 {
         /// Commands that work on keys of any type.
         const KEYSPACE = 1;
         const READ = 1 << 1;
@@ -31,13 +33,12 @@ bitflags::bitflags! {
         const CONNECTION = 1 << 18;
         const TRANSACTION = 1 << 19;
         const SCRIPTING = 1 << 20;
-        const ARRAY = 1 << 21;
     }
 }
 
 impl Categories {
-    /// Every category with its name, in Redis' order and spelling.
-    pub const ALL: [(Self, &'static str); 22] = [
+    /// The categories that belong to no registered type, with their names, in Redis' order and spelling.
+    const BUILT_IN: [(Self, &'static str); 21] = [
         (Self::KEYSPACE, "@keyspace"),
         (Self::READ, "@read"),
         (Self::WRITE, "@write"),
@@ -46,7 +47,6 @@ impl Categories {
         (Self::LIST, "@list"),
         (Self::HASH, "@hash"),
         (Self::STRING, "@string"),
-        (Self::ARRAY, "@array"),
         (Self::BITMAP, "@bitmap"),
         (Self::HYPERLOGLOG, "@hyperloglog"),
         (Self::GEO, "@geo"),
@@ -62,9 +62,20 @@ impl Categories {
         (Self::SCRIPTING, "@scripting"),
     ];
 
+    /// Iterates over all categories with their names. Those of the registered types follow `@string`.
+    pub fn known() -> impl Iterator<Item = (Self, &'static str)> + Clone {
+        let registered = TYPES.iter().map(|data_type| (Self::of_type(data_type), data_type.category));
+        let (up_to_string, rest) = Self::BUILT_IN.split_at(Self::STRING.bits().ilog2() as usize + 1);
+        up_to_string.iter().copied().chain(registered).chain(rest.iter().copied())
+    }
+
+    const fn of_type(data_type: &Descriptor) -> Self {
+        Self::from_bits_retain(1 << (Self::BUILT_IN.len() + data_type.number as usize))
+    }
+
     /// Returns the names of the categories in this set.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
-        Self::ALL.iter().filter(move |(category, _)| self.contains(*category)).map(|(_, name)| *name)
+        Self::known().filter(move |(category, _)| self.contains(*category)).map(|(_, name)| name)
     }
 
     /// Returns the categories of the command `spec`.
@@ -104,7 +115,7 @@ impl Categories {
             Group::Hyperloglog => Self::HYPERLOGLOG,
             Group::Geo => Self::GEO,
             Group::Stream => Self::STREAM,
-            Group::Array => Self::ARRAY,
+            Group::Registered(data_type) => Self::of_type(data_type),
             Group::Bitmap => Self::BITMAP,
             Group::Server | Group::Cluster => Self::empty(),
         }

@@ -54,12 +54,18 @@ pub(crate) fn value_bytes_max(core: &NodeCore) -> u64 {
     core.config().size(Setting::ProtoMaxBulkLen).min(LENGTH_MAX as u64)
 }
 
+impl Session {
+    /// Returns a random number that is not fit for secrets. Only a connection's first call asks the kernel,
+    /// which costs more than a typical command.
+    pub(super) fn random_seed(&mut self, core: &NodeCore) -> u64 {
+        self.random.get_or_insert_with(|| SplitMix64(core.engine.env.random.u64())).next_u64()
+    }
+}
+
 impl<'a> DataCtx<'_, 'a> {
-    /// Returns a generator for choosing random elements. It is not fit for secrets. Only a connection's first
-    /// call asks the kernel for a seed, which costs more than a typical command.
+    /// Returns a generator for choosing random elements. It is not fit for secrets.
     pub(crate) fn random(&mut self) -> SplitMix64 {
-        let seeds = self.session.random.get_or_insert_with(|| SplitMix64(self.core.engine.env.random.u64()));
-        SplitMix64(seeds.next_u64())
+        SplitMix64(self.session.random_seed(self.core))
     }
 
     /// Returns the length of the longest string that a command may create; see [`value_bytes_max`].

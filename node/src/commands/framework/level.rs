@@ -8,43 +8,58 @@ use crate::core::NodeCore;
 use crate::persistence::import::ImportError;
 use crate::persistence::import::sources::Source;
 use crate::resp::Error;
-use crate::store::rebuild;
+use crate::store::{Data, rebuild};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
 
 impl DataCtx<'_, '_> {
-    /// Returns whether the command is being replayed from an imported append-only file. An import is
-    /// recognized by its clock, which it sets to 0.
+    /// See [`is_import`].
     pub(crate) fn is_import(&self) -> bool {
-        self.data.now() == UnixMs(0)
+        is_import(self.data)
     }
 
-    /// Fails if the cluster's feature level is below `needed`. `what` names the feature in the error. An
-    /// import is exempt here, and is checked afterwards by [`check_imported`].
+    /// See [`require`].
     #[inline]
     pub(crate) fn require_level(&self, needed: Level, what: &str) -> Outcome {
-        let level = self.core.lanes().open_batch().level();
-        if level >= needed || self.is_import() {
-            return Ok(());
-        }
-        Err(self.level_too_low(level, needed, what))
+        require(self.core, self.data, self.within, (needed, what))
     }
+}
 
-    /// Builds the error for `require_level`. A new cluster raises its feature level within seconds, so there
-    /// the code is TRYAGAIN, which cluster clients retry. The code is ERR if an upgrade is unfinished, and in
-    /// a script or a transaction, which may already have written and must not be retried.
-    #[cold]
-    fn level_too_low(&self, level: Level, needed: Level, what: &str) -> Error {
-        let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
-        let topology = self.core.engine.topology();
-        let is_new =
-            level == Level::FIRST && topology.nodes.values().all(|row| row.software == CAPSTAN_VERSION);
-        if !is_new {
-            return Error::err(format!("{fact}: finish its upgrade first"));
-        }
-        let code = if self.within == Within::Connection { "TRYAGAIN" } else { "ERR" };
-        Error::Custom(format!("{code} {fact}: a new cluster raises it within seconds").into())
+/// Returns whether the command is being replayed from an imported append-only file. An import is recognized by
+/// its clock, which it sets to 0.
+pub(super) fn is_import(data: &Data<'_>) -> bool {
+    data.now() == UnixMs(0)
+}
+
+/// Fails if the cluster's feature level is below `needed`. `what` names the feature in the error. An import is
+/// exempt here, and is checked afterwards by [`check_imported`].
+#[inline]
+pub(super) fn require(
+    core: &NodeCore,
+    data: &Data<'_>,
+    within: Within,
+    (needed, what): (Level, &str),
+) -> Outcome {
+    let level = core.lanes().open_batch().level();
+    if level >= needed || is_import(data) {
+        return Ok(());
     }
+    Err(level_too_low(core, within, level, (needed, what)))
+}
+
+/// Builds the error for [`require`]. A new cluster raises its feature level within seconds, so there the code
+/// is TRYAGAIN, which cluster clients retry. The code is ERR if an upgrade is unfinished, and in a script or a
+/// transaction, which may already have written and must not be retried.
+#[cold]
+fn level_too_low(core: &NodeCore, within: Within, level: Level, (needed, what): (Level, &str)) -> Error {
+    let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
+    let topology = core.engine.topology();
+    let is_new = level == Level::FIRST && topology.nodes.values().all(|row| row.software == CAPSTAN_VERSION);
+    if !is_new {
+        return Error::err(format!("{fact}: finish its upgrade first"));
+    }
+    let code = if within == Within::Connection { "TRYAGAIN" } else { "ERR" };
+    Error::Custom(format!("{code} {fact}: a new cluster raises it within seconds").into())
 }
 
 /// Fails if the keys imported from another server's file include a value that needs a higher feature level

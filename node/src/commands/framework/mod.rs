@@ -9,21 +9,20 @@ mod context;
 pub(crate) mod data_context;
 pub(crate) mod help;
 pub(crate) mod invoke;
-pub(crate) mod key_specs;
+#[cfg(test)]
+mod key_specs_tests;
 pub(crate) mod level;
 pub(crate) mod login;
 pub(crate) mod lookup;
 pub(crate) mod missing;
+pub(crate) mod registered;
 pub(crate) mod secrets;
 pub mod session;
 pub(crate) mod table;
 pub(crate) mod work;
 
 pub(crate) use crate::resp::args::Args;
+pub(crate) use capstan_node_datatype::command::{Outcome, key_specs};
 pub(crate) use context::Ctx;
 pub(crate) use data_context::{DataCtx, StreamWait};
 pub(crate) use table::{Arg, Flags, Group, Handler, Keys, Spec};
-
-/// The result of a command handler. On success the reply is in `ctx.out`; on failure the caller writes the
-/// error.
-pub(crate) type Outcome = Result<(), crate::resp::Error>;

@@ -10,17 +10,13 @@ use crate::key::Key;
 use crate::numbers::text::parse_int;
 use crate::store::object::{self, Collection, Hash, PACKED_FIELDS_MAX};
 use crate::store::{Entry, Lane, Lanes, Locked};
+use capstan_node_datatype::command::work::BYTES_PER_ELEMENT;
 use capstan_proto::slot::Slot;
+
+pub(crate) use capstan_node_datatype::command::work::LARGE;
 
 /// A function that estimates a command's work on one of its keys, as a number of typical-sized elements.
 pub(crate) type Work = fn(Args<'_>, &Value<'_>) -> usize;
-
-/// The number of elements that can be processed in about a millisecond.
-pub(crate) const LARGE: usize = 8192;
-
-/// The number of bytes that cost as much to copy or scan as finding one element. A longer element counts as
-/// several.
-const BYTES_PER_ELEMENT: usize = 128;
 
 /// The number of fields of a packed hash that cost as much to search as finding one element.
 const PACKED_FIELDS_PER_ELEMENT: usize = 8;
@@ -28,6 +24,8 @@ const PACKED_FIELDS_PER_ELEMENT: usize = 8;
 /// Access to the current value of a key.
 #[allow(missing_debug_implementations)]
 pub struct Value<'a> {
+    /// The row of the command whose work is estimated.
+    pub spec: &'a Spec,
     /// The key's lane, which is locked.
     pub lane: &'a Lane,
     pub db: u8,
@@ -83,7 +81,7 @@ pub(crate) fn of<'l>(spec: &Spec, args: Args<'_>, db: u8, lane: impl Fn(Slot) ->
     }
     let work = spec.work.or(names_many_fields(spec, args).then_some(field_searches));
     let Some(work) = work else { return args.len() };
-    let values = args.keys().filter_map(|key| Some(Value { lane: lane(key.slot)?, db, key }));
+    let values = args.keys().filter_map(|key| Some(Value { spec, lane: lane(key.slot)?, db, key }));
     values.fold(args.len(), |sum, value| sum.saturating_add(work(args, &value)))
 }
 

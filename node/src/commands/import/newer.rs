@@ -83,7 +83,9 @@ pub(super) fn store_counts(importer: &mut Importer<'_>, args: Args<'_>) -> Outco
         match importer.source(args.at(at))?.map(Value::of) {
             Some(Value::Zset(zset)) => zset.iter().for_each(|(member, _)| count(member)),
             Some(Value::Set(set)) => set.iter().for_each(|member| count(&member)),
-            Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_)) => {
+            Some(
+                Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_),
+            ) => {
                 return Err(Error::WrongType);
             }
             None => {}

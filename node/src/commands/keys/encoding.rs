@@ -50,7 +50,7 @@ pub(super) fn name(entry: &Entry, config: &Config) -> &'static str {
             if packed { "listpack" } else { "skiplist" }
         }
         Value::Stream(_) => "stream",
-        Value::Array(_) => "sliced-array",
+        Value::Registered(value) => value.data_type.encoding,
         Value::List(list) => of_list(list, config.number(Key::ListMaxListpackSize)),
     }
 }

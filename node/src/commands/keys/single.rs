@@ -3,6 +3,7 @@
 use crate::commands::{Args, Ctx, Outcome};
 use crate::store::Change;
 use crate::store::events::Class;
+use crate::store::object::ValueType;
 
 /// `DEL key [key ...]`
 pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -42,6 +43,6 @@ pub(super) fn touch(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
 
 /// `TYPE key`
 pub(super) fn kind(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
-    ctx.out.simple(ctx.data.inspect(args.key(0)).map_or("none", |entry| entry.kind().name()));
+    ctx.out.simple(ctx.data.inspect(args.key(0)).map_or("none", |entry| ValueType::of(entry).name()));
     Ok(())
 }

@@ -8,6 +8,7 @@ use crate::persistence::dump::Format;
 use crate::rdb::Origin;
 use crate::replication::feed::{self, Contents, Dialect, FeedError};
 use crate::resp::Error;
+use crate::store::command_stream::Follower;
 use crate::view::role::Role;
 use std::net::Ipv4Addr;
 
@@ -186,7 +187,12 @@ fn accept_feed(ctx: &Ctx<'_>, protocol: Protocol) -> Result<Box<FeedRequest>, Fe
         Protocol::Psync => Format { origin, keeps_tokens: is_capstan_import },
         Protocol::Sync => Format::REDIS,
     };
-    let dialect = Dialect { format, contents: ctx.session.sync_contents, is_capstan_import };
+    let follower = match ctx.core.config().number(crate::config::Key::FollowerModules) != 0 {
+        _ if is_capstan_import => Follower::CapstanImport,
+        true => Follower::WithModules,
+        false => Follower::Plain,
+    };
+    let dialect = Dialect { format, contents: ctx.session.sync_contents, follower };
     Ok(Box::new(FeedRequest { protocol, handshake, dialect, progress }))
 }
 

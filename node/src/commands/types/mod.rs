@@ -2,7 +2,6 @@
 //!
 //! These commands get a [`DataCtx`](super::DataCtx), which gives no access to the node or the session.
 
-pub(crate) mod array;
 pub(crate) mod bitmap;
 pub(crate) mod cursor;
 pub(crate) mod deadline;

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The types are 1 hash, 2 list, 3 set and 4 sorted set. Room also takes 0 string and, from feature level 6
-//! on, 5 stream and 6 array.
+//! on, 5 stream and the numbers of the registered types (`registered/registry.rs`).
 //!
 //! These ops have a special value, or are written only from a certain [`capstan_base::level::Level`] on:
 //!
@@ -29,7 +29,7 @@
 //! | HashSetExpiring | as for HashSet; the expiry is the field's deadline | 6 |
 //! | HashExpire | the field | 6 |
 //! | stream ops | see `object/stream/change.rs` | 6 |
-//! | array ops | see `object/array/change.rs` | 6 |
+//! | ops of a registered type | see the type's crate in `node/types/` | the type's |
 //! | ClearDatabase | none, and no key | 8 |
 //! | SwapDatabases | the other database, in one byte; there is no key | 8 |
 //!
@@ -38,11 +38,13 @@
 
 use super::effect::{Change, Effect, Indices, KeyChange, TextChange};
 use super::object::{
-    EncodedCollection, End, Kind, Preallocation, Score, array, hash, list, set, stream, zset,
+    EncodedCollection, End, Kind, Preallocation, Score, ValueType, hash, list, set, stream, zset,
 };
+use super::registered;
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
+use capstan_node_datatype::erased::AnyChange;
 
 const OP_SET: u8 = 1;
 const OP_WRITE: u8 = 2;
@@ -72,6 +74,11 @@ const OP_ZSET_SET: u8 = 27;
 const OP_ZSET_REMOVE: u8 = 28;
 const OP_HASH_SET_EXPIRING: u8 = 29;
 const OP_HASH_EXPIRE: u8 = 30;
+
+/// Returns whether `op` is reserved for a change that belongs to no registered type.
+pub(crate) const fn is_built_in(op: u8) -> bool {
+    op <= *stream::OPS.end() || op == OP_MARKER
+}
 
 bitflags::bitflags! {
     /// Flags for the optional fields that follow the fixed header of an encoded effect.
@@ -156,7 +163,8 @@ impl<'a> Parts<'a> {
             }
             Change::Zset(zset::Change::Remove { member }) => Self::new(OP_ZSET_REMOVE, member),
             // `encode` fills in op and value.
-            Change::Stream(_) | Change::Array(_) => Self::new(0, b""),
+            Change::Stream(_) => Self::new(0, b""),
+            Change::Registered(AnyChange { op, bytes, .. }) => Self::new(op, bytes),
         }
     }
 
@@ -165,9 +173,9 @@ impl<'a> Parts<'a> {
             KeyChange::Put { value, expires } => {
                 Self { expires, ..Self::new(OP_PUT, value.bytes()) }.with_number(value.kind() as u32)
             }
-            KeyChange::Preallocate(Preallocation { kind, size, expires }) => {
+            KeyChange::Preallocate(Preallocation { value_type, size, expires }) => {
                 place[..4].copy_from_slice(&size.to_le_bytes());
-                Self { expires, ..Self::new(OP_ROOM, &place[..4]) }.with_number(kind as u32)
+                Self { expires, ..Self::new(OP_ROOM, &place[..4]) }.with_number(value_type.number())
             }
             KeyChange::Rename { to } => Self::new(OP_RENAME, to),
             KeyChange::Expire { at } => Self { expires: at, ..Self::new(OP_EXPIRE, b"") },
@@ -257,19 +265,12 @@ pub fn encode(effect: &Effect<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(effect.key);
     out.extend_from_slice(first);
     out.extend_from_slice(second);
-    match &effect.change {
-        Change::Stream(change) => finish(start, out, |out| change.encode(out)),
-        Change::Array(change) => finish(start, out, |out| change.encode(out)),
-        Change::Key(_)
-        | Change::Text(_)
-        | Change::Hash(_)
-        | Change::List(_)
-        | Change::Set(_)
-        | Change::Zset(_) => {}
+    if let Change::Stream(change) = &effect.change {
+        finish(start, out, |out| change.encode(out));
     }
 }
 
-/// Appends the value of a stream or array change, using `encode`. Then fills in the op and the value's length
+/// Appends the value of a stream change, using `encode`. Then fills in the op and the value's length
 /// in the effect's header, which begins at `start`.
 #[inline(never)]
 fn finish(start: usize, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>) -> u8) {
@@ -340,9 +341,8 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
             })
         }
         OP_ROOM => {
-            let kind = *Kind::ALL.get(number as usize).ok_or(refused)?;
             let room = Preallocation {
-                kind,
+                value_type: ValueType::from_number(number).ok_or(refused)?,
                 size: u32::from_le_bytes(value.try_into().map_err(|_| refused)?),
                 expires,
             };
@@ -385,9 +385,13 @@ fn change<'a>(op: u8, between: &OptionalFields, value: &'a [u8]) -> Result<Chang
         }
         OP_ZSET_REMOVE => Change::Zset(zset::Change::Remove { member: value }),
         _ if stream::OPS.contains(&op) => Change::Stream(stream::Change::decode(op, value).ok_or(refused)?),
-        _ if array::OPS.contains(&op) => Change::Array(array::Change::decode(op, value).ok_or(refused)?),
-        unknown => return Err(DecodeError::Op(unknown)),
+        _ => Change::Registered(registered_change(op, value)?),
     })
+}
+
+fn registered_change(op: u8, bytes: &[u8]) -> Result<AnyChange<'_>, DecodeError> {
+    let change = AnyChange { data_type: registered::by_op(op).ok_or(DecodeError::Op(op))?, op, bytes };
+    change.is_valid().then_some(change).ok_or(DecodeError::Value(op))
 }
 
 fn marker(value: &[u8]) -> Result<KeyChange<'static>, DecodeError> {

@@ -83,7 +83,7 @@ fn a_value_that_does_not_fit_its_operation_is_refused() {
         encode(&effect(Change::Set(set::Change::Add { member: value })), &mut bytes);
         bytes[0] = OP_PUT;
         let _ = bytes.splice(HEAD..HEAD, (kind as u32).to_le_bytes());
-        assert_eq!(decode(&bytes), Err(DecodeError::Value(OP_PUT)), "no whole {}", kind.name());
+        assert_eq!(decode(&bytes), Err(DecodeError::Value(OP_PUT)), "no whole {kind:?}");
     }
 }
 

@@ -1,8 +1,8 @@
-//! The commands for the effects on hashes, lists, sets, sorted sets and arrays.
+//! The commands for the effects on hashes, lists, sets and sorted sets.
 
 use super::output::{Output, Words, decimal};
 use crate::numbers::double;
-use crate::object::{End, array, hash, list, set, zset};
+use crate::object::{End, hash, list, set, zset};
 use crate::{Change, Entry, rebuild};
 
 /// Inserts `ARGV[2]` before index `ARGV[1]`. LINSERT finds its place by value, so the element there is
@@ -96,19 +96,5 @@ pub(super) fn zset(out: &mut Output, key: &[u8], change: zset::Change<'_>) {
             out.command(&[b"ZADD", key, &double::text(score.value()), member])
         }
         zset::Change::Remove { member } => out.command(&[b"ZREM", key, member]),
-    }
-}
-
-pub(super) fn array(out: &mut Output, key: &[u8], change: array::Change<'_>) {
-    match change {
-        array::Change::Set { index, value } => out.newer_command(&[b"ARSET", key, &decimal(index), value]),
-        array::Change::Insert { index, value } => {
-            array(out, key, array::Change::Set { index, value });
-            array(out, key, array::Change::Seek(index.saturating_add(1)));
-        }
-        array::Change::Delete { from, to } => {
-            out.newer_command(&[b"ARDELRANGE", key, &decimal(from), &decimal(to)])
-        }
-        array::Change::Seek(index) => out.newer_command(&[b"ARSEEK", key, &decimal(index)]),
     }
 }

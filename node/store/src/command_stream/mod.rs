@@ -17,37 +17,75 @@ mod streams;
 
 use crate::effect::{KeyChange, TextChange};
 use crate::hash::Hasher;
-use crate::object::{Array, Collection, Kind, Stream, array};
+use crate::object::{Collection, Kind, Stream, Value};
 use crate::rdb::payload;
+use crate::registered::Registered;
 use crate::{Change, Effect, Entry, NodeWide};
+use capstan_node_datatype::Descriptor;
+use capstan_node_datatype::erased::AnyChange;
 use output::{Output, decimal};
 
-/// An effect that no command expresses, because it concerns a whole slot. The replica needs a full sync.
+/// An effect that cannot be sent to the replica, which then needs a full sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a slot was moved or restored")]
-pub struct Untranslatable;
+pub enum Untranslatable {
+    /// The effect concerns a whole slot.
+    #[error("a slot was moved or restored")]
+    Slot,
+    #[error(transparent)]
+    NeedsModule(#[from] NeedsModule),
+    /// The primary has logged a change for which the replica needs the whole value.
+    #[error("no command repeats a change to one of the {}: set follower-modules to yes on the primary", .0.plural)]
+    NoCommand(&'static Descriptor),
+}
+
+/// A value has a type that Redis keeps in a module, and the replica is not known to have that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this node has {}, which a follower loads only with the module {}: set follower-modules to yes if it has that",
+    .0.plural,
+    .0.module().map_or("", |module| module.name)
+)]
+pub struct NeedsModule(pub &'static Descriptor);
+
+/// Which commands and types a replica has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Follower {
+    /// Any Redis or Valkey. It may lack the newer commands and encodings.
+    Plain,
+    /// Like `Plain`, but with the modules of the registered types.
+    WithModules,
+    /// `capstan import`, which has everything, and copies a key whole after a command that it cannot repeat.
+    CapstanImport,
+}
+
+impl Follower {
+    /// Fails if the follower cannot load values of `data_type` for lack of a module.
+    pub fn check_module(self, data_type: &'static Descriptor) -> Result<(), NeedsModule> {
+        if self == Self::Plain && data_type.module().is_some() { Err(NeedsModule(data_type)) } else { Ok(()) }
+    }
+}
 
 /// Writes the commands for one replica.
 #[derive(Debug)]
 pub struct CommandWriter {
     out: Output,
+    follower: Follower,
     /// Random text that no client knows. It stands in for list elements, and names temporary groups.
     placeholder: String,
     hasher: Hasher,
-    /// A stream or an array that the last effects have begun to store as a whole. It is sent by RESTORE,
-    /// which alone keeps all its details.
+    /// A stream or a value of a registered type that the last effects have begun to store as a whole. It is
+    /// sent by RESTORE, which alone keeps all its details.
     rebuilding: Option<Entry>,
 }
 
 impl CommandWriter {
-    /// Creates a writer. `random` must be unpredictable. `knows_all_commands` says that the replica has all
-    /// commands and encodings of Redis 8.8.
+    /// Creates a writer. `random` must be unpredictable.
     #[must_use]
-    pub fn new(random: [u64; 2], knows_all_commands: bool) -> Self {
+    pub fn new(random: [u64; 2], follower: Follower) -> Self {
         let mut out = Output::default();
-        out.knows_all_commands = knows_all_commands;
+        out.knows_all_commands = follower == Follower::CapstanImport;
         let placeholder = format!("capstan-{:016x}{:016x}", random[0], random[1]);
-        Self { out, placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
+        Self { out, follower, placeholder, hasher: Hasher::seeded(random[0]), rebuilding: None }
     }
 
     /// Returns the size of the current batch's commands that have not been taken yet.
@@ -80,8 +118,23 @@ impl CommandWriter {
             Change::List(change) => collections::list(out, key, change, placeholder),
             Change::Set(change) => collections::set(out, key, change),
             Change::Zset(change) => collections::zset(out, key, change),
-            Change::Array(change) => collections::array(out, key, change),
+            Change::Registered(change) => return self.registered(key, change),
             Change::Stream(change) => streams::write(out, key, change, placeholder),
+        }
+        Ok(())
+    }
+
+    fn registered(&mut self, key: &[u8], change: AnyChange<'_>) -> Result<(), Untranslatable> {
+        let (out, data_type) = (&mut self.out, change.data_type);
+        self.follower.check_module(data_type)?;
+        let mut send = |words: &[&[u8]]| {
+            if data_type.module().is_some() { out.command(words) } else { out.newer_command(words) }
+        };
+        match change.commands(key, &mut send) {
+            Ok(()) => {}
+            // Any write that the import cannot repeat makes it copy the key.
+            Err(_) if self.follower == Follower::CapstanImport => out.command(&[b"RESTORE", key, b"0", b""]),
+            Err(_) => return Err(Untranslatable::NoCommand(data_type)),
         }
         Ok(())
     }
@@ -91,7 +144,12 @@ impl CommandWriter {
             KeyChange::Put { value, expires } => {
                 collections::replace(&mut self.out, &value.entry((db, key), expires, &self.hasher));
             }
-            KeyChange::Preallocate(room) if matches!(room.kind, Kind::Stream | Kind::Array) => {
+            KeyChange::Preallocate(room)
+                if matches!(room.value_type.kind(), Kind::Stream | Kind::Registered) =>
+            {
+                room.value_type
+                    .descriptor()
+                    .map_or(Ok(()), |data_type| self.follower.check_module(data_type))?;
                 self.rebuilding = Some(room.entry((db, key), &self.hasher));
             }
             KeyChange::Rename { to } => self.out.command(&[b"RENAME", key, to]),
@@ -103,7 +161,7 @@ impl CommandWriter {
             | KeyChange::Clear
             | KeyChange::ClearDatabase
             | KeyChange::SwapDatabases { .. } => {
-                return Err(Untranslatable);
+                return Err(Untranslatable::Slot);
             }
         }
         Ok(())
@@ -116,16 +174,17 @@ impl CommandWriter {
         };
         match (effect.change, entry.kind()) {
             (Change::Stream(change), Kind::Stream) => _ = Stream::change(entry, &self.hasher, change),
-            (Change::Array(change @ (array::Change::Set { .. } | array::Change::Seek(_))), Kind::Array) => {
-                Array::change(entry, &self.hasher, change);
-            }
+            (Change::Registered(change), _) if Registered::accepts(entry, change) => _ = change.apply(entry),
             _ => return false,
         }
         true
     }
 
     fn finish_rebuilding(&mut self) {
-        if let Some(entry) = self.rebuilding.take() {
+        let Some(entry) = self.rebuilding.take() else { return };
+        if Value::of(&entry).is_empty() {
+            self.out.command(&[b"UNLINK", entry.key()]);
+        } else {
             let expires = decimal(entry.expires().map_or(0, |at| at.0));
             let write =
                 if self.out.knows_all_commands { payload::write } else { payload::write_without_tokens };

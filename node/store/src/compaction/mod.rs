@@ -12,7 +12,7 @@
 //! two steps; the pass then misses some blocks or visits them twice.
 //!
 //! Nothing is logged, and replicas compact by themselves. A pass needs about 0.05% of the heap for its
-//! counts, and does not move the contents of streams and arrays. An allocator of our own would give exact
+//! counts, and does not move the contents of streams. An allocator of our own would give exact
 //! counts and finer size classes, but need much more `unsafe` code.
 //!
 //! Revisit the counting walk if the allocator reports the use of its pages to any thread.
@@ -23,6 +23,7 @@ use super::Lanes;
 use super::entries::TableCursor;
 use super::lane::Lane;
 use super::raw::{Entry, class};
+use capstan_node_datatype::memory;
 use census::Census;
 
 /// A step ends when it has visited this many blocks and slots.
@@ -131,6 +132,16 @@ impl Relocator {
             }
             Phase::Moving => self.counts.kept += 1,
         }
+    }
+}
+
+impl memory::Relocator for Relocator {
+    fn has_budget(&self) -> bool {
+        Self::has_budget(self)
+    }
+
+    fn visit_block(&mut self, address: usize, bytes: usize, relocate: &mut dyn FnMut() -> usize) {
+        self.visit(address, bytes, relocate);
     }
 }
 

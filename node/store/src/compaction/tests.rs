@@ -138,7 +138,7 @@ fn collections(lanes: &Lanes) -> (Vec<String>, Vec<usize>) {
                 Value::Hash(hash) => hash.iter().next().map(|(_, value)| value),
                 Value::List(list) => list.get(0),
                 Value::Zset(zset) => zset.iter().next().map(|(member, _)| member),
-                Value::Set(_) | Value::Text(_) | Value::Stream(_) | Value::Array(_) => None,
+                Value::Set(_) | Value::Text(_) | Value::Stream(_) | Value::Registered(_) => None,
             };
             addresses.extend(first.map(|bytes| bytes.as_ptr().addr()));
         }

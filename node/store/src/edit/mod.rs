@@ -6,6 +6,9 @@
 //! renamed in one step.
 
 mod fields;
+mod registered;
+
+pub use registered::WithoutCommand;
 
 use super::effect::places::{self, Footprint, KeyLocation};
 use super::effect::{Change, Effect, KeyChange};
@@ -223,10 +226,16 @@ impl<T: Collection> Edit<'_, '_, T> {
     /// Applies `change` to the collection, and logs it if it changed anything.
     #[inline]
     pub fn apply(&mut self, change: T::Change<'_>) -> Done {
+        self.apply_and_log(change, true)
+    }
+
+    /// Applies `change`. Unless it `is_logged`, the caller must log the resulting value.
+    #[inline(always)]
+    fn apply_and_log(&mut self, change: T::Change<'_>, is_logged: bool) -> Done {
         let (db, key) = (self.data.db, self.key);
         let lane = self.data.lane(key.slot);
         if self.bucket.is_none() && T::creates(change) {
-            let entry = Entry::packed(db, key.bytes, T::KIND, b"", None);
+            let entry = T::blank(db, key.bytes, change);
             let share = Footprint::of(&entry);
             self.bucket = Some((places::insert(lane, location(db, key), entry), share));
             self.key_count_changed = true;
@@ -238,7 +247,9 @@ impl<T: Collection> Edit<'_, '_, T> {
         if done != Done::Nothing {
             self.changed |= T::is_watched(change);
             let change = T::wrap(change);
-            lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
+            if is_logged {
+                lane.log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
+            }
             if let Change::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) = change {
                 lane.owe_deadlines(1);
             }

@@ -6,15 +6,16 @@
 
 use super::lane::{Access, DatabaseCount, Lane};
 use super::object::{
-    Array, EncodedCollection, Hash, Kind, List, Preallocation, Set, Stream, Zset, array, hash, list, set,
-    stream, zset,
+    EncodedCollection, Hash, List, Preallocation, Set, Stream, Zset, hash, list, set, stream, zset,
 };
 use super::raw::Entry;
 use super::reclaim::Garbage;
+use super::registered::Registered;
 use capstan_base::level::Level;
 use capstan_base::slot::Slot;
 use capstan_base::slot_version::SlotVersion;
 use capstan_base::time::UnixMs;
+use capstan_node_datatype::erased::AnyChange;
 
 pub(super) mod places;
 mod slot_databases;
@@ -56,7 +57,7 @@ pub enum Change<'a> {
     /// A change to a sorted set.
     Zset(zset::Change<'a>),
     Stream(stream::Change<'a>),
-    Array(array::Change<'a>),
+    Registered(AnyChange<'a>),
 }
 
 /// A change that applies to a key with a value of any type, or to a whole slot.
@@ -145,13 +146,13 @@ impl<'a> Change<'a> {
 
     /// Returns the feature level required for the kind of value that this change creates or modifies.
     #[must_use]
-    pub const fn level(&self) -> Level {
+    pub fn level(&self) -> Level {
         match self {
             Self::Hash(hash::Change::SetExpiring { .. } | hash::Change::Expire { .. }) => Level::SIXTH,
             Self::Key(KeyChange::ClearDatabase | KeyChange::SwapDatabases { .. }) => Level::EIGHTH,
-            Self::Stream(_) => Kind::Stream.level(),
-            Self::Array(_) => Kind::Array.level(),
-            Self::Key(KeyChange::Preallocate(room)) => room.kind.level(),
+            Self::Stream(_) => Level::SIXTH,
+            Self::Registered(change) => change.data_type.level,
+            Self::Key(KeyChange::Preallocate(room)) => room.value_type.level(),
             Self::Key(_) | Self::Text(_) | Self::Hash(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) => {
                 Level::FIRST
             }
@@ -181,7 +182,7 @@ impl<'a> Change<'a> {
             | Self::Hash(_)
             | Self::List(list::Change::Pop { .. } | list::Change::Set { .. } | list::Change::Remove { .. })
             | Self::Set(_)
-            | Self::Array(_)
+            | Self::Registered(_)
             | Self::Zset(zset::Change::Remove { .. }) => false,
         }
     }
@@ -266,7 +267,7 @@ pub fn apply(lane: &mut Lane, hash: u64, effect: &Effect<'_>) {
         Change::List(change) => places::change::<List>(lane, location, change),
         Change::Set(change) => places::change::<Set>(lane, location, change),
         Change::Zset(change) => places::change::<Zset>(lane, location, change),
-        Change::Array(change) => places::change::<Array>(lane, location, change),
+        Change::Registered(change) => places::change::<Registered>(lane, location, change),
         Change::Stream(change) => {
             places::change::<Stream>(lane, location, change);
             // Wake the clients blocked in XREAD. On a primary the writing command serves them, but a replica

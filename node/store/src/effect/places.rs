@@ -239,7 +239,7 @@ pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, 
     lane.preserve_key(location);
     let found = lane.use_key(location);
     match found {
-        Some(entry) if entry.kind() == T::KIND => {
+        Some(entry) if T::accepts(entry, change) => {
             let old = Footprint::of(entry);
             // The encoding, and so the size, may change even if the elements do not.
             T::change(entry, &hasher, change);
@@ -247,7 +247,7 @@ pub(super) fn change<T: Collection>(lane: &mut Lane, location: KeyLocation<'_>, 
             recount(lane, location, old, new);
         }
         Some(_) | None if T::creates(change) => {
-            let mut entry = Entry::packed(location.db, location.key, T::KIND, b"", None);
+            let mut entry = T::blank(location.db, location.key, change);
             T::change(&mut entry, &hasher, change);
             put(lane, location, entry);
         }

@@ -9,9 +9,10 @@ pub(crate) mod replica;
 pub use fields::ChangedFields;
 
 use crate::key::Key;
-use crate::object::Kind;
-use crate::{Access, Change, Data, Effect, Entry, Lane, observe};
+use crate::object::ValueType;
+use crate::{Access, Change, Data, Effect, Lane, observe};
 use capstan_base::slot::Slot;
+use capstan_node_datatype::Descriptor;
 use std::fmt::{self, Write as _};
 
 bitflags::bitflags! {
@@ -36,7 +37,7 @@ bitflags::bitflags! {
         const EVICTED = 1 << 7;
         /// `t`: stream commands.
         const STREAM = 1 << 8;
-        /// `d`: module types. The letter is accepted, and nothing raises it.
+        /// `d`: the types that Redis has in modules.
         const MODULE = 1 << 9;
         /// `n`: a key was created.
         const NEW = 1 << 10;
@@ -105,6 +106,13 @@ impl Class {
         .union(Self::SUBKEYSPACE_EVENT);
     /// The letters that select a channel instead of a class of events.
     pub(crate) const CHANNELS: Self = Self::KEYSPACE.union(Self::KEYEVENT).union(Self::FIELD_CHANNELS);
+
+    /// Returns the class of the events of a registered type.
+    #[must_use]
+    pub fn of_type(data_type: &Descriptor) -> Self {
+        let own = IN_ALL.iter().find(|(letter, _)| *letter == data_type.event_letter());
+        own.map_or(Self::MODULE, |(_, class)| *class)
+    }
 
     /// Parses the value of `notify-keyspace-events`.
     pub fn parse(letters: &str) -> Result<Self, UnknownClass> {
@@ -192,23 +200,23 @@ impl Data<'_> {
     }
 
     /// Returns the type of the value that is stored under `key`, even if it has expired.
-    fn stored_kind(&mut self, key: Key<'_>) -> Option<Kind> {
+    fn stored_kind(&mut self, key: Key<'_>) -> Option<ValueType> {
         let db = self.db;
-        self.lane(key.slot).find(db, key).map(Entry::kind)
+        self.lane(key.slot).find(db, key).map(ValueType::of)
     }
 
     /// Returns the type of the value that a command is about to replace, for [`Self::notify_overwritten`].
     /// Returns `None` if the key is missing or no events are selected. A key that has expired raises
     /// `expired` now, before the events of the command.
     #[inline]
-    pub fn kind_before_write(&mut self, key: Key<'_>) -> Option<Kind> {
-        if self.raises_events() { self.peek(key).map(Entry::kind) } else { None }
+    pub fn kind_before_write(&mut self, key: Key<'_>) -> Option<ValueType> {
+        if self.raises_events() { self.peek(key).map(ValueType::of) } else { None }
     }
 
     /// Raises `overwritten` if `key` had a value of the type `old` before it was written, and then
     /// `type_changed` if the new value has another type.
     #[inline]
-    pub fn notify_overwritten(&mut self, key: Key<'_>, old: Option<Kind>) {
+    pub fn notify_overwritten(&mut self, key: Key<'_>, old: Option<ValueType>) {
         if old.is_some() && self.raises_events() {
             self.notify(Class::OVERWRITTEN, "overwritten", key);
             if self.stored_kind(key) != old {
@@ -219,7 +227,7 @@ impl Data<'_> {
 
     /// Raises the keyspace event `new` if `key` already exists. Call it before replacing the value: Redis
     /// replaces a key by deleting and adding it, so it raises `new` too. Returns [`Self::kind_before_write`].
-    pub fn notify_replaced(&mut self, key: Key<'_>) -> Option<Kind> {
+    pub fn notify_replaced(&mut self, key: Key<'_>) -> Option<ValueType> {
         self.kind_before_write(key).inspect(|_| self.notify(Class::NEW, "new", key))
     }
 

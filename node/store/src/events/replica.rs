@@ -4,7 +4,7 @@
 use super::Class;
 use crate::Lane;
 use crate::effect::{Change, Effect, KeyChange, TextChange};
-use crate::object::{End, array, hash, list, set, stream, zset};
+use crate::object::{End, hash, list, set, stream, zset};
 
 /// Raises the events of an effect that a replica has applied.
 pub(crate) fn raise(lane: &Lane, effect: &Effect<'_>) {
@@ -24,7 +24,7 @@ pub(crate) fn raise(lane: &Lane, effect: &Effect<'_>) {
     }
 }
 
-const fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
+fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
     Some(match change {
         Change::Key(KeyChange::Put { .. }) => (Class::GENERIC, "restore"),
         Change::Key(KeyChange::Rename { .. }) => (Class::GENERIC, "rename_from"),
@@ -61,10 +61,7 @@ const fn event_of(change: Change<'_>) -> Option<(Class, &'static str)> {
         Change::Stream(stream::Change::Trim(_)) => (Class::STREAM, "xtrim"),
         Change::Stream(stream::Change::DestroyGroup(_)) => (Class::STREAM, "xgroup-destroy"),
         Change::Stream(stream::Change::DeleteConsumer { .. }) => (Class::STREAM, "xgroup-delconsumer"),
-        Change::Array(array::Change::Set { .. }) => (Class::ARRAY, "arset"),
-        Change::Array(array::Change::Insert { .. }) => (Class::ARRAY, "arinsert"),
-        Change::Array(array::Change::Delete { .. }) => (Class::ARRAY, "ardel"),
-        Change::Array(array::Change::Seek(_)) => (Class::ARRAY, "arseek"),
+        Change::Registered(change) => (Class::of_type(change.data_type), change.event()?),
         // The other stream effects raise no event, because they can also come from commands that read or
         // delete, and so do not identify one command.
         Change::Stream(_) => return None,

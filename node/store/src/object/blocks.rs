@@ -27,7 +27,7 @@ fn visit_steps(blocks: &mut impl Relocatable, first: usize, relocator: &mut Relo
 }
 
 /// Visits the large collection that `entry` points to, if any, beginning with the step `first`. Returns the
-/// step at which to continue, or `None` after the last. The contents of streams and arrays are not visited.
+/// step at which to continue, or `None` after the last. The contents of streams are not visited.
 pub(crate) fn visit_collection(entry: &mut Entry, first: usize, relocator: &mut Relocator) -> Option<usize> {
     let address = std::ptr::from_ref(entry.object()?).addr();
     if first == 0 {
@@ -44,6 +44,7 @@ pub(crate) fn visit_collection(entry: &mut Entry, first: usize, relocator: &mut 
         Object::List(chunks) => visit_steps(chunks, first, relocator),
         Object::Set(table) => visit_steps(table, first, relocator),
         Object::Zset(zset) => visit_steps(zset, first, relocator),
-        Object::Stream(_) | Object::Array(_) => None,
+        Object::Registered(large) => large.relocate_from(first as u64, relocator).map(|next| next as usize),
+        Object::Stream(_) => None,
     }
 }

@@ -31,7 +31,7 @@ impl<'a> EncodedCollection<'a> {
         let fits = !elements.is_empty()
             && elements.is_well_formed()
             && match kind {
-                Kind::Text | Kind::Stream | Kind::Array => false,
+                Kind::Text | Kind::Stream | Kind::Registered => false,
                 Kind::Hash => elements.len().is_multiple_of(2),
                 Kind::List | Kind::Set => true,
                 Kind::Zset => elements.iter().all(|element| scored(element).is_some()),
@@ -64,7 +64,7 @@ impl<'a> EncodedCollection<'a> {
     fn inside(self, hasher: &Hasher) -> Option<Cow<'a, [u8]>> {
         let all = || self.elements.iter();
         match self.kind {
-            Kind::Text | Kind::Stream | Kind::Array => None,
+            Kind::Text | Kind::Stream | Kind::Registered => None,
             Kind::Hash => (can_be_packed(|| all().step_by(2), PACKED_FIELDS_MAX, hasher)
                 && all().all(|text| text.len() <= PACKED_TEXT_MAX))
             .then(|| hash::inline_value(self.elements)),
@@ -89,7 +89,7 @@ impl<'a> EncodedCollection<'a> {
         let (mut all, mut names) = (self.elements.iter(), NameFilter::new());
         while let Some(element) = all.next() {
             match self.kind {
-                Kind::Text | Kind::Stream | Kind::Array => {}
+                Kind::Text | Kind::Stream | Kind::Registered => {}
                 Kind::Hash => {
                     let value = all.next().unwrap_or_default();
                     hash::load_field(
@@ -153,7 +153,7 @@ pub(crate) fn add(bytes: &mut Vec<u8>, change: Change<'_>) -> bool {
         | Change::Hash(hash::Change::Expire { .. } | hash::Change::Delete { .. })
         | Change::List(_)
         | Change::Stream(_)
-        | Change::Array(_)
+        | Change::Registered(_)
         | Change::Set(set::Change::Remove { .. })
         | Change::Zset(zset::Change::Remove { .. }) => return false,
     }

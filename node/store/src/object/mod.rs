@@ -1,18 +1,17 @@
-//! Collections: all value types except strings, each in its own module.
+//! The built-in collections, each in its own module. The other types are in [`crate::registered`].
 //!
 //! A small collection is packed into its entry; a large one is an [`Object`] that the entry points to. Each
 //! type implements [`Collection`], which defines its read-only view ([`Collection::View`]) and its changes
-//! ([`Collection::Change`]). To add a type, add a module and extend each `match` that the compiler then
-//! reports.
+//! ([`Collection::Change`]).
 //!
 //! The encoding names in OBJECT ENCODING, and the sizes at which they change, are those of Redis 7.2. These
 //! are plain data structures; `store::effect` and `store::edit` change them under the lane lock.
 
-pub mod array;
 pub(crate) mod blocks;
 mod buffer;
 pub(crate) mod encoded;
 pub mod hash;
+mod kind;
 pub mod list;
 pub(crate) mod name_filter;
 pub(crate) mod packed;
@@ -24,9 +23,10 @@ pub mod stream;
 pub(crate) mod table;
 pub mod zset;
 
-pub use array::Array;
+pub use capstan_node_datatype::Done;
 pub use encoded::EncodedCollection;
 pub use hash::Hash;
+pub use kind::{Kind, ValueType};
 pub use list::{End, List};
 pub use reserve::Preallocation;
 pub use score::Score;
@@ -37,7 +37,8 @@ pub use zset::Zset;
 use super::effect::Change;
 use super::hash::Hasher;
 use super::raw::{Entry, class};
-use capstan_base::level::Level;
+use super::registered;
+use capstan_node_datatype::erased::{AnyValue, Large};
 use packed::Packed;
 use table::Table;
 
@@ -70,55 +71,6 @@ pub const fn ensure_room(len: usize, additions: usize) -> Result<(), TooManyElem
     if len.saturating_add(additions) <= ELEMENTS_MAX { Ok(()) } else { Err(TooManyElements) }
 }
 
-/// The type of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[repr(u8)]
-pub enum Kind {
-    /// A string.
-    Text = 0,
-    Hash = 1,
-    List = 2,
-    Set = 3,
-    /// A sorted set.
-    Zset = 4,
-    Stream = 5,
-    /// A sparse array.
-    Array = 6,
-}
-
-impl Kind {
-    /// All types, indexed by discriminant.
-    pub const ALL: [Self; 7] = match Self::Text {
-        // The match exists so that a new type fails to compile here. Add it to both the pattern and the list.
-        Self::Text | Self::Hash | Self::List | Self::Set | Self::Zset | Self::Stream | Self::Array => {
-            [Self::Text, Self::Hash, Self::List, Self::Set, Self::Zset, Self::Stream, Self::Array]
-        }
-    };
-
-    /// Returns the lowest feature level at which a value of this type may exist.
-    #[must_use]
-    pub const fn level(self) -> Level {
-        match self {
-            Self::Text | Self::Hash | Self::List | Self::Set | Self::Zset => Level::FIRST,
-            Self::Stream | Self::Array => Level::SIXTH,
-        }
-    }
-
-    /// Returns the name that TYPE and SCAN use.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Text => "string",
-            Self::Hash => "hash",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::Zset => "zset",
-            Self::Stream => "stream",
-            Self::Array => "array",
-        }
-    }
-}
-
 /// A type of collection.
 pub trait Collection {
     const KIND: Kind;
@@ -130,8 +82,20 @@ pub trait Collection {
     /// Returns a view of `value`, or `None` if it has another type.
     fn of(value: Value<'_>) -> Option<Self::View<'_>>;
 
+    /// Returns whether the value of `entry` has the type to which `change` applies.
+    #[inline]
+    fn accepts(entry: &Entry, _: Self::Change<'_>) -> bool {
+        entry.kind() == Self::KIND
+    }
+
     /// Returns whether `change` creates the collection if it does not exist.
     fn creates(change: Self::Change<'_>) -> bool;
+
+    /// Creates an entry with the empty collection to which a first change applies.
+    #[inline]
+    fn blank(db: u8, key: &[u8], _: Self::Change<'_>) -> Entry {
+        Entry::packed(db, key, Self::KIND, b"", None)
+    }
 
     /// Returns whether this change, when a command makes it, counts as a modification of the key for WATCH.
     #[inline]
@@ -146,19 +110,6 @@ pub trait Collection {
     fn wrap<'a>(change: Self::Change<'a>) -> Change<'a>;
 }
 
-/// The result of applying a change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Done {
-    /// Nothing changed, so the effect need not be logged.
-    Nothing,
-    /// An existing element was modified.
-    Changed,
-    /// An element was added.
-    Added,
-    /// One or more elements were removed.
-    Removed,
-}
-
 /// A read-only view of an entry's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Value<'a> {
@@ -170,8 +121,7 @@ pub enum Value<'a> {
     /// A sorted set.
     Zset(zset::View<'a>),
     Stream(&'a Stream),
-    /// A sparse array.
-    Array(&'a Array),
+    Registered(AnyValue<'a>),
 }
 
 impl<'a> Value<'a> {
@@ -185,7 +135,7 @@ impl<'a> Value<'a> {
             Some(Object::Set(table)) => Self::Set(set::View::Large(table)),
             Some(Object::Zset(large)) => Self::Zset(zset::View::Large(large)),
             Some(Object::Stream(stream)) => Self::Stream(stream),
-            Some(Object::Array(array)) => Self::Array(array),
+            Some(Object::Registered(large)) => Self::Registered(AnyValue::large(&**large)),
             None => Self::inside(entry.kind(), entry.inline_value().unwrap_or_default()),
         }
     }
@@ -200,7 +150,7 @@ impl<'a> Value<'a> {
             Kind::Set => Self::Set(set::View::small(bytes)),
             Kind::Zset => Self::Zset(zset::View::Small(Packed::new(bytes))),
             Kind::Stream => Self::Stream(&stream::EMPTY),
-            Kind::Array => Self::Array(&array::EMPTY),
+            Kind::Registered => Self::Registered(registered::packed_value(bytes)),
         }
     }
 
@@ -215,13 +165,13 @@ impl<'a> Value<'a> {
             Self::List(list) => list.is_empty(),
             Self::Set(set) => set.is_empty(),
             Self::Zset(zset) => zset.is_empty(),
-            Self::Array(array) => array.count() == 0,
+            Self::Registered(value) => value.is_empty(),
         }
     }
 }
 
-/// A collection that is stored outside its entry: a large hash, list, set or sorted set, or any stream or
-/// array.
+/// A collection that is stored outside its entry: a large hash, list, set or sorted set, any stream, or a
+/// large value of a registered type.
 #[derive(Debug, Clone)]
 pub enum Object {
     Hash(hash::Large),
@@ -231,8 +181,7 @@ pub enum Object {
     Zset(zset::Indexed),
     /// A stream, of any size.
     Stream(Box<Stream>),
-    /// A sparse array, of any size.
-    Array(Array),
+    Registered(Box<dyn Large>),
 }
 
 impl Object {
@@ -244,7 +193,7 @@ impl Object {
             Self::Set(_) => Kind::Set,
             Self::Zset(_) => Kind::Zset,
             Self::Stream(_) => Kind::Stream,
-            Self::Array(_) => Kind::Array,
+            Self::Registered(_) => Kind::Registered,
         }
     }
 
@@ -257,7 +206,7 @@ impl Object {
             Self::Set(table) => table.len(),
             Self::Zset(large) => large.len(),
             Self::Stream(stream) => stream.elements(),
-            Self::Array(array) => array.count(),
+            Self::Registered(large) => AnyValue::large(&**large).len(),
         }
     }
 
@@ -275,19 +224,19 @@ impl Object {
             Self::Set(table) => table.memory(),
             Self::Zset(large) => large.memory(),
             Self::Stream(stream) => stream.memory(),
-            Self::Array(array) => array.memory(),
+            Self::Registered(large) => large.total_memory(),
         };
         class(size_of::<Self>()) + inside
     }
 
     /// Returns the serial number of the value's table, which no other table of this node has. Returns `None`
-    /// for a list, stream or array, which have no table.
+    /// for the types that have no table.
     #[must_use]
     pub const fn serial(&self) -> Option<u32> {
         match self {
             Self::Hash(hash::Large { table, .. }) | Self::Set(table) => Some(table.serial()),
             Self::Zset(large) => Some(large.members.serial()),
-            Self::List(_) | Self::Stream(_) | Self::Array(_) => None,
+            Self::List(_) | Self::Stream(_) | Self::Registered(_) => None,
         }
     }
 }
@@ -319,6 +268,3 @@ pub trait Places: Copy {
     /// tell that its cursor is stale. Returns `None` for a small collection, which is scanned in one call.
     fn layout_tag(self) -> Option<u16>;
 }
-
-// An `Array` is stored unboxed in `Object`. Check that it does not make that enum larger.
-const _: () = assert!(size_of::<Array>() < size_of::<zset::Indexed>());

@@ -4,9 +4,10 @@
 //! lane allocates it once, and the parts only fill it. A collection grows in small steps, so it starts empty.
 
 use super::table::Table;
-use super::{Array, Kind, Object, hash, list, zset};
+use super::{Kind, Object, ValueType, hash, list, zset};
 use crate::hash::Hasher;
 use crate::raw::{Entry, LENGTH_MAX};
+use crate::registered;
 use capstan_base::time::UnixMs;
 
 /// The most elements that a preallocation may announce. Releases up to 0.3.0 reserve capacity for them, and
@@ -16,7 +17,7 @@ const ANNOUNCED_ELEMENTS_MAX: usize = 1 << 26;
 /// Describes a value to preallocate: a string of zeros, or an empty collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Preallocation {
-    pub kind: Kind,
+    pub value_type: ValueType,
     /// The length of a string in bytes, or the number of elements that a collection expects.
     pub size: u32,
     pub expires: Option<UnixMs>,
@@ -30,27 +31,30 @@ impl Preallocation {
     pub(crate) fn like(entry: &Entry) -> Self {
         let size =
             entry.object().map_or(entry.value().len(), |object| object.len().min(ANNOUNCED_ELEMENTS_MAX));
-        Self { kind: entry.kind(), size: size as u32, expires: entry.expires() }
+        Self { value_type: ValueType::of(entry), size: size as u32, expires: entry.expires() }
     }
 
     /// Returns whether `size` is within the maximum for its type. A correct sender never exceeds it.
     pub(crate) fn is_bounded(self) -> bool {
-        self.size as usize <= if self.kind == Kind::Text { LENGTH_MAX } else { ANNOUNCED_ELEMENTS_MAX }
+        self.size as usize
+            <= if self.value_type == ValueType::TEXT { LENGTH_MAX } else { ANNOUNCED_ELEMENTS_MAX }
     }
 
     /// Returns whether the allocation is too slow to run on a worker thread.
     pub const fn takes_long(self) -> bool {
-        matches!(self.kind, Kind::Text) && self.size as usize >= Self::LONG_BYTES
+        matches!(self.value_type, ValueType::TEXT) && self.size as usize >= Self::LONG_BYTES
     }
 
     /// Allocates the entry.
     pub fn entry(self, (db, key): (u8, &[u8]), hasher: &Hasher) -> Entry {
-        let object = match self.kind {
-            Kind::Text => return Entry::zeros(db, key, self.size as usize, self.expires),
+        if let Some(data_type) = self.value_type.descriptor() {
+            return registered::blank(data_type, (db, key), self.expires);
+        }
+        let object = match self.value_type.kind() {
+            Kind::Text | Kind::Registered => return Entry::zeros(db, key, self.size as usize, self.expires),
             Kind::Hash => Object::Hash(hash::Large::new(hasher)),
             Kind::List => Object::List(list::Chunks::default()),
             Kind::Stream => Object::Stream(Box::default()),
-            Kind::Array => Object::Array(Array::default()),
             Kind::Set => Object::Set(Table::new(hasher)),
             Kind::Zset => Object::Zset(zset::Indexed::new(hasher)),
         };

@@ -2,6 +2,7 @@
 
 use super::header::{NARROW_KEY_MAX, NARROW_VALUE_MAX};
 use crate::object::Kind;
+pub(crate) use capstan_node_datatype::memory::allocation_size as class;
 
 pub(super) const EXPIRES: u8 = 1;
 pub(super) const WIDE: u8 = 1 << 1;
@@ -14,7 +15,7 @@ const TYPE_SHIFT: u32 = TYPE.trailing_zeros();
 pub(super) const HEADER: usize = 8;
 pub(super) const ALIGN: usize = 8;
 /// The maximum length in bytes of an entry's key, and of its value.
-pub const LENGTH_MAX: usize = u32::MAX as usize >> 1;
+pub const LENGTH_MAX: usize = capstan_node_datatype::rdb::LENGTH_MAX;
 
 /// The flags and lengths that determine the offsets of an entry's parts.
 #[derive(Clone, Copy)]
@@ -48,17 +49,6 @@ impl Shape {
     }
 }
 
-/// Returns the allocation size for `size` bytes: steps of 16 up to 128, then four steps per doubling. These
-/// are the size classes of mimalloc and jemalloc, so the rounding wastes no extra memory.
-pub(crate) const fn class(size: usize) -> usize {
-    if size <= 128 {
-        (size + 15) & !15
-    } else {
-        let step = 1 << ((size - 1).ilog2() - 2);
-        (size + step - 1) & !(step - 1)
-    }
-}
-
 /// Returns the bits that encode the value type `kind` in an entry's header.
 pub(super) const fn form(kind: Kind) -> u8 {
     (kind as u8) << TYPE_SHIFT
@@ -71,6 +61,7 @@ pub(super) fn kind(bits: u8) -> Kind {
 }
 
 const _: () = {
+    assert!(Kind::ALL.len() <= 1 << TYPE.count_ones(), "the header has no room for another tag");
     let mut kind = 0;
     while kind < Kind::ALL.len() {
         assert!(Kind::ALL[kind] as usize == kind, "a type is found by its number");

@@ -6,15 +6,16 @@
 
 use super::input::Input;
 use super::listpack::Item;
-use super::{Foreign, FormatError, Origin, array, form, intset, listpack, skip, stream, ziplist};
-use crate::Entry;
+use super::{FormatError, Origin, form, intset, listpack, stream, ziplist};
 use crate::hash::Hasher;
 use crate::numbers::double;
 use crate::object::name_filter::NameFilter;
 use crate::object::{
     Collection, Done, End, Hash, List, Object, Score, Set, Value, Zset, hash, list, set, zset,
 };
+use crate::{Entry, registered};
 use capstan_base::time::UnixMs;
+use capstan_node_datatype::rdb::read_value;
 use std::marker::PhantomData;
 
 /// The key for which a value is decoded.
@@ -57,15 +58,9 @@ pub(crate) fn value(
             let stream = Object::Stream(Box::new(stream::read(form, input)?));
             Ok(Entry::large(place.db, place.key, stream, None))
         }
-        form::MODULE => {
-            skip::module(input)?;
-            Err(FormatError::Foreign(Foreign::Module))
-        }
-        form::ARRAY => {
-            let array = Object::Array(array::read(input)?);
-            Ok(Entry::large(place.db, place.key, array, None))
-        }
-        unknown => Err(FormatError::UnknownType(unknown)),
+        _ => read_value(registered::TYPES, form, input, |data_type| {
+            registered::blank(data_type, (place.db, place.key), None)
+        }),
     }
 }
 

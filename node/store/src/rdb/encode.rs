@@ -1,15 +1,16 @@
-//! Encodes a value as Redis 7.0 does, which all later servers can read. Only streams, arrays and hashes with
-//! expiring fields may need a newer encoding.
+//! Encodes a value as Redis 7.0 does, which all later servers can read. Only streams, hashes with expiring
+//! fields and registered types may need a newer encoding.
 //!
 //! The encoding depends on the value's contents, not on its representation in Capstan's memory.
 
 use super::decode::{ONE_ELEMENT, PACKED};
 use super::listpack::ListpackBuilder;
-use super::{array, form, intset, output, stream};
+use super::{form, intset, output, stream};
 use crate::Entry;
 use crate::numbers::double;
 use crate::numbers::text::parse_int;
 use crate::object::{PACKED_ELEMENTS_MAX, PACKED_TEXT_MAX, Value, hash, list, set, zset};
+use capstan_node_datatype::rdb::{form_of, write_value};
 
 /// Maximum size of a set that is written as an intset (Redis' `set-max-intset-entries`).
 const INTSET_ENTRIES_MAX: usize = 512;
@@ -66,9 +67,9 @@ pub(crate) fn entry(entry: &Entry, key: Option<&[u8]>, out: &mut Vec<u8>) {
             begin(if small { form::ZSET_LISTPACK } else { form::ZSET }, out);
             write_zset(zset, small, out);
         }
-        Value::Array(it) => {
-            begin(form::ARRAY, out);
-            array::write(it, out);
+        Value::Registered(value) => {
+            begin(form_of(value.data_type), out);
+            write_value(value, out);
         }
         Value::Stream(it) => {
             let form = stream::oldest_form(it);
@@ -110,10 +111,10 @@ pub(crate) fn entry_without_tokens(entry: &Entry, key: Option<&[u8]>, out: &mut 
     }
 }
 
-/// Returns whether Valkey 9 can load `entry`. It has no arrays, and no released entries in streams.
+/// Returns whether Valkey 9 can load `entry`. It lacks some types, and released entries in streams.
 pub(crate) fn can_valkey_load(entry: &Entry) -> bool {
     match Value::of(entry) {
-        Value::Array(_) => false,
+        Value::Registered(value) => value.data_type.is_known_to_valkey,
         Value::Stream(it) => stream::oldest_form(it) != form::STREAM_5,
         _ => true,
     }

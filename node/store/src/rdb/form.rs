@@ -1,5 +1,8 @@
 //! The type bytes of RDB values, here called forms. Each names a type and its encoding. Redis and Valkey
-//! agree on those below [`HASH_EXPIRING_AMBIGUOUS`].
+//! agree on those below [`HASH_EXPIRING_AMBIGUOUS`]. A registered type declares its own.
+
+use crate::registered;
+use capstan_node_datatype::Provider;
 
 /// A string.
 pub const TEXT: u8 = 0;
@@ -13,8 +16,6 @@ pub(crate) const ZSET_DIGITS: u8 = 3;
 pub(crate) const HASH: u8 = 4;
 /// A sorted set with scores as binary doubles.
 pub(crate) const ZSET: u8 = 5;
-/// A module's value, as a sequence of tagged parts.
-pub(crate) const MODULE: u8 = 7;
 /// A small hash as a zipmap, as in Redis 2.2.
 pub(crate) const HASH_ZIPMAP: u8 = 9;
 /// A list as a single ziplist, up to Redis 6.
@@ -56,19 +57,24 @@ pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
 pub(crate) const STREAM_4: u8 = 26;
 /// A stream that can also have pending entries without a consumer, as XNACK leaves them.
 pub(crate) const STREAM_5: u8 = 27;
-/// The sparse array of Redis 8.8.
-pub(crate) const ARRAY: u8 = 28;
 /// Not a value type. From Redis 8.6 on, the metadata that modules attach to a key precedes the key's type
 /// byte, in files and in payloads.
 pub(crate) const KEY_METADATA: u8 = 243;
 
 /// Returns the RDB version for a payload that begins with the type byte `form`: the oldest version that has
 /// this type, but at least [`super::VERSION`].
-pub(crate) const fn version(form: u8) -> u16 {
+pub(crate) fn version(form: u8) -> u16 {
     match form {
         HASH_EXPIRING => 12,
         STREAM_4 => 13,
-        STREAM_5 | ARRAY => 14,
-        _ => super::VERSION,
+        STREAM_5 => 14,
+        _ => registered_version(form).unwrap_or(super::VERSION),
     }
+}
+
+fn registered_version(wanted: u8) -> Option<u16> {
+    registered::TYPES.iter().find_map(|data_type| match data_type.provider {
+        Provider::Server { form, rdb_version, .. } => (form == wanted).then_some(rdb_version),
+        Provider::Module { .. } => None,
+    })
 }

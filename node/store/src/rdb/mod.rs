@@ -7,8 +7,6 @@
 //! This module does no I/O. Its input is untrusted: it never allocates more than the input can fill, and
 //! reports inconsistent input as a [`FormatError`].
 
-pub(crate) mod array;
-pub mod crc64;
 pub mod decode;
 pub(crate) mod encode;
 #[cfg(test)]
@@ -16,11 +14,8 @@ mod field_tests;
 pub mod file;
 pub mod form;
 pub mod functions;
-pub(crate) mod input;
 mod intset;
 mod listpack;
-mod lzf;
-mod output;
 pub mod payload;
 pub(crate) mod skip;
 mod stream;
@@ -28,41 +23,11 @@ mod stream;
 mod tests;
 mod ziplist;
 
+pub use capstan_node_datatype::rdb::{Foreign, FormatError, crc64};
+pub(crate) use capstan_node_datatype::rdb::{input, output};
+
 /// The RDB version that is written, unless a payload needs a newer one. Redis 7.0 and later can read it.
 pub const VERSION: u16 = 10;
-
-/// Why a value cannot be decoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum FormatError {
-    /// The input ends too early.
-    #[error("unexpected end of data within a value")]
-    Truncated,
-    /// The input is malformed or inconsistent.
-    #[error("{0}")]
-    Corrupt(&'static str),
-    /// The type byte is unknown, or names a type whose values cannot be skipped because their end cannot be
-    /// found.
-    #[error("unknown value type {0}")]
-    UnknownType(u8),
-    /// The value can be skipped, but Capstan cannot store it.
-    #[error("{0} cannot be kept here")]
-    Foreign(Foreign),
-}
-
-/// A kind of value that other servers support and Capstan does not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Foreign {
-    /// A value of a module's data type.
-    Module,
-}
-
-impl std::fmt::Display for Foreign {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Module => "the value of a module",
-        })
-    }
-}
 
 /// The server that wrote the data. Since Valkey 9, some type bytes and opcodes mean different things in Redis
 /// and Valkey.

@@ -7,7 +7,7 @@ use super::payload::{self, PayloadError};
 use super::{Foreign, FormatError, crc64, form, output};
 use crate::hash::Hasher;
 use crate::object::{End, Hash, Kind, List, Score, Set, Zset, hash, list, set, zset};
-use crate::{Entry, rebuild};
+use crate::{Entry, rebuild, registered};
 use capstan_base::time::UnixMs;
 use proptest::prelude::*;
 
@@ -31,20 +31,16 @@ fn build_entry(kind: Kind, texts: &[Vec<u8>]) -> Entry {
     let (hasher, first) = (hasher(), texts.first().cloned().unwrap_or_default());
     let mut entry = match kind {
         Kind::Text => return Entry::new(0, b"key", &first, None),
-        Kind::Hash | Kind::List | Kind::Set | Kind::Zset | Kind::Stream | Kind::Array => {
+        Kind::Registered => registered::blank(&capstan_type_array::ARRAY, (0, b"key"), None),
+        Kind::Hash | Kind::List | Kind::Set | Kind::Zset | Kind::Stream => {
             Entry::packed(0, b"key", kind, b"", None)
         }
     };
     for (number, text) in texts.iter().enumerate() {
         match kind {
             Kind::Text => {}
-            Kind::Array => {
-                use crate::object::array::{Array, Change};
-                Array::change(
-                    &mut entry,
-                    &hasher,
-                    Change::Insert { index: (number as u64).pow(3), value: text },
-                );
+            Kind::Registered => {
+                registered::array_insertion((number as u64).pow(3), text, &mut Vec::new()).apply(&mut entry);
             }
             Kind::Stream => {
                 use crate::object::stream::{Change, Fields, Id, Stream};
@@ -310,13 +306,18 @@ fn unsupported_values_are_identified() {
     );
     assert_eq!(foreign(form::HASH_EXPIRING_AMBIGUOUS, b"\x01\x00\x01f\x01f", 12), hash);
     // A module's value: a number, a string and the end tag.
-    assert_eq!(foreign(form::MODULE, b"\x05\x02\x07\x05\x01x\x00", 10), says(Foreign::Module));
+    assert_eq!(
+        foreign(capstan_node_datatype::rdb::module::FORM, b"\x05\x02\x07\x05\x01x\x00", 10),
+        says(Foreign::Module)
+    );
     // An array with an insertion cursor, a string and an integer.
     let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";
-    let changes =
-        ["Array(Seek(1))", "Array(Set { index: 0, value: [113] })", "Array(Set { index: 1, value: [53] })"];
-    assert_eq!(foreign(form::ARRAY, array, 14), Ok((Kind::Array, changes.map(String::from).into())));
-    assert_eq!(foreign(form::ARRAY, array, 80), Err(PayloadError::Value(FormatError::UnknownType(28))));
+    let mut expected = registered::blank(&capstan_type_array::ARRAY, (0, b"key"), None);
+    for (index, text) in [(1, b"5"), (0, b"q")] {
+        registered::array_insertion(index, text, &mut Vec::new()).apply(&mut expected);
+    }
+    assert_eq!(foreign(28, array, 14), Ok(content(&expected)));
+    assert_eq!(foreign(28, array, 80), Err(PayloadError::Value(FormatError::UnknownType(28))));
     assert_eq!(foreign(99, b"", 14), Err(PayloadError::Value(FormatError::UnknownType(99))));
     // A hash with module metadata attached.
     assert_eq!(foreign(form::KEY_METADATA, b"\x01name\x02\x05\x00\x04\x01\x01f\x01f", 14), hash);

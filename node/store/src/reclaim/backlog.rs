@@ -169,7 +169,7 @@ fn free_entry(mut entry: Entry) {
     match entry.object_mut() {
         Some(Object::Hash(table)) => in_steps(table.drain(), drop),
         Some(Object::Set(table)) => in_steps(table.drain(), drop),
-        Some(Object::List(_) | Object::Zset(_) | Object::Stream(_) | Object::Array(_)) | None => {}
+        Some(Object::List(_) | Object::Zset(_) | Object::Stream(_) | Object::Registered(_)) | None => {}
     }
 }
 

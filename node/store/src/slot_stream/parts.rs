@@ -6,9 +6,10 @@
 //! so a part of it does no harm.
 //!
 //! Changes to a list are relative to its ends, so each part first repairs what they did to the incomplete
-//! copy ([`ChangeCounters`]). A stream is traversed by IDs and names ([`Walk`]), and an array by index. Their
-//! effects do not depend on the rest of the value, so neither copy ever restarts. An effect on a group that
-//! the copy lacks does nothing, because the group is sent later.
+//! copy ([`ChangeCounters`]). A stream is traversed by IDs and names ([`Walk`]), and a value of a registered
+//! type by the positions that the type defines. Their effects do not depend on the parts that are missing, so
+//! neither copy ever restarts. An effect on a group that the copy lacks does nothing, because the group is
+//! sent later.
 //!
 //! A stream's packed nodes are not sent: their layout would become a stored format, and they would have to be
 //! merged with entries from the log. So each entry repeats its key and field names. A replica may also pack
@@ -21,10 +22,12 @@
 use crate::effect::{Change, Indices, KeyChange};
 use crate::object::list::{self, ChangeCounters, InvalidTail};
 use crate::object::stream::Walk;
-use crate::object::{Array, End, Kind, Object, Preallocation};
+use crate::object::{End, Kind, Object, Preallocation};
 use crate::raw::Entry;
 use crate::rebuild::{self, EntryCursor};
 use capstan_base::level::Level;
+use capstan_node_datatype::erased::AnyValue;
+use std::ops::Range;
 
 /// After the copy of a value has started this many times, the value is copied in one piece. The copy restarts
 /// when another value replaces the value, and after some changes to a list.
@@ -51,9 +54,9 @@ pub(super) struct Parts {
     length: Option<usize>,
     /// The position within a stream.
     walk: Option<Walk>,
-    /// The range of array indexes that remain to be copied. Elements that are stored beyond it later reach
-    /// the receiver through the log.
-    indexes: Option<(u64, u64)>,
+    /// The positions that remain to be copied of a registered type's value. What is stored beyond them later
+    /// reaches the receiver through the log.
+    positions: Option<Range<u64>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -75,7 +78,7 @@ pub(super) enum PartOutcome {
 /// Returns the change that begins the copy of a large value, in a format that feature level `level` allows.
 pub(super) fn blank(entry: &Entry, level: Level) -> Change<'static> {
     match (entry.kind(), level >= Level::FOURTH) {
-        (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream | Kind::Array, _) => {
+        (Kind::Text | Kind::Hash | Kind::Set | Kind::Zset, true) | (Kind::Stream | Kind::Registered, _) => {
             Change::Key(KeyChange::Preallocate(Preallocation::like(entry)))
         }
         (Kind::Text, false) => Change::set(b"", entry.expires()),
@@ -105,11 +108,15 @@ impl Parts {
                 let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
                 return if goes_on { PartOutcome::More } else { PartOutcome::Last };
             }
-            Some(Object::Array(array)) => {
-                if self.indexes.is_none() {
+            Some(Object::Registered(large)) => {
+                if self.positions.is_none() {
                     put(blank(entry, level));
                 }
-                return self.of_array(array, bytes / (1 + entry.key().len() / 32), put);
+                return self.of_registered(
+                    AnyValue::large(&**large),
+                    bytes / (1 + entry.key().len() / 32),
+                    put,
+                );
             }
             Some(Object::List(list)) => Seen::List(list.changes),
             Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => {
@@ -156,12 +163,16 @@ impl Parts {
         PartOutcome::More
     }
 
-    fn of_array(&mut self, array: &Array, bytes: usize, mut put: impl FnMut(Change<'_>)) -> PartOutcome {
-        let indexes = self.indexes.get_or_insert((0, array.length()));
-        let Some(next) = array.describe(*indexes, bytes, |change| put(Change::Array(change))) else {
-            return PartOutcome::Last;
-        };
-        indexes.0 = next;
+    fn of_registered(
+        &mut self,
+        value: AnyValue<'_>,
+        bytes: usize,
+        mut put: impl FnMut(Change<'_>),
+    ) -> PartOutcome {
+        let positions = self.positions.get_or_insert_with(|| 0..value.end());
+        let next = value.describe(positions.clone(), bytes, &mut |change| put(Change::Registered(change)));
+        let Some(next) = next else { return PartOutcome::Last };
+        positions.start = next;
         PartOutcome::More
     }
 

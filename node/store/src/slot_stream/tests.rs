@@ -5,7 +5,8 @@ use super::*;
 use crate::effect::{Indices, KeyChange, NodeWide};
 use crate::key::Key;
 use crate::lanes::Lanes;
-use crate::object::{End, Score, array, hash, list, set, zset};
+use crate::object::{End, Score, ValueType, hash, list, set, zset};
+use crate::registered::{array_deletion, array_insertion};
 use crate::shadow::Shadow;
 use crate::{Data, Locked};
 use capstan_base::slot::SLOTS;
@@ -303,13 +304,14 @@ fn change_large(lanes: &Lanes, kind: Kind, n: u64, adds: bool) {
     let (text, end) = (&text[..], if n.is_multiple_of(2) { End::Left } else { End::Right });
     let (id, mut buffer) = (crate::object::stream::Id { ms: n, seq: 1 }, Vec::new());
     let fields = crate::object::stream::Fields::pack([text, text].into_iter(), &mut buffer).expect("a pair");
+    let mut encoded = Vec::new();
     let change = match (kind, adds) {
         (Kind::Stream, true) => {
             Change::Stream(crate::object::stream::Change::Add { id, added: n + 1, fields })
         }
         (Kind::Stream, false) => Change::Stream(crate::object::stream::Change::Delete(id)),
-        (Kind::Array, true) => Change::Array(array::Change::Insert { index: n * n, value: text }),
-        (Kind::Array, false) => Change::Array(array::Change::Delete { from: n * n, to: n * n + 99 }),
+        (Kind::Registered, true) => Change::Registered(array_insertion(n * n, text, &mut encoded)),
+        (Kind::Registered, false) => Change::Registered(array_deletion(n * n, n * n + 99, &mut encoded)),
         (Kind::Text, _) => Change::write(n as u32 * 11 + u32::from(adds), text),
         (Kind::Hash, true) => {
             Change::Hash(hash::Change::set(text, text, n.is_multiple_of(3).then_some(UnixMs(n + 1))))
@@ -404,7 +406,7 @@ fn long_string_is_reserved_before_the_log_can_write_into_it() {
     let budget = Budget { bytes: 300, steps: 20, ..Budget::STANDARD };
     let mut pieces = std::iter::from_fn(|| take(&source, &source.lock(0), &mut place, budget));
     let first = pieces.find(|taken| taken.begins.contains(&Slot::of_key(LARGE))).expect("it begins");
-    let room = Preallocation { kind: Kind::Text, size: 2 << 20, expires: Some(UnixMs(u64::MAX)) };
+    let room = Preallocation { value_type: ValueType::TEXT, size: 2 << 20, expires: Some(UnixMs(u64::MAX)) };
     assert_eq!(
         codec::decode(&first.effects).expect("an effect").0.change,
         Change::Key(KeyChange::Preallocate(room))

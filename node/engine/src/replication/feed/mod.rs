@@ -21,6 +21,7 @@ use crate::persistence::completeness::{self, CopyError, Purpose};
 use crate::persistence::dump::{Dump, Format};
 use crate::persistence::transfer::Transfer;
 use crate::resp::Error;
+use crate::store::command_stream::Follower;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::{Position, ShardEpoch, ShardId};
 use std::sync::Arc;
@@ -97,9 +98,9 @@ pub enum Contents {
 pub struct Dialect {
     pub format: Format,
     pub contents: Contents,
-    /// Whether the client is `capstan import`. It knows all commands and types, and wants `PING "batch N"`
-    /// after each piece of commands, to compare with `master_repl_offset`.
-    pub is_capstan_import: bool,
+    /// Which commands and types the client has. `capstan import` also wants `PING "batch N"` after each piece
+    /// of commands, to compare with `master_repl_offset`.
+    pub follower: Follower,
 }
 
 /// Returns the id of the feeds whose offsets are batch numbers: 40 hex digits that change with the process and the
@@ -184,7 +185,7 @@ impl Feed {
         check_available(core)?;
         (slot_versions() == versions_before).then_some(()).ok_or(FeedError::Migrating)?;
         let random = [engine.env.random.u64(), engine.env.random.u64()];
-        let translator = Some(Translator::new(random, dialect.is_capstan_import, position.batch.0));
+        let translator = Some(Translator::new(random, dialect.follower, position.batch.0));
         let (engine, last_sent) = (Arc::clone(engine), engine.now());
         let feed =
             Self { engine, role, position, translator, libraries_version, last_sent, hold, _recording };

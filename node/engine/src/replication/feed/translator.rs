@@ -5,7 +5,7 @@
 use super::FeedError;
 use crate::log::{Frame, FrameError, Kind};
 use crate::store::codec;
-use crate::store::command_stream::CommandWriter;
+use crate::store::command_stream::{CommandWriter, Follower};
 use capstan_proto::library::Libraries;
 use std::collections::VecDeque;
 
@@ -26,8 +26,9 @@ pub(super) struct Translator {
 
 impl Translator {
     /// Creates a translator for the frames after `batch`. `random` must be unpredictable.
-    pub(super) fn new(random: [u64; 2], is_capstan_import: bool, batch: u64) -> Self {
-        let writer = CommandWriter::new(random, is_capstan_import);
+    pub(super) fn new(random: [u64; 2], follower: Follower, batch: u64) -> Self {
+        let (writer, is_capstan_import) =
+            (CommandWriter::new(random, follower), follower == Follower::CapstanImport);
         Self { writer, is_capstan_import, frames: VecDeque::new(), translated_bytes: 0, batch }
     }
 
@@ -112,7 +113,7 @@ mod tests {
         let effect = Effect { slot: Slot::of_key(key), db: 0, key, change: Change::set(b"v", None) };
         (0..300).for_each(|_| codec::encode(&effect, &mut bytes));
         let position = Position { epoch: ShardEpoch(1), batch: BatchNumber(8) };
-        let mut translator = Translator::new([1, 2], true, 7);
+        let mut translator = Translator::new([1, 2], Follower::CapstanImport, 7);
         translator.add(vec![Frame::seal(bytes[..].into(), position, Kind::Effects, 300)]);
         let mut all = String::new();
         while !translator.is_idle() {

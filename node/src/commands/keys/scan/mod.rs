@@ -11,7 +11,7 @@ use crate::commands::types::cursor::{Cursor, RESTARTS_MAX, SLOT_STEPS, step_leng
 use crate::commands::{Args, Ctx, Outcome};
 use crate::resp::glob::{self, Case};
 use crate::resp::{Error, Reply};
-use crate::store::object::Kind;
+use crate::store::object::ValueType;
 use crate::store::{Access, Entry, Lane, SlotTable};
 use capstan_proto::env::UnixMs;
 use capstan_proto::slot::{SLOTS, Slot};
@@ -46,7 +46,7 @@ impl<'a> Filter<'a> {
             } else if args.is(i, "MATCH") {
                 filter.pattern = Some(args.at(i + 1)).filter(|pattern| *pattern != b"*");
             } else if args.is(i, "TYPE") {
-                let named = Kind::ALL.into_iter().find(|kind| args.is(i + 1, kind.name()));
+                let named = ValueType::all().find(|kind| args.is(i + 1, kind.name()));
                 filter.kind = named.map_or(TypeFilter::None, TypeFilter::Only);
             } else if !(args.is(i, "SLOT") && args.is(0, "CLUSTERSCAN")) {
                 return Err(Error::Syntax);
@@ -60,16 +60,16 @@ impl<'a> Filter<'a> {
 #[derive(Debug, Clone, Copy)]
 enum TypeFilter {
     Any,
-    Only(Kind),
+    Only(ValueType),
     /// The type name is unknown, so no key matches.
     None,
 }
 
 impl TypeFilter {
-    fn admits(self, kind: Kind) -> bool {
+    fn admits(self, entry: &Entry) -> bool {
         match self {
             Self::Any => true,
-            Self::Only(wanted) => wanted == kind,
+            Self::Only(wanted) => wanted == ValueType::of(entry),
             Self::None => false,
         }
     }
@@ -157,7 +157,7 @@ impl Walk<'_> {
 
     fn consider(&mut self, entry: &Entry) {
         self.seen += 1;
-        let wanted = self.filter.kind.admits(entry.kind())
+        let wanted = self.filter.kind.admits(entry)
             && is_visible(entry, self.db, self.now)
             && self.filter.pattern.is_none_or(|pattern| glob::matches(pattern, entry.key(), Case::Exact));
         if wanted {

@@ -213,7 +213,7 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, variant: Variant) -> Outcome {
     let reverses = !options.sorts && options.descending;
     let mut elements: Vec<Box<[u8]>> = match ctx.data.read(args.key(0)).map(Value::of) {
         None => Vec::new(),
-        Some(Value::Text(_) | Value::Hash(_) | Value::Stream(_) | Value::Array(_)) => {
+        Some(Value::Text(_) | Value::Hash(_) | Value::Stream(_) | Value::Registered(_)) => {
             return Err(Error::WrongType);
         }
         Some(Value::List(list)) if reverses => list.iter_from(0).rev().map(Into::into).collect(),

@@ -86,8 +86,8 @@ fn write_selector(out: &mut Reply, selector: &Selector) {
 /// `ACL CAT [category]`
 pub(super) fn cat(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let Some(name) = optional(args)? else {
-        ctx.out.array(Categories::ALL.len());
-        Categories::ALL.iter().for_each(|(_, name)| ctx.out.bulk(&name.as_bytes()[1..]));
+        ctx.out.array(Categories::known().count());
+        Categories::known().for_each(|(_, name)| ctx.out.bulk(&name.as_bytes()[1..]));
         return Ok(());
     };
     let ids = ctx.core.acl.catalog.category(&[b"@".to_vec(), name.to_ascii_lowercase()].concat());

@@ -1,24 +1,21 @@
 //! DEBUG DIGEST-VALUE: computes a 20-byte digest of a value. Equal values have equal digests, which match
 //! those of Redis.
 //!
-//! Element order matters only in lists, streams and arrays. For other collections the digests of the elements
+//! Element order matters only in lists and streams. For other built-in collections the digests of the elements
 //! are combined with XOR.
 
 use super::sha1::{Digest, sha1};
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::numbers::double;
+use crate::store::object::Value;
 use crate::store::object::stream::Id;
-use crate::store::object::{Array, Value};
 use crate::store::{Entry, Lane};
 use capstan_proto::slot::Slot;
 
 /// Mixed into the digest of a key that has an expiry. The deadline itself is not included.
 const EXPIRES: &[u8] = b"!!expire!!";
 const FIELD_EXPIRES: &[u8] = b"!!hexpire!!";
-/// Maximum number of empty array indexes for which the digest is computed as in Redis, which hashes each of
-/// them. Hashing this many takes about 0.2 s.
-const GAPS_MAX: u64 = 1_000_000;
 
 /// `DEBUG DIGEST-VALUE key ...`. Replies with 40 zeros for a missing key. Reads the local data, even if
 /// another node serves the slot.
@@ -55,22 +52,6 @@ fn pair(first: &[u8], second: &[u8]) -> Digest {
     digest
 }
 
-/// Mixes an array into `digest`. Redis also digests every empty index, which can take practically forever. An
-/// array with more than [`GAPS_MAX`] empty indexes is therefore digested from its indexes and values, and its
-/// digest differs from Redis'.
-fn append_array(digest: &mut Digest, array: &Array) {
-    let (is_like_redis, mut next) = (array.length() - array.count() as u64 <= GAPS_MAX, 0);
-    for (index, value) in array.iter() {
-        if is_like_redis {
-            (next..index).for_each(|_| append(digest, b"(null)"));
-        } else {
-            append(digest, &index.to_be_bytes());
-        }
-        append(digest, value);
-        next = index + 1;
-    }
-}
-
 fn of_entry(entry: &Entry) -> Digest {
     let mut digest = [0; 20];
     // The digest starts with Redis' number for the type.
@@ -103,10 +84,7 @@ fn of_entry(entry: &Entry) -> Digest {
                 add(&mut digest, &part);
             }
         }
-        Value::Array(array) => {
-            begin(7);
-            append_array(&mut digest, array);
-        }
+        Value::Registered(value) => value.digest(&mut |bytes| append(&mut digest, bytes)),
         // As in Redis, consumer groups are not included.
         Value::Stream(stream) => {
             begin(6);

@@ -5,6 +5,7 @@ use crate::commands::types::typed;
 use crate::commands::{Args, DataCtx, Outcome};
 use crate::resp::Error;
 use crate::store::events::Class;
+use crate::store::object::ValueType;
 use crate::store::{Change, SHORT_MAX};
 
 const OPERATIONS: [(&str, Combine); 8] = [
@@ -36,7 +37,7 @@ pub(super) fn bitop(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     let target = args.key(0);
     // Look up the destination first. If it has expired, it is then removed and reported as an expired key,
     // rather than silently overwritten.
-    let old_kind = ctx.data.peek(target).map(|entry| entry.kind());
+    let old_kind = ctx.data.peek(target).map(ValueType::of);
     if !result.is_empty() {
         ctx.data.apply(target, Change::set(&result, None));
         if result.len() <= SHORT_MAX {

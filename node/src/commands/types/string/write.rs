@@ -7,7 +7,8 @@ use crate::commands::{Args, DataCtx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
 use crate::store::events::Class;
-use crate::store::{Change, Data, Entry};
+use crate::store::object::ValueType;
+use crate::store::{Change, Data};
 use capstan_proto::env::UnixMs;
 
 /// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ d | IFDNE d] [GET] [EX s | PX ms | EXAT s | PXAT ms |
@@ -27,7 +28,7 @@ pub(super) fn set(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let mut place = ctx.data.look_up(key);
     let entry = place.entry();
-    let (old_kind, old_expiry) = (entry.map(Entry::kind), entry.and_then(|entry| entry.expires()));
+    let (old_kind, old_expiry) = (entry.map(ValueType::of), entry.and_then(|entry| entry.expires()));
     if options.get {
         ctx.out.bulk_or_null(typed::text(entry)?);
     }
@@ -181,7 +182,7 @@ pub(super) fn msetex(ctx: &mut DataCtx<'_, '_>, args: Args<'_>) -> Outcome {
     for (n, key) in args.keys().enumerate().take_while(|_| writes) {
         let mut place = ctx.data.look_up(key);
         let entry = place.entry();
-        let (old_kind, old_expiry) = (entry.map(Entry::kind), entry.and_then(|entry| entry.expires()));
+        let (old_kind, old_expiry) = (entry.map(ValueType::of), entry.and_then(|entry| entry.expires()));
         place.set(args.at(3 + 2 * n), if options.expiry == Expiry::Keep { old_expiry } else { deadline });
         ctx.data.notify_overwritten(key, old_kind);
         // In Redis, MSETEX raises `expire` before `set`, which is the opposite of SET's order.

@@ -104,7 +104,7 @@ fn run(ctx: &mut DataCtx<'_, '_>, args: Args<'_>, shape: Shape) -> Outcome {
     for key in keys() {
         match ctx.data.read(key).map(Entry::kind) {
             None | Some(Kind::Set | Kind::Zset) => {}
-            Some(Kind::Text | Kind::Hash | Kind::List | Kind::Stream | Kind::Array) => {
+            Some(Kind::Text | Kind::Hash | Kind::List | Kind::Stream | Kind::Registered) => {
                 return Err(Error::WrongType);
             }
         }
@@ -181,7 +181,7 @@ fn each(data: &mut Data<'_>, key: Key<'_>, mut visit: impl FnMut(&[u8], Score)) 
     match data.peek(key).map(Value::of) {
         Some(Value::Zset(zset)) => zset.iter().for_each(|(member, score)| visit(member, score)),
         Some(Value::Set(set)) => set.iter().for_each(|member| visit(&member, Score::ONE)),
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_))
+        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_))
         | None => {}
     }
 }
@@ -190,7 +190,7 @@ fn score_in(value: Option<Value<'_>>, member: &[u8]) -> Option<Score> {
     match value {
         Some(Value::Zset(zset)) => zset.score(member),
         Some(Value::Set(set)) => set.contains(member).then_some(Score::ONE),
-        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_))
+        Some(Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_))
         | None => None,
     }
 }
@@ -199,7 +199,7 @@ fn len(value: Value<'_>) -> usize {
     match value {
         Value::Zset(zset) => zset.len(),
         Value::Set(set) => set.len(),
-        Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Array(_) => 0,
+        Value::Text(_) | Value::Hash(_) | Value::List(_) | Value::Stream(_) | Value::Registered(_) => 0,
     }
 }
 

@@ -1,0 +1,144 @@
+//! The interface between the node and a registered data type: any type but strings, hashes, lists, sets,
+//! sorted sets and streams.
+//!
+//! A type is a crate that implements [`DataType`], and exports a [`Descriptor`] with its names, numbers and
+//! commands. It depends on this crate alone, so it builds and is tested without the node. The registry in
+//! `node/store/src/registered/registry.rs` lists the descriptors.
+//!
+//! This crate is internal to Capstan and has no stable API.
+#![forbid(unsafe_code)]
+
+pub mod checksum;
+pub mod command;
+mod descriptor;
+pub mod erased;
+pub mod memory;
+pub mod rdb;
+mod stored;
+
+pub use capstan_base::level::Level;
+pub use capstan_node_resp::{self as resp, numbers};
+pub use descriptor::{Descriptor, Module, Provider, Samples};
+pub use stored::{Place, Stored};
+
+use memory::Relocator;
+use rdb::FormatError;
+use rdb::input::Input;
+use std::fmt::Debug;
+use std::ops::Range;
+
+/// The result of applying a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Done {
+    /// Nothing changed, so the effect need not be logged.
+    Nothing,
+    /// An existing element was modified.
+    Changed,
+    /// An element was added.
+    Added,
+    /// One or more elements were removed.
+    Removed,
+}
+
+/// No command makes a Redis server reproduce a change, so a follower needs the whole value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NoCommand;
+
+/// Receives a command for a follower, as its words.
+pub type SendCommand<'a> = &'a mut dyn FnMut(&[&[u8]]);
+
+/// A registered data type. `Self` is the form in which a large value is stored; a small one may be packed
+/// into its entry instead (see [`Stored`]).
+///
+/// A value begins **blank**, as zero packed bytes, and from then on changes only through [`Self::apply`].
+/// No method may panic on a blank or half-copied value, nor use a clock or randomness.
+///
+/// # Copying in parts
+///
+/// A large value is copied while clients change it. The copy starts blank, and receives the parts from
+/// [`Self::describe`] and the logged changes in the order in which they happened. It must then equal the
+/// original. That holds if each change states a result that does not depend on the parts that are still
+/// missing, or if the first part holds the whole value.
+pub trait DataType: Clone + Debug + Send + Sync + 'static {
+    const DESCRIPTOR: &'static Descriptor;
+    /// A read-only view of a value in either form.
+    type View<'a>: Copy;
+    /// A change to a value, as the log records it.
+    type Change<'a>: Copy;
+
+    fn view(stored: Stored<'_, Self>) -> Self::View<'_>;
+
+    /// Returns whether the key must be deleted when its command ends. A blank value is empty.
+    fn is_empty(view: Self::View<'_>) -> bool;
+
+    /// Returns the number of elements, from which the work of DUMP, COPY and DEL is estimated. Takes constant
+    /// time.
+    fn len(view: Self::View<'_>) -> usize;
+
+    /// Returns the bytes that `self` has allocated. Takes constant time.
+    fn memory(&self) -> usize;
+
+    /// Shows the allocations of `self` to compaction, beginning at the position `from`, for as long as
+    /// `relocator` has budget. Returns the position at which to continue, or `None` at the end.
+    fn relocate(&mut self, from: u64, relocator: &mut dyn Relocator) -> Option<u64>;
+
+    /// Appends `change` to `out`, and returns its op code. The result is a stored format.
+    fn encode(change: Self::Change<'_>, out: &mut Vec<u8>) -> u8;
+
+    /// Decodes what [`Self::encode`] wrote. Returns `None` if `op` is unknown or `bytes` are invalid for it.
+    fn decode(op: u8, bytes: &[u8]) -> Option<Self::Change<'_>>;
+
+    /// Makes the checks that are too slow for [`Self::decode`]. They run once, on a change from a disk or a
+    /// peer, and not on one that a command has just made.
+    fn is_valid(_: Self::Change<'_>) -> bool {
+        true
+    }
+
+    /// Returns whether `change` creates the key if it is missing or has another type.
+    fn creates(change: Self::Change<'_>) -> bool;
+
+    /// Applies `change`. Never fails: a change that does not fit the value does nothing.
+    fn apply(place: Place<'_, Self>, change: Self::Change<'_>) -> Done;
+
+    /// Returns the position after the value's last part. The type decides what a position is. Whatever is
+    /// added behind it later reaches a copy through the log.
+    fn end(view: Self::View<'_>) -> u64;
+
+    /// Calls `each` with the changes that rebuild the value at `positions`, and stops after about `bytes`
+    /// bytes, but not before it has advanced. Returns the position at which to continue, or `None` at the
+    /// end.
+    ///
+    /// The first change for position 0 creates the key. The changes for any other position leave a value
+    /// that is already complete as it is. `positions` may come from a value that was replaced since.
+    fn describe(
+        view: Self::View<'_>,
+        positions: Range<u64>,
+        bytes: usize,
+        each: &mut dyn FnMut(Self::Change<'_>),
+    ) -> Option<u64>;
+
+    /// Appends the value in the RDB format. For a module's type, that is the parts between the module's id
+    /// and the end marker (see [`rdb::module`]).
+    fn write_rdb(view: Self::View<'_>, out: &mut Vec<u8>);
+
+    /// Reads what [`Self::write_rdb`] or another server wrote into the blank `place`. `version` is the
+    /// encoding version in a module's id, or 0. The input is untrusted.
+    fn read_rdb(input: &mut Input<'_>, version: u16, place: Place<'_, Self>) -> Result<(), FormatError>;
+
+    /// Sends the commands with which a Redis server that has the same value at `key` reproduces `change`.
+    /// They must not fail there, and have the key as their second word. Sends nothing if it returns an error.
+    fn commands(change: Self::Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand>;
+
+    /// Returns the keyspace event that a replica raises for `change`.
+    fn event(change: Self::Change<'_>) -> Option<&'static str>;
+
+    /// Returns a checksum that does not depend on the value's layout in memory. Backups store it, so it must
+    /// never change.
+    fn checksum(view: Self::View<'_>) -> u64;
+
+    /// Calls `append` with the pieces that DEBUG DIGEST-VALUE mixes, in order.
+    fn digest(view: Self::View<'_>, append: &mut dyn FnMut(&[u8])) {
+        append(Self::DESCRIPTOR.name.as_bytes());
+        append(&Self::checksum(view).to_le_bytes());
+    }
+}

@@ -1,0 +1,137 @@
+//! Runs the commands of the registered data types, whose crates know neither the node nor the store.
+
+use super::invoke::call::Within;
+use super::session::Session;
+use super::table::{Group, Handler, Spec};
+use super::{Args, Ctx, Outcome, level, work};
+use crate::config::Key as Setting;
+use crate::config::memory::policy;
+use crate::core::NodeCore;
+use crate::key::Key;
+use crate::resp::Error;
+use crate::store::edit::WithoutCommand;
+use crate::store::events::Class;
+use crate::store::object::{Collection, Value};
+use crate::store::registered::{Registered, TYPES};
+use crate::store::{self, Entry};
+use capstan_node_datatype::Descriptor;
+use capstan_node_datatype::command::{self, Command, Context, Data, EditBody, IfMissing, Keyspace, Node};
+use capstan_node_datatype::erased::AnyValue;
+
+/// Returns the rows of the commands of all registered types.
+pub(crate) fn rows() -> Vec<Spec> {
+    let rows_of = |data_type: &&'static Descriptor| {
+        let data_type = *data_type;
+        data_type.commands.iter().map(move |command| row(data_type, command))
+    };
+    TYPES.iter().flat_map(rows_of).collect()
+}
+
+fn row(data_type: &'static Descriptor, command: &'static Command) -> Spec {
+    let &Command { name, arity, flags, keys, since, complexity, summary, args, .. } = command;
+    Spec {
+        name,
+        arity,
+        flags,
+        keys,
+        group: Group::Registered(data_type),
+        since,
+        complexity,
+        summary,
+        args,
+        work: command.work.map(|_| estimate as work::Work),
+        run: Handler::Registered(data_type, command),
+        ..Spec::DEFAULT
+    }
+}
+
+/// Calls the command's own estimate of its work.
+fn estimate(args: Args<'_>, value: &work::Value<'_>) -> usize {
+    let Handler::Registered(_, Command { work: Some(work), .. }) = value.spec.run else { return 0 };
+    work(args, &command::work::Value(registered_value(value.entry()).ok().flatten()))
+}
+
+/// Runs `command`, which belongs to `data_type`.
+pub(super) fn call(
+    ctx: &mut Ctx<'_>,
+    data_type: &'static Descriptor,
+    command: &Command,
+    args: Args<'_>,
+) -> Outcome {
+    let Ctx { core, session, out, data, within, .. } = ctx;
+    let mut node = NodeServices { core, session, is_import: level::is_import(data) };
+    let mut keys = CommandKeys { core, data, within: *within, data_type };
+    (command.run)(&mut Context { out, data: Data(&mut keys), node: &mut node }, args)
+}
+
+fn registered_value(found: Option<&Entry>) -> Result<Option<AnyValue<'_>>, Error> {
+    found.map(|entry| Registered::of(Value::of(entry)).ok_or(Error::WrongType)).transpose()
+}
+
+struct CommandKeys<'c, 'a> {
+    core: &'a NodeCore,
+    data: &'c mut store::Data<'a>,
+    within: Within,
+    /// The type whose command runs.
+    data_type: &'static Descriptor,
+}
+
+impl Keyspace for CommandKeys<'_, '_> {
+    fn read(&mut self, key: Key<'_>) -> Result<Option<AnyValue<'_>>, Error> {
+        registered_value(self.data.read(key))
+    }
+
+    fn peek(&mut self, key: Key<'_>) -> Result<Option<AnyValue<'_>>, Error> {
+        registered_value(self.data.peek(key))
+    }
+
+    fn edit(
+        &mut self,
+        key: Key<'_>,
+        data_type: &'static Descriptor,
+        if_missing: IfMissing,
+        body: EditBody<'_>,
+    ) -> Outcome {
+        if if_missing == IfMissing::Create {
+            level::require(self.core, self.data, self.within, (data_type.level, data_type.plural))?;
+        }
+        let may_be_followed =
+            data_type.module().is_some() && self.core.config().number(Setting::FollowerModules) != 0;
+        let without_command =
+            if may_be_followed { WithoutCommand::LogValue } else { WithoutCommand::LogChange };
+        self.data.edit_registered(key, data_type, (if_missing, without_command), body)
+    }
+
+    fn notify(&mut self, event: &'static str, key: Key<'_>) {
+        if self.data.raises_events() {
+            self.data.notify(Class::of_type(self.data_type), event, key);
+        }
+    }
+
+    fn notify_removal(&mut self, event: &'static str, key: Key<'_>) {
+        if self.data.raises_events() {
+            self.data.notify_removal(Class::of_type(self.data_type), event, key);
+        }
+    }
+}
+
+struct NodeServices<'c> {
+    core: &'c NodeCore,
+    session: &'c mut Session,
+    is_import: bool,
+}
+
+impl Node for NodeServices<'_> {
+    fn random(&mut self) -> u64 {
+        self.session.random_seed(self.core)
+    }
+
+    fn check_memory(&self, bytes: usize) -> Outcome {
+        let memory = &self.core.engine.memory;
+        // An import loads all data, as it does from an RDB file.
+        let Some(limit) = memory.limit().filter(|_| !self.is_import) else { return Ok(()) };
+        // Eviction makes room for any value that fits into the limit by itself.
+        let taken = if policy(self.core.config()).is_some() { 0 } else { memory.counted() };
+        if taken.saturating_add(bytes) <= limit { Ok(()) } else { Err(Error::OutOfMemory) }
+    }
+}

@@ -1,0 +1,94 @@
+//! The edit of a value of a registered type.
+
+use super::{Edit, WrongType};
+use crate::effect::{Change, Effect};
+use crate::key::Key;
+use crate::registered::Registered;
+use crate::{Data, rebuild};
+use capstan_node_datatype::command::{AnyEdit, EditBody, IfMissing, Outcome};
+use capstan_node_datatype::erased::{AnyChange, AnyValue};
+use capstan_node_datatype::{Descriptor, Done};
+
+/// What is logged for a change that no command reproduces on a follower.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WithoutCommand {
+    /// The change. A follower then needs a full sync.
+    LogChange,
+    /// The whole value, which a follower gets by RESTORE.
+    LogValue,
+}
+
+struct RegisteredEdit<'d, 'l> {
+    edit: Edit<'d, 'l, Registered>,
+    if_missing: IfMissing,
+    without_command: WithoutCommand,
+    /// A change was not logged, so the whole value is logged at the end.
+    owes_value: bool,
+    /// The value was empty after a change. A follower has then deleted the key with its expiry.
+    was_emptied: bool,
+}
+
+impl Data<'_> {
+    /// Runs `body` on the value of `key`, unless it has another type than `data_type`.
+    pub fn edit_registered(
+        &mut self,
+        key: Key<'_>,
+        data_type: &'static Descriptor,
+        (if_missing, without_command): (IfMissing, WithoutCommand),
+        body: EditBody<'_>,
+    ) -> Outcome {
+        let mut edit = self.edit::<Registered>(key)?;
+        if edit.view().is_some_and(|value| value.data_type != data_type) {
+            return Err(WrongType.into());
+        }
+        let mut edit =
+            RegisteredEdit { edit, if_missing, without_command, owes_value: false, was_emptied: false };
+        let outcome = body(&mut edit);
+        if edit.owes_value || edit.was_emptied {
+            edit.log_for_followers();
+        }
+        outcome
+    }
+}
+
+impl RegisteredEdit<'_, '_> {
+    /// Logs the whole value or its expiry. An empty value needs neither, because it is about to be deleted.
+    fn log_for_followers(&mut self) {
+        let is_empty = self.value().is_none_or(AnyValue::is_empty);
+        let Some((bucket, _)) = self.edit.bucket.filter(|_| !is_empty) else { return };
+        let (db, key, level) = (self.edit.data.db, self.edit.key, self.edit.data.lanes.open_batch().level());
+        let lane = self.edit.data.lane(key.slot);
+        let index = lane.index_of(key.slot);
+        let (table, log) = (&lane.slots[index].entries, &mut lane.log);
+        let Some(entry) = table.get_bucket(bucket).filter(|_| log.is_enabled()) else { return };
+        let mut record =
+            |change: Change<'_>| log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
+        if self.owes_value {
+            rebuild::replace(entry, level, record);
+        } else if entry.expires().is_some() {
+            record(Change::expire(entry.expires()));
+        }
+    }
+}
+
+impl AnyEdit for RegisteredEdit<'_, '_> {
+    fn value(&mut self) -> Option<AnyValue<'_>> {
+        self.edit.view()
+    }
+
+    fn apply(&mut self, change: AnyChange<'_>) -> Done {
+        if self.if_missing == IfMissing::Ignore && self.edit.bucket.is_none() {
+            return Done::Nothing;
+        }
+        let needs_value = self.without_command == WithoutCommand::LogValue
+            && (self.owes_value || change.commands(self.edit.key.bytes, &mut |_| ()).is_err());
+        let done = self.edit.apply_and_log(change, !needs_value);
+        self.owes_value |= needs_value && done != Done::Nothing;
+        self.was_emptied |= done == Done::Removed && self.value().is_some_and(AnyValue::is_empty);
+        done
+    }
+
+    fn delete(&mut self) {
+        self.edit.clear();
+    }
+}
