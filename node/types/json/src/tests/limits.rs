@@ -1,0 +1,88 @@
+//! Tests that a command beyond a limit is refused, and changes nothing.
+
+use super::{run, sandbox_with, text_of};
+use crate::limits::{DOCUMENT_BYTES_MAX, Exceeded, FILTER_DEPTH_MAX, MATCHES_MAX};
+use capstan_node_datatype::resp::Error;
+
+fn nested(depth: usize) -> String {
+    "[".repeat(depth) + &"]".repeat(depth)
+}
+
+fn zeros(count: usize) -> String {
+    format!("[{}]", vec!["0"; count].join(","))
+}
+
+fn string(bytes: usize) -> String {
+    format!("\"{}\"", "x".repeat(bytes))
+}
+
+/// The sandbox checks that a refused command has changed nothing.
+#[track_caller]
+fn assert_exceeds(document: &str, line: &str, limit: Exceeded) {
+    assert_eq!(run(&mut sandbox_with(document), line), format!("-{}", Error::from(limit)));
+}
+
+#[test]
+fn no_write_nests_more_than_127_levels() {
+    let mut sandbox = sandbox_with(&nested(127));
+    let innermost = format!("${}", "[0]".repeat(126));
+    assert_eq!(run(&mut sandbox, &format!("ARRAPPEND k {innermost} 1")), "*1 :1");
+    assert_eq!(run(&mut sandbox, "GET k $..[?(@==1)]"), "$5 [1,1]");
+    let reply = run(&mut sandbox, &format!("SET k $ {}", nested(128)));
+    assert_eq!(reply, "-recursion limit exceeded at line 1 column 128");
+    for write in
+        ["ARRAPPEND k PATH []", "ARRINSERT k PATH 0 1 {}", "SET k PATH [[]]", "MERGE k PATH {\"a\":{}}"]
+    {
+        assert_exceeds(&nested(127), &write.replace("PATH", &innermost), Exceeded::Depth);
+    }
+    assert_exceeds("{}", &format!("MSET m $ 1 k $.a {}", nested(127)), Exceeded::Depth);
+}
+
+#[test]
+fn no_write_makes_a_document_too_large() {
+    let (too_large, most) = (string(DOCUMENT_BYTES_MAX), string(DOCUMENT_BYTES_MAX * 2 / 3));
+    assert_exceeds("0", &format!("SET k $ {too_large}"), Exceeded::DocumentSize);
+    assert_exceeds(&most, &format!("STRAPPEND k $ {most}"), Exceeded::DocumentSize);
+    assert_exceeds(&zeros(200), &format!("SET k $[*] {}", string(1000)), Exceeded::DocumentSize);
+    assert_exceeds("{}", &format!("MSET k $.a {most} k $.b {most}"), Exceeded::DocumentSize);
+    assert_exceeds(
+        "0",
+        &format!("SET k $ {} FPHA FP64", zeros(DOCUMENT_BYTES_MAX / 8)),
+        Exceeded::DocumentSize,
+    );
+    assert_eq!(run(&mut sandbox_with(&format!("[{most}]")), &format!("SET k $[0] {most}")), "+OK");
+}
+
+#[test]
+fn many_matches_are_checked_against_maxmemory() {
+    let mut sandbox = sandbox_with(&zeros(100));
+    sandbox.memory_bytes_max = 80_000;
+    assert!(run(&mut sandbox, &format!("SET k $[*] {}", string(1000))).starts_with("-OOM"));
+    assert_eq!(text_of(&sandbox), zeros(100));
+}
+
+#[test]
+fn paths_have_limited_work_matches_and_nesting() {
+    assert_exceeds(&nested(40), "GET k $..*..*..*..*..*..missing", Exceeded::Steps);
+    assert_exceeds(&nested(40), &format!("DEL k ${}.missing", "[0,0]".repeat(30)), Exceeded::Steps);
+    assert_exceeds(&zeros(MATCHES_MAX + 1), "TYPE k $[*]", Exceeded::Matches);
+    assert_exceeds("0", &format!("GET k ${}", "[?(@)]".repeat(1000)), Exceeded::Steps);
+    assert_exceeds("0", &format!("GET k $[?{}", "(".repeat(FILTER_DEPTH_MAX)), Exceeded::PathSize);
+    assert_exceeds("\"a\"", "GET k $[?(@=~'a{1000}{1000}')]", Exceeded::RegexSize);
+}
+
+#[test]
+fn replies_have_a_limited_size() {
+    assert_exceeds(&nested(100), &format!("GET k INDENT {}", "_".repeat(200)), Exceeded::ReplySize);
+    let (document, repeated) = (format!("[{}]", string(100_000)), format!("${}", zeros(20)));
+    assert_exceeds(&document, &format!("GET k {repeated}"), Exceeded::ReplySize);
+    assert_exceeds(&document, &format!("RESP k {repeated}"), Exceeded::ReplySize);
+}
+
+#[test]
+fn a_write_shifts_a_limited_number_of_elements() {
+    let document = format!("[{}]", zeros(2000));
+    assert_exceeds(&document, "DEL k $[0][:1000]", Exceeded::Shifts);
+    assert_exceeds(&document, &format!("ARRPOP k ${} 0", zeros(200)), Exceeded::Shifts);
+    assert_eq!(run(&mut sandbox_with(&document), "DEL k $[0][1000:]"), ":1000");
+}

@@ -1,0 +1,171 @@
+//! Writes values as JSON text, either compact or with the layout that JSON.GET was given.
+
+use crate::limits::{Exceeded, REPLY_BYTES_MAX};
+use crate::value::{Json, Shape, Text, needs_escape};
+
+/// Returns the compact text of `value`.
+pub(crate) fn to_text(value: Json<'_>) -> Vec<u8> {
+    let mut text = Vec::with_capacity(expected_text_bytes(value));
+    write_compact(value, &mut text);
+    text
+}
+
+/// Returns a size that the text of most values stays below.
+fn expected_text_bytes(value: Json<'_>) -> usize {
+    value.size() + value.size() / 2 + 32
+}
+
+#[inline]
+fn write_compact(value: Json<'_>, out: &mut Vec<u8>) {
+    match value.shape() {
+        Shape::Null => out.extend_from_slice(b"null"),
+        Shape::Bool(true) => out.extend_from_slice(b"true"),
+        Shape::Bool(false) => out.extend_from_slice(b"false"),
+        Shape::Number(number) => number.write_text(out),
+        Shape::String(text) => write_string(text, out),
+        Shape::Array(_) => write_compact_items(value, *b"[,]", out),
+        Shape::Object(_) => write_compact_items(value, *b"{:}", out),
+    }
+}
+
+/// Writes a container. `after_even` follows the items with an even index, which in an object are the names.
+fn write_compact_items(container: Json<'_>, [open, after_even, close]: [u8; 3], out: &mut Vec<u8>) {
+    out.push(open);
+    for (index, item) in container.items_from(0).enumerate() {
+        if index > 0 {
+            out.push(if index % 2 == 1 { after_even } else { b',' });
+        }
+        write_compact(item, out);
+    }
+    out.push(close);
+}
+
+#[inline]
+pub(crate) fn write_string(text: Text<'_>, out: &mut Vec<u8>) {
+    out.push(b'"');
+    if text.is_plain {
+        out.extend_from_slice(text.bytes);
+    } else {
+        write_escaped(text.bytes, out);
+    }
+    out.push(b'"');
+}
+
+fn write_escaped(mut bytes: &[u8], out: &mut Vec<u8>) {
+    let hex = |digit: u8| b"0123456789abcdef"[usize::from(digit)];
+    while let Some(at) = bytes.iter().position(|byte| needs_escape(*byte)) {
+        out.extend_from_slice(&bytes[..at]);
+        match bytes[at] {
+            0x08 => out.extend_from_slice(b"\\b"),
+            0x0c => out.extend_from_slice(b"\\f"),
+            b'\n' => out.extend_from_slice(b"\\n"),
+            b'\r' => out.extend_from_slice(b"\\r"),
+            b'\t' => out.extend_from_slice(b"\\t"),
+            byte @ (b'"' | b'\\') => out.extend_from_slice(&[b'\\', byte]),
+            byte => out.extend_from_slice(&[b'\\', b'u', b'0', b'0', hex(byte >> 4), hex(byte & 15)]),
+        }
+        bytes = &bytes[at + 1..];
+    }
+    out.extend_from_slice(bytes);
+}
+
+/// The white space in a text. The default is none.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Layout<'a> {
+    /// Written at the start of a line, once for each level.
+    pub(crate) indent: &'a [u8],
+    pub(crate) newline: &'a [u8],
+    /// Written between a name and its value.
+    pub(crate) space: &'a [u8],
+}
+
+/// Builds a text of limited size from values and from containers around them.
+#[derive(Debug)]
+pub(crate) struct Writer<'a> {
+    text: Vec<u8>,
+    layout: Layout<'a>,
+    depth: usize,
+    /// Whether the innermost open container has no entry yet.
+    is_first: bool,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) const fn new(layout: Layout<'a>) -> Self {
+        Self { text: Vec::new(), layout, depth: 0, is_first: true }
+    }
+
+    pub(crate) fn text(&self) -> &[u8] {
+        &self.text
+    }
+
+    /// Starts a container with `bracket`.
+    pub(crate) fn open(&mut self, bracket: u8) {
+        self.text.reserve(64);
+        self.text.push(bracket);
+        self.depth += 1;
+        self.is_first = true;
+    }
+
+    pub(crate) fn close(&mut self, bracket: u8) -> Result<(), Exceeded> {
+        self.depth -= 1;
+        if !std::mem::take(&mut self.is_first) {
+            self.new_line()?;
+        }
+        self.text.push(bracket);
+        Ok(())
+    }
+
+    /// Starts an element of an array.
+    pub(crate) fn element(&mut self) -> Result<(), Exceeded> {
+        if !std::mem::take(&mut self.is_first) {
+            self.text.push(b',');
+        }
+        self.new_line()
+    }
+
+    /// Starts a member of an object.
+    pub(crate) fn member(&mut self, name: Text<'_>) -> Result<(), Exceeded> {
+        self.element()?;
+        write_string(name, &mut self.text);
+        self.text.push(b':');
+        self.check_room(self.layout.space.len())?;
+        self.text.extend_from_slice(self.layout.space);
+        Ok(())
+    }
+
+    pub(crate) fn value(&mut self, value: Json<'_>) -> Result<(), Exceeded> {
+        let Layout { indent, newline, space } = self.layout;
+        let is_compact = indent.is_empty() && newline.is_empty() && space.is_empty();
+        match value.shape() {
+            Shape::Array(_) if !is_compact => {
+                self.open(b'[');
+                value.elements().try_for_each(|element| self.element().and_then(|()| self.value(element)))?;
+                self.close(b']')
+            }
+            Shape::Object(_) if !is_compact => {
+                self.open(b'{');
+                value
+                    .members()
+                    .try_for_each(|(name, member)| self.member(name).and_then(|()| self.value(member)))?;
+                self.close(b'}')
+            }
+            _ => {
+                self.text.reserve(expected_text_bytes(value));
+                write_compact(value, &mut self.text);
+                self.check_room(0)
+            }
+        }
+    }
+
+    fn new_line(&mut self) -> Result<(), Exceeded> {
+        let Layout { indent, newline, .. } = self.layout;
+        self.check_room(newline.len() + self.depth * indent.len())?;
+        self.text.extend_from_slice(newline);
+        (0..self.depth).for_each(|_| self.text.extend_from_slice(indent));
+        Ok(())
+    }
+
+    const fn check_room(&self, bytes: usize) -> Result<(), Exceeded> {
+        if self.text.len() + bytes > REPLY_BYTES_MAX { Err(Exceeded::ReplySize) } else { Ok(()) }
+    }
+}
