@@ -1,0 +1,110 @@
+//! Connects [`Bloom`] to the node. A position counts bytes through all layers.
+
+use super::change::Change;
+use super::header::Header;
+use super::{Bloom, rdb};
+use crate::command::send_chunk;
+use capstan_node_datatype::command::work::BYTES_PER_ELEMENT;
+use capstan_node_datatype::memory::Relocator;
+use capstan_node_datatype::rdb::FormatError;
+use capstan_node_datatype::rdb::input::Input;
+use capstan_node_datatype::{DataType, Descriptor, Done, NoCommand, Place, SendCommand, Stored};
+use std::ops::Range;
+
+static BLANK: Bloom = Bloom::BLANK;
+
+impl DataType for Bloom {
+    const DESCRIPTOR: &'static Descriptor = &crate::BLOOM;
+    type View<'a> = &'a Self;
+    type Change<'a> = Change<'a>;
+
+    fn view(stored: Stored<'_, Self>) -> &Self {
+        stored.large().unwrap_or(&BLANK)
+    }
+
+    fn is_empty(filter: &Self) -> bool {
+        filter.layers.count() == 0
+    }
+
+    fn len(filter: &Self) -> usize {
+        filter.layers.size().bytes().div_ceil(BYTES_PER_ELEMENT)
+    }
+
+    fn memory(&self) -> usize {
+        self.layers.memory()
+    }
+
+    fn relocate(&mut self, from: u64, relocator: &mut dyn Relocator) -> Option<u64> {
+        self.layers.relocate(from, relocator)
+    }
+
+    fn encode(change: Change<'_>, out: &mut Vec<u8>) -> u8 {
+        change.encode(out)
+    }
+
+    fn decode(op: u8, bytes: &[u8]) -> Option<Change<'_>> {
+        Change::decode(op, bytes)
+    }
+
+    fn is_valid(change: Change<'_>) -> bool {
+        !matches!(change, Change::Create { header } if Header::decode(header).is_err())
+    }
+
+    fn creates(change: Change<'_>) -> bool {
+        matches!(change, Change::Create { .. })
+    }
+
+    fn apply(mut place: Place<'_, Self>, change: Change<'_>) -> Done {
+        if let Some(filter) = place.large_mut() {
+            return filter.apply(change);
+        }
+        let mut filter = Self::BLANK;
+        let done = filter.apply(change);
+        place.set_large(filter);
+        done
+    }
+
+    fn end(filter: &Self) -> u64 {
+        filter.layers.size().bytes() as u64
+    }
+
+    fn describe(
+        filter: &Self,
+        positions: Range<u64>,
+        bytes: usize,
+        each: &mut dyn FnMut(Change<'_>),
+    ) -> Option<u64> {
+        if positions.start == 0 && !Self::is_empty(filter) {
+            each(Change::Create { header: &filter.header() });
+        }
+        filter.layers.describe(positions, bytes, |position, bytes| each(Change::Chunk { position, bytes }))
+    }
+
+    fn write_rdb(filter: &Self, out: &mut Vec<u8>) {
+        rdb::write(filter, out);
+    }
+
+    fn read_rdb(input: &mut Input<'_>, _: u16, mut place: Place<'_, Self>) -> Result<(), FormatError> {
+        rdb::read(input).map(|filter| place.set_large(filter))
+    }
+
+    fn commands(change: Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand> {
+        match change {
+            Change::Create { header } => send(&[b"BF.LOADCHUNK", key, b"1", header]),
+            Change::Chunk { position, bytes } => send_chunk(b"BF.LOADCHUNK", key, position, bytes, send),
+            // The follower grows by itself when it gets the item that comes next.
+            Change::Grow { .. } => {}
+            Change::Add { item, .. } => send(&[b"BF.ADD", key, item]),
+        }
+        Ok(())
+    }
+
+    /// Redis raises no events for filters.
+    fn event(_: Change<'_>) -> Option<&'static str> {
+        None
+    }
+
+    fn checksum(filter: &Self) -> u64 {
+        filter.layers.checksum(&filter.header())
+    }
+}
