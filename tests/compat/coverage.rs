@@ -42,10 +42,10 @@ fn the_list_of_missing_commands_is_complete_and_true() {
 }
 
 #[test]
-fn vector_sets_and_modules_are_unknown_commands_with_a_reason() {
+fn vector_sets_and_missing_modules_are_unknown_commands_with_a_reason() {
     let node = capstan_node(&[]).expect("it starts");
     for (name, reason) in
-        [("vadd", "vector sets"), ("VSIM", "vector sets"), ("JSON.SET", "modules"), ("ft.search", "modules")]
+        [("vadd", "vector sets"), ("VSIM", "vector sets"), ("TS.ADD", "modules"), ("ft.search", "modules")]
     {
         let reply = ask(node.address(), &format!("{name} k"));
         let usual = format!("-ERR unknown command '{name}', with args beginning with: 'k' ");

@@ -141,7 +141,9 @@ fn a_vector_set_is_named_and_can_be_left_out() {
     let Some(program) = Newer::Redis.program("server") else { return };
     let server = redis_server(&program, &LOGGING).expect("it starts");
     tell(&server, "SET plain 1; VADD items VALUES 2 1 0 x; VADD items VALUES 2 0 1 y; SAVE");
-    for (name, what) in [("appendonlydir", "a vector set"), ("dump.rdb", "the value of a module")] {
+    for (name, what) in
+        [("appendonlydir", "a vector set"), ("dump.rdb", "a value of module type vectorset version 0")]
+    {
         let dir = tempfile::tempdir().expect("a directory");
         let why = node_with(&server, name, dir.path(), &[]).err().expect("refused").to_string();
         assert!(why.contains(&format!("'items' ({what})")) && !why.contains("another copy"), "{why}");

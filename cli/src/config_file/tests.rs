@@ -132,6 +132,7 @@ fn an_error_names_file_and_line_and_shows_no_password() {
         ("save 60 1\nsave 60", "Invalid save parameters"),
         ("port 1\nunixsocketperm 778", "octal number"),
         ("port 1\nloadmodule a.so", "modules cannot be loaded"),
+        ("loadmodule /lib/rejson.so\nloadmodule redisbloom.so INITIAL_SIZE 9", "takes no arguments"),
         ("port 1\nslaveof 127.0.0.1 1", "empty primary"),
         ("unixsocket s\nport 0\nmeta a:1", "needs a port"),
         ("meta a:1\ncluster-mode emulated", "names a meta group"),

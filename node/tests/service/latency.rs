@@ -38,7 +38,7 @@ fn lolwut_module_and_capa_answer_as_client_libraries_expect() {
     let node = Node::start(&[]);
     let mut client = node.client();
     assert!(client.ask("LOLWUT VERSION 5 1 2").string().ends_with("Redis ver. 7.2.4\n"));
-    assert!(client.error("MODULE LOAD missing.so").ends_with("does not support Redis modules"));
+    assert!(client.error("MODULE LOAD missing.so").contains("cannot load modules"));
     client.ok("CLIENT CAPA redirect unknown");
 }
 

@@ -13,6 +13,7 @@ mod held;
 mod kill;
 mod latency;
 mod metrics_port;
+mod modules;
 mod monitor;
 mod patterns;
 mod pause;
@@ -286,10 +287,10 @@ fn requirepass_refuses_commands_before_auth() {
 fn hello_and_info_report_the_announced_version() {
     let node = Node::start(&[]);
     let mut client = node.client();
-    client.ok("CONFIG SET announced-redis-version 7.4.0");
-    assert_eq!(client.ask("HELLO").get("version").string(), "7.4.0");
-    assert!(client.info("server").contains(&("redis_version".into(), "7.4.0".into())));
-    assert!(client.error("CONFIG SET announced-redis-version 8.8.0").ends_with("7.2.4, 7.4.0"));
+    client.ok("CONFIG SET announced-redis-version 8.10.1");
+    assert_eq!(client.ask("HELLO").get("version").string(), "8.10.1");
+    assert!(client.info("server").contains(&("redis_version".into(), "8.10.1".into())));
+    assert!(client.error("CONFIG SET announced-redis-version 8.8").contains("must be a version"));
 }
 
 #[test]

@@ -55,7 +55,7 @@ const OWN_ERROR: [(&str, &str); 6] = [
         "the meta group assigns slots and roles",
     ),
     ("config|rewrite", "a node without a configuration file writes one into its directory"),
-    ("module|load module|loadex module|unload", "there are no modules"),
+    ("module|load module|loadex module|unload", "modules cannot be loaded"),
     ("script|debug", "there is no debugger"),
 ];
 /// Commands after which RESET does not simply give a new connection.

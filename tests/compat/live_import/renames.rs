@@ -1,6 +1,7 @@
 //! Tests an import from a source that has renamed commands, or replicates commands that the import does not know.
 
 use super::{CUTOVER, Job, ask, redis, run};
+use capstan_node_store::registered::TYPES;
 use capstan_tests::newer::Newer;
 use capstan_tests::process::{capstan_node, redis_server};
 use capstan_tests::wait::until;
@@ -91,7 +92,9 @@ fn import_knows_every_write_command_of_redis_and_valkey() {
         assert!(names.contains(&"SET"), "{listed}");
         // MIGRATE is replicated as DEL.
         for name in names.into_iter().filter(|name| *name != "MIGRATE") {
-            assert!(known.contains(&format!("b\"{name}\"")), "{name}");
+            let mut registered = TYPES.iter().flat_map(|data_type| data_type.commands);
+            let is_registered = registered.any(|command| command.name.eq_ignore_ascii_case(name));
+            assert!(is_registered || known.contains(&format!("b\"{name}\"")), "{name}");
         }
     }
 }

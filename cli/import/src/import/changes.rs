@@ -5,8 +5,14 @@
 //! command; `pending.rs` handles them.
 
 use crate::resp::number;
+use capstan_node_resp::args::Args;
+use capstan_node_resp::key::Span;
+use capstan_node_store::registered::TYPES;
 use capstan_proto::slot::SLOTS;
 use std::ops::RangeInclusive;
+
+/// No keyword or count among a command's arguments is this long.
+const KEYWORD_BYTES_MAX: usize = 32;
 
 /// What a command in the source's replication stream may have changed.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,6 +53,11 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYSCORE" | b"XADD" | b"XDEL"
         | b"XTRIM" | b"XACK" | b"XCLAIM" => replayable(0),
         b"XGROUP" => replayable(1),
+        // The other writes of modules are not replayed. A top-k draws random numbers, reads change a t-digest,
+        // CF.INSERT fails without an error, and JSON's paths and numbers differ between servers.
+        b"BF.ADD" | b"BF.MADD" | b"BF.INSERT" | b"CF.ADD" | b"CF.ADDNX" | b"CF.DEL" | b"CMS.INCRBY" => {
+            replayable(0)
+        }
         // Capstan replicates scripts that have one key. Redis 6 can be set to replicate any script.
         b"EVAL" if is(1, "1") => keys(2, 1, 1),
         b"EVAL" | b"EVALSHA" if !is(1, "0") => keys(2, 1, usize::MAX),
@@ -76,8 +87,7 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         b"PING" | b"MULTI" | b"EXEC" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"CLUSTER" => {
             Change::Nothing
         }
-        b"ARDEL" | b"ARDELRANGE" | b"ARINSERT" | b"ARMSET" | b"ARRING" | b"ARSEEK" | b"ARSET" | b"BITOP"
-        | b"BLMOVE" | b"BLMPOP" | b"BLPOP" | b"BRPOP" | b"BRPOPLPUSH" | b"BZMPOP" | b"BZPOPMAX"
+        b"BITOP" | b"BLMOVE" | b"BLMPOP" | b"BLPOP" | b"BRPOP" | b"BRPOPLPUSH" | b"BZMPOP" | b"BZPOPMAX"
         | b"BZPOPMIN" | b"DEL" | b"DELEX" | b"DELIFEQ" | b"GEORADIUS" | b"GEORADIUSBYMEMBER"
         | b"GEOSEARCHSTORE" | b"GETDEL" | b"GETEX" | b"HEXPIRE" | b"HEXPIREAT" | b"HGETDEL" | b"HGETEX"
         | b"HINCRBYFLOAT" | b"HPEXPIRE" | b"INCRBYFLOAT" | b"INCREX" | b"LMPOP" | b"MSETEX" | b"PFCOUNT"
@@ -86,8 +96,29 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"XREADGROUP" | b"ZDIFFSTORE" | b"ZINTERSTORE" | b"ZMPOP" | b"ZRANGESTORE" | b"ZUNIONSTORE" => {
             keys(0, 1, usize::MAX)
         }
-        _ => Change::Unknown,
+        _ => match registered_keys(words) {
+            keys if keys.is_empty() => Change::Unknown,
+            keys => Change::Keys(keys.into_iter().map(|key| (db, key)).collect()),
+        },
     }
+}
+
+/// Returns the keys of a command of a registered data type, and none for any other command.
+fn registered_keys<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let mut commands = TYPES.iter().flat_map(|data_type| data_type.commands);
+    let Some(command) = commands.find(|command| command.name.as_bytes().eq_ignore_ascii_case(words[0]))
+    else {
+        return Vec::new();
+    };
+    let (mut bytes, mut spans, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+    for word in words {
+        // A key specification reads only counts and keywords, so a long argument need not be copied.
+        let start = &word[..word.len().min(KEYWORD_BYTES_MAX)];
+        spans.push(Span { at: bytes.len() as u32, len: start.len() as u32 });
+        bytes.extend_from_slice(start);
+    }
+    command.keys.find(Args::new(&bytes, &spans, &[]), &mut positions);
+    positions.into_iter().filter_map(|at| words.get(at as usize).copied()).collect()
 }
 
 /// Parses pairs of a first and a last slot.
@@ -115,6 +146,12 @@ mod tests {
             ("COPY a b REPLACE db 4", &[(4, "b")]),
             ("SORT a STORE b", &[(1, "a"), (1, "STORE"), (1, "b")]),
             ("MOVE", &[]),
+            ("RESTORE a 0 ", &[(1, "a")]),
+            ("ARMSET a 0 x 1 y", &[(1, "a")]),
+            ("JSON.SET a $.b 1", &[(1, "a")]),
+            ("json.mset a $ 1 b $ 2", &[(1, "a"), (1, "b")]),
+            ("TOPK.ADD a x", &[(1, "a")]),
+            ("TDIGEST.ADD a 1", &[(1, "a")]),
             ("XTRIM s MINID = 1-0 ACKED", &[(1, "s")]),
             ("XADD s DELREF MINID = 1-0 9-0 f v", &[(1, "s")]),
         ] {
@@ -127,5 +164,26 @@ mod tests {
         assert_eq!(change("CLUSTER FLUSHSLOT 5 ASYNC"), Change::Slots(vec![5..=5]));
         assert_eq!([change("wipe"), change("EVAL script 0 a")], [Change::Unknown, Change::Unknown]);
         assert_eq!(change("SELECT 256"), Change::Select(None));
+        assert_eq!(
+            [change("bf.madd f a b"), change("TS.ADD t 1 1")],
+            [Change::Replayable(b"f"), Change::Unknown]
+        );
+    }
+
+    #[test]
+    fn every_write_of_a_registered_type_names_a_key() {
+        let writes = TYPES
+            .iter()
+            .flat_map(|data_type| data_type.commands)
+            .filter(|command| command.keys.specs().iter().any(|spec| spec.usage.writes()));
+        for example in writes.flat_map(|command| command.examples) {
+            let line = example.replace("<n>", "1");
+            let named = match change(&line) {
+                Change::Replayable(key) => vec![(1, key)],
+                Change::Keys(keys) => keys,
+                other => panic!("{line}: {other:?}"),
+            };
+            assert!(named.iter().any(|(_, key)| key.starts_with(b"<key>")), "{line}");
+        }
     }
 }

@@ -39,6 +39,11 @@ fn is_worth_replaying(dump: &Dump) -> bool {
     dump.payload.len() >= LARGE_BYTES && !EXPIRING_HASHES.contains(&dump.payload[0])
 }
 
+/// Returns whether a command has failed, as a whole or for one of its items, as BF.MADD can.
+fn has_error(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(_)) || reply.items().iter().any(has_error)
+}
+
 impl Copier {
     /// Marks the large keys among `items`, so that the backlog keeps their commands for replay, and unmarks
     /// the others.
@@ -78,8 +83,8 @@ impl Copier {
         let mut replayed = 0;
         for (result, key) in self.target.client.run_once(&requests).await.into_iter().zip(keys) {
             match result {
-                Ok(Reply::Error(_)) | Err(_) => _ = changed.insert(key),
-                Ok(_) => replayed += 1,
+                Ok(reply) if !has_error(&reply) => replayed += 1,
+                Ok(_) | Err(_) => _ = changed.insert(key),
             }
         }
         self.shared.progress.lock().replayed += replayed;

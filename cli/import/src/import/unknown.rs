@@ -1,5 +1,5 @@
 //! Asks the source about the commands in its replication stream that `changes.rs` does not know: those of
-//! modules and newer releases, and renamed ones.
+//! newer releases and of modules that are not built in, and renamed ones.
 //!
 //! If the source names keys for such a command, the import copies them again. Otherwise the command may have
 //! changed anything, as a flush does, so the import stops.

@@ -35,8 +35,8 @@ pub enum FormatError {
 /// A kind of value that other servers support and Capstan does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Foreign {
-    /// A value of a module's data type.
-    Module,
+    /// A value of a module's data type that is not registered, or has an unknown encoding version.
+    Module(TypeId),
     /// A value of a supported type that exceeds a limit or uses an unsupported option. The text names it, as
     /// in "a JSON document of more than 256 MiB".
     Unsupported(&'static str),
@@ -44,10 +44,10 @@ pub enum Foreign {
 
 impl std::fmt::Display for Foreign {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Module => "the value of a module",
-            Self::Unsupported(what) => what,
-        })
+        match self {
+            Self::Module(id) => write!(f, "a value of module type {} version {}", id.name(), id.version()),
+            Self::Unsupported(what) => f.write_str(what),
+        }
     }
 }
 
@@ -91,9 +91,9 @@ pub fn read_value<H: Holder>(
         }
     };
     let Some(data_type) = types.iter().copied().find(has_form) else {
-        id.ok_or(FormatError::UnknownType(form))?;
+        let id = id.ok_or(FormatError::UnknownType(form))?;
         module::skip_parts(input)?;
-        return Err(FormatError::Foreign(Foreign::Module));
+        return Err(FormatError::Foreign(Foreign::Module(id)));
     };
     let (mut holder, mut at_parts) = (blank(data_type), *input);
     match data_type.operations.read_rdb(input, version, &mut holder) {

@@ -3,7 +3,7 @@
 //! The settings table takes precedence over these lists, so a directive that becomes a setting needs no
 //! change here.
 
-use super::rows;
+use super::{modules, rows};
 
 pub(super) const LOG: &str = "the log goes to standard error, or to logfile";
 pub(super) const PEER_PORT: &str = "the peer port is always the client port + 10000";
@@ -28,7 +28,7 @@ use Omission::{Harmless, Unsafe};
 /// them. An item is `name=value` if CONFIG GET shows it, and `name` otherwise. The value is Redis 7.2's
 /// default, unless that would promise a protection that Capstan does not provide.
 const GROUPS: &[(Omission, &str)] = &[
-    (Unsafe("modules cannot be loaded, and their commands and keys would be missing"), "loadmodule"),
+    (modules::NOT_BUILT_IN, "loadmodule"),
     (
         Unsafe(
             "the node would start as an empty primary. Remove the line. To replicate, start each node with --plain \
@@ -139,6 +139,7 @@ impl Directive {
     #[must_use]
     pub fn omission(&self, value: &str) -> Omission {
         let is_off = match self.name {
+            "loadmodule" => return modules::omission(value),
             "replicaof" | "slaveof" => value.eq_ignore_ascii_case("no one"),
             "tls-auto-reload-interval" => ["off", "0"].contains(&value),
             _ => false,

@@ -32,6 +32,7 @@ impl Row {
             Kind::Secret => "PASSWORD".to_owned(),
             Kind::Text | Kind::Checked(_) | Kind::OutputLimits => {
                 let named = [
+                    (Key::AnnouncedRedisVersion, "X.Y.Z"),
                     (Key::Dir, "DIR"),
                     (Key::Meta, "HOST:PORT,..."),
                     (Key::Dbfilename, "FILE"),

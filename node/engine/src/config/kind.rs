@@ -175,6 +175,15 @@ pub(super) fn hostname(text: &str) -> Result<String, String> {
     Ok(text.into())
 }
 
+/// Accepts a version of Redis. Each of its three numbers has one byte there.
+pub(super) fn version(text: &str) -> Result<String, String> {
+    let is_number = |part: &str| part.parse::<u8>().is_ok_and(|number| number.to_string() == part);
+    if text.split('.').count() == 3 && text.split('.').all(is_number) {
+        return Ok(text.into());
+    }
+    Err("argument must be a version such as 8.8.0: three numbers up to 255".into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,6 +207,11 @@ mod tests {
         assert_eq!(error(choice, "b"), "not yet");
         assert!(error(Kind::Text, "a\nb").contains("line breaks"));
         assert!(error(Kind::Checked(hostname), "a b").starts_with("Hostnames may only"));
+        for wrong in
+            ["", "8", "8.8", "8.8.", "8.8.0.1", "8.+8.0", "8.08.0", "8.8.256", "8.8.0-rc1", "8.8.0\n"]
+        {
+            assert!(error(Kind::Checked(version), wrong).starts_with("argument must be a version"));
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub mod load;
 pub mod memory;
 mod memory_percent;
 mod mode;
+mod modules;
 mod origin;
 pub(crate) mod output_limits;
 mod percentiles;

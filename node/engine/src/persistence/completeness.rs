@@ -3,6 +3,7 @@
 //! A copy may be old, as on a replica whose link is down. But it must be data that the node's shard once had. An
 //! empty or foreign file from a node that has not got its data yet would pass for a backup, so that node refuses.
 
+use super::dump::NotLoadable;
 use super::transfer::TRANSFERS_MAX;
 use super::{Persistence, aside};
 use crate::config::Mode;
@@ -25,10 +26,8 @@ pub enum CopyError {
     Torn,
     #[error("{TRANSFERS_MAX} clients are copying this node's data already: try again later")]
     TooMany,
-    #[error(
-        "Valkey cannot load arrays, or stream entries that XNACK has released: delete them, or use Redis 8.8"
-    )]
-    NotLoadable,
+    #[error(transparent)]
+    NotLoadable(#[from] NotLoadable),
     #[error("the temporary file with old values cannot be read: {0}")]
     Spill(io::Error),
     #[error("this node is stopping")]

@@ -11,8 +11,10 @@ use crate::engine::offload::Offload;
 use crate::key::Key;
 use crate::rdb::Origin;
 use crate::rdb::file::RdbWriter;
+use crate::store::command_stream::{Follower, NeedsModule};
 use crate::store::effect::KeyChange;
 use crate::store::frame::Frame;
+use crate::store::object::ValueType;
 use crate::store::snapshot::Snapshot;
 use crate::store::{Access, Change, Entry, LaneGuard, Lanes};
 use crate::{CAPSTAN_VERSION, REDIS_VERSION};
@@ -41,11 +43,23 @@ pub struct Format {
     pub origin: Origin,
     /// Whether streams keep the tokens of idempotent XADD, which Redis 7 cannot load.
     pub keeps_tokens: bool,
+    /// Decides whether the reader has the modules that the values need.
+    pub reader: Follower,
+}
+
+/// Why a follower cannot load a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NotLoadable {
+    /// Contains the name of such values, in the plural.
+    #[error("Valkey cannot load {0}: delete them, or use Redis 8.8")]
+    UnknownToValkey(&'static str),
+    #[error(transparent)]
+    NeedsModule(#[from] NeedsModule),
 }
 
 impl Format {
     /// The format of SAVE, which loses nothing.
-    pub const REDIS: Self = Self { origin: Origin::Redis, keeps_tokens: true };
+    pub const REDIS: Self = Self { origin: Origin::Redis, keeps_tokens: true, reader: Follower::WithModules };
 
     /// Starts a file whose header has Capstan's usual fields and `facts`.
     pub(super) fn writer(self, now: UnixMs, facts: &[(&str, &str)]) -> RdbWriter {
@@ -72,7 +86,9 @@ pub struct Dump {
     /// The keys, or `None` if the file has none.
     snapshot: Option<Snapshot>,
     keys: u64,
-    is_loadable: bool,
+    reader: Follower,
+    /// Why the reader cannot load the pieces so far, if it cannot.
+    not_loadable: Option<NotLoadable>,
     /// A clone of `Saves::running`, if the node's data may change during the dump.
     _running: Option<Arc<()>>,
 }
@@ -80,11 +96,12 @@ pub struct Dump {
 impl Dump {
     /// Starts a dump that has no keys yet, and neither this node's WAL position nor its slot versions.
     pub fn new(now: UnixMs, format: Format) -> Self {
-        Self::from_writer(format.writer(now, &[(versions::FIELD, versions::NONE)]))
+        Self::with_facts(now, format, &[(versions::FIELD, versions::NONE)])
     }
 
-    const fn from_writer(writer: RdbWriter) -> Self {
-        Self { writing: Some(writer), snapshot: None, keys: 0, is_loadable: true, _running: None }
+    fn with_facts(now: UnixMs, format: Format, facts: &[(&str, &str)]) -> Self {
+        let (writing, reader) = (Some(format.writer(now, facts)), format.reader);
+        Self { writing, snapshot: None, keys: 0, reader, not_loadable: None, _running: None }
     }
 
     /// Starts a dump for the node's own data directory. Blocking.
@@ -98,7 +115,7 @@ impl Dump {
         });
         let mut facts = Vec::from_iter((!ends.is_empty()).then_some((LOG_FIELD, &*ends)));
         facts.push((versions::FIELD, &field));
-        let dump = Self::from_writer(Format::REDIS.writer(engine.wall_time(), &facts));
+        let dump = Self::with_facts(engine.wall_time(), Format::REDIS, &facts);
         let dump = dump.with_keys(core, &mut all, purpose)?;
         let libraries = Arc::clone(&engine.libraries.load());
         drop(all);
@@ -137,9 +154,9 @@ impl Dump {
         self.writing.is_none()
     }
 
-    /// Returns whether the server whose format this is can load all pieces so far.
-    pub(super) const fn is_loadable(&self) -> bool {
-        self.is_loadable
+    /// Fails unless the reader whose format this is can load all pieces so far.
+    pub fn check_loadable(&self) -> Result<(), NotLoadable> {
+        self.not_loadable.map_or(Ok(()), Err)
     }
 
     /// Returns the memory of the old values that wait to be encoded.
@@ -172,9 +189,16 @@ impl Dump {
             has_more = step(snapshot, &mut |db, entry| {
                 writing.key_in(db, entry);
                 self.keys += 1;
+                if let Some(data_type) = ValueType::of(entry).descriptor()
+                    && let Err(missing) = self.reader.check_module(data_type)
+                {
+                    self.not_loadable = Some(missing.into());
+                }
             });
         }
-        self.is_loadable = writing.is_loadable();
+        // This reason takes precedence, because no module removes it.
+        self.not_loadable =
+            writing.unknown_to_valkey().map(NotLoadable::UnknownToValkey).or(self.not_loadable);
         has_more
     }
 

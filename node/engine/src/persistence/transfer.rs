@@ -151,6 +151,7 @@ impl Producer {
                 .or_else(|| (!self.dump.has_ended()).then(|| self.dump.piece(&self.engine.lanes)))
         };
         // A replica exits if it cannot load a file that has arrived whole.
-        self.dump.is_loadable().then_some(piece).ok_or(CopyError::NotLoadable)
+        self.dump.check_loadable()?;
+        Ok(piece)
     }
 }

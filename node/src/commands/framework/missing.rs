@@ -16,17 +16,17 @@ const VECTOR_SETS: [&str; 13] = [
     "VSETATTR",
     "VSIM",
 ];
-/// Command prefixes (the part before the dot) of the modules that ship with Redis or Valkey.
-const MODULES: [&str; 9] = ["BF", "CF", "CMS", "FT", "GRAPH", "JSON", "TDIGEST", "TOPK", "TS"];
+/// Command prefixes (the part before the dot) of the modules of Redis or Valkey that are not built in.
+const MODULES: [&str; 3] = ["FT", "GRAPH", "TS"];
 
 /// Returns the explanation to append to Redis' "unknown command" error, if there is one for `name`.
 pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
     let is_among =
         |name: &[u8], all: &[&str]| all.iter().any(|one| name.eq_ignore_ascii_case(one.as_bytes()));
     match name.iter().position(|byte| *byte == b'.') {
-        Some(dot) if is_among(&name[..dot], &MODULES) => {
-            Some("(this is a command of a Redis module, and Capstan does not support modules)")
-        }
+        Some(dot) if is_among(&name[..dot], &MODULES) => Some(
+            "(this is a command of a Redis module that Capstan lacks; MODULE LIST shows the built-in modules)",
+        ),
         None if is_among(name, &VECTOR_SETS) => Some("(Capstan does not support vector sets)"),
         None if is_among(name, &["TRIMSLOTS"]) => {
             Some("(Capstan frees a slot's keys when the slot has moved; `capstan repair` handles stray keys)")

@@ -92,11 +92,11 @@ fn sort_in_a_file_accepts_the_numbers_of_older_servers() {
 
 #[test]
 fn unsupported_keys_are_reported_by_their_final_names() {
-    let lines = "JSON.SET gone $ 1; DEL gone; JSON.SET s $ 1; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
+    let lines = "TS.ADD gone 1 1; DEL gone; TS.ADD s 1 1; RENAME s t; SELECT 99; SET far 1; FLUSHDB";
     let (filled, _) = read(&mut TestNode::new(), &commands(lines)).unwrap();
     assert_eq!(
         (filled.keys, &*filled.unknown.to_string()),
-        (0, "'far' (in database 99), 't' (the value of a module)")
+        (0, "'far' (in database 99), 't' (the value of a module, written by TS.ADD)")
     );
 }
 
@@ -129,7 +129,7 @@ fn expired_unsupported_keys_are_not_reported() {
     assert_eq!(named("HSET h f v; PEXPIREAT h 5; HPEXPIREAT h 4 FIELDS 1 f; RESTORE r 5 other ABSTTL"), "");
     assert_eq!(
         named("PERSIST s; SELECT 63; PERSIST far"),
-        "'far' (in database 63), 's' (the value of a module)"
+        "'far' (in database 63), 's' (a value of module type AAAAAAAAA version 5)"
     );
 }
 
@@ -154,6 +154,39 @@ fn files_of_a_real_redis_6_load_with_the_expected_data() {
         let (filled, torn) = import::fill(&node.core, |hasher, show| source.read(hasher, show)).expect(name);
         assert!(filled.unknown.is_empty() && torn.is_none());
         assert_eq!(values(&node), values(&told), "{name}");
+    }
+}
+
+/// Redis 7.4 wrote the files after the commands in `told.txt` beside them, and gave these replies. It had the modules
+/// for JSON, the probabilistic types and search, but no index.
+#[test]
+fn files_of_a_redis_with_modules_load_with_the_expected_data() {
+    for name in ["dump.rdb", "preamble-no.aof"] {
+        let source = Source::AppendOnly(
+            [env!("CARGO_MANIFEST_DIR"), "src/commands/import/tests/redis-7.4-modules", name]
+                .iter()
+                .collect(),
+        );
+        let mut node = TestNode::new();
+        let (filled, torn) = import::fill(&node.core, |hasher, show| source.read(hasher, show)).expect(name);
+        assert_eq!((filled.keys, &*filled.unknown.to_string(), torn.is_none()), (7, "", true), "{name}");
+        for (line, reply) in [
+            ("JSON.GET doc", r#"$36 {"name":"a","n":3,"list":[2.5,null]}"#),
+            ("PEXPIRETIME doc", ":99999999999999"),
+            ("BF.MEXISTS bloom a f g z", "*4 :1 :1 :1 :0"),
+            ("BF.MEXISTS full a b", "*2 :1 :0"),
+            ("CF.MEXISTS cuckoo a b c", "*3 :1 :0 :1"),
+            ("CMS.QUERY counts a", "*1 :4"),
+            ("TOPK.LIST top WITHCOUNT", "*4 $1 a :3 $1 b :1"),
+            ("TDIGEST.MAX digest", "$1 4"),
+        ] {
+            let found = node.run(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
+            assert_eq!(
+                String::from_utf8_lossy(&found).trim_end().replace("\r\n", " "),
+                reply,
+                "{name}: {line}"
+            );
+        }
     }
 }
 

@@ -8,17 +8,20 @@
 //!
 //! Commands that Capstan implements run as they would for a client. The other commands that Redis 8.8 and
 //! Valkey 9.1 log are replayed by [`newer`], [`fields`] and [`slots`]. A server logs only commands that took
-//! effect, so a condition on a whole command is not checked again.
+//! effect, so a condition on a whole command is not checked again. [`modules`] has the exceptions for the commands of
+//! modules.
 //!
 //! A replay can differ slightly from the original. A geo search with COUNT may break a tie in distance
 //! differently, stored distances may differ in their last bits, and PFADD uses this node's
-//! `hll-sparse-max-bytes`. Module metadata and Valkey's record of a slot import are tested only with
+//! `hll-sparse-max-bytes`. A top-k draws other random numbers, and a t-digest merges its points at other times, as
+//! when Redis replays the file. Module metadata and Valkey's record of a slot import are tested only with
 //! constructed files.
 
 mod fields;
 #[cfg(test)]
 mod file_tests;
 mod libraries;
+mod modules;
 mod newer;
 mod slots;
 #[cfg(test)]
@@ -33,10 +36,10 @@ use crate::persistence::import::ImportError as StartError;
 use crate::persistence::import::reading::{Item, Visitor};
 use crate::persistence::import::sources::Source;
 use crate::persistence::versions;
+use crate::rdb::FormatError;
 use crate::rdb::decode::TargetKey;
 use crate::rdb::file::RdbItem;
 use crate::rdb::payload::{self, PayloadError};
-use crate::rdb::{Foreign, FormatError};
 use crate::resp::{Error, Reply, Resp};
 use crate::store::hash::Hasher;
 use crate::store::object::Kind;
@@ -228,7 +231,8 @@ impl Importer<'_> {
         } else if args.is(0, "FUNCTION") {
             self.replay_function(args);
         } else if !IGNORED_COMMANDS.iter().any(|idle| args.is(0, idle)) {
-            let (key, what) = foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
+            let (key, what) =
+                modules::foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
             self.has_maybe_gone |= what.ends_with(MAYBE_GONE);
             self.put_placeholder(self.db, key, what, None);
         }
@@ -296,6 +300,10 @@ impl Importer<'_> {
         }
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.engine.wall_time() } else { UnixMs(0) };
         self.ctx.out.truncate(0);
+        if matches!(spec.group, Group::Registered(data_type) if data_type.module().is_some()) {
+            self.run_module_command(spec, args);
+            return Ok(());
+        }
         match (spec.run.call(&mut self.ctx, args), first) {
             (Err(why), Some(key)) if spec.name.starts_with("restore") => {
                 let ttl = args.int(2).ok().and_then(|ttl| u64::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
@@ -403,18 +411,6 @@ fn replay_of(args: Args<'_>) -> Option<(usize, Replay)> {
         _ => return None,
     };
     Some(found)
-}
-
-/// For a command of an unsupported type, returns the key that it changes and a description of the type.
-fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
-    let (at, what) = match &args.at(0).to_ascii_uppercase()[..] {
-        b"VADD" | b"VSETATTR" => (1, "a vector set".to_owned()),
-        b"VREM" => (1, format!("a vector set{MAYBE_GONE}")),
-        b"JSON.DEL" | b"JSON.FORGET" => (1, format!("{}{MAYBE_GONE}", Foreign::Module)),
-        name if name.contains(&b'.') => (1, Foreign::Module.to_string()),
-        _ => return None,
-    };
-    Some((args.get(at)?, what))
 }
 
 /// Returns whether a replayed command needs the real time, rather than the import's clock of 0, because it

@@ -88,3 +88,26 @@ fn malformed_commands_are_refused() {
         assert!(matches!(load(b"", lines), Err(Unreadable::Refused(..))), "{lines}");
     }
 }
+
+#[test]
+fn key_whose_module_command_cannot_be_replayed_is_named_and_left_out() {
+    for (lines, named) in [
+        (
+            "BF.INSERT k CAPACITY 9 ERROR 0.1 TIGHTENING 0.5 SEED x ITEMS a; BF.ADD k b",
+            "'k' (a Bloom filter of Valkey)",
+        ),
+        ("BF.LOAD k x; BF.MADD k a b", "'k' (a Bloom filter of Valkey)"),
+        (
+            "JSON.SET k $ 1; JSON.SET k $ 2 NEWER-OPTION; JSON.DEL k $.a; JSON.DEL k $.b",
+            "'k' (JSON.SET fails here: ",
+        ),
+        (
+            "RESTORE {k}from 0 unreadable; CMS.INITBYDIM k 2 2; CMS.MERGE k 1 {k}from",
+            "'k' (CMS.MERGE fails here: ",
+        ),
+    ] {
+        let (_, filled) = load(b"", &format!("{lines}; BF.INSERT kept ITEMS SEED")).unwrap();
+        assert!(filled.unknown.to_string().starts_with(named), "{lines}: {}", filled.unknown);
+        assert_eq!(filled.keys, 1, "{lines}");
+    }
+}

@@ -33,8 +33,8 @@ pub(super) fn sections() -> String {
         let reply = if is_refused { "An error" } else { "`ERR unknown command`" };
         page += &format!("| `{}` | {reply} | {reason} |\n", names.join("`, `"));
     }
-    page + "\nThe commands of other modules, such as `JSON.*`, `FT.*`, `BF.*` and `TS.*`, are not in that count. They get\n\
-            `ERR unknown command`, followed by the reason.\n"
+    page + "\nThe commands of other modules are not in that count. Those of JSON and of the probabilistic types work, and are\n\
+            listed above. `FT.*`, `TS.*` and `GRAPH.*` get `ERR unknown command`, followed by the reason.\n"
         + include_str!("differences.md.in")
 }
 

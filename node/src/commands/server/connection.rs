@@ -247,7 +247,11 @@ fn hello(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.out.bulk(b"role");
     ctx.out.bulk(ctx.core.engine.reported_role().text().as_bytes());
     ctx.out.bulk(b"modules");
-    ctx.out.array(0);
+    if ctx.session.is_sentinel {
+        ctx.out.array(0);
+    } else {
+        super::module::write_list(ctx.out);
+    }
     if !zone.is_empty() {
         ctx.out.bulk(b"availability_zone");
         ctx.out.bulk(zone.as_bytes());

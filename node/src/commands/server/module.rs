@@ -1,9 +1,12 @@
-//! MODULE. Capstan does not load modules, so LIST returns an empty array, and LOAD, LOADEX and UNLOAD fail
-//! with an explanation.
+//! MODULE. Capstan loads no modules, so LOAD, LOADEX and UNLOAD fail. LIST names the modules of Redis whose types
+//! are built in, because libraries look for them there.
 
 use crate::commands::framework::help;
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
-use crate::resp::Error;
+use crate::resp::{Error, Reply};
+use crate::store::registered::TYPES;
+use capstan_node_datatype::Module;
+use std::collections::BTreeSet;
 
 const BASE: Spec = Spec {
     container: "module",
@@ -19,7 +22,7 @@ pub(crate) static ROWS: &[Spec] = &[Spec {
     container: "",
     arity: -2,
     flags: Flags::empty(),
-    summary: "Reports that no module is loaded",
+    summary: "Reports the modules of Redis that are built in",
     subcommands: SUBCOMMANDS,
     ..BASE
 }];
@@ -35,7 +38,7 @@ static SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "list",
-        summary: "Returns an empty list",
+        summary: "Lists the modules of Redis whose types and commands are built in",
         tips: &["nondeterministic_output_order"],
         run: Handler::Node(list),
         ..BASE
@@ -43,7 +46,7 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "load",
         arity: -3,
-        summary: "Fails: modules are not supported",
+        summary: "Fails: modules cannot be loaded",
         args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
         run: Handler::Node(load),
         ..BASE
@@ -52,7 +55,7 @@ static SUBCOMMANDS: &[Spec] = &[
         name: "loadex",
         arity: -3,
         since: "7.0.0",
-        summary: "Fails: modules are not supported",
+        summary: "Fails: modules cannot be loaded",
         args: &[
             Arg::string("path"),
             Arg::block("configs", &[Arg::string("name"), Arg::string("value")])
@@ -68,22 +71,53 @@ static SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "unload",
         arity: 3,
-        summary: "Fails: no module is loaded",
+        summary: "Fails: a built-in module cannot be unloaded",
         args: &[Arg::string("name")],
         run: Handler::Node(unload),
         ..BASE
     },
 ];
 
+/// Returns the modules of the registered types.
+pub(super) fn built_in() -> BTreeSet<Module> {
+    TYPES.iter().filter_map(|data_type| data_type.module()).collect()
+}
+
+/// Returns the module that provides the command `spec` in Redis, if any.
+pub(super) const fn of_command(spec: &Spec) -> Option<Module> {
+    if let Group::Registered(data_type) = spec.group { data_type.module() } else { None }
+}
+
+/// Writes the list for MODULE LIST and HELLO. As in Redis, a built-in module has an empty path.
+pub(super) fn write_list(out: &mut Reply) {
+    let modules = built_in();
+    out.array(modules.len());
+    for module in modules {
+        out.map(4);
+        out.bulk(b"name");
+        out.bulk(module.name.as_bytes());
+        out.bulk(b"ver");
+        out.int(module.version.into());
+        out.bulk(b"path");
+        out.bulk(b"");
+        out.bulk(b"args");
+        out.array(0);
+    }
+}
+
 fn list(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    ctx.out.array(0);
+    write_list(ctx.out);
     Ok(())
 }
 
 fn load(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    Err(Error::err("Error loading the extension: Capstan does not support Redis modules"))
+    Err(Error::err(
+        "Error loading the extension: Capstan cannot load modules. MODULE LIST shows the built-in ones",
+    ))
 }
 
-fn unload(_: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
-    Err(Error::err("Error unloading module: no such module with that name"))
+fn unload(_: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let is_built_in = built_in().iter().any(|module| args.is(2, module.name));
+    let why = if is_built_in { "the module is built in" } else { "no such module with that name" };
+    Err(Error::err(format!("Error unloading module: {why}")))
 }

@@ -183,14 +183,18 @@ fn accept_feed(ctx: &Ctx<'_>, protocol: Protocol) -> Result<Box<FeedRequest>, Fe
     let progress = replication.feeds.add(address).ok_or(FeedError::TooMany)?;
     let Handshake { reads_valkey_format, is_capstan_import, .. } = handshake;
     let origin = if reads_valkey_format { Origin::Valkey } else { Origin::Redis };
-    let format = match protocol {
-        Protocol::Psync => Format { origin, keeps_tokens: is_capstan_import },
-        Protocol::Sync => Format::REDIS,
-    };
     let follower = match ctx.core.config().number(crate::config::Key::FollowerModules) != 0 {
         _ if is_capstan_import => Follower::CapstanImport,
         true => Follower::WithModules,
         false => Follower::Plain,
+    };
+    // A backup gets every value. Older versions of `redis-cli --rdb` differ from a replica only by stating no port.
+    let is_backup =
+        handshake.wants_only_file || protocol == Protocol::Sync && handshake.listening_port.is_none();
+    let reader = if is_backup { Format::REDIS.reader } else { follower };
+    let format = match protocol {
+        Protocol::Psync => Format { origin, keeps_tokens: is_capstan_import, reader },
+        Protocol::Sync => Format { reader, ..Format::REDIS },
     };
     let dialect = Dialect { format, contents: ctx.session.sync_contents, follower };
     Ok(Box::new(FeedRequest { protocol, handshake, dialect, progress }))
@@ -222,6 +226,52 @@ fn sync(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use crate::commands::test_harness::TestNode;
+    use crate::config::{Change, Key, Value};
+    use crate::persistence::dump::Dump;
+    use crate::store::registered::TYPES;
+    use capstan_node_datatype::{Descriptor, Samples};
+
+    /// Sends `lines` to a node that has a value of `data_type`. Returns why the feed's file is not sent, or nothing.
+    fn refusal_of_file(data_type: &Descriptor, follower_modules: i64, lines: [&str; 2]) -> String {
+        let mut node = TestNode::new();
+        let value = Value::Number(follower_modules);
+        node.core.config().apply(vec![Change { key: Key::FollowerModules, value, raised_from: None }]);
+        for line in data_type.samples.create {
+            node.run_line(&Samples::words(line, "key", 1).join(" "));
+        }
+        assert_eq!(lines.map(|line| node.run_line(line)), ["+OK\\r\\n", ""]);
+        let format = node.session.feed.take().unwrap().dialect.format;
+        let mut dump = Dump::new(node.now, format).with_keys_of(node.core.lanes()).unwrap();
+        while !dump.has_ended() {
+            dump.piece(node.core.lanes());
+        }
+        dump.check_loadable().err().map(|why| why.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn file_with_a_modules_value_is_refused_only_to_a_follower_without_the_module() {
+        for data_type in TYPES {
+            for request in ["psync ? -1", "sync"] {
+                let replica = ["replconf listening-port 1", request];
+                let why = refusal_of_file(data_type, 0, replica);
+                let is_explained =
+                    why.contains(data_type.plural) && why.contains("set follower-modules to yes");
+                assert!(if data_type.module().is_some() { is_explained } else { why.is_empty() }, "{why}");
+                assert_eq!(refusal_of_file(data_type, 1, replica), "");
+            }
+            for others in [
+                ["replconf capa eof", "sync"],
+                ["replconf rdb-only 1", "psync ? -1"],
+                ["replconf capa capstan-batches", "psync ? -1"],
+            ] {
+                assert_eq!(refusal_of_file(data_type, 0, others), "", "{others:?}");
+            }
+            let why =
+                refusal_of_file(data_type, 1, ["replconf listening-port 1 version 9.1.0", "psync ? -1"]);
+            let is_named = why.starts_with(&format!("Valkey cannot load {}:", data_type.plural));
+            assert!(if data_type.is_known_to_valkey { why.is_empty() } else { is_named }, "{why}");
+        }
+    }
 
     #[test]
     fn sync_beyond_the_limit_of_feeds_is_refused_unless_a_file_may_do() {

@@ -111,12 +111,14 @@ pub(crate) fn entry_without_tokens(entry: &Entry, key: Option<&[u8]>, out: &mut 
     }
 }
 
-/// Returns whether Valkey 9 can load `entry`. It lacks some types, and released entries in streams.
-pub(crate) fn can_valkey_load(entry: &Entry) -> bool {
+/// Names what keeps Valkey 9 from loading `entry`, if anything does.
+pub(crate) fn unknown_to_valkey(entry: &Entry) -> Option<&'static str> {
     match Value::of(entry) {
-        Value::Registered(value) => value.data_type.is_known_to_valkey,
-        Value::Stream(it) => stream::oldest_form(it) != form::STREAM_5,
-        _ => true,
+        Value::Registered(value) if !value.data_type.is_known_to_valkey => Some(value.data_type.plural),
+        Value::Stream(it) if stream::oldest_form(it) == form::STREAM_5 => {
+            Some("stream entries that XNACK has released")
+        }
+        _ => None,
     }
 }
 

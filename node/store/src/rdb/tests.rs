@@ -308,7 +308,7 @@ fn unsupported_values_are_identified() {
     // A module's value: a number, a string and the end tag.
     assert_eq!(
         foreign(capstan_node_datatype::rdb::module::FORM, b"\x05\x02\x07\x05\x01x\x00", 10),
-        says(Foreign::Module)
+        says(Foreign::Module(capstan_node_datatype::rdb::module::TypeId(5)))
     );
     // An array with an insertion cursor, a string and an integer.
     let array = b"\x02\x01\x00\x00\x03\x01q\x01\x01\x05\0\0\0\0\0\0\0";

@@ -18,7 +18,7 @@ use crate::engine::offload::Offload;
 use crate::log::BacklogError;
 use crate::log::holds::Hold;
 use crate::persistence::completeness::{self, CopyError, Purpose};
-use crate::persistence::dump::{Dump, Format};
+use crate::persistence::dump::{Dump, Format, NotLoadable};
 use crate::persistence::transfer::Transfer;
 use crate::resp::Error;
 use crate::store::command_stream::Follower;
@@ -48,6 +48,8 @@ pub enum FeedError {
     TooMany,
     #[error("{0}")]
     Copy(#[from] CopyError),
+    #[error("{0}")]
+    NotLoadable(#[from] NotLoadable),
     #[error("{0}")]
     Untranslatable(#[from] crate::store::command_stream::Untranslatable),
     #[error("the temporary RDB file for a client without `REPLCONF capa eof` has failed: {0}")]
@@ -185,7 +187,7 @@ impl Feed {
         check_available(core)?;
         (slot_versions() == versions_before).then_some(()).ok_or(FeedError::Migrating)?;
         let random = [engine.env.random.u64(), engine.env.random.u64()];
-        let translator = Some(Translator::new(random, dialect.follower, position.batch.0));
+        let translator = Some(Translator::new(random, dialect, position.batch.0));
         let (engine, last_sent) = (Arc::clone(engine), engine.now());
         let feed =
             Self { engine, role, position, translator, libraries_version, last_sent, hold, _recording };

@@ -2,10 +2,12 @@
 //!
 //! The commands come in pieces, so a feed's memory does not depend on the size of a batch.
 
-use super::FeedError;
+use super::{Dialect, FeedError};
 use crate::log::{Frame, FrameError, Kind};
-use crate::store::codec;
+use crate::persistence::dump::NotLoadable;
+use crate::rdb::Origin;
 use crate::store::command_stream::{CommandWriter, Follower};
+use crate::store::{Change, Effect, codec};
 use capstan_proto::library::Libraries;
 use std::collections::VecDeque;
 
@@ -16,6 +18,8 @@ pub(super) struct Translator {
     writer: CommandWriter,
     /// Whether the client is told the batch numbers.
     is_capstan_import: bool,
+    /// The server that the client is, as far as its RDB format shows.
+    origin: Origin,
     /// The frames that have not been translated to their end.
     frames: VecDeque<Frame>,
     /// The bytes of the first frame's body that have been translated.
@@ -26,10 +30,11 @@ pub(super) struct Translator {
 
 impl Translator {
     /// Creates a translator for the frames after `batch`. `random` must be unpredictable.
-    pub(super) fn new(random: [u64; 2], follower: Follower, batch: u64) -> Self {
+    pub(super) fn new(random: [u64; 2], dialect: Dialect, batch: u64) -> Self {
+        let (follower, origin) = (dialect.follower, dialect.format.origin);
         let (writer, is_capstan_import) =
             (CommandWriter::new(random, follower), follower == Follower::CapstanImport);
-        Self { writer, is_capstan_import, frames: VecDeque::new(), translated_bytes: 0, batch }
+        Self { writer, is_capstan_import, origin, frames: VecDeque::new(), translated_bytes: 0, batch }
     }
 
     pub(super) const fn batch(&self) -> u64 {
@@ -77,8 +82,21 @@ impl Translator {
     fn translate_effects(&mut self, body: &[u8]) -> Result<(), FeedError> {
         while self.translated_bytes < body.len() && self.writer.pending_bytes() < PIECE_BYTES {
             let (effect, rest) = codec::decode(&body[self.translated_bytes..]).map_err(FrameError::from)?;
+            self.check_type(&effect)?;
             self.writer.effect(&effect)?;
             self.translated_bytes = body.len() - rest.len();
+        }
+        Ok(())
+    }
+
+    /// Fails for a type that Valkey's modules lack. Even with `follower-modules`, Valkey would drop the write.
+    fn check_type(&self, effect: &Effect<'_>) -> Result<(), NotLoadable> {
+        if let Change::Registered(change) = effect.change
+            && self.origin == Origin::Valkey
+            && change.data_type.module().is_some()
+            && !change.data_type.is_known_to_valkey
+        {
+            return Err(NotLoadable::UnknownToValkey(change.data_type.plural));
         }
         Ok(())
     }
@@ -102,8 +120,9 @@ impl Translator {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::persistence::dump::Format;
+    use crate::replication::feed::Contents;
     use crate::store::frame::FRAME_HEADER_BYTES;
-    use crate::store::{Change, Effect};
     use capstan_proto::ids::{BatchNumber, Position, ShardEpoch};
     use capstan_proto::slot::Slot;
 
@@ -113,7 +132,9 @@ mod tests {
         let effect = Effect { slot: Slot::of_key(key), db: 0, key, change: Change::set(b"v", None) };
         (0..300).for_each(|_| codec::encode(&effect, &mut bytes));
         let position = Position { epoch: ShardEpoch(1), batch: BatchNumber(8) };
-        let mut translator = Translator::new([1, 2], Follower::CapstanImport, 7);
+        let dialect =
+            Dialect { format: Format::REDIS, contents: Contents::All, follower: Follower::CapstanImport };
+        let mut translator = Translator::new([1, 2], dialect, 7);
         translator.add(vec![Frame::seal(bytes[..].into(), position, Kind::Effects, 300)]);
         let mut all = String::new();
         while !translator.is_idle() {

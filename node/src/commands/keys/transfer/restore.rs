@@ -166,7 +166,8 @@ mod tests {
         let mut node = TestNode::new();
         node.run_line("SET s text");
         let payload = dumped(&mut node, b"s");
-        let mut of_a_module = vec![7, 5, 0, 10, 0];
+        let id = capstan_node_datatype::rdb::module::TypeId::new("bloomfltr", 1).0.to_be_bytes();
+        let mut of_a_module = [&[7, 0x81][..], &id, &[0, 10, 0]].concat();
         of_a_module.extend_from_slice(&crc64::update(0, &of_a_module).to_le_bytes());
         for (payload, ttl, options, want) in [
             (&payload[..], "-1", "", "-ERR Invalid TTL value, must be >= 0"),
@@ -177,7 +178,12 @@ mod tests {
             (&payload, "0", "REPLACED", "-ERR syntax error"),
             (&payload[2..], "0", "", "-ERR DUMP payload version or checksum are wrong"),
             (b"", "0", "", "-ERR DUMP payload version or checksum are wrong"),
-            (&of_a_module, "0", "", "-ERR Bad data format: the value of a module cannot be kept here"),
+            (
+                &of_a_module,
+                "0",
+                "",
+                "-ERR Bad data format: a value of module type bloomfltr version 1 cannot be kept here",
+            ),
         ] {
             assert_eq!(restored(&mut node, payload, "new", ttl, options), want);
         }

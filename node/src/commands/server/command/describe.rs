@@ -7,6 +7,7 @@
 use crate::commands::framework::table::{
     Advertised, Arg, ArgKind, Categories, Flags, KeyPositions, KeySpec, KeyUse, Keys, Spec,
 };
+use crate::commands::server::module;
 use crate::resp::Reply;
 
 /// Writes one entry of COMMAND or COMMAND INFO.
@@ -16,9 +17,10 @@ pub(crate) fn entry(out: &mut Reply, spec: &Spec) {
     out.int(spec.arity.into());
     let movable = if spec.keys.are_movable() { Flags::MOVABLEKEYS } else { Flags::empty() };
     let flags = spec.flags.union(movable);
-    let flags = Flags::SHOWN.iter().filter(|(flag, _)| flags.contains(*flag));
+    let flags = Flags::SHOWN.iter().filter(|(flag, _)| flags.contains(*flag)).map(|(_, name)| *name);
+    let flags = flags.chain(module::of_command(spec).map(|_| "module"));
     out.set(flags.clone().count());
-    flags.for_each(|(_, name)| out.simple(name));
+    flags.for_each(|name| out.simple(name));
     let (first, last, step) = spec.keys.one_run();
     [first.into(), last.into(), step.into()].into_iter().for_each(|number| out.int(number));
     let categories = Categories::of(spec).names();
@@ -134,13 +136,15 @@ pub(crate) fn docs(out: &mut Reply, spec: &Spec) {
         !args.is_empty(),
         !subs.is_empty(),
     ];
-    out.map(4 + shown.iter().filter(|shown| **shown).count());
-    for (name, text) in [
+    let module = module::of_command(spec).map(|module| ("module", module.name));
+    let texts = [
         ("summary", spec.summary),
         ("since", spec.since),
-        ("group", spec.group.text()),
+        ("group", if module.is_some() { "module" } else { spec.group.text() }),
         ("complexity", spec.complexity),
-    ] {
+    ];
+    out.map(texts.len() + usize::from(module.is_some()) + shown.iter().filter(|shown| **shown).count());
+    for (name, text) in texts.into_iter().chain(module) {
         out.bulk(name.as_bytes());
         out.bulk(text.as_bytes());
     }

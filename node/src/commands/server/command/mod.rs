@@ -2,6 +2,7 @@
 
 mod describe;
 
+use super::module;
 use crate::commands::framework::help;
 use crate::commands::framework::table::{Categories, KeyUse};
 use crate::commands::{Arg, Args, Ctx, Flags, Group, Handler, Outcome, Spec};
@@ -96,7 +97,7 @@ static SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         since: "7.0.0",
         complexity: "O(n), n = commands",
-        summary: "Lists command names, optionally filtered by category or pattern",
+        summary: "Lists command names, optionally filtered by module, category or pattern",
         args: &[Arg::one_of(
             "filterby",
             &[
@@ -181,7 +182,9 @@ fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let all = available(ctx).into_iter();
     let matching: Vec<&Spec> = match args.len() {
         2 => all.collect(),
-        5 if args.is(2, "filterby") && args.is(3, "module") => Vec::new(),
+        5 if args.is(2, "filterby") && args.is(3, "module") => all
+            .filter(|spec| module::of_command(spec).is_some_and(|module| args.is(4, module.name)))
+            .collect(),
         5 if args.is(2, "filterby") && args.is(3, "aclcat") => {
             let wanted = |name: &str| name.as_bytes()[1..].eq_ignore_ascii_case(args.at(4));
             all.filter(|spec| Categories::of(spec).names().any(wanted)).collect()

@@ -83,7 +83,7 @@ pub(crate) fn wanted<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<
         asked(section.heading())
             || asked("default") && section.is_default()
             || asked("everything")
-            || asked("all") && *section != Section::Modules
+            || asked("all")
     };
     Section::ALL.into_iter().filter(is_wanted).collect()
 }
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(ask(&["CPU", "server", "nonsense"]), [Section::Server, Section::Cpu]);
         assert_eq!(ask(&["everything"]), Section::ALL);
         assert!(!ask(&[]).contains(&Section::Commandstats) && ask(&[]).contains(&Section::Keyspace));
-        assert!(ask(&["all"]).contains(&Section::Commandstats) && !ask(&["all"]).contains(&Section::Modules));
+        assert_eq!(ask(&["all"]), Section::ALL);
         assert_eq!(ask(&["default"]), ask(&[]));
         assert!(ask(&["nonsense"]).is_empty());
     }

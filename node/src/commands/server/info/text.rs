@@ -5,7 +5,9 @@ use super::Section;
 use super::facts::Facts;
 use super::replication;
 use crate::CAPSTAN_VERSION;
+use crate::commands::server::module;
 use crate::config::memory::human;
+use capstan_node_datatype::Module;
 use capstan_proto::env::UnixMs;
 use std::fmt::{Display, Write};
 
@@ -14,7 +16,6 @@ use std::fmt::{Display, Write};
 pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
     let mut text = Text(String::with_capacity(4096));
     for section in sections {
-        // The Modules section is printed without fields, as in a Redis that has no modules.
         if !text.0.is_empty() {
             text.0.push_str("\r\n");
         }
@@ -27,7 +28,7 @@ pub(crate) fn print(facts: &Facts, sections: &[Section]) -> String {
             Section::Stats => stats(&mut text, facts),
             Section::Replication => replication::print(&mut text, &facts.replication),
             Section::Cpu => cpu(&mut text, facts),
-            Section::Modules => {}
+            Section::Modules => modules(&mut text),
             Section::Latencystats => facts.latencies.iter().for_each(|(name, value)| text.field(name, value)),
             Section::Commandstats => commandstats(&mut text, facts),
             Section::Errorstats => errorstats(&mut text, facts),
@@ -213,6 +214,15 @@ fn cpu(text: &mut Text, facts: &Facts) {
     }
 }
 
+fn modules(text: &mut Text) {
+    for Module { name, version } in module::built_in() {
+        text.field(
+            "module",
+            format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"),
+        );
+    }
+}
+
 fn commandstats(text: &mut Text, facts: &Facts) {
     for command in &facts.commands {
         let usec = command.time.as_micros();
@@ -279,7 +289,7 @@ mod tests {
         let text = print(&Facts { redis_version: "7.2.4".into(), ..Facts::default() }, &Section::ALL);
         for line in text.split_terminator("\r\n").filter(|line| !line.is_empty() && !line.starts_with("# ")) {
             let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line:?} is no field"));
-            assert!(seen.insert(name.to_owned()), "{name} stands twice");
+            assert!(seen.insert(name.to_owned()) || name == "module", "{name} stands twice");
         }
         assert!(text.contains("\r\ncluster_enabled:1\r\n") && text.contains("redis_version:7.2.4\r\n"));
     }

@@ -13,7 +13,7 @@ pub struct RdbWriter {
     sum: u64,
     db: Option<u8>,
     origin: Origin,
-    is_loadable: bool,
+    unknown_to_valkey: Option<&'static str>,
     keeps_tokens: bool,
 }
 
@@ -36,7 +36,7 @@ impl RdbWriter {
             output::text(&mut out, name.as_bytes());
             output::text(&mut out, fact.as_bytes());
         }
-        Self { out, sum: 0, db: None, origin, is_loadable: true, keeps_tokens: true }
+        Self { out, sum: 0, db: None, origin, unknown_to_valkey: None, keeps_tokens: true }
     }
 
     /// Leaves out the tokens of idempotent XADD, without which a Redis 7 can load every stream.
@@ -74,16 +74,16 @@ impl RdbWriter {
             Origin::Redis if self.keeps_tokens => encode::entry(entry, Some(entry.key()), out),
             Origin::Redis => encode::entry_without_tokens(entry, Some(entry.key()), out),
             Origin::Valkey => {
-                self.is_loadable &= encode::can_valkey_load(entry);
+                self.unknown_to_valkey = self.unknown_to_valkey.or_else(|| encode::unknown_to_valkey(entry));
                 encode::entry_for_valkey(entry, out);
             }
         }
     }
 
-    /// Returns whether the server whose format this is can load all keys so far.
+    /// For a file in Valkey's format, names the first kind of value in it that Valkey cannot load.
     #[must_use]
-    pub const fn is_loadable(&self) -> bool {
-        self.is_loadable
+    pub const fn unknown_to_valkey(&self) -> Option<&'static str> {
+        self.unknown_to_valkey
     }
 
     /// Returns the number of buffered bytes.

@@ -1,0 +1,75 @@
+//! Decides whether a `loadmodule` directive can be ignored, because the module's types are built in.
+
+use super::foreign::Omission;
+use crate::store::registered::TYPES;
+
+/// The names of the files that provide each module in Redis and Valkey, as [`stem`] returns them.
+const FILES: [(&str, &[&str]); 2] = [
+    ("ReJSON", &["json", "redisjson", "rejson", "valkeyjson"]),
+    ("bf", &["rebloom", "redisbloom", "valkeybloom"]),
+];
+
+pub(super) const NOT_BUILT_IN: Omission = Omission::Unsafe(
+    "modules cannot be loaded, and their commands and keys would be missing. Only those for JSON and the \
+     probabilistic types are built in",
+);
+
+/// Returns the consequence of ignoring `loadmodule` with `value`: a path, which may contain spaces, and the
+/// module's arguments.
+pub(super) fn omission(value: &str) -> Omission {
+    let mut words = value.split_ascii_whitespace();
+    let path_end = words.find(|word| word.ends_with(".so") || word.ends_with(".dylib"));
+    match (path_end.is_some_and(is_built_in), words.next()) {
+        (false, _) => NOT_BUILT_IN,
+        (true, None) => Omission::Harmless("the module's types and commands are built in"),
+        (true, Some(_)) => Omission::Unsafe(
+            "the module is built in, but takes no arguments. Remove them, and give sizes and error rates to \
+             BF.RESERVE or CF.RESERVE",
+        ),
+    }
+}
+
+fn is_built_in(path: &str) -> bool {
+    let stem = stem(path);
+    let mut modules = TYPES.iter().filter_map(|data_type| data_type.module());
+    modules.any(|module| FILES.iter().any(|(name, stems)| *name == module.name && stems.contains(&&*stem)))
+}
+
+/// Returns the file's name up to its first dot, in lower case and without `lib`, hyphens and underscores.
+fn stem(path: &str) -> String {
+    let name = path.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or_default();
+    name.strip_prefix("lib").unwrap_or(name).to_ascii_lowercase().replace(['-', '_'], "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_built_in_module_without_arguments_is_ignored() {
+        for path in [
+            "rejson.so",
+            "/opt/redis stack/lib/redisbloom.so",
+            "./modules/libjson.so",
+            "libvalkey_bloom.dylib",
+            "redisbloom.Linux-x86_64.2.8.2.so",
+        ] {
+            assert!(matches!(omission(path), Omission::Harmless(_)), "{path}");
+            let with_arguments = omission(&format!("{path} ERROR_RATE 0.1"));
+            assert!(
+                matches!(with_arguments, Omission::Unsafe(why) if why.contains("no arguments")),
+                "{path}"
+            );
+        }
+        for value in ["", "redisearch.so", "/rejson.so/other.so", "other.so rejson.so", "myjson.so"] {
+            assert_eq!(omission(value), NOT_BUILT_IN, "{value}");
+        }
+    }
+
+    #[test]
+    fn every_built_in_module_has_file_names() {
+        for module in TYPES.iter().filter_map(|data_type| data_type.module()) {
+            assert!(FILES.iter().any(|(name, _)| *name == module.name), "{}", module.name);
+        }
+    }
+}
