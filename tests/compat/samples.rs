@@ -110,9 +110,7 @@ fn shown(entry: &Entry) -> Value {
         Stored::Stream(stream) => {
             stream.entries.by_node().flatten().map(|it| Value::String(it.id.to_string())).collect()
         }
-        Stored::Array(array) => {
-            array.iter().map(|(index, value)| (index.to_string(), string(value))).collect()
-        }
+        Stored::Registered(value) => string(value.data_type.name.as_bytes()),
         Stored::Set(set) => set.iter().map(|member| string(&member)).collect(),
         Stored::Hash(hash) => hash.iter().map(|(field, value)| (text(field), string(value))).collect(),
         Stored::Zset(zset) => zset
