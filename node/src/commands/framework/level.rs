@@ -65,11 +65,12 @@ fn level_too_low(core: &NodeCore, within: Within, level: Level, (needed, what): 
 /// Fails if the keys imported from another server's file include a value that needs a higher feature level
 /// than the cluster has. Blocking.
 ///
-/// A node that is in no shard is not checked, because its keys can join a cluster only at level 6 or higher.
+/// Below level 6, a node that is in no shard is not checked, because its keys cannot join the cluster yet.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), ImportError> {
     let topology = core.engine.topology();
     let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);
-    if shard.is_none() || topology.level >= Level::NEWEST || matches!(source, Source::OurDump(_)) {
+    let cannot_join = shard.is_none() && topology.level < Level::SIXTH;
+    if cannot_join || topology.level >= Level::NEWEST || matches!(source, Source::OurDump(_)) {
         return Ok(());
     }
     for number in 0..core.lanes().count() {

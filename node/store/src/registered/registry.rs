@@ -7,7 +7,13 @@ use capstan_node_datatype::Descriptor;
 
 /// The registered types, in the order of their numbers.
 pub const TYPES: &[&Descriptor] = &[
-    &capstan_type_array::ARRAY, // 6
+    &capstan_type_array::ARRAY,
+    &capstan_type_json::JSON,
+    &capstan_type_filters::BLOOM,
+    &capstan_type_filters::CUCKOO,
+    &capstan_type_sketches::COUNT_MIN,
+    &capstan_type_sketches::TOP_K,
+    &capstan_type_sketches::T_DIGEST,
 ];
 
 /// The number of the first registered type.
