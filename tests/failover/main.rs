@@ -47,12 +47,12 @@
 //! Unit tests and models cover these.
 #![allow(clippy::print_stdout, clippy::print_stderr)] // prints measurements, and the logs of a failed run
 
-mod arrays;
 mod aside;
 mod client_pause;
 mod cluster;
 mod copies;
 mod cuts;
+mod data_types;
 mod deaths;
 mod device;
 mod disk_faults;
