@@ -13,6 +13,8 @@ use std::sync::LazyLock;
 const LARGE_BYTES: usize = 160 << 10;
 /// The number of calls of the `grow` sample in one pipeline.
 const GROWTH_BATCH: u64 = 250;
+/// Smaller growth, as by longer names in a value of a fixed size, is not worth its steps.
+const GROWTH_BYTES_MIN: usize = 1024;
 /// A type whose value is not large after this many calls of the `grow` sample has no large values.
 const GROWTH_STEPS_MAX: u64 = 30_000;
 
@@ -49,7 +51,7 @@ impl Plan {
         for first in (0..GROWTH_STEPS_MAX).step_by(GROWTH_BATCH as usize) {
             grow(wire, samples, "large", first..first + GROWTH_BATCH);
             let bytes = memory(wire, "large");
-            if bytes > large_bytes {
+            if growth_steps == 0 || bytes >= (large_bytes + GROWTH_BYTES_MIN).min(LARGE_BYTES) {
                 (growth_steps, large_bytes) = (first + GROWTH_BATCH, bytes);
             }
             if bytes >= LARGE_BYTES {
@@ -78,11 +80,11 @@ impl Plan {
     }
 }
 
-/// Calls the `grow` sample once with each of `numbers`. Only the first batch must succeed, because a filter
-/// can become full.
-fn grow(wire: &mut Wire, samples: Samples, key: &str, numbers: Range<u64>) {
-    let must_succeed = numbers.start == 0;
-    let commands = Vec::from_iter(numbers.map(|number| Samples::words(samples.grow, key, number)));
+/// Calls the `grow` sample once for each of `steps`. Only the first batch must succeed, because a filter can
+/// become full.
+fn grow(wire: &mut Wire, samples: Samples, key: &str, steps: Range<u64>) {
+    let must_succeed = steps.start == 0;
+    let commands = Vec::from_iter(steps.map(|step| Samples::words(samples.grow, key, 1 + step)));
     for reply in pipeline(wire, &commands).expect("the replies") {
         assert!(!must_succeed || reply.error().is_none(), "{}: {reply:?}", samples.grow);
     }
