@@ -9,8 +9,8 @@ use capstan_tests::wire::Wire;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-/// A value that uses this much memory is copied in several parts.
-const LARGE_BYTES: usize = 160 << 10;
+/// A value that uses this much memory is copied in several parts, and counts as large in a checkpoint.
+const LARGE_BYTES: usize = 260 << 10;
 /// The number of calls of the `grow` sample in one pipeline.
 const GROWTH_BATCH: u64 = 250;
 /// Smaller growth, as by longer names in a value of a fixed size, is not worth its steps.
