@@ -23,6 +23,8 @@ MACHINES = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 STEP_LIMIT_S = 120
 # Removed nodes run on for so long, as they do until their operator gets round to them.
 REMOVED_S = 3
+# The feature level of JSON and the filters.
+MODULES_LEVEL = 9
 
 
 class Reshaped(ByHand):
@@ -51,7 +53,7 @@ class Reshaped(ByHand):
         count = len(self.data + self.spare)
         servers.wait_for("all data nodes are registered", 60, lambda: len(self.verb("nodes") or []) == count, self.alive)
         self.must("create", "--replicas", "1", *map(self.address, self.data))
-        servers.wait_for("slots can move", 60, lambda: self.level() >= 3, self.alive)
+        servers.wait_for("JSON and filters can be stored", 60, lambda: self.level() >= MODULES_LEVEL, self.alive)
 
     def must(self, *words):
         """What the verbs print is kept beside the logs."""
@@ -65,14 +67,13 @@ class Reshaped(ByHand):
         if done.returncode != 0:
             raise Trouble(f"`capstan {' '.join(words)}` ended with {done.returncode}: {done.stderr}")
 
-    def changes(self):
-        """What is done, one after the other."""
-        return {
-            "from 3 to 5 shards": self.grow,
-            "a machine is drained": self.drain,
-            "from 5 to 2 shards": self.shrink,
-            "all are upgraded": self.upgrade,
-        }
+    def handovers(self):
+        """The first changes, in which slots migrate and primaries fail over, but no process exits."""
+        return {"from 3 to 5 shards": self.grow, "a machine is drained": self.drain}
+
+    def replacements(self):
+        """The later changes, in which processes exit."""
+        return {"from 5 to 2 shards": self.shrink, "all are upgraded": self.upgrade}
 
     def nodes(self):
         nodes = self.verb("nodes")
