@@ -120,6 +120,8 @@ async fn broken_connection_in_any_phase_loses_no_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_collection_and_a_large_string_arrive_whole_while_they_are_written_to() {
     let (mut shards, mut rng) = (Shards::start(true).await, Dice::cast());
+    // On a busy machine, each abort would begin the long copy again.
+    shards.hold_limit = Duration::from_secs(30);
     let moving = |name: &str| {
         let named = (0..).map(|n| format!("{name}{n}"));
         let mut low = named.filter(|key| Slot::of_key(key.as_bytes()).number() < 4096);

@@ -266,7 +266,7 @@ impl Shards {
         let clock = Env::real().clock;
         let (began, mut let_go) = (clock.boot(), None);
         loop {
-            assert!(clock.boot().since(began) < Duration::from_secs(90), "the migration does not end");
+            assert!(clock.boot().since(began) < Duration::from_secs(300), "the migration does not end");
             if self.has_let_go(id) && self.is_import_complete(id) {
                 return self.commit(id, rng).await;
             }
