@@ -5,7 +5,7 @@
 //! | 128 | `Create` | compression |
 //! | 129 | `Reset` | none |
 //! | 130 | `Append` | values (f64) |
-//! | 131 | `Replace` | number of values, values (f64), header, centroids |
+//! | 131 | `Replace` | header, centroids |
 //!
 //! The header is the compression, the number of compressions, the number of merged centroids, the minimum
 //! (f64) and the maximum (f64). A centroid is a mean (f64) and a weight (u64). These fixed sizes are
@@ -31,8 +31,8 @@ pub(super) enum Change<'a> {
     Reset,
     /// Appends observations to the buffer.
     Append(&'a [Word]),
-    /// Replaces the value. If this is the result of TDIGEST.ADD, `added` has its values, for a follower.
-    Replace { added: &'a [Word], header: Header, centroids: &'a [[Word; 2]] },
+    /// Replaces the value.
+    Replace { header: Header, centroids: &'a [[Word; 2]] },
 }
 
 pub(super) fn encode_centroids(digest: &Digest) -> Vec<[Word; 2]> {
@@ -72,9 +72,7 @@ impl<'a> Change<'a> {
                 out.extend_from_slice(values.as_flattened());
                 APPEND
             }
-            Self::Replace { added, header, centroids } => {
-                output::number(out, added.len() as u64);
-                out.extend_from_slice(added.as_flattened());
+            Self::Replace { header, centroids } => {
                 for number in [header.compression, header.compressions, header.merged as u64] {
                     output::number(out, number);
                 }
@@ -96,8 +94,6 @@ impl<'a> Change<'a> {
             RESET => bytes.is_empty().then_some(Self::Reset),
             APPEND => decode_values(bytes).filter(|values| !values.is_empty()).map(Self::Append),
             REPLACE => {
-                let added_bytes = input.count().ok()?.checked_mul(size_of::<Word>())?;
-                let added = decode_values(input.take(added_bytes).ok()?)?;
                 let header = Header {
                     compression: input.number().ok()?,
                     compressions: input.number().ok()?,
@@ -106,11 +102,9 @@ impl<'a> Change<'a> {
                     max: f64::from_le_bytes(input.array().ok()?),
                 };
                 let centroids = whole_chunks(whole_chunks(input.rest())?)?;
-                header.is_valid_with(decode_centroids(centroids)).then_some(Self::Replace {
-                    added,
-                    header,
-                    centroids,
-                })
+                header
+                    .is_valid_with(decode_centroids(centroids))
+                    .then_some(Self::Replace { header, centroids })
             }
             _ => None,
         }

@@ -40,9 +40,9 @@ fn parse_compression(args: Args<'_>, at: usize) -> Result<u64, Error> {
     }
 }
 
-/// Replaces the value with `digest`. `added` has the values of TDIGEST.ADD, if that made it.
-fn replace(edit: &mut Edit<'_, Digest>, digest: &Digest, added: &[Word]) {
-    edit.apply(Change::Replace { added, header: digest.header, centroids: &encode_centroids(digest) });
+/// Replaces the value with `digest`.
+fn replace(edit: &mut Edit<'_, Digest>, digest: &Digest) {
+    edit.apply(Change::Replace { header: digest.header, centroids: &encode_centroids(digest) });
 }
 
 pub(super) fn create(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
@@ -93,7 +93,7 @@ pub(super) fn add(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         for value in values {
             digest.add(Centroid::single(f64::from_le_bytes(*value))).map_err(overflow)?;
         }
-        replace(edit, &digest, values);
+        replace(edit, &digest);
         Ok(())
     })?;
     ctx.out.ok();
@@ -148,7 +148,7 @@ pub(super) fn merge(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         merged.merge(existing(ctx.data.peek::<Digest>(key)?)?).map_err(overflow)?;
     }
     ctx.data.edit::<Digest, _>(args.key(0), IfMissing::Create, |edit| {
-        replace(edit, &merged, &[]);
+        replace(edit, &merged);
         Ok(())
     })?;
     ctx.out.ok();

@@ -73,7 +73,7 @@ impl DataType for Digest {
     }
 
     fn creates(change: Change<'_>) -> bool {
-        matches!(change, Change::Create { .. } | Change::Replace { added: [], .. })
+        matches!(change, Change::Create { .. } | Change::Replace { .. })
     }
 
     fn apply(mut place: Place<'_, Self>, change: Change<'_>) -> Done {
@@ -102,7 +102,7 @@ impl DataType for Digest {
         each: &mut dyn FnMut(Change<'_>),
     ) -> Option<u64> {
         let digest = digest.filter(|_| positions.start == 0)?;
-        each(Change::Replace { added: &[], header: digest.header, centroids: &encode_centroids(digest) });
+        each(Change::Replace { header: digest.header, centroids: &encode_centroids(digest) });
         None
     }
 
@@ -122,13 +122,9 @@ impl DataType for Digest {
                 send(&[b"TDIGEST.CREATE", key, b"COMPRESSION", compression.to_string().as_bytes()]);
             }
             Change::Reset => send(&[b"TDIGEST.RESET", key]),
-            Change::Replace { added: [], .. } => return Err(NoCommand),
-            Change::Append(added) | Change::Replace { added, .. } => {
-                let texts: Vec<_> =
-                    added.iter().map(|value| format!("{:e}", f64::from_le_bytes(*value))).collect();
-                let words = [&b"TDIGEST.ADD"[..], key].into_iter().chain(texts.iter().map(String::as_bytes));
-                send(&words.collect::<Vec<_>>());
-            }
+            // A follower has loaded a compressed copy, and compresses at other moments, so TDIGEST.ADD would give it
+            // other centroids.
+            Change::Append(_) | Change::Replace { .. } => return Err(NoCommand),
         }
         Ok(())
     }
