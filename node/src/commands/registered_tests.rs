@@ -14,8 +14,8 @@ fn run_sample(node: &mut TestNode, line: &str, key: &str) -> String {
     node.run_line(&Samples::words(line, key, 1000).join(" "))
 }
 
-/// Returns a node with the samples of `data_type` at [`KEY`] and beside it, and no recorded effects.
-fn with_samples(data_type: &Descriptor) -> TestNode {
+/// Returns a node with the samples of `data_type` at [`KEY`] and beside it, and the effects that created them.
+fn with_samples_and_effects(data_type: &Descriptor) -> (TestNode, Vec<u8>) {
     let mut node = TestNode::new();
     for key in [KEY.to_owned(), format!("{KEY}:other")] {
         for line in data_type.samples.create {
@@ -23,8 +23,12 @@ fn with_samples(data_type: &Descriptor) -> TestNode {
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
     }
-    node.take_effects();
-    node
+    let effects = node.take_effects();
+    (node, effects)
+}
+
+fn with_samples(data_type: &Descriptor) -> TestNode {
+    with_samples_and_effects(data_type).0
 }
 
 fn all_commands() -> impl Iterator<Item = (&'static Descriptor, &'static Command)> {
@@ -36,7 +40,8 @@ fn the_effects_of_every_write_rebuild_its_data_and_no_read_records_any() {
     for (data_type, command) in all_commands() {
         assert!(!command.examples.is_empty(), "give {} an example", command.name);
         for example in command.examples {
-            let (mut node, replica) = (with_samples(data_type), with_samples(data_type));
+            let ((mut node, creation), replica) = (with_samples_and_effects(data_type), TestNode::new());
+            replica.replay(&creation);
             let reply = run_sample(&mut node, example, KEY);
             let applied = replica.replay(&node.take_effects());
             assert_eq!(applied > 0, command.flags.contains(Flags::WRITE), "{example}: {reply}");

@@ -96,6 +96,8 @@ impl Parts {
         level: Level,
         mut put: impl FnMut(Change<'_>),
     ) -> PartOutcome {
+        // Each effect repeats the key, so the longer the key, the fewer elements fit into the part.
+        let bytes_for_key = bytes / (1 + entry.key().len() / 32);
         let seen = match entry.object() {
             None => return self.of_text(entry.value(), bytes, put),
             Some(Object::Stream(stream)) => {
@@ -103,20 +105,14 @@ impl Parts {
                     put(blank(entry, level));
                     Walk::default()
                 });
-                // Each effect repeats the key, so the longer the key, the fewer entries fit into the part.
-                let most = bytes / (1 + entry.key().len() / 32);
-                let goes_on = walk.part(stream, most, &mut |change| put(Change::Stream(change)));
+                let goes_on = walk.part(stream, bytes_for_key, &mut |change| put(Change::Stream(change)));
                 return if goes_on { PartOutcome::More } else { PartOutcome::Last };
             }
             Some(Object::Registered(large)) => {
                 if self.positions.is_none() {
                     put(blank(entry, level));
                 }
-                return self.of_registered(
-                    AnyValue::large(&**large),
-                    bytes / (1 + entry.key().len() / 32),
-                    put,
-                );
+                return self.of_registered(AnyValue::large(&**large), bytes_for_key, put);
             }
             Some(Object::List(list)) => Seen::List(list.changes),
             Some(table @ (Object::Hash(_) | Object::Set(_) | Object::Zset(_))) => {
@@ -153,7 +149,6 @@ impl Parts {
                 put(blank(entry, level));
             }
         }
-        // Each effect repeats the key, so the longer the key, the fewer elements fit into the part.
         let most = bytes * (1 + self.boost) / (ELEMENTS_COST + entry.key().len() / 32);
         let from = EntryCursor(from.map_or(0, |(at, _)| at));
         let Some(EntryCursor(at)) = rebuild::part(entry, from, most.max(1), &mut put) else {
