@@ -6,8 +6,8 @@ use crate::command::{
 };
 use capstan_node_datatype::command::{Arg, ArgKind, Command, Keys};
 
-const PER_ITEM: &str = "O(K), where K is the number of hash functions of all sub-filters";
-const PER_ITEMS: &str = "O(K * N), where K is the number of hash functions and N the number of items";
+const PER_ITEM: &str = "O(k), k = hash functions of all sub-filters";
+const PER_ITEMS: &str = "O(k*n), k = hash functions, n = items";
 const ERROR_RATE: Arg = Arg::new("error_rate", ArgKind::Double);
 const NONSCALING: Arg = Arg::word("nonscaling", "NONSCALING").optional();
 const INFO_FIELD: Arg = Arg::one_of(
@@ -29,7 +29,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS_AND_CHANGES,
         since: "1.0.0",
         complexity: PER_ITEM,
-        summary: "Adds an item to a Bloom filter. Creates the key if it is missing.",
+        summary: "Adds an item to a Bloom filter, creating it if needed",
         args: &[KEY, ITEM],
         examples: &["BF.ADD <key> new<n>"],
         work: None,
@@ -42,7 +42,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "2.4.4",
         complexity: "O(1)",
-        summary: "Returns the number of items that were added to a Bloom filter.",
+        summary: "Returns the number of items that were added to a Bloom filter",
         args: &[KEY],
         examples: &["BF.CARD <key>"],
         work: None,
@@ -55,7 +55,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Describes each sub-filter of a Bloom filter.",
+        summary: "Describes each sub-filter of a Bloom filter",
         args: &[KEY],
         examples: &["BF.DEBUG <key>"],
         work: None,
@@ -68,7 +68,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: PER_ITEM,
-        summary: "Returns whether a Bloom filter may contain an item.",
+        summary: "Returns whether a Bloom filter may contain an item",
         args: &[KEY, ITEM],
         examples: &["BF.EXISTS <key> a"],
         work: None,
@@ -81,7 +81,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Returns the dimensions of a Bloom filter.",
+        summary: "Returns the dimensions of a Bloom filter",
         args: &[KEY, INFO_FIELD.optional()],
         examples: &["BF.INFO <key>", "BF.INFO <key> SIZE"],
         work: None,
@@ -94,7 +94,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS_AND_CHANGES,
         since: "1.0.0",
         complexity: PER_ITEMS,
-        summary: "Adds items to a Bloom filter. Can create the key with the given settings.",
+        summary: "Adds items to a Bloom filter, which it can create with the given settings",
         args: &[
             KEY,
             CAPACITY.with_token("CAPACITY").optional(),
@@ -114,8 +114,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: STORE,
         keys: Keys::CHANGES,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the chunk",
-        summary: "Restores a part of a Bloom filter that BF.SCANDUMP returned.",
+        complexity: "O(n), n = size of the chunk",
+        summary: "Restores a part of a Bloom filter that BF.SCANDUMP returned",
         args: &[KEY, CURSOR, Arg::string("data")],
         examples: &["BF.LOADCHUNK <key> 5 bits"],
         work: Some(work_of_load),
@@ -128,7 +128,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS_AND_CHANGES,
         since: "1.0.0",
         complexity: PER_ITEMS,
-        summary: "Adds items to a Bloom filter. Creates the key if it is missing.",
+        summary: "Adds items to a Bloom filter, creating it if needed",
         args: &[KEY, ITEM.multiple()],
         examples: &["BF.MADD <key> a x<n> y<n>"],
         work: Some(commands::work_of_items),
@@ -141,7 +141,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: PER_ITEMS,
-        summary: "Returns for each item whether a Bloom filter may contain it.",
+        summary: "Returns for each item whether a Bloom filter may contain it",
         args: &[KEY, ITEM.multiple()],
         examples: &["BF.MEXISTS <key> a z"],
         work: Some(commands::work_of_items),
@@ -153,8 +153,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: STORE,
         keys: Keys::ADDS,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the filter",
-        summary: "Creates an empty Bloom filter.",
+        complexity: "O(n), n = size of the filter",
+        summary: "Creates an empty Bloom filter",
         args: &[KEY, ERROR_RATE, CAPACITY, EXPANSION, NONSCALING],
         examples: &["BF.RESERVE <key>:new 0.001 50 EXPANSION 4"],
         work: Some(commands::work_of_reserve),
@@ -166,8 +166,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: READ,
         keys: Keys::READS,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the chunk",
-        summary: "Returns the next part of a Bloom filter, for BF.LOADCHUNK.",
+        complexity: "O(n), n = size of the chunk",
+        summary: "Returns the next part of a Bloom filter, for BF.LOADCHUNK",
         args: &[KEY, CURSOR],
         examples: &["BF.SCANDUMP <key> 0", "BF.SCANDUMP <key> 1"],
         work: Some(work_of_scan),

@@ -6,11 +6,10 @@ use crate::command::{
 };
 use capstan_node_datatype::command::{Arg, Command, Flags, Keys};
 
-const PER_LOOKUP: &str = "O(K), where K is the number of sub-filters";
-const PER_LOOKUPS: &str = "O(K * N), where K is the number of sub-filters and N the number of items";
-const PER_ADDITION: &str = "O(K + I), where K is the number of sub-filters and I the maximum iterations";
-const PER_ADDITIONS: &str =
-    "O(K + I) per item, where K is the number of sub-filters and I the maximum iterations";
+const PER_LOOKUP: &str = "O(k), k = sub-filters";
+const PER_LOOKUPS: &str = "O(k*n), k = sub-filters, n = items";
+const PER_ADDITION: &str = "O(k+i), k = sub-filters, i = maximum iterations";
+const PER_ADDITIONS: &str = "O(k+i) per item, k = sub-filters, i = maximum iterations";
 const INSERT_ARGS: &[Arg] =
     &[KEY, CAPACITY.with_token("CAPACITY").optional(), NOCREATE, ITEM.with_token("ITEMS").multiple()];
 
@@ -22,7 +21,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::ADDS,
         since: "1.0.0",
         complexity: PER_ADDITION,
-        summary: "Adds an item to a cuckoo filter. Creates the key if it is missing.",
+        summary: "Adds an item to a cuckoo filter, creating it if needed",
         args: &[KEY, ITEM],
         examples: &["CF.ADD <key> a"],
         work: Some(commands::work_of_additions),
@@ -35,7 +34,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS_AND_CHANGES,
         since: "1.0.0",
         complexity: PER_ADDITION,
-        summary: "Adds an item to a cuckoo filter unless it seems to be present.",
+        summary: "Adds an item to a cuckoo filter unless it seems to be present",
         args: &[KEY, ITEM],
         examples: &["CF.ADDNX <key> new<n>"],
         work: Some(commands::work_of_additions),
@@ -47,8 +46,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: Flags::WRITE,
         keys: Keys::CHANGES,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the filter",
-        summary: "Moves items into older sub-filters of a cuckoo filter, and frees the emptied ones.",
+        complexity: "O(n), n = size of the filter",
+        summary: "Moves the items of a cuckoo filter into fewer sub-filters",
         args: &[KEY],
         examples: &["CF.COMPACT <key>"],
         work: Some(commands::work_of_compact),
@@ -61,7 +60,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: PER_LOOKUP,
-        summary: "Estimates how many times a cuckoo filter contains an item.",
+        summary: "Estimates how many times a cuckoo filter contains an item",
         args: &[KEY, ITEM],
         examples: &["CF.COUNT <key> a"],
         work: None,
@@ -74,7 +73,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Describes a cuckoo filter in one line.",
+        summary: "Describes a cuckoo filter in one line",
         args: &[KEY],
         examples: &["CF.DEBUG <key>"],
         work: None,
@@ -87,7 +86,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::TAKES,
         since: "1.0.0",
         complexity: PER_LOOKUP,
-        summary: "Removes one occurrence of an item from a cuckoo filter.",
+        summary: "Removes one occurrence of an item from a cuckoo filter",
         args: &[KEY, ITEM],
         examples: &["CF.DEL <key> a"],
         work: Some(commands::work_of_del),
@@ -100,7 +99,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: PER_LOOKUP,
-        summary: "Returns whether a cuckoo filter may contain an item.",
+        summary: "Returns whether a cuckoo filter may contain an item",
         args: &[KEY, ITEM],
         examples: &["CF.EXISTS <key> a"],
         work: None,
@@ -113,7 +112,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Returns the dimensions of a cuckoo filter.",
+        summary: "Returns the dimensions of a cuckoo filter",
         args: &[KEY],
         examples: &["CF.INFO <key>"],
         work: None,
@@ -126,7 +125,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::ADDS,
         since: "1.0.0",
         complexity: PER_ADDITIONS,
-        summary: "Adds items to a cuckoo filter. Can create the key with the given capacity.",
+        summary: "Adds items to a cuckoo filter, which it can create with the given capacity",
         args: INSERT_ARGS,
         examples: &["CF.INSERT <key> NOCREATE ITEMS a x<n>"],
         work: Some(commands::work_of_insert),
@@ -139,7 +138,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS_AND_CHANGES,
         since: "1.0.0",
         complexity: PER_ADDITIONS,
-        summary: "Adds the items that seem to be absent to a cuckoo filter.",
+        summary: "Adds the items that seem to be absent to a cuckoo filter",
         args: INSERT_ARGS,
         examples: &["CF.INSERTNX <key> ITEMS a y<n>"],
         work: Some(commands::work_of_insert),
@@ -151,8 +150,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: STORE,
         keys: Keys::CHANGES,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the chunk",
-        summary: "Restores a part of a cuckoo filter that CF.SCANDUMP returned.",
+        complexity: "O(n), n = size of the chunk",
+        summary: "Restores a part of a cuckoo filter that CF.SCANDUMP returned",
         args: &[KEY, CURSOR, Arg::string("data")],
         examples: &["CF.LOADCHUNK <key> 6 slots"],
         work: Some(work_of_load),
@@ -165,7 +164,7 @@ pub(crate) const ROWS: &[Command] = &[
         keys: Keys::READS,
         since: "1.0.0",
         complexity: PER_LOOKUPS,
-        summary: "Returns for each item whether a cuckoo filter may contain it.",
+        summary: "Returns for each item whether a cuckoo filter may contain it",
         args: &[KEY, ITEM.multiple()],
         examples: &["CF.MEXISTS <key> a z"],
         work: Some(commands::work_of_lookups),
@@ -177,8 +176,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: STORE,
         keys: Keys::ADDS,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the filter",
-        summary: "Creates an empty cuckoo filter.",
+        complexity: "O(n), n = size of the filter",
+        summary: "Creates an empty cuckoo filter",
         args: &[
             KEY,
             CAPACITY,
@@ -196,8 +195,8 @@ pub(crate) const ROWS: &[Command] = &[
         flags: READ,
         keys: Keys::READS,
         since: "1.0.0",
-        complexity: "O(N), where N is the size of the chunk",
-        summary: "Returns the next part of a cuckoo filter, for CF.LOADCHUNK.",
+        complexity: "O(n), n = size of the chunk",
+        summary: "Returns the next part of a cuckoo filter, for CF.LOADCHUNK",
         args: &[KEY, CURSOR],
         examples: &["CF.SCANDUMP <key> 0", "CF.SCANDUMP <key> 1"],
         work: Some(work_of_scan),

@@ -15,7 +15,7 @@ const BASE: Command = Command { since: "2.4.0", args: &[KEY], ..Command::DEFAULT
 /// Defaults for a command that computes on a compressed copy.
 const ESTIMATE: Command = Command {
     arity: -3,
-    complexity: "O((C+N)*log(C)) for C centroids and N arguments",
+    complexity: "O((c+n)*log(c)), c = centroids, n = arguments",
     args: KEY_AND_VALUES,
     work: Some(|args, value| args.len() + work::all(args, value)),
     ..BASE
@@ -27,10 +27,10 @@ pub(super) const ROWS: &[Command] = &[
         arity: -3,
         flags: STORE,
         keys: Keys::ADDS,
-        complexity: "O(N) for N values",
+        complexity: "O(n), n = values",
         args: KEY_AND_VALUES,
         work: Some(work_of_add),
-        summary: "Adds observations to a t-digest.",
+        summary: "Adds observations to a t-digest",
         examples: &["TDIGEST.ADD <key> 3 <n> 1e-3"],
         run: commands::add,
         ..BASE
@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         name: "tdigest.byrank",
         args: KEY_AND_RANKS,
-        summary: "Returns the estimated values with the given ranks, counted from the least.",
+        summary: "Returns the estimated values with the given ranks, counted from the least",
         examples: &["TDIGEST.BYRANK <key> 0 1 100"],
         run: |ctx, args| commands::by_rank(ctx, args, Order::Ascending),
         ..ESTIMATE
@@ -46,14 +46,14 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         name: "tdigest.byrevrank",
         args: KEY_AND_RANKS,
-        summary: "Returns the estimated values with the given ranks, counted from the greatest.",
+        summary: "Returns the estimated values with the given ranks, counted from the greatest",
         examples: &["TDIGEST.BYREVRANK <key> 0 1 100"],
         run: |ctx, args| commands::by_rank(ctx, args, Order::Descending),
         ..ESTIMATE
     },
     Command {
         name: "tdigest.cdf",
-        summary: "Returns the estimated fractions of the observations below the given values.",
+        summary: "Returns the estimated fractions of the observations below the given values",
         examples: &["TDIGEST.CDF <key> 1 2 3"],
         run: commands::cdf,
         ..ESTIMATE
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Command] = &[
         flags: STORE,
         keys: Keys::CREATES,
         args: &[KEY, COMPRESSION],
-        summary: "Creates a t-digest.",
+        summary: "Creates a t-digest",
         examples: &["TDIGEST.CREATE <key>:new", "TDIGEST.CREATE <key>:new COMPRESSION 50"],
         run: commands::create,
         ..BASE
@@ -72,14 +72,14 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         name: "tdigest.info",
         work: Some(|_, value| value.part(|centroids| centroids / 64)),
-        summary: "Returns the parameters and the state of a t-digest.",
+        summary: "Returns the parameters and the state of a t-digest",
         examples: &["TDIGEST.INFO <key>"],
         run: commands::info,
         ..BASE
     },
     Command {
         name: "tdigest.max",
-        summary: "Returns the greatest observation of a t-digest.",
+        summary: "Returns the greatest observation of a t-digest",
         examples: &["TDIGEST.MAX <key>"],
         run: |ctx, args| commands::extreme(ctx, args, |header| header.max),
         flags: READ_FAST,
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[Command] = &[
         arity: -4,
         flags: STORE,
         keys: Keys::of(&[KeySpec::at(1, KeyUse::READS_AND_CHANGES), KeySpec::counted(2, KeyUse::READS)]),
-        complexity: "O(C*log(C)) for C centroids in all",
+        complexity: "O(c*log(c)), c = centroids in all",
         args: &[
             Arg::key("destination"),
             Arg::integer("numkeys"),
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Command] = &[
             Arg::word("override", "OVERRIDE").optional(),
         ],
         work: Some(work::all),
-        summary: "Merges t-digests into one.",
+        summary: "Merges t-digests into one",
         examples: &[
             "TDIGEST.MERGE <key> 1 <key>:other",
             "TDIGEST.MERGE <key> 2 <key> <key>:other COMPRESSION 20 OVERRIDE",
@@ -109,7 +109,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         name: "tdigest.min",
-        summary: "Returns the least observation of a t-digest.",
+        summary: "Returns the least observation of a t-digest",
         examples: &["TDIGEST.MIN <key>"],
         run: |ctx, args| commands::extreme(ctx, args, |header| header.min),
         flags: READ_FAST,
@@ -118,14 +118,14 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         name: "tdigest.quantile",
         args: &[KEY, Arg::new("quantile", ArgKind::Double).multiple()],
-        summary: "Returns the estimated values below which the given fractions of the observations lie.",
+        summary: "Returns the estimated values at the given quantiles",
         examples: &["TDIGEST.QUANTILE <key> 0 0.5 0.99 1"],
         run: commands::quantile,
         ..ESTIMATE
     },
     Command {
         name: "tdigest.rank",
-        summary: "Returns the estimated ranks of values, counted from the least.",
+        summary: "Returns the estimated ranks of values, counted from the least",
         examples: &["TDIGEST.RANK <key> 1 2 3"],
         run: |ctx, args| commands::rank(ctx, args, Order::Ascending),
         ..ESTIMATE
@@ -134,14 +134,14 @@ pub(super) const ROWS: &[Command] = &[
         name: "tdigest.reset",
         flags: STORE.union(Flags::FAST),
         keys: Keys::DROPS,
-        summary: "Removes all observations from a t-digest.",
+        summary: "Removes all observations from a t-digest",
         examples: &["TDIGEST.RESET <key>"],
         run: commands::reset,
         ..BASE
     },
     Command {
         name: "tdigest.revrank",
-        summary: "Returns the estimated ranks of values, counted from the greatest.",
+        summary: "Returns the estimated ranks of values, counted from the greatest",
         examples: &["TDIGEST.REVRANK <key> 1 2 3"],
         run: |ctx, args| commands::rank(ctx, args, Order::Descending),
         ..ESTIMATE
@@ -154,7 +154,7 @@ pub(super) const ROWS: &[Command] = &[
             Arg::new("low_cut_quantile", ArgKind::Double),
             Arg::new("high_cut_quantile", ArgKind::Double),
         ],
-        summary: "Returns the estimated mean of the observations between two quantiles.",
+        summary: "Returns the estimated mean of the observations between two quantiles",
         examples: &["TDIGEST.TRIMMED_MEAN <key> 0.1 0.9"],
         run: commands::trimmed_mean,
         ..ESTIMATE

@@ -17,7 +17,7 @@ const BASE: Command = Command { since: "2.0.0", ..Command::DEFAULT };
 /// Defaults for a command that takes items.
 const ON_ITEMS: Command = Command {
     arity: -3,
-    complexity: "O(N*(K+D)) for N items and depth D",
+    complexity: "O(n*(k+d)), n = items, k = size of the list, d = depth",
     args: KEY_AND_ITEMS,
     work: Some(work_on_items),
     ..BASE
@@ -28,14 +28,14 @@ pub(super) const ROWS: &[Command] = &[
         name: "topk.add",
         flags: STORE,
         keys: Keys::READS_AND_CHANGES,
-        summary: "Counts items in a top-k sketch, and returns the items that they expel.",
+        summary: "Counts items in a top-k sketch, and returns the items that they expel",
         examples: &["TOPK.ADD <key> a item-<n>"],
         run: |ctx, args| count_items(ctx, args, 1, |_| Ok(1)),
         ..ON_ITEMS
     },
     Command {
         name: "topk.count",
-        summary: "Returns the estimated counts of items in a top-k sketch.",
+        summary: "Returns the estimated counts of items in a top-k sketch",
         examples: &["TOPK.COUNT <key> a b"],
         run: count,
         ..ON_ITEMS
@@ -45,8 +45,8 @@ pub(super) const ROWS: &[Command] = &[
         arity: -4,
         flags: STORE,
         keys: Keys::READS_AND_CHANGES,
-        complexity: "O(N*(K+D*I)) for N items, depth D and increment I",
-        summary: "Increases the counts of items in a top-k sketch, and returns the items that they expel.",
+        complexity: "O(n*(k+d*i)), n = items, k = size of the list, d = depth, i = increment",
+        summary: "Increases counts in a top-k sketch, and returns the expelled items",
         args: KEY_AND_INCREMENTS,
         examples: &["TOPK.INCRBY <key> a 5 item-<n> <n>"],
         work: Some(work_on_increments),
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         name: "topk.info",
         flags: Flags::READONLY.union(Flags::FAST),
-        summary: "Returns the parameters of a top-k sketch.",
+        summary: "Returns the parameters of a top-k sketch",
         args: &[KEY],
         examples: &["TOPK.INFO <key>"],
         run: info,
@@ -65,8 +65,8 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         name: "topk.list",
         arity: -2,
-        complexity: "O(K*log(K))",
-        summary: "Returns the most frequent items of a top-k sketch.",
+        complexity: "O(k*log(k)), k = items in the list",
+        summary: "Returns the most frequent items of a top-k sketch",
         args: &[KEY, Arg::word("withcount", "WITHCOUNT").optional()],
         examples: &["TOPK.LIST <key>", "TOPK.LIST <key> WITHCOUNT"],
         work: Some(work_on_heap),
@@ -75,7 +75,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         name: "topk.query",
-        summary: "Returns whether items are among the most frequent of a top-k sketch.",
+        summary: "Returns whether items are among the most frequent of a top-k sketch",
         examples: &["TOPK.QUERY <key> a z"],
         run: query,
         ..ON_ITEMS
@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Command] = &[
         arity: -3,
         flags: STORE.union(Flags::FAST),
         keys: Keys::CREATES,
-        summary: "Creates a top-k sketch.",
+        summary: "Creates a top-k sketch",
         args: &[
             KEY,
             Arg::integer("topk"),
