@@ -43,7 +43,8 @@ func runRound(ctx context.Context, client *redis.ClusterClient, number int) erro
 			client.BFAdd(ctx, bloom, number).Err(),
 			client.CFAdd(ctx, cuckoo, number).Err(),
 		)
-		text, textErr := client.JSONGet(ctx, document).Result()
+		// JSONGet keeps the error of a redirect, and returns it after the retry, whatever the server.
+		text, textErr := client.Do(ctx, "JSON.GET", document).Text()
 		inBloom, bloomErr := client.BFMExists(ctx, bloom, numbers...).Result()
 		inCuckoo, cuckooErr := client.CFMExists(ctx, cuckoo, numbers...).Result()
 		if err := errors.Join(writeErr, textErr, bloomErr, cuckooErr); err != nil {
