@@ -121,7 +121,7 @@ impl<const CELL: usize> Grid<CELL> {
         allocation_size(self.shape.bytes())
     }
 
-    /// Shows the cells to compaction, unless they are so many that they have pages of their own.
+    /// Lets compaction move the cells. A large allocation is skipped, because it shares no page with others.
     pub(crate) fn relocate(&mut self, relocator: &mut dyn Relocator) {
         if self.shape.bytes() <= 1 << 20 {
             relocator.visit_vec(&mut self.cells);

@@ -115,7 +115,7 @@ impl Array {
         self.bytes + self.rest.len() * TREE_BYTES
     }
 
-    /// Shows the slices from the index `from` on to compaction. Returns the index at which to continue.
+    /// Lets compaction move the slices from the index `from` on. Returns the index at which to continue.
     pub(crate) fn relocate_slices(&mut self, from: u64, relocator: &mut dyn Relocator) -> Option<u64> {
         if from == 0 {
             self.first.relocate(relocator);
