@@ -38,8 +38,8 @@ pub(crate) struct Args {
     /// Scale factor for the number of operations in each run.
     #[arg(long, global = true, default_value_t = 1.0)]
     pub(crate) scale: f64,
-    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `applications` and `security`: measure only the
-    /// figures whose name contains this text.
+    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `applications` and `security`: measure
+    /// only the figures whose name contains this text.
     #[arg(long, global = true, default_value = "")]
     pub(crate) only: String,
     /// Directory for NAME.json, which has every run with the versions and the hardware, and for NAME.svg.
@@ -88,6 +88,13 @@ pub(crate) enum Scenario {
         /// Growth compares a value of at least this many elements with one ten times as large.
         #[arg(long, default_value_t = types::ELEMENTS, value_parser = clap::value_parser!(u64).range(100..))]
         elements: u64,
+    },
+    /// JSON and Bloom filters: server CPU per command, and resident bytes per document.
+    Modules {
+        /// Command line of a Redis with the JSON and Bloom modules, with `{port}` in place of its port.
+        /// Without it, `--redis` is the peer if it has them.
+        #[arg(long)]
+        peer: Option<String>,
     },
     /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a
     /// cache.

@@ -207,8 +207,12 @@ impl Template {
 
     /// See [`Commands::like`].
     fn like(line: &str) -> Self {
-        let (mut bytes, mut digits_at) = (format!("*{}\r\n", line.split(' ').count()), Vec::new());
-        for word in line.replace("<key>", "key:<number>").split(' ') {
+        Self::of_words(&Vec::from_iter(line.split(' ').map(String::from)))
+    }
+
+    fn of_words(words: &[String]) -> Self {
+        let (mut bytes, mut digits_at) = (format!("*{}\r\n", words.len()), Vec::new());
+        for word in words.iter().map(|word| word.replace("<key>", "key:<number>")) {
             let filled = word.replace("<number>", &"0".repeat(DIGITS));
             bytes.push_str(&format!("${}\r\n", filled.len()));
             digits_at.extend(word.find("<number>").map(|at| bytes.len() + at));
@@ -244,6 +248,11 @@ impl Commands {
         let variants = if line.contains("<n>") { 61 } else { 1 };
         let templates = (0..variants).map(|n| Template::like(&line.replace("<n>", &n.to_string()))).collect();
         Self { templates, turn: 0, keys }
+    }
+
+    /// Cycles through `commands`, whose words may contain spaces, `<key>` and `<number>`.
+    pub(crate) fn of_words(commands: &[Vec<String>], keys: Keys) -> Self {
+        Self { templates: commands.iter().map(|words| Template::of_words(words)).collect(), turn: 0, keys }
     }
 
     /// The same commands, with this one behind each.

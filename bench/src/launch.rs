@@ -5,8 +5,8 @@ use crate::pairs::Pair;
 use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
-    applications, collections, control, disk, failovers, held, import, kills, memory, moves, ratios, replica,
-    resync, security, standalone, strict, tails, thousand, types,
+    applications, collections, control, disk, failovers, held, import, kills, memory, modules, moves, ratios,
+    replica, resync, security, standalone, strict, tails, thousand, types,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
@@ -74,6 +74,7 @@ fn all_scenarios() -> Vec<Scenario> {
         Scenario::Memory(memory::Options::default()),
         Scenario::Types { everysec: false, elements: types::ELEMENTS },
         Scenario::Types { everysec: true, elements: types::ELEMENTS },
+        Scenario::Modules { peer: None },
         Scenario::Applications,
         Scenario::Security,
         Scenario::Strict,
@@ -114,6 +115,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
             small_collections(args, kinds, keys, memory, pipeline)
         }
         Scenario::Types { everysec, elements } => every_type(args, kinds, everysec, elements),
+        Scenario::Modules { peer } => module_types(args, kinds, peer.as_deref()),
         Scenario::Applications => for_applications(args, kinds),
         Scenario::Security => secured(args, kinds),
         Scenario::Strict => strict_mode(args, kinds),
@@ -286,6 +288,12 @@ fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool, elements: u64) -> 
     let (servers, rows) =
         types::Plan { kinds: &kinds, everysec, elements, rounds, scale, only, print: say }.run()?;
     finish(args, if everysec { "types-everysec" } else { "types" }, servers, rows)
+}
+
+fn module_types(args: &Args, kinds: [&Kind; 2], peer: Option<&str>) -> io::Result<bool> {
+    let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
+    let (servers, rows) = modules::Plan { kinds, peer, rounds, scale, only }.run()?;
+    finish(args, "modules", servers, rows)
 }
 
 fn for_applications(args: &Args, kinds: [&Kind; 2]) -> io::Result<bool> {

@@ -77,6 +77,19 @@ impl Running {
         Self::start("floor", |port, _| vec![program, "floor".into(), port.to_string()])
     }
 
+    /// Starts a standalone peer from a command line, in which `{port}` stands for its port.
+    pub(crate) fn from_command_line(line: &str) -> io::Result<Self> {
+        if !line.contains("{port}") {
+            return Err(io::Error::other(format!("`{line}` has no port: write {{port}} in its place")));
+        }
+        let words = |port: u16, _: &Path| {
+            line.split_whitespace().map(|word| word.replace("{port}", &port.to_string())).collect()
+        };
+        let mut running = Self::start("redis", words)?;
+        running.server.pid = running.server.admin()?.pid()?;
+        Ok(running)
+    }
+
     /// Starts a server that is one process, and waits until it takes writes. `command` gets a free port and a
     /// new directory.
     fn start(name: &'static str, command: impl FnOnce(u16, &Path) -> Vec<String>) -> io::Result<Self> {

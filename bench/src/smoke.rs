@@ -4,7 +4,9 @@ use crate::args::Args;
 use crate::launch::{finish, kills_plan, many_nodes, of_pairs, say, stand_ins, start_pairs, with_valkey};
 use crate::report::Row;
 use crate::scenarios::tails::Phase;
-use crate::scenarios::{collections, kills, memory, ratios, replica, resync, standalone, tails, thousand};
+use crate::scenarios::{
+    collections, kills, memory, modules, ratios, replica, resync, standalone, tails, thousand,
+};
 use crate::servers::{Configuration, Kind};
 use std::io;
 use std::time::Duration;
@@ -23,6 +25,7 @@ pub(crate) fn run(args: &Args, kinds: [&Kind; 2]) -> io::Result<()> {
     rows.extend(tails::run(&both, &plan, &mut say)?);
     drop(running);
     rows.extend(smoke_of_standalone(&with_valkey(args, kinds))?);
+    rows.extend(modules::Plan { kinds, peer: None, rounds: 1, scale: 0.01, only: "" }.run()?.1);
     if args.emulated {
         say("SKIPPED: a node alone has no replica".into());
     } else {

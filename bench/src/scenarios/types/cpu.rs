@@ -1,20 +1,16 @@
 //! Server CPU of 20 commands, with three sizes of values and at two pipeline depths; and of SET and GET on a
 //! million keys.
 
-use super::{Plan, answered, send};
+use super::{Plan, send};
 use crate::commands::{Commands, Keys};
-use crate::engine::Engine;
 use crate::page::count;
-use crate::proc::Cpu;
 use crate::report::{Better, Row, Topic};
 use crate::scenarios::CONNECTIONS;
 use crate::scenarios::applications::cpu_row;
+use crate::scenarios::load::Load;
 use crate::servers::Server;
 use crate::stats::median;
 use std::io;
-
-/// Number of times that the servers alternate within a run.
-const SLICES: u64 = 4;
 
 const TABLE_CPU: Topic = ("commands", "Server CPU per command in a cluster, in µs");
 const MILLION_CPU: Topic = ("cpu", "Server CPU per command on a million keys in a cluster, in µs");
@@ -168,26 +164,12 @@ fn measure(
 
 /// Returns each server's microseconds of CPU per command, and its commands per second.
 fn one_round(servers: &[&Server], case: &Case, cell: &Cell, seed: u64) -> io::Result<Vec<(f64, f64)>> {
-    let (keys, slice) = (Keys::random(cell.keys, seed), cell.ops / SLICES);
-    let mut runs = Vec::new();
-    for server in servers {
-        if let Some(refill) = case.refill {
-            send(server, refill, keys.clone(), cell.value_bytes, cell.ops)?;
-        }
-        let commands = Commands::like(case.command, keys.clone(), cell.value_bytes);
-        runs.push((server, Engine::connect(server.address, CONNECTIONS)?, commands, Cpu::of(server.pid)?));
+    let keys = Keys::random(cell.keys, seed);
+    if let Some(refill) = case.refill {
+        servers
+            .iter()
+            .try_for_each(|server| send(server, refill, keys.clone(), cell.value_bytes, cell.ops))?;
     }
-    let mut seconds = vec![0.0; servers.len()];
-    for _ in 0..SLICES {
-        for ((server, engine, commands, _), seconds) in runs.iter_mut().zip(&mut seconds) {
-            let closed = engine.closed(commands, cell.pipeline, slice)?;
-            answered(server, case.command, &closed.tally)?;
-            *seconds += closed.took.as_secs_f64();
-        }
-    }
-    let commands = (slice * SLICES) as f64;
-    let figures = runs.iter().zip(seconds).map(|((server, .., before), seconds)| {
-        Ok((Cpu::of(server.pid)?.since(before) as f64 / 1e3 / commands, commands / seconds))
-    });
-    figures.collect()
+    let load = Load { connections: CONNECTIONS, pipeline: cell.pipeline, ops: cell.ops };
+    load.alternate(servers, case.command, || Commands::like(case.command, keys.clone(), cell.value_bytes))
 }

@@ -5,7 +5,7 @@ mod cpu;
 mod growth;
 mod memory;
 
-use super::{answered, send};
+use super::send;
 use crate::report::Row;
 use crate::servers::{Configuration, Kind, Running, Server};
 use std::io;
