@@ -11,6 +11,12 @@ use crate::resp::Error;
 use crate::store::{Data, rebuild};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
+use std::time::Duration;
+
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A new cluster raises its feature level within this time, so a shorter wait for it is not logged.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(3);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl DataCtx<'_, '_> {
     /// See [`is_import`].
@@ -62,27 +68,96 @@ fn level_too_low(core: &NodeCore, within: Within, level: Level, (needed, what): 
     Error::Custom(format!("{code} {fact}: a new cluster raises it within seconds").into())
 }
 
-/// Fails if the keys imported from another server's file include a value that needs a higher feature level
-/// than the cluster has. Blocking.
+/// Checks the keys that were imported from a file against the cluster's feature level. Blocking.
 ///
-/// Below level 6, a node that is in no shard is not checked, because its keys cannot join the cluster yet.
+/// The node knows that level from its cache, so it may be too low: on the first start, or beside a dump that
+/// the node wrote later. In those cases the node waits for the level instead of failing. Values up to level 6
+/// need no wait, because below level 6 the keys of a node without a shard cannot join the cluster.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), ImportError> {
     let topology = core.engine.topology();
+    let Some((needed, key)) = most_demanding_key(core, topology.level) else { return Ok(()) };
+    let why = |level: Level| {
+        format!(
+            "'{key}' needs feature level {needed}, but the cluster is at level {level}. Finish its upgrade first"
+        )
+    };
     let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);
-    let cannot_join = shard.is_none() && topology.level < Level::SIXTH;
-    if cannot_join || topology.level >= Level::NEWEST || matches!(source, Source::OurDump(_)) {
+    let is_own_dump = matches!(source, Source::OurDump(_));
+    if !is_own_dump && (shard.is_some() || topology.level >= Level::SIXTH) {
+        return Err(ImportError::Unknown(source.path().to_owned(), why(topology.level)));
+    }
+    if needed <= Level::SIXTH {
         return Ok(());
     }
+    await_level(core, needed, |level| match level {
+        Some(level) => tracing::warn!("{} is held back: {}", source.path().display(), why(level)),
+        None => tracing::warn!("{} is held back until the meta group answers", source.path().display()),
+    })
+}
+
+/// Returns the highest feature level that a key needs, and such a key, if that level is above `level`.
+fn most_demanding_key(core: &NodeCore, level: Level) -> Option<(Level, String)> {
+    let (mut highest, mut key) = (level, None);
     for number in 0..core.lanes().count() {
+        if highest >= Level::NEWEST {
+            break;
+        }
         let lane = core.lanes().lock(number);
-        let mut entries = lane.slots().flat_map(|(_, table)| table.entries());
-        if let Some(entry) = entries.find(|entry| rebuild::level(entry) > topology.level) {
-            let (key, needed, level) = (entry.key().escape_ascii(), rebuild::level(entry), topology.level);
-            let why = format!(
-                "'{key}' needs feature level {needed}, but the cluster is at level {level}. Finish its upgrade first"
-            );
-            return Err(ImportError::Unknown(source.path().to_owned(), why));
+        for entry in lane.slots().flat_map(|(_, table)| table.entries()) {
+            if rebuild::level(entry) > highest {
+                (highest, key) = (rebuild::level(entry), Some(entry.key().escape_ascii().to_string()));
+            }
         }
     }
-    Ok(())
+    key.map(|key| (highest, key))
+}
+
+/// Blocks until the meta group reports the level `needed`, or the node stops. Meanwhile it calls `report` now
+/// and then with the reported level.
+fn await_level(core: &NodeCore, needed: Level, report: impl Fn(Option<Level>)) -> Result<(), ImportError> {
+    let mut next_report = core.now().after(FIRST_REPORT_DELAY);
+    while !core.engine.stopping.is_requested() {
+        let level = core.engine.group_binding.seen.get().map(|state| state.borrow().level);
+        if level >= Some(needed) {
+            return Ok(());
+        }
+        if core.now() >= next_report {
+            report(level);
+            next_report = core.now().after(REPORT_INTERVAL);
+        }
+        std::thread::park_timeout(LEVEL_POLL_INTERVAL);
+    }
+    Err(ImportError::Stopping)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test_harness::TestNode;
+    use capstan_proto::topology::Topology;
+    use std::sync::Arc;
+    use tokio::sync::watch;
+
+    #[test]
+    fn the_key_with_the_highest_level_is_named() {
+        let mut node = TestNode::new();
+        for line in ["SET text 1", "XADD stream * field 1", "JSON.SET document $ 1"] {
+            node.run_line(line);
+        }
+        assert_eq!(most_demanding_key(&node.core, Level::FIRST), Some((Level::NINTH, "document".into())));
+        assert_eq!(most_demanding_key(&node.core, Level::NINTH), None);
+    }
+
+    #[test]
+    fn an_import_waits_until_the_meta_group_reports_its_level() {
+        let state = |level| Arc::new(Topology { level, ..Topology::default() });
+        let (node, states) = (TestNode::new(), watch::Sender::new(state(Level::EIGHTH)));
+        node.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
+        let finish_upgrade = |reported| {
+            assert_eq!(reported, Some(Level::EIGHTH));
+            states.send_replace(state(Level::NINTH));
+        };
+        await_level(&node.core, Level::NINTH, finish_upgrade).unwrap();
+        assert_eq!(states.borrow().level, Level::NINTH, "it did not wait");
+    }
 }
