@@ -127,6 +127,8 @@ struct Importer<'a> {
     placeholder_prefix: [u8; 16],
     /// Whether any placeholder for an unsupported key has been marked as possibly deleted ([`MAYBE_GONE`]).
     has_maybe_gone: bool,
+    /// Whether a Bloom filter that does not scale got the default capacity, which its server may have raised.
+    has_filter_of_unknown_capacity: bool,
     /// The slots of each Valkey slot import that has started but not finished, by job name.
     imports: BTreeMap<Vec<u8>, Vec<SlotRange>>,
     result: ImportResult,
@@ -148,6 +150,7 @@ pub(super) fn fill<T, E>(
         db: 0,
         placeholder_prefix: [0; 16],
         has_maybe_gone: false,
+        has_filter_of_unknown_capacity: false,
         imports: BTreeMap::new(),
         result: ImportResult::default(),
     };
@@ -231,10 +234,12 @@ impl Importer<'_> {
         } else if args.is(0, "FUNCTION") {
             self.replay_function(args);
         } else if !IGNORED_COMMANDS.iter().any(|idle| args.is(0, idle)) {
-            let (key, what) =
-                modules::foreign(args).ok_or_else(|| format!("{} cannot be repeated here", name()))?;
-            self.has_maybe_gone |= what.ends_with(MAYBE_GONE);
-            self.put_placeholder(self.db, key, what, None);
+            self.replay_unsupported(args).ok_or_else(|| {
+                format!(
+                    "{} cannot be repeated here: run BGREWRITEAOF on its server, and take the new files",
+                    name()
+                )
+            })?;
         }
         Ok(())
     }
@@ -380,7 +385,11 @@ impl Importer<'_> {
                 Some(what) => {
                     let unknown = &mut self.result.unknown;
                     unknown.remedies.extend(what.ends_with(MAYBE_GONE.as_bytes()).then_some(Remedy::Rewrite));
-                    unknown.note(entry.key(), what[..what.len().min(NAME_BYTES_MAX)].escape_ascii());
+                    unknown.note(
+                        entry.key(),
+                        String::from_utf8_lossy(&what[..what.len().min(NAME_BYTES_MAX)])
+                            .replace(char::is_control, " "),
+                    );
                 }
                 None => continue,
             }

@@ -10,31 +10,93 @@ use crate::commands::{Args, Spec};
 /// Valkey's filters have other hash functions. Adding the logged items to a new filter would lose those that Valkey
 /// took for present, because it does not log them.
 const VALKEY_FILTER: &str = "a Bloom filter of Valkey";
-/// The one error that a logged command may have had on its server too: Redis logs an addition to a full Bloom filter.
+/// Redis logs an addition to a full Bloom filter, so a logged command may have had this error on its server too.
 const FILTER_IS_FULL: &str = "non scaling filter is full";
+/// Redis 8 then deletes the key, while older versions and Valkey keep it. The log does not say which happened.
+const EMPTIED_ROOT: &str = "JSON.DEL has emptied its root, which deletes the key only in some versions";
 
 impl Importer<'_> {
     /// Runs a write command of a built-in module.
     pub(super) fn run_module_command(&mut self, spec: &Spec, args: Args<'_>) {
-        if creates_valkey_filter(spec, args) {
-            self.put_placeholder(self.db, args.at(1), VALKEY_FILTER, None);
-            return;
+        if spec.name == "bf.insert" {
+            // Valkey logs the creation of a filter with the option SEED.
+            if has_insert_option(args, "SEED") {
+                self.put_placeholder(self.db, args.at(1), VALKEY_FILTER, None);
+                return;
+            }
+            self.has_filter_of_unknown_capacity |= has_insert_option(args, "NONSCALING")
+                && !has_insert_option(args, "CAPACITY")
+                && !self.has_key(args.at(1));
         }
+        let deletes_part = matches!(spec.name, "json.del" | "json.forget")
+            && args.get(2).is_some_and(|path| !matches!(path, b"$" | b"."))
+            && self.has_key(args.at(1));
         let failure = match spec.run.call(&mut self.ctx, args) {
             Err(why) => Some(why.to_string()),
-            Ok(()) if matches!(spec.name, "bf.madd" | "bf.insert") => error_of_item(self.ctx.out.bytes()),
+            Ok(()) if deletes_part && !self.has_key(args.at(1)) => {
+                return self.replace_changed_keys(spec, args, EMPTIED_ROOT);
+            }
+            Ok(()) if spec.name.starts_with("bf.") || spec.name.starts_with("cf.") => {
+                error_of_item(self.ctx.out.bytes())
+            }
             Ok(()) => None,
         };
-        let Some(why) = failure.filter(|why| !why.contains(FILTER_IS_FULL)) else { return };
-        let what = format!("{} fails here: {why}", spec.name.to_ascii_uppercase());
+        let failed_there_too =
+            |why: &str| why.contains(FILTER_IS_FULL) && !self.has_filter_of_unknown_capacity;
+        if let Some(why) = failure.filter(|why| !failed_there_too(why)) {
+            self.replace_changed_keys(
+                spec,
+                args,
+                &format!("{} fails here: {why}", spec.name.to_ascii_uppercase()),
+            );
+        }
+    }
+
+    fn has_key(&mut self, key: &[u8]) -> bool {
+        self.ctx.data.peek(self.key(key)).is_some()
+    }
+
+    /// Replaces the keys that a command changes with placeholders that give `reason`.
+    fn replace_changed_keys(&mut self, spec: &Spec, args: Args<'_>, reason: &str) {
         for (at, usage) in spec.keys.uses(args) {
             let key = args.at(at as usize);
             if !usage.contains(KeyUse::RO) && !self.is_placeholder(key) {
                 self.result.unknown.remedies.insert(Remedy::Rewrite);
-                self.put_placeholder(self.db, key, &what, None);
+                self.put_placeholder(self.db, key, reason, None);
             }
         }
     }
+
+    /// Replays a command of a module that Capstan lacks. Returns `None` if its effect on the keys is unknown.
+    pub(super) fn replay_unsupported(&mut self, args: Args<'_>) -> Option<()> {
+        let name = args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].to_ascii_uppercase();
+        let what = match &name[..] {
+            b"VADD" | b"VSETATTR" => "a vector set".to_owned(),
+            b"VREM" => format!("a vector set{MAYBE_GONE}"),
+            b"BF.LOAD" => VALKEY_FILTER.to_owned(),
+            name if is_index_command(name) => {
+                if name.ends_with(b"CREATE") || name.ends_with(b"CREATEIFNX") {
+                    let index = args.get(1)?;
+                    let index = index[..index.len().min(NAME_BYTES_MAX)].escape_ascii();
+                    tracing::warn!("the search index '{index}' is skipped");
+                }
+                return Some(());
+            }
+            name if name.contains(&b'.') => {
+                format!("the value of a module, written by {}", name.escape_ascii())
+            }
+            _ => return None,
+        };
+        self.has_maybe_gone |= what.ends_with(MAYBE_GONE);
+        self.put_placeholder(self.db, args.get(1)?, what, None);
+        Some(())
+    }
+}
+
+/// Returns whether `name` is a command on a search index. Such a command names no key, and Redis logs the keys
+/// that it changes as ordinary commands. Redis 8.8 puts `_` before the name.
+fn is_index_command(name: &[u8]) -> bool {
+    name.strip_prefix(b"_").unwrap_or(name).strip_prefix(b"FT.").is_some_and(|verb| !verb.starts_with(b"SUG"))
 }
 
 /// Returns the first error in `reply`, an array of integers and errors.
@@ -42,21 +104,7 @@ fn error_of_item(reply: &[u8]) -> Option<String> {
     String::from_utf8_lossy(reply).lines().find_map(|line| line.strip_prefix('-')).map(str::to_owned)
 }
 
-/// Valkey logs the creation of a filter as BF.INSERT with the option SEED.
-fn creates_valkey_filter(spec: &Spec, args: Args<'_>) -> bool {
-    let mut options = (2..args.len()).take_while(|at| !args.is(*at, "ITEMS"));
-    spec.name == "bf.insert" && options.any(|at| args.is(at, "SEED"))
-}
-
-/// For a command of a module that Capstan lacks, returns the key that it changes and a description of the value.
-pub(super) fn foreign(args: Args<'_>) -> Option<(&[u8], String)> {
-    let name = args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].to_ascii_uppercase();
-    let what = match &name[..] {
-        b"VADD" | b"VSETATTR" => "a vector set".to_owned(),
-        b"VREM" => format!("a vector set{MAYBE_GONE}"),
-        b"BF.LOAD" => VALKEY_FILTER.to_owned(),
-        name if name.contains(&b'.') => format!("the value of a module, written by {}", name.escape_ascii()),
-        _ => return None,
-    };
-    Some((args.get(1)?, what))
+/// Returns whether a BF.INSERT has `option` before its items.
+fn has_insert_option(args: Args<'_>, option: &str) -> bool {
+    (2..args.len()).take_while(|at| !args.is(*at, "ITEMS")).any(|at| args.is(at, option))
 }

@@ -96,6 +96,9 @@ fn key_whose_module_command_cannot_be_replayed_is_named_and_left_out() {
             "BF.INSERT k CAPACITY 9 ERROR 0.1 TIGHTENING 0.5 SEED x ITEMS a; BF.ADD k b",
             "'k' (a Bloom filter of Valkey)",
         ),
+        (r#"JSON.SET k $ {"a":1}; JSON.DEL k $.a; JSON.SET k $.b 2"#, "'k' (JSON.DEL has emptied its root"),
+        (&format!("BF.INSERT k NONSCALING ITEMS {}", numbers(200)), "'k' (BF.INSERT fails here: "),
+        ("CF.RESERVE k 131072 EXPANSION 32768; CF.INSERT k ITEMS a a a a a", "'k' (CF.INSERT fails here: "),
         ("BF.LOAD k x; BF.MADD k a b", "'k' (a Bloom filter of Valkey)"),
         (
             "JSON.SET k $ 1; JSON.SET k $ 2 NEWER-OPTION; JSON.DEL k $.a; JSON.DEL k $.b",
@@ -110,4 +113,22 @@ fn key_whose_module_command_cannot_be_replayed_is_named_and_left_out() {
         assert!(filled.unknown.to_string().starts_with(named), "{lines}: {}", filled.unknown);
         assert_eq!(filled.keys, 1, "{lines}");
     }
+}
+
+fn numbers(count: usize) -> String {
+    (0..count).map(|number| format!("{number} ")).collect()
+}
+
+#[test]
+fn filter_that_was_full_on_its_server_too_is_kept() {
+    let (_, filled) =
+        load(b"", &format!("BF.INSERT k CAPACITY 9 NONSCALING ITEMS {}", numbers(200))).unwrap();
+    assert!(filled.unknown.is_empty() && filled.keys == 1, "{}", filled.unknown);
+}
+
+#[test]
+fn search_index_is_skipped_and_not_taken_for_a_key() {
+    let create = "JSON.SET same $ 1; FT._CREATEIFNX same SCHEMA a TEXT; _FT._ALIASADDIFNX alias same";
+    let (_, filled) = load(b"", &format!("{create}; FT._DROPINDEXIFX same")).unwrap();
+    assert!(filled.unknown.is_empty() && filled.keys == 1, "{}", filled.unknown);
 }
