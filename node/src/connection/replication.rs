@@ -3,6 +3,7 @@
 use super::{Connection, End};
 use crate::commands::framework::session::sync::{FeedRequest, Protocol, RdbTransfer, random_id};
 use crate::engine::outbox::ReplyConditions;
+use crate::persistence::completeness::CopyError;
 use crate::replication::feed::{self, Feed, FeedError, RdbFile};
 use crate::resp::{Error, Reply};
 use crate::store::command_stream::Follower;
@@ -105,6 +106,10 @@ impl Connection {
         let Err(end) = self.run_feed(&request).await;
         match end {
             FeedEnd::Feed(why) => {
+                if let FeedError::Copy(CopyError::NotLoadable(reason)) = why {
+                    let follower = (client, request.dialect.format);
+                    self.core.replication.feeds.refuse_for_a_while(follower, reason, self.core.now());
+                }
                 tracing::warn!(%client, "a follower is disconnected, and needs a full sync: {why}")
             }
             FeedEnd::TimedOut => {

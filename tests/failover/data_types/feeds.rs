@@ -134,3 +134,17 @@ fn feed_for_a_follower_without_the_modules_ends_with_the_reason() {
         until("the log says why each feed has ended", || logged_reasons() >= before + 3);
     }
 }
+
+#[test]
+fn follower_that_cannot_load_its_file_is_told_why_when_it_reconnects() {
+    let node = capstan_node(&[]).expect("the node starts");
+    let mut writer = node.connect().expect("the node listens");
+    run(&mut writer, "JSON.SET document $ 1");
+    let answer = || read_line(&mut request_feed(&node, "REPLCONF capa eof listening-port 1"));
+    until("a reconnect is refused before a full sync begins", || {
+        let answer = answer();
+        answer.starts_with("-NOMASTERLINK") && answer.contains("follower-modules")
+    });
+    run(&mut writer, "CONFIG SET follower-modules yes");
+    assert!(answer().starts_with("+FULLRESYNC "));
+}

@@ -51,7 +51,7 @@ pub struct Format {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotLoadable {
     /// Contains the name of such values, in the plural.
-    #[error("Valkey cannot load {0}: delete them, or use Redis 8.8")]
+    #[error("Valkey cannot load {0}: delete them, or use a Redis that has them")]
     UnknownToValkey(&'static str),
     #[error(transparent)]
     NeedsModule(#[from] NeedsModule),
@@ -154,7 +154,7 @@ impl Dump {
         self.writing.is_none()
     }
 
-    /// Fails unless the reader whose format this is can load all pieces so far.
+    /// Fails if the reader cannot load a value that was written so far.
     pub fn check_loadable(&self) -> Result<(), NotLoadable> {
         self.not_loadable.map_or(Ok(()), Err)
     }
@@ -196,7 +196,7 @@ impl Dump {
                 }
             });
         }
-        // This reason takes precedence, because no module removes it.
+        // Report this first: loading a module would not help.
         self.not_loadable =
             writing.unknown_to_valkey().map(NotLoadable::UnknownToValkey).or(self.not_loadable);
         has_more

@@ -188,7 +188,7 @@ fn accept_feed(ctx: &Ctx<'_>, protocol: Protocol) -> Result<Box<FeedRequest>, Fe
         true => Follower::WithModules,
         false => Follower::Plain,
     };
-    // A backup gets every value. Older versions of `redis-cli --rdb` differ from a replica only by stating no port.
+    // A backup gets every value. An old `redis-cli --rdb` is recognized by SYNC without `listening-port`.
     let is_backup =
         handshake.wants_only_file || protocol == Protocol::Sync && handshake.listening_port.is_none();
     let reader = if is_backup { Format::REDIS.reader } else { follower };
@@ -196,6 +196,7 @@ fn accept_feed(ctx: &Ctx<'_>, protocol: Protocol) -> Result<Box<FeedRequest>, Fe
         Protocol::Psync => Format { origin, keeps_tokens: is_capstan_import, reader },
         Protocol::Sync => Format { reader, ..Format::REDIS },
     };
+    replication.feeds.check_not_refused((address, format), ctx.core.now())?;
     let dialect = Dialect { format, contents: ctx.session.sync_contents, follower };
     Ok(Box::new(FeedRequest { protocol, handshake, dialect, progress }))
 }

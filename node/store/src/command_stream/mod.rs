@@ -34,14 +34,14 @@ pub enum Untranslatable {
     #[error(transparent)]
     NeedsModule(#[from] NeedsModule),
     /// The primary has logged a change for which the replica needs the whole value.
-    #[error("no command repeats a change to one of the {}: set follower-modules to yes on the primary", .0.plural)]
+    #[error("a change to {} can only be sent as a whole value: set follower-modules to yes on the primary", .0.plural)]
     NoCommand(&'static Descriptor),
 }
 
 /// A value has a type that Redis keeps in a module, and the replica is not known to have that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node has {}, which a follower loads only with the module {}: set follower-modules to yes if it has that",
+    "this node has {}, which need the module {}: load it on the follower, then set follower-modules to yes",
     .0.plural,
     .0.module().map_or("", |module| module.name)
 )]
@@ -132,7 +132,7 @@ impl CommandWriter {
         };
         match change.commands(key, &mut send) {
             Ok(()) => {}
-            // Any write that the import cannot repeat makes it copy the key.
+            // This RESTORE is never run. It tells `capstan import` to copy the key again.
             Err(_) if self.follower == Follower::CapstanImport => out.command(&[b"RESTORE", key, b"0", b""]),
             Err(_) => return Err(Untranslatable::NoCommand(data_type)),
         }
