@@ -149,6 +149,7 @@ impl Directive {
 
     fn is_default(&self, value: &str) -> bool {
         self.shown.is_some_and(|shown| shown.eq_ignore_ascii_case(value))
+            || modules::is_default(self.name, value)
     }
 
     /// Returns why CONFIG SET rejects `value`, or `None` if it is accepted. CONFIG SET accepts the default.
@@ -165,12 +166,15 @@ impl Directive {
 }
 
 fn listed() -> impl Iterator<Item = Directive> {
-    GROUPS.iter().flat_map(|&(omission, names)| {
+    let of_modules =
+        modules::settings().map(|name| Directive { name, shown: None, omission: modules::FIXED_SETTING });
+    let in_groups = GROUPS.iter().flat_map(|&(omission, names)| {
         names.split(", ").map(move |item| match item.split_once('=') {
             Some((name, value)) => Directive { name, shown: Some(value), omission },
             None => Directive { name: item, shown: None, omission },
         })
-    })
+    });
+    in_groups.chain(of_modules)
 }
 
 /// Returns the known Redis and Valkey directives that are not Capstan settings.

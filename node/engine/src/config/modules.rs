@@ -1,4 +1,5 @@
-//! Decides whether a `loadmodule` directive can be ignored, because the module's types are built in.
+//! Decides whether a `loadmodule` directive or a module's setting can be ignored, because the module's types are
+//! built in.
 
 use super::foreign::Omission;
 use crate::store::registered::TYPES;
@@ -10,9 +11,37 @@ const FILES: [(&str, &[&str]); 2] = [
 ];
 
 pub(super) const NOT_BUILT_IN: Omission = Omission::Unsafe(
-    "modules cannot be loaded, and their commands and keys would be missing. Only those for JSON and the \
-     probabilistic types are built in",
+    "modules cannot be loaded, and only those for JSON and the probabilistic types are built in. Remove the \
+     line if no client needs this module's commands or keys",
 );
+
+/// The settings of the built-in modules in Redis 8 and Valkey, with the values that Capstan behaves as.
+const DEFAULTS: [(&str, &str); 10] = [
+    ("bf-error-rate", "0.01"),
+    ("bf-initial-size", "100"),
+    ("bf-expansion-factor", "2"),
+    ("cf-bucket-size", "2"),
+    ("cf-initial-size", "1024"),
+    ("cf-max-iterations", "20"),
+    ("cf-expansion-factor", "1"),
+    ("cf-max-expansions", "32"),
+    ("json.max-document-size", "0"),
+    ("json.max-path-limit", "128"),
+];
+
+pub(super) const FIXED_SETTING: Omission = Omission::Unsafe(
+    "the built-in modules have only the default of this setting. Remove the line; BF.RESERVE and CF.RESERVE \
+     take sizes and error rates",
+);
+
+/// Returns the names of the modules' settings.
+pub(super) fn settings() -> impl Iterator<Item = &'static str> {
+    DEFAULTS.iter().map(|(name, _)| *name)
+}
+
+pub(super) fn is_default(name: &str, value: &str) -> bool {
+    DEFAULTS.contains(&(name, value))
+}
 
 /// Returns the consequence of ignoring `loadmodule` with `value`: a path, which may contain spaces, and the
 /// module's arguments.
@@ -23,8 +52,8 @@ pub(super) fn omission(value: &str) -> Omission {
         (false, _) => NOT_BUILT_IN,
         (true, None) => Omission::Harmless("the module's types and commands are built in"),
         (true, Some(_)) => Omission::Unsafe(
-            "the module is built in, but takes no arguments. Remove them, and give sizes and error rates to \
-             BF.RESERVE or CF.RESERVE",
+            "a built-in module takes no arguments. Remove them, and give sizes and error rates to BF.RESERVE \
+             or CF.RESERVE",
         ),
     }
 }
@@ -64,6 +93,15 @@ mod tests {
         for value in ["", "redisearch.so", "/rejson.so/other.so", "other.so rejson.so", "myjson.so"] {
             assert_eq!(omission(value), NOT_BUILT_IN, "{value}");
         }
+    }
+
+    #[test]
+    fn a_modules_setting_is_ignored_only_with_its_default() {
+        let directive = crate::config::foreign::find("bf-error-rate").unwrap();
+        assert_eq!(
+            ["0.01", "0.001"].map(|rate| directive.omission(rate)),
+            [Omission::Harmless(""), FIXED_SETTING]
+        );
     }
 
     #[test]
