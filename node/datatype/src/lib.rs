@@ -36,7 +36,7 @@ pub enum Done {
     Changed,
     /// An element was added.
     Added,
-    /// One or more elements were removed.
+    /// One or more elements were removed. A change that empties a value must return this.
     Removed,
 }
 
@@ -71,14 +71,14 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// Returns whether the key must be deleted when its command ends. A blank value is empty.
     fn is_empty(view: Self::View<'_>) -> bool;
 
-    /// Returns the number of elements, from which the work of DUMP, COPY and DEL is estimated. Takes constant
-    /// time.
+    /// Returns the number of elements, from which the work of DUMP, COPY and DEL is estimated. A type without
+    /// elements returns as many as would take equally long. Takes constant time.
     fn len(view: Self::View<'_>) -> usize;
 
     /// Returns the bytes that `self` has allocated. Takes constant time.
     fn memory(&self) -> usize;
 
-    /// Shows the allocations of `self` to compaction, beginning at the position `from`, for as long as
+    /// Passes each allocation of `self` to `relocator`, beginning at the position `from`, for as long as
     /// `relocator` has budget. Returns the position at which to continue, or `None` at the end.
     fn relocate(&mut self, from: u64, relocator: &mut dyn Relocator) -> Option<u64>;
 
@@ -100,16 +100,16 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// Applies `change`. Never fails: a change that does not fit the value does nothing.
     fn apply(place: Place<'_, Self>, change: Self::Change<'_>) -> Done;
 
-    /// Returns the position after the value's last part. The type decides what a position is. Whatever is
-    /// added behind it later reaches a copy through the log.
+    /// Returns the position at which a copy stops. The type decides what a position is. Data that is appended
+    /// later reaches the copy through the log.
     fn end(view: Self::View<'_>) -> u64;
 
     /// Calls `each` with the changes that rebuild the value at `positions`, and stops after about `bytes`
     /// bytes, but not before it has advanced. Returns the position at which to continue, or `None` at the
     /// end.
     ///
-    /// The first change for position 0 creates the key. The changes for any other position leave a value
-    /// that is already complete as it is. `positions` may come from a value that was replaced since.
+    /// The first change for position 0 creates the key. The changes for any other position must not alter a
+    /// copy that is already complete. `positions` may come from a value that was replaced since.
     fn describe(
         view: Self::View<'_>,
         positions: Range<u64>,
@@ -129,8 +129,10 @@ pub trait DataType: Clone + Debug + Send + Sync + 'static {
     /// They must not fail there, and have the key as their second word. Sends nothing if it returns an error.
     fn commands(change: Self::Change<'_>, key: &[u8], send: SendCommand<'_>) -> Result<(), NoCommand>;
 
-    /// Returns the keyspace event that a replica raises for `change`.
-    fn event(change: Self::Change<'_>) -> Option<&'static str>;
+    /// Returns the keyspace event that a replica raises for `change`, if any.
+    fn event(_: Self::Change<'_>) -> Option<&'static str> {
+        None
+    }
 
     /// Returns a checksum that does not depend on the value's layout in memory. Backups store it, so it must
     /// never change.

@@ -36,7 +36,7 @@ impl<'a, T> Stored<'a, T> {
     }
 }
 
-/// An entry's value of type `T`, for a change.
+/// Mutable access to an entry's value of type `T`.
 #[allow(missing_debug_implementations)]
 pub struct Place<'a, T> {
     holder: &'a mut dyn Holder,

@@ -123,3 +123,37 @@ fn the_digest_of_an_array_skips_huge_gaps_and_depends_on_the_index() {
     });
     assert_ne!(last, before_last);
 }
+
+/// Returns a node with `maxmemory 1mb` and the eviction policy `policy`.
+fn limited_node(policy: &str) -> TestNode {
+    let mut node = TestNode::new();
+    assert_eq!(node.run_line(&format!("CONFIG SET maxmemory 1mb maxmemory-policy {policy}")), "+OK\\r\\n");
+    node
+}
+
+#[test]
+fn a_value_that_eviction_cannot_make_room_for_is_refused() {
+    let is_refused = |node: &mut TestNode, line: &str| node.run_line(line).starts_with("-OOM");
+    let mut node = limited_node("allkeys-lru");
+    assert!(is_refused(&mut node, "CMS.INITBYDIM sketch 270000 1"));
+    assert!(!is_refused(&mut node, "CF.RESERVE filter 500000 BUCKETSIZE 1 MAXITERATIONS 1"));
+    // Each further copy of an item needs another sub-filter, and the filter is evicted as a whole.
+    let refusals = [(); 3].map(|()| is_refused(&mut node, "CF.ADD filter item"));
+    assert_eq!(refusals, [false, false, true]);
+
+    let mut node = limited_node("volatile-lru");
+    assert!(!is_refused(&mut node, "CMS.INITBYDIM {t}first 150000 1"));
+    assert!(is_refused(&mut node, "CMS.INITBYDIM {t}second 150000 1"));
+    assert!(is_refused(&mut node, "COPY {t}first {t}second"));
+}
+
+#[test]
+fn restore_refuses_a_filter_beyond_maxmemory() {
+    let mut source = TestNode::new();
+    source.run_line("CF.RESERVE filter 2000000");
+    let dump = source.run(&[b"DUMP", b"filter"]);
+    let payload = &dump[dump.iter().position(|byte| *byte == b'\n').unwrap() + 1..dump.len() - 2];
+    for policy in ["noeviction", "allkeys-lru"] {
+        assert!(limited_node(policy).run(&[b"RESTORE", b"filter", b"0", payload]).starts_with(b"-OOM"));
+    }
+}

@@ -53,8 +53,8 @@ pub(super) fn of<'a>(words: &[&'a [u8]], db: u8) -> Change<'a> {
         | b"ZPOPMIN" | b"ZPOPMAX" | b"ZREMRANGEBYRANK" | b"ZREMRANGEBYSCORE" | b"XADD" | b"XDEL"
         | b"XTRIM" | b"XACK" | b"XCLAIM" => replayable(0),
         b"XGROUP" => replayable(1),
-        // The other writes of modules are not replayed. A top-k draws random numbers, reads change a t-digest,
-        // CF.INSERT fails without an error, and JSON's paths and numbers differ between servers.
+        // The other writes of modules are not replayed. A top-k draws random numbers, Redis compresses a t-digest
+        // on reads, CF.INSERT reports a full filter as -1, and JSON's paths and numbers differ between servers.
         b"BF.ADD" | b"BF.MADD" | b"BF.INSERT" | b"CF.ADD" | b"CF.ADDNX" | b"CF.DEL" | b"CMS.INCRBY" => {
             replayable(0)
         }

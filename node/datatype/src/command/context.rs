@@ -2,6 +2,7 @@
 
 use super::Outcome;
 use crate::erased::{AnyChange, AnyValue};
+use crate::memory::allocation_size;
 use crate::resp::key::Key;
 use crate::resp::{Error, Reply};
 use crate::{DataType, Descriptor, Done};
@@ -23,9 +24,19 @@ pub trait Node {
     /// replicas get the same result.
     fn random(&mut self) -> u64;
 
-    /// Fails with OOM if `bytes` more would not fit into `maxmemory`. A command calls this before a change
-    /// that allocates much more than its arguments' size.
-    fn check_memory(&self, bytes: usize) -> Outcome;
+    /// Returns by how many bytes a value may grow within `maxmemory`, if it now uses `value_bytes`.
+    fn room(&self, value_bytes: usize) -> usize;
+
+    /// Fails with OOM unless an allocation of `bytes` fits into `maxmemory`, for a value that now uses
+    /// `value_bytes`. A command calls this before a change that allocates much more than its arguments' size.
+    fn check_growth(&self, value_bytes: usize, bytes: usize) -> Outcome {
+        if allocation_size(bytes) <= self.room(value_bytes) { Ok(()) } else { Err(Error::OutOfMemory) }
+    }
+
+    /// Like [`Self::check_growth`], for a new value.
+    fn check_memory(&self, bytes: usize) -> Outcome {
+        self.check_growth(0, bytes)
+    }
 }
 
 /// What an edit does with a missing key.

@@ -38,7 +38,7 @@ pub enum Foreign {
     /// A value of a module's data type that is not registered, or has an unknown encoding version.
     Module(TypeId),
     /// A value of a supported type that exceeds a limit or uses an unsupported option. The text names it, as
-    /// in "a JSON document of more than 256 MiB".
+    /// in "a JSON document of more than 128 MiB".
     Unsupported(&'static str),
 }
 
@@ -73,7 +73,8 @@ pub fn write_value(value: AnyValue<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a value with the type byte `form`, if one of `types` has that form. `blank` creates what holds it.
+/// Reads a value with the type byte `form`, if one of `types` has that form. `blank` creates the empty entry
+/// that receives the value.
 ///
 /// Leaves `input` just after the value on success, and also after [`FormatError::Foreign`].
 pub fn read_value<H: Holder>(

@@ -11,12 +11,17 @@ use crate::key::Key;
 use crate::resp::Error;
 use crate::store::edit::WithoutCommand;
 use crate::store::events::Class;
-use crate::store::object::{Collection, Value};
+use crate::store::eviction::Scope;
+use crate::store::object::{Collection, Value, ValueType};
 use crate::store::registered::{Registered, TYPES};
 use crate::store::{self, Entry};
 use capstan_node_datatype::Descriptor;
 use capstan_node_datatype::command::{self, Command, Context, Data, EditBody, IfMissing, Keyspace, Node};
 use capstan_node_datatype::erased::AnyValue;
+
+/// With a `volatile-*` policy it is unknown how much eviction can free. A command may count on `maxmemory`
+/// divided by this.
+const VOLATILE_SHARE_DIVISOR: usize = 8;
 
 /// Returns the rows of the commands of all registered types.
 pub(crate) fn rows() -> Vec<Spec> {
@@ -126,12 +131,32 @@ impl Node for NodeServices<'_> {
         self.session.random_seed(self.core)
     }
 
-    fn check_memory(&self, bytes: usize) -> Outcome {
-        let memory = &self.core.engine.memory;
+    fn room(&self, value_bytes: usize) -> usize {
         // An import loads all data, as it does from an RDB file.
-        let Some(limit) = memory.limit().filter(|_| !self.is_import) else { return Ok(()) };
-        // Eviction makes room for any value that fits into the limit by itself.
-        let taken = if policy(self.core.config()).is_some() { 0 } else { memory.counted() };
-        if taken.saturating_add(bytes) <= limit { Ok(()) } else { Err(Error::OutOfMemory) }
+        if self.is_import { usize::MAX } else { room(self.core, value_bytes) }
     }
+}
+
+/// See [`Node::room`].
+fn room(core: &NodeCore, value_bytes: usize) -> usize {
+    let memory = &core.engine.memory;
+    let Some(limit) = memory.limit() else { return usize::MAX };
+    let free = limit.saturating_sub(memory.counted());
+    match policy(core.config()).map(|policy| policy.scope) {
+        None => free,
+        Some(Scope::Volatile) => free.max(limit / VOLATILE_SHARE_DIVISOR),
+        // Eviction can free everything but the value itself.
+        Some(Scope::AllKeys) => limit.saturating_sub(value_bytes),
+    }
+}
+
+/// Fails with OOM if `entry` is a module's value that would not fit into `maxmemory` as a new key. RESTORE and
+/// COPY check this, because a short command can create gigabytes of such a value.
+pub(crate) fn check_room_for(core: &NodeCore, session: &Session, entry: &Entry) -> Outcome {
+    let is_of_module =
+        ValueType::of(entry).descriptor().is_some_and(|data_type| data_type.module().is_some());
+    if is_of_module && !session.is_import && entry.allocated() > room(core, 0) {
+        return Err(Error::OutOfMemory);
+    }
+    Ok(())
 }

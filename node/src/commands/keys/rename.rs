@@ -3,6 +3,7 @@
 //! Renaming or moving does not copy the value, but gives its entry a new key. Any existing destination is
 //! replaced in the same step.
 
+use crate::commands::framework::registered::check_room_for;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
@@ -70,7 +71,9 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     ctx.data.set_db(there);
     let may_write = has_source && (replace || ctx.data.peek(to).is_none());
     ctx.data.set_db(home);
-    let copied = ctx.data.peek(from).filter(|_| may_write).map(|entry| entry.copied(there, to.bytes));
+    let source = ctx.data.peek(from).filter(|_| may_write);
+    source.map(|entry| check_room_for(ctx.core, ctx.session, entry)).transpose()?;
+    let copied = source.map(|entry| entry.copied(there, to.bytes));
     let writes = copied.is_some();
     if let Some(copied) = copied {
         ctx.data.set_db(there);

@@ -229,7 +229,7 @@ impl<T: Collection> Edit<'_, '_, T> {
         self.apply_and_log(change, true)
     }
 
-    /// Applies `change`. Unless it `is_logged`, the caller must log the resulting value.
+    /// Applies `change`. If `is_logged` is false, the caller must log the whole value.
     #[inline(always)]
     fn apply_and_log(&mut self, change: T::Change<'_>, is_logged: bool) -> Done {
         let (db, key) = (self.data.db, self.key);

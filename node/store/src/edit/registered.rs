@@ -22,8 +22,8 @@ struct RegisteredEdit<'d, 'l> {
     edit: Edit<'d, 'l, Registered>,
     if_missing: IfMissing,
     without_command: WithoutCommand,
-    /// A change was not logged, so the whole value is logged at the end.
-    owes_value: bool,
+    /// Whether a change was not logged, so that the whole value must be logged at the end.
+    must_log_value: bool,
     /// The value was empty after a change. A follower has then deleted the key with its expiry.
     was_emptied: bool,
 }
@@ -42,9 +42,9 @@ impl Data<'_> {
             return Err(WrongType.into());
         }
         let mut edit =
-            RegisteredEdit { edit, if_missing, without_command, owes_value: false, was_emptied: false };
+            RegisteredEdit { edit, if_missing, without_command, must_log_value: false, was_emptied: false };
         let outcome = body(&mut edit);
-        if edit.owes_value || edit.was_emptied {
+        if edit.must_log_value || edit.was_emptied {
             edit.log_for_followers();
         }
         outcome
@@ -63,7 +63,7 @@ impl RegisteredEdit<'_, '_> {
         let Some(entry) = table.get_bucket(bucket).filter(|_| log.is_enabled()) else { return };
         let mut record =
             |change: Change<'_>| log.record(&Effect { slot: key.slot, db, key: key.bytes, change });
-        if self.owes_value {
+        if self.must_log_value {
             rebuild::replace(entry, level, record);
         } else if entry.expires().is_some() {
             record(Change::expire(entry.expires()));
@@ -81,9 +81,9 @@ impl AnyEdit for RegisteredEdit<'_, '_> {
             return Done::Nothing;
         }
         let needs_value = self.without_command == WithoutCommand::LogValue
-            && (self.owes_value || change.commands(self.edit.key.bytes, &mut |_| ()).is_err());
+            && (self.must_log_value || change.commands(self.edit.key.bytes, &mut |_| ()).is_err());
         let done = self.edit.apply_and_log(change, !needs_value);
-        self.owes_value |= needs_value && done != Done::Nothing;
+        self.must_log_value |= needs_value && done != Done::Nothing;
         self.was_emptied |= done == Done::Removed && self.value().is_some_and(AnyValue::is_empty);
         done
     }

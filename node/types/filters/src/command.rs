@@ -68,8 +68,9 @@ impl<'a> Allocations<'a> {
         Self { node, bytes: 0 }
     }
 
-    pub(crate) fn admit(&mut self, bytes: usize) -> Outcome {
-        self.node.check_memory(self.bytes + bytes)?;
+    /// Admits `bytes` more for a filter that now uses `filter_bytes`, this command's allocations included.
+    pub(crate) fn admit(&mut self, filter_bytes: usize, bytes: usize) -> Outcome {
+        self.node.check_growth(filter_bytes.saturating_sub(self.bytes), self.bytes + bytes)?;
         self.bytes += bytes;
         Ok(())
     }
@@ -84,7 +85,10 @@ pub(crate) fn existing<'d, T: DataType>(
 }
 
 /// Returns the filter at the command's key. As in Redis, a value of another type counts as a missing key.
-pub(crate) fn lenient<'d, T: DataType>(data: &'d mut Data<'_>, args: Args<'_>) -> Option<T::View<'d>> {
+pub(crate) fn read_ignoring_wrong_type<'d, T: DataType>(
+    data: &'d mut Data<'_>,
+    args: Args<'_>,
+) -> Option<T::View<'d>> {
     data.read::<T>(args.key(0)).ok().flatten()
 }
 

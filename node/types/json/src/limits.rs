@@ -29,6 +29,8 @@ pub(crate) const REGEX_BYTES_MAX: usize = 2 << 20;
 pub(crate) enum Exceeded {
     Depth,
     DocumentSize,
+    /// The node's `maxmemory`.
+    Memory,
     ChangesSize,
     ReplySize,
     PathSize,
@@ -49,6 +51,7 @@ impl From<Exceeded> for Error {
                 "the JSON document would exceed {} MiB; spread it over several keys",
                 mib(DOCUMENT_BYTES_MAX)
             ),
+            Exceeded::Memory => return Self::OutOfMemory,
             Exceeded::ChangesSize => format!(
                 "the changes of this command would exceed {} MiB; use a path with fewer matches",
                 mib(CHANGES_BYTES_MAX)

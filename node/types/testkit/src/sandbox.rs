@@ -25,7 +25,7 @@ pub struct Sandbox {
     pub resp: Resp,
     /// Whether each command is followed by a comparison with a replica, which reads the whole value.
     pub checks_replica: bool,
-    /// The largest allocation that `check_memory` allows, in bytes.
+    /// The size to which [`Node::room`] lets a value grow, in bytes.
     pub memory_bytes_max: usize,
     rng: SmallRng,
     keys: SandboxKeys,
@@ -166,8 +166,8 @@ impl Node for SandboxNode<'_> {
         self.rng.next_u64()
     }
 
-    fn check_memory(&self, bytes: usize) -> Outcome {
-        if bytes <= self.memory_bytes_max { Ok(()) } else { Err(Error::OutOfMemory) }
+    fn room(&self, value_bytes: usize) -> usize {
+        self.memory_bytes_max.saturating_sub(value_bytes)
     }
 }
 

@@ -1,5 +1,6 @@
 //! RESTORE: atomically sets a key to the value in a DUMP payload.
 
+use crate::commands::framework::registered::check_room_for;
 use crate::commands::framework::work::Value;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::rdb::decode::TargetKey;
@@ -7,7 +8,7 @@ use crate::rdb::payload::{self, PayloadError};
 use crate::rdb::{FormatError, form};
 use crate::resp::Error;
 use crate::store::events::Class;
-use crate::store::{Change, rebuild};
+use crate::store::{Change, Entry, rebuild};
 use capstan_proto::env::UnixMs;
 use std::time::Duration;
 
@@ -74,6 +75,10 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let place = TargetKey { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
     let mut entry = payload::read(args.at(3), place).map_err(refused)?;
     ctx.narrow().require_level(rebuild::level(&entry), "values of this kind")?;
+    let replaced_bytes = ctx.data.peek(key).map_or(0, Entry::allocated);
+    if entry.allocated() > replaced_bytes {
+        check_room_for(ctx.core, ctx.session, &entry)?;
+    }
     if expires.is_some_and(|at| at <= ctx.now) {
         if was_there {
             ctx.data.apply(key, Change::DELETE);

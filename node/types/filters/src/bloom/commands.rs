@@ -6,8 +6,8 @@ use super::filter::Addition;
 use super::header::{self, Header};
 use super::shape::Settings;
 use crate::command::{
-    Allocations, HEADER_CURSOR, bare_error, chunk_position, existing, find_keyword, header_error, lenient,
-    letter, next_chunk, not_found, require_missing, write_chunk, wrong_arity,
+    Allocations, HEADER_CURSOR, bare_error, chunk_position, existing, find_keyword, header_error, letter,
+    next_chunk, not_found, read_ignoring_wrong_type, require_missing, write_chunk, wrong_arity,
 };
 use crate::layers::Size;
 use capstan_node_datatype::command::{Args, Context, Edit, IfMissing, Outcome, work};
@@ -34,7 +34,7 @@ impl Request {
 
     fn create(self, edit: &mut Edit<'_, Bloom>, allocations: &mut Allocations<'_>) -> Outcome {
         let shape = self.settings.first_layer(self.capacity, self.error_rate)?;
-        allocations.admit(Size::default().with_layer(shape.bytes())?.bytes())?;
+        allocations.admit(0, Size::default().with_layer(shape.bytes())?.bytes())?;
         edit.apply(Change::Create { header: &header::encode(self.settings, [shape].iter()) });
         Ok(())
     }
@@ -57,6 +57,7 @@ fn parse_reserve(args: Args<'_>) -> Result<Request, Error> {
     }
     let error_rate = parse_float(args.at(2)).ok_or_else(|| Error::err("bad error rate"))?;
     if !is_error_rate(error_rate) {
+        // Redis' text ends with a space.
         return Err(Error::err("(0 < error rate range < 1) "));
     }
     let capacity = parse_int(args.at(3)).ok_or_else(|| Error::err("bad capacity"))?;
@@ -120,12 +121,13 @@ fn add_item(
     allocations: &mut Allocations<'_>,
     item: &[u8],
 ) -> Result<bool, Error> {
-    let (layer, items) = match edit.view().ok_or_else(not_found)?.plan_addition(item)? {
+    let filter = edit.view().ok_or_else(not_found)?;
+    let (layer, items) = match filter.plan_addition(item)? {
         Addition::Present => return Ok(false),
         Addition::Full => return Err(Error::err("non scaling filter is full")),
         Addition::Fits { layer, items } => (layer, items),
         Addition::Grows { layer, shape } => {
-            allocations.admit(shape.bytes() as usize)?;
+            allocations.admit(filter.layers.memory(), shape.bytes() as usize)?;
             edit.apply(Change::Grow { layer, shape });
             (layer, 1)
         }
@@ -181,12 +183,15 @@ pub(super) fn reserve(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn exists(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    ctx.out.boolean(lenient::<Bloom>(&mut ctx.data, args).is_some_and(|filter| filter.contains(args.at(2))));
+    ctx.out.boolean(
+        read_ignoring_wrong_type::<Bloom>(&mut ctx.data, args)
+            .is_some_and(|filter| filter.contains(args.at(2))),
+    );
     Ok(())
 }
 
 pub(super) fn mexists(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let filter = lenient::<Bloom>(&mut ctx.data, args);
+    let filter = read_ignoring_wrong_type::<Bloom>(&mut ctx.data, args);
     ctx.out.array(args.len() - 2);
     args.from(2).for_each(|item| ctx.out.boolean(filter.is_some_and(|filter| filter.contains(item))));
     Ok(())

@@ -99,11 +99,6 @@ impl DataType for Bloom {
         Ok(())
     }
 
-    /// Redis raises no events for filters.
-    fn event(_: Change<'_>) -> Option<&'static str> {
-        None
-    }
-
     fn checksum(filter: &Self) -> u64 {
         filter.layers.checksum(&filter.header())
     }

@@ -2,7 +2,7 @@
 
 use super::change::Change;
 use super::header::{self, Header};
-use super::shape::{Settings, Shape};
+use super::shape::{Hash, Settings, Shape};
 use crate::layers::{Layer, Layers, TooLarge};
 use capstan_node_datatype::Done;
 
@@ -24,6 +24,10 @@ pub(super) enum Addition {
     Grows { layer: u16, shape: Shape },
     /// The filter has reached its capacity, and does not scale.
     Full,
+}
+
+fn is_in_any(layers: &[Layer<Shape>], hash: Hash) -> bool {
+    layers.iter().rev().any(|layer| layer.info.bits_of(hash).all(|(at, mask)| layer.bytes[at] & mask != 0))
 }
 
 impl Bloom {
@@ -48,27 +52,26 @@ impl Bloom {
     }
 
     pub(super) fn contains(&self, item: &[u8]) -> bool {
-        let hash = self.settings.hash(item);
-        let has_item =
-            |layer: &Layer<Shape>| layer.info.bits_of(hash).all(|(at, mask)| layer.bytes[at] & mask != 0);
-        self.layers.all().iter().rev().any(has_item)
+        is_in_any(self.layers.all(), self.settings.hash(item))
     }
 
     pub(super) fn plan_addition(&self, item: &[u8]) -> Result<Addition, TooLarge> {
-        if self.contains(item) {
-            return Ok(Addition::Present);
-        }
-        let layers = self.layers.count() as u16;
-        match self.layers.all().last().map(|layer| &layer.info) {
-            Some(last) if last.items < last.capacity => {
-                Ok(Addition::Fits { layer: layers - 1, items: last.items + 1 })
-            }
-            Some(last) if self.settings.is_scaling() => {
-                let shape = self.settings.layer_after(last)?;
-                self.layers.size().with_layer(shape.bytes())?;
-                Ok(Addition::Grows { layer: layers, shape })
-            }
-            _ => Ok(Addition::Full),
+        let Some((Layer { info: last, bytes }, older)) = self.layers.all().split_last() else {
+            return Ok(Addition::Full);
+        };
+        let (hash, layer) = (self.settings.hash(item), older.len() as u16);
+        // An addition needs all these bytes. Without an early exit, their cache misses overlap.
+        let missing_bits = last.bits_of(hash).fold(0, |missing, (at, mask)| missing | mask & !bytes[at]);
+        if is_in_any(older, hash) || missing_bits == 0 {
+            Ok(Addition::Present)
+        } else if last.items < last.capacity {
+            Ok(Addition::Fits { layer, items: last.items + 1 })
+        } else if self.settings.is_scaling() {
+            let shape = self.settings.layer_after(last)?;
+            self.layers.size().with_layer(shape.bytes())?;
+            Ok(Addition::Grows { layer: layer + 1, shape })
+        } else {
+            Ok(Addition::Full)
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::layers::TooLarge;
 
-/// Maximum number of bits per item and layer. The smallest positive error rate needs 1,075.
+/// Maximum number of hash functions in a layer. The smallest positive error rate needs 1,075.
 const HASHES_MAX: u32 = 1100;
 /// ln 2 and its square, with the digits that Redis uses. More digits would change the last bit of a result.
 #[allow(clippy::approx_constant)]

@@ -1,6 +1,6 @@
 //! The `CF.*` commands.
 
-use super::EXPANSIONS_MAX;
+use super::LAYERS_FOR_ADDING_MAX;
 use super::change::{Cause, Change, Write};
 use super::compaction::{self, Trigger};
 use super::filter::{Cuckoo, Entry, FREE};
@@ -8,7 +8,8 @@ use super::header::{Counts, Header, Settings};
 use super::placement::{Placement, place};
 use crate::command::{
     Allocations, HEADER_CURSOR, already_exists, bare_error, chunk_position, existing, find_keyword,
-    header_error, lenient, letter, next_chunk, not_found, require_missing, write_chunk, wrong_arity,
+    header_error, letter, next_chunk, not_found, read_ignoring_wrong_type, require_missing, write_chunk,
+    wrong_arity,
 };
 use capstan_node_datatype::command::{Args, Context, Edit, IfMissing, Outcome, work};
 use capstan_node_datatype::numbers::text::parse_int;
@@ -97,7 +98,7 @@ fn parse_insert(args: Args<'_>) -> Result<(Option<Settings>, usize), Error> {
 
 fn create(edit: &mut Edit<'_, Cuckoo>, allocations: &mut Allocations<'_>, settings: Settings) -> Outcome {
     let header = Header { settings, counts: Counts { layers: 1, items: 0, deletions: 0 } };
-    allocations.admit(header.size()?.bytes())?;
+    allocations.admit(0, header.size()?.bytes())?;
     edit.apply(Change::Create { header: &header.encode() });
     Ok(())
 }
@@ -110,7 +111,7 @@ fn prepare(
 ) -> Outcome {
     match edit.view() {
         None => create(edit, allocations, settings.ok_or_else(not_found)?),
-        Some(filter) if filter.counts().layers >= EXPANSIONS_MAX => {
+        Some(filter) if filter.counts().layers >= LAYERS_FOR_ADDING_MAX => {
             Err(bare_error("Maximum expansions reached"))
         }
         Some(_) => Ok(()),
@@ -134,7 +135,7 @@ fn add_item(
         Placement::Free(write) => std::slice::from_ref(write),
         Placement::Displacing(writes) => writes,
         Placement::Growing { write, bytes } => {
-            allocations.admit(*bytes)?;
+            allocations.admit(filter.layers.memory(), *bytes)?;
             counts.layers += 1;
             std::slice::from_ref(write)
         }
@@ -241,13 +242,13 @@ pub(super) fn compact(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn exists(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let filter = lenient::<Cuckoo>(&mut ctx.data, args);
+    let filter = read_ignoring_wrong_type::<Cuckoo>(&mut ctx.data, args);
     ctx.out.boolean(filter.is_some_and(|filter| filter.contains(Entry::of(args.at(2)))));
     Ok(())
 }
 
 pub(super) fn mexists(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let filter = lenient::<Cuckoo>(&mut ctx.data, args);
+    let filter = read_ignoring_wrong_type::<Cuckoo>(&mut ctx.data, args);
     ctx.out.array(args.len() - 2);
     args.from(2)
         .for_each(|item| ctx.out.boolean(filter.is_some_and(|filter| filter.contains(Entry::of(item)))));
@@ -255,7 +256,7 @@ pub(super) fn mexists(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn count(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let filter = lenient::<Cuckoo>(&mut ctx.data, args);
+    let filter = read_ignoring_wrong_type::<Cuckoo>(&mut ctx.data, args);
     ctx.out.count(filter.map_or(0, |filter| filter.matches(Entry::of(args.at(2))).count()));
     Ok(())
 }

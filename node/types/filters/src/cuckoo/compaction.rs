@@ -1,4 +1,5 @@
-//! Moves fingerprints into free slots of older layers, and drops the newest layer whenever that empties it.
+//! CF.COMPACT: moves fingerprints into free slots of older layers, and drops the newest layer whenever that
+//! empties it.
 
 use super::change::{Cause, Change, Slot, Write};
 use super::filter::{Cuckoo, Entry, FREE};

@@ -94,7 +94,7 @@ impl DataType for Cuckoo {
             Change::Chunk { position, bytes } => send_chunk(b"CF.LOADCHUNK", key, position, bytes, send),
             Change::Update { cause, counts, item, .. } => match cause {
                 // One CF.INSERT can grow a filter beyond the point at which CF.ADD is refused.
-                Cause::Add if counts.layers >= super::EXPANSIONS_MAX => return Err(NoCommand),
+                Cause::Add if counts.layers >= super::LAYERS_FOR_ADDING_MAX => return Err(NoCommand),
                 Cause::Add => send(&[b"CF.ADD", key, item]),
                 Cause::Delete => send(&[b"CF.DEL", key, item]),
                 Cause::Compact => send(&[b"CF.COMPACT", key]),
@@ -103,11 +103,6 @@ impl DataType for Cuckoo {
             },
         }
         Ok(())
-    }
-
-    /// Redis raises no events for filters.
-    fn event(_: Change<'_>) -> Option<&'static str> {
-        None
     }
 
     fn checksum(filter: &Self) -> u64 {

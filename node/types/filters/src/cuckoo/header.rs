@@ -20,7 +20,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Returns the size of the layer with the given index. It saturates, which exceeds every limit.
+    /// Returns the size of the layer with the given index. It saturates at `u64::MAX`, which the size
+    /// check refuses.
     pub(super) fn layer_bytes(self, index: u16) -> u64 {
         let growth = u64::from(self.expansion).saturating_pow(index.into());
         self.buckets.saturating_mul(growth).saturating_mul(self.bucket_size.into())

@@ -18,4 +18,4 @@ pub(crate) use rows::ROWS;
 
 /// A filter with this many layers refuses commands that add items. It is Redis' default for
 /// `cf-max-expansions`.
-const EXPANSIONS_MAX: u16 = 32;
+const LAYERS_FOR_ADDING_MAX: u16 = 32;

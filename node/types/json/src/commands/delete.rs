@@ -18,13 +18,15 @@ pub(super) fn del(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
     let deleted = ctx.data.edit::<Document, _>(key, IfMissing::Ignore, |edit| {
         let Some(root) = edit.view().flatten() else { return Ok(0) };
         let targets = Targets::find(root, &path.parse()?)?;
-        let locations = deletion_order(&targets);
+        let mut locations = deletion_order(&targets);
+        // A filter can match a root that is a scalar, which Redis does not delete.
+        locations.retain(|location| !location.is_root() || path.is_root());
         if leaves_nothing(root, &locations) {
             let count = locations.len();
             edit.delete();
             return Ok(count);
         }
-        let mut plan = Plan::new(Event::Del, root.size());
+        let mut plan = Plan::new(Event::Del, root.size(), 0);
         plan_deletions(root, &locations, &mut plan)?;
         plan.apply(edit);
         Ok(plan.len())

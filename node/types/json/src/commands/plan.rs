@@ -7,7 +7,7 @@ use crate::packed::{self, HEADER_GROWTH_MAX};
 use crate::path::{Path, Search};
 use crate::tree::Document;
 use crate::value::Json;
-use capstan_node_datatype::command::{Edit, Node, Outcome};
+use capstan_node_datatype::command::{Edit, Node};
 use std::ops::Range;
 
 /// Growth beyond this is checked against `maxmemory`, since many matches multiply a small argument.
@@ -42,7 +42,7 @@ impl<'d> Targets<'d> {
     }
 
     /// Returns whether a match that `is_relevant` accepts is repeated, or lies within another such match.
-    pub(super) fn overlap(&self, is_relevant: impl Fn(Json<'_>) -> bool) -> bool {
+    pub(super) fn has_overlap(&self, is_relevant: impl Fn(Json<'_>) -> bool) -> bool {
         if self.len() < 2 {
             return false;
         }
@@ -64,20 +64,26 @@ pub(super) struct Plan {
     size_before: usize,
     /// An upper bound on the size of the document after the changes.
     size_after: usize,
-    is_current: bool,
+    /// The most that `size_after` may be within `maxmemory`.
+    size_within_memory: usize,
+    /// The index of the last change that added bytes.
+    last_grown: Option<usize>,
+    sees_stored_document: bool,
     shifts: u64,
 }
 
 impl Plan {
-    /// Starts a plan for a document of `size` packed bytes.
-    pub(super) const fn new(event: Event, size: usize) -> Self {
+    /// Starts a plan for a document of `size` packed bytes, which may grow by `room` bytes.
+    pub(super) const fn new(event: Event, size: usize, room: usize) -> Self {
         Self {
             event,
             bytes: Vec::new(),
             changes: Vec::new(),
             size_before: size,
             size_after: size,
-            is_current: true,
+            size_within_memory: size.saturating_add(room),
+            last_grown: None,
+            sees_stored_document: true,
             shifts: 0,
         }
     }
@@ -96,15 +102,15 @@ impl Plan {
     }
 
     /// Starts a plan for the document that this plan leaves.
-    pub(super) const fn successor(&self) -> Self {
-        let mut next = Self::new(self.event, self.size_after);
-        next.is_current = false;
+    pub(super) const fn successor(&self, room: usize) -> Self {
+        let mut next = Self::new(self.event, self.size_after, room);
+        next.sees_stored_document = false;
         next
     }
 
     /// Returns whether the plan is for the document as it is now, and not for the result of another plan.
-    pub(super) const fn is_current(&self) -> bool {
-        self.is_current
+    pub(super) const fn sees_stored_document(&self) -> bool {
+        self.sees_stored_document
     }
 
     /// Returns an upper bound on the bytes that the changes add to the document.
@@ -120,6 +126,11 @@ impl Plan {
         new: &[u8],
     ) -> Result<(), Exceeded> {
         self.add(location, Action::Replace(new), old.size())
+    }
+
+    /// Adds a change that deletes `old`, which must be the value at `location` after the earlier changes.
+    pub(super) fn delete(&mut self, location: Location<'_>, old: Json<'_>) -> Result<(), Exceeded> {
+        self.add(location, Action::Delete, old.size())
     }
 
     pub(super) fn push(&mut self, location: Location<'_>, action: Action<'_>) -> Result<(), Exceeded> {
@@ -149,13 +160,19 @@ impl Plan {
             return Err(Exceeded::Depth);
         }
         let change = Change { event: self.is_empty().then_some(self.event), location, action };
+        let grows = payload.len() > freed_bytes;
         if change.new_root().is_some() {
             self.size_after = payload.len();
-        } else if payload.len() > freed_bytes {
-            self.size_after += name_bytes + payload.len() - freed_bytes + HEADER_GROWTH_MAX * (depth + 1);
+        } else {
+            let headers = if grows { self.growing_headers(location, action) } else { 0 };
+            let added_bytes = name_bytes + payload.len() + HEADER_GROWTH_MAX * headers;
+            self.size_after = (self.size_after + added_bytes).saturating_sub(freed_bytes);
         }
         if self.size_after > DOCUMENT_BYTES_MAX {
             return Err(Exceeded::DocumentSize);
+        }
+        if self.size_after > self.size_within_memory {
+            return Err(Exceeded::Memory);
         }
         if self.bytes.len() + location.0.len() + payload.len() > CHANGES_BYTES_MAX {
             return Err(Exceeded::ChangesSize);
@@ -163,7 +180,22 @@ impl Plan {
         let start = self.bytes.len();
         let op = change.encode(&mut self.bytes);
         self.changes.push((op, start..self.bytes.len()));
+        if grows {
+            self.last_grown = Some(self.changes.len() - 1);
+        }
         Ok(())
+    }
+
+    /// Returns how many headers `action` may widen. A header widens only once, so those of the containers
+    /// around the previous growth do not count again.
+    fn growing_headers(&self, location: Location<'_>, action: Action<'_>) -> usize {
+        let own_header = usize::from(!matches!(action, Action::Replace(_) | Action::Put(_)));
+        let previous = self.last_grown.and_then(|index| self.changes_from(index).next());
+        let shared = previous.map_or(0, |Change { location: previous, .. }| {
+            let same_steps = previous.steps().zip(location.steps()).take_while(|(left, right)| left == right);
+            (same_steps.count() + 1).min(previous.depth()).min(location.depth())
+        });
+        location.depth() - shared + own_header
     }
 
     /// Returns the changes from the one with the index `first` on.
@@ -176,7 +208,7 @@ impl Plan {
     }
 }
 
-/// Fails if documents may not grow by `bytes`.
-pub(super) fn check_growth(node: &dyn Node, bytes: usize) -> Outcome {
-    if bytes > UNCHECKED_GROWTH_BYTES_MAX { node.check_memory(bytes) } else { Ok(()) }
+/// Returns by how many bytes a command may grow a document that has `size` packed bytes.
+pub(super) fn room(node: &dyn Node, size: usize) -> usize {
+    node.room(size).max(UNCHECKED_GROWTH_BYTES_MAX)
 }

@@ -1,7 +1,7 @@
 //! The rows of the JSON commands. Most take surplus arguments and ignore them, as in Redis.
 //!
-//! A filter in the path of a write lets its reply depend on stored data, like the condition of `SET NX`. As
-//! there, only a command that returns the data needs read permission.
+//! A filter lets a write's reply reveal something about the data, as `SET NX` does. Only the commands that
+//! return values need read permission.
 
 use super::{arrays, delete, get, inspect, scalars, set, work};
 use capstan_node_datatype::command::key_specs::{Advertised, KeyPositions};

@@ -12,19 +12,19 @@ use crate::value::{Json, Shape};
 use capstan_node_datatype::command::{Args, Context, Outcome};
 use capstan_node_datatype::resp::{Error, Reply, Resp};
 
+const OVERFLOW: &str = "numeric overflow";
+
 /// An operation on two numbers. Its result is an integer only if both are.
 struct Arithmetic {
     event: Event,
-    on_integers: fn(i64, i64) -> Option<i64>,
+    on_integers: fn(i64, i64) -> Result<i64, &'static str>,
     on_floats: fn(f64, f64) -> f64,
 }
 
 impl Arithmetic {
     fn calculate(&self, left: Number, right: Number) -> Result<Number, Error> {
         if let (Number::Integer(left), Number::Integer(right)) = (left, right) {
-            return (self.on_integers)(left, right)
-                .map(Number::Integer)
-                .ok_or_else(|| Error::err("numeric overflow"));
+            return (self.on_integers)(left, right).map(Number::Integer).map_err(Error::err);
         }
         let result = (self.on_floats)(left.to_f64(), right.to_f64());
         if result.is_finite() { Ok(Number::Float(result)) } else { Err(Error::err("result is not a number")) }
@@ -62,6 +62,7 @@ fn reply_numbers(out: &mut Reply, path: PathText<'_>, results: Vec<Option<Number
     }
     let mut text = Vec::with_capacity(32);
     if path.is_legacy() {
+        // Redis' text, verbatim.
         let no_match = || missing_path_or(path.normalized(), "does not contains a number");
         last_result(results).ok_or_else(no_match)?.write_text(&mut text);
     } else {
@@ -90,17 +91,21 @@ pub(super) fn reply_number(out: &mut Reply, number: Number) {
 }
 
 pub(super) fn numincrby(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let on_floats = |left, right| left + right;
-    Arithmetic { event: Event::NumIncrBy, on_integers: i64::checked_add, on_floats }.run(ctx, args)
+    let on_integers = |left: i64, right| left.checked_add(right).ok_or(OVERFLOW);
+    Arithmetic { event: Event::NumIncrBy, on_integers, on_floats: |left, right| left + right }.run(ctx, args)
 }
 
 pub(super) fn nummultby(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let on_floats = |left, right| left * right;
-    Arithmetic { event: Event::NumMultBy, on_integers: i64::checked_mul, on_floats }.run(ctx, args)
+    let on_integers = |left: i64, right| left.checked_mul(right).ok_or(OVERFLOW);
+    Arithmetic { event: Event::NumMultBy, on_integers, on_floats: |left, right| left * right }.run(ctx, args)
 }
 
 pub(super) fn numpowby(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    let on_integers = |base: i64, exponent: i64| base.checked_pow(exponent.try_into().ok()?);
+    let on_integers = |base: i64, exponent: i64| match (base, exponent) {
+        (1 | -1, _) => Ok(if exponent % 2 == 0 { 1 } else { base }),
+        (_, ..0) => Err("an integer has no negative power; write the exponent as a float"),
+        _ => exponent.try_into().ok().and_then(|exponent| base.checked_pow(exponent)).ok_or(OVERFLOW),
+    };
     Arithmetic { event: Event::NumPowBy, on_integers, on_floats: f64::powf }.run(ctx, args)
 }
 

@@ -1,6 +1,6 @@
 //! The commands that store values: JSON.SET, MSET and MERGE.
 
-use super::plan::{Plan, Targets, check_growth};
+use super::plan::{Plan, Targets, room};
 use super::update::{plan_each, write};
 use super::{bare_error, parse_value, path_arg, reword_wrong_type, wrong_arity};
 use crate::change::{Action, Change, Event};
@@ -142,9 +142,9 @@ fn plan_set(
         Condition::IfAbsent => plan_new_member(root, path, value, plan),
         Condition::Always if targets.len() == 0 => plan_new_member(root, path, value, plan),
         Condition::Always | Condition::IfPresent => {
-            // A replacement does not depend on the old value, so overlapping targets need no rehearsal. But
-            // the sizes of the old values are then unknown.
-            let knows_old_values = plan.is_current() && !targets.overlap(|_| true);
+            // Overlapping replacements need no trial run on a copy, but the sizes of their old values are
+            // unknown.
+            let knows_old_values = plan.sees_stored_document() && !targets.has_overlap(|_| true);
             for (location, old) in targets.iter() {
                 if knows_old_values {
                     plan.replace(location, old, value)?;
@@ -167,13 +167,14 @@ fn plan_new_document(path: PathText<'_>, value: &[u8], plan: &mut Plan) -> Outco
 /// Plans to add the member that `path` names. Plans nothing if its parent is not an object.
 fn plan_new_member(root: Json<'_>, path: Path<'_>, value: &[u8], plan: &mut Plan) -> Outcome {
     if !path.is_definite() {
+        // Redis' text, verbatim.
         return Err(bare_error("Err wrong static path"));
     }
     let (parent, name) = path.into_parent_and_name().ok_or_else(|| Error::err("array index out of range"))?;
     let parents = Targets::find(root, &parent)?;
     // An earlier value of the same JSON.MSET may turn the parent into an object.
-    let accepts_any = !plan.is_current();
-    let may_be_object = |parent: Json<'_>| accepts_any || matches!(parent.shape(), Shape::Object(_));
+    let parent_may_change = !plan.sees_stored_document();
+    let may_be_object = |parent: Json<'_>| parent_may_change || matches!(parent.shape(), Shape::Object(_));
     for (parent, _) in parents.iter().filter(|(_, parent)| may_be_object(*parent)) {
         let mut location = parent.0.to_vec();
         Step::Name(name.as_bytes()).append_to(&mut location);
@@ -189,12 +190,14 @@ pub(super) fn mset(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         return Err(wrong_arity(args));
     }
     let mut plans: Vec<Plan> = Vec::with_capacity(args.key_count());
-    let (mut latest_plan_of_key, mut changes_bytes) = (BTreeMap::new(), 0);
+    let (mut latest_plan_of_key, mut changes_bytes, mut growth) = (BTreeMap::new(), 0, 0);
     for (index, key) in args.keys().enumerate() {
         let root = ctx.data.peek::<Document>(key).map_err(reword_wrong_type)?.flatten();
+        let size = root.map_or(0, Json::size);
+        let room_left = room(ctx.node, size).saturating_sub(growth);
         let mut plan = match latest_plan_of_key.insert(key.bytes, index) {
-            Some(earlier) => plans[earlier].successor(),
-            None => Plan::new(Event::Mset, root.map_or(0, Json::size)),
+            Some(earlier) => plans[earlier].successor(room_left),
+            None => Plan::new(Event::Mset, size, room_left),
         };
         let (path, value) = (path_arg(args, 3 * index + 2)?, parse_value(args.at(3 * index + 3)));
         // An unusable path is reported before an invalid value.
@@ -203,11 +206,10 @@ pub(super) fn mset(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         if changes_bytes > CHANGES_BYTES_MAX {
             return Err(Exceeded::ChangesSize.into());
         }
+        growth += plan.growth();
         plans.push(plan);
     }
-    check_growth(ctx.node, plans.iter().map(Plan::growth).sum())?;
-    // An edit that may create a key can fail only for the feature level. No document exists then, so the
-    // first edit is the one that fails.
+    // Only the feature level can fail here, and then it fails on the first key, so the command stays atomic.
     for (key, plan) in args.keys().zip(&plans).filter(|(_, plan)| !plan.is_empty()) {
         ctx.data.edit::<Document, _>(key, IfMissing::Create, |edit| {
             plan.apply(edit);
@@ -283,8 +285,8 @@ fn plan_patch(
                 plan.push(Location::ROOT, Action::Replace(packed::EMPTY_OBJECT))?;
                 members = 0;
             }
-            (Some(_), [packed::NULL]) => {
-                plan.push(Location(location), Action::Delete)?;
+            (Some(member), [packed::NULL]) => {
+                plan.delete(Location(location), member)?;
                 members -= 1;
             }
             (member, _) => {

@@ -4,7 +4,7 @@
 //! overlap, a later change therefore sees the earlier ones. Such a write is rehearsed on a copy of the
 //! document, so that it too changes nothing if it fails.
 
-use super::plan::{Plan, Targets, check_growth};
+use super::plan::{Plan, Targets, room};
 use super::{count_or_null, missing_key, reword_wrong_type};
 use crate::change::Event;
 use crate::location::Location;
@@ -27,9 +27,9 @@ pub(super) fn write<R>(
 ) -> Result<R, Error> {
     let written = ctx.data.edit::<Document, _>(key, if_missing, |edit| {
         let root = edit.view().flatten();
-        let mut plan = Plan::new(event, root.map_or(0, Json::size));
+        let size = root.map_or(0, Json::size);
+        let mut plan = Plan::new(event, size, room(ctx.node, size));
         let result = make_plan(root, &mut plan)?;
-        check_growth(ctx.node, plan.growth())?;
         plan.apply(edit);
         Ok((result, !plan.is_empty()))
     });
@@ -50,7 +50,7 @@ pub(super) fn plan_each<R>(
     accepts: fn(Json<'_>) -> bool,
     mut step: impl FnMut(&mut Plan, Location<'_>, Json<'_>) -> Result<R, Error>,
 ) -> Result<Vec<Option<R>>, Error> {
-    let mut copy = targets.overlap(accepts).then(|| Document::new(root));
+    let mut copy = targets.has_overlap(accepts).then(|| Document::new(root));
     let mut results = Vec::with_capacity(targets.len());
     for (location, original) in targets.iter() {
         let current = copy.as_ref().map_or(Some(original), |copy| copy.root().at(location));

@@ -10,6 +10,7 @@ use capstan_node_datatype::command::work::{LARGE, Value};
 
 /// The number of paths that are examined. A command with more counts as if it searched the whole document.
 const EXAMINED_PATHS_MAX: usize = 8;
+const GET_OPTIONS: [&str; 5] = ["INDENT", "NEWLINE", "SPACE", "FORMAT", "NOESCAPE"];
 
 fn elements(value: Json<'_>) -> usize {
     value.size().div_ceil(BYTES_PER_ELEMENT)
@@ -93,17 +94,15 @@ pub(super) fn within_path(args: Args<'_>, value: &Value<'_>) -> usize {
     search_and_read(args, value, 2..3, elements)
 }
 
-/// Estimates JSON.GET. With white space, it counts as a read of the whole document that grows with the
-/// arguments.
+/// Estimates JSON.GET. With options, it counts as a read of the whole document. INDENT, NEWLINE and SPACE
+/// are repeated for each value, so their length multiplies the work.
 pub(super) fn get(args: Args<'_>, value: &Value<'_>) -> usize {
-    let is_layout_option = |at| args.is(at, "INDENT") || args.is(at, "NEWLINE") || args.is(at, "SPACE");
-    let has_layout = (2..args.len()).any(is_layout_option);
-    if args.len() == 3 && args.is(2, "NOESCAPE") {
-        return root(value).map_or(0, elements);
-    }
-    let text =
-        if has_layout { root(value).map_or(0, elements).saturating_mul(1 + args.extent() / 64) } else { 0 };
-    search_and_read(args, value, 2..args.len().max(3), elements).saturating_add(text)
+    let is_option = |at| GET_OPTIONS.iter().any(|option| args.is(at, option));
+    let with_options = match (2..args.len()).any(is_option) {
+        true => root(value).map_or(0, elements).saturating_mul(1 + args.extent() / 64),
+        false => 0,
+    };
+    search_and_read(args, value, 2..args.len().max(3), elements).saturating_add(with_options)
 }
 
 /// Estimates JSON.ARRPOP, which returns an element of average size.

@@ -5,6 +5,7 @@ use super::{Condition, Operator, Search, Term};
 use crate::limits::{Exceeded, REGEX_BYTES_MAX};
 use crate::value::{Json, Shape};
 use regex::bytes::{Regex, RegexBuilder};
+use regex_syntax::hir::{Hir, HirKind};
 use std::cmp::Ordering;
 
 /// The number of compiled regular expressions that a search keeps.
@@ -13,17 +14,52 @@ const CACHED_REGEXES_MAX: usize = 16;
 const COMPILE_STEPS: usize = 1 << 15;
 /// The number of bytes that can be compared in the time of one step.
 const COMPARED_BYTES_PER_STEP: usize = 8;
+/// The number of a pattern's states that can advance by one byte in the time of one step.
+const STATES_PER_STEP: usize = 32;
 
-/// The patterns that a search has met, each compiled unless it is invalid.
+/// The patterns that a search has met, the latest last.
 #[derive(Debug, Default)]
-pub(super) struct Regexes(Vec<(Vec<u8>, Option<Regex>)>);
+pub(super) struct Regexes(Vec<Pattern>);
+
+#[derive(Debug)]
+struct Pattern {
+    text: Vec<u8>,
+    /// `None` if the pattern is invalid.
+    regex: Option<Regex>,
+    /// The steps that a search takes for each byte, at worst.
+    steps_per_byte: usize,
+}
+
+impl Pattern {
+    fn compile(text: &[u8]) -> Result<Self, Exceeded> {
+        let source = String::from_utf8_lossy(text);
+        let regex = match RegexBuilder::new(&source).size_limit(REGEX_BYTES_MAX).build() {
+            Err(regex::Error::CompiledTooBig(_)) => return Err(Exceeded::RegexSize),
+            compiled => compiled.ok(),
+        };
+        let parsed = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&source);
+        let steps_per_byte = 1 + parsed.map_or(0, |parsed| states(&parsed)) / STATES_PER_STEP;
+        Ok(Self { text: text.to_vec(), regex, steps_per_byte })
+    }
+}
+
+/// Counts the characters and classes in `pattern`, with its repetitions written out.
+fn states(pattern: &Hir) -> usize {
+    match pattern.kind() {
+        HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Repetition(repeated) => {
+            states(&repeated.sub).saturating_mul(repeated.max.unwrap_or(repeated.min).max(1) as usize)
+        }
+        other => other.subs().iter().map(states).fold(0, usize::saturating_add).max(1),
+    }
+}
 
 impl<'d> Search<'d> {
     pub(super) fn holds(&mut self, condition: &Condition<'_>, current: Json<'d>) -> Result<bool, Exceeded> {
         self.spend(1)?;
         match condition {
-            Condition::Any(operands) => self.has_operand_with(true, operands, current),
-            Condition::All(operands) => Ok(!self.has_operand_with(false, operands, current)?),
+            Condition::Any(operands) => self.any_evaluates_to(true, operands, current),
+            Condition::All(operands) => Ok(!self.any_evaluates_to(false, operands, current)?),
             Condition::Exists(term) => Ok(self.value_of(term, current)?.is_some()),
             // Redis searches only strings of the document.
             Condition::Compare(Term::Literal(_), Operator::Matches, _) => Ok(false),
@@ -36,7 +72,7 @@ impl<'d> Search<'d> {
         }
     }
 
-    fn has_operand_with(
+    fn any_evaluates_to(
         &mut self,
         result: bool,
         operands: &[Condition<'_>],
@@ -90,21 +126,18 @@ impl<'d> Search<'d> {
 
     /// Searches `text` for `pattern`. An invalid pattern matches nothing, as in Redis.
     fn is_match(&mut self, text: &[u8], pattern: &[u8]) -> Result<bool, Exceeded> {
-        self.spend((1 + text.len()) * (1 + pattern.len() / 32))?;
-        let search = |regex: &Option<Regex>| regex.as_ref().is_some_and(|regex| regex.is_match(text));
-        if let Some((_, regex)) = self.regexes.0.iter().find(|(known, _)| known == pattern) {
-            return Ok(search(regex));
-        }
-        self.spend(COMPILE_STEPS + 64 * pattern.len())?;
-        let regex =
-            match RegexBuilder::new(&String::from_utf8_lossy(pattern)).size_limit(REGEX_BYTES_MAX).build() {
-                Err(regex::Error::CompiledTooBig(_)) => return Err(Exceeded::RegexSize),
-                compiled => compiled.ok(),
-            };
-        let is_match = search(&regex);
-        self.regexes.0.truncate(CACHED_REGEXES_MAX - 1);
-        self.regexes.0.push((pattern.to_vec(), regex));
-        Ok(is_match)
+        self.spend(pattern.len() / COMPARED_BYTES_PER_STEP)?;
+        let index = match self.regexes.0.iter().position(|known| known.text == pattern) {
+            Some(index) => index,
+            None => {
+                self.spend(COMPILE_STEPS + 64 * pattern.len())?;
+                self.regexes.0.truncate(CACHED_REGEXES_MAX - 1);
+                self.regexes.0.push(Pattern::compile(pattern)?);
+                self.regexes.0.len() - 1
+            }
+        };
+        self.spend((1 + text.len()).saturating_mul(self.regexes.0[index].steps_per_byte))?;
+        Ok(self.regexes.0[index].regex.as_ref().is_some_and(|regex| regex.is_match(text)))
     }
 }
 

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 const AFTER_DOT: &str = "<string>, '*'";
 const AFTER_SELECTOR: &str = "EOI, '..'";
 const IN_BRACKETS: &str = "'<string>[,<string>,...]', '<number>', ['start:end:steps'], '*'";
-const NOT_NAMES: &str = "'<number>', ['start:end:steps']";
+const INDEX_OR_SLICE: &str = "'<number>', ['start:end:steps']";
 const INDEX: &str = "'<number>'";
 const SLICE: &str = "['start:end:steps']";
 const STEP: &str = "pos_number";
@@ -149,12 +149,12 @@ impl<'a> Parser<'a> {
         self.peek();
         let start = *self;
         let (selector, unclosed) = if self.eat("*") {
-            (Selector::Wildcard, start.expected_later(IN_BRACKETS))
+            (Selector::Wildcard, start.lazy_error(IN_BRACKETS))
         } else if self.eat("?") {
-            (Selector::Filter(Box::new(self.any()?)), self.expected_later(AFTER_CONDITION))
+            (Selector::Filter(Box::new(self.any()?)), self.lazy_error(AFTER_CONDITION))
         } else if let Some(first) = self.quoted() {
             let names = self.union(first, Self::quoted, Selector::Name, Selector::Names);
-            (names.ok_or_else(|| start.expected(NOT_NAMES))?, start.expected_later(NOT_NAMES))
+            (names.ok_or_else(|| start.expected(INDEX_OR_SLICE))?, start.lazy_error(INDEX_OR_SLICE))
         } else {
             let selector = match (self.integer(), self.eat(":")) {
                 (first, true) => self.slice(first)?,
@@ -164,13 +164,13 @@ impl<'a> Parser<'a> {
                 }
                 (None, false) => return Err(start.expected(IN_BRACKETS)),
             };
-            (selector, start.expected_later(SLICE))
+            (selector, start.lazy_error(SLICE))
         };
         if self.eat("]") { Ok(selector) } else { Err(unclosed()) }
     }
 
     /// Returns a function that builds the error for the current position.
-    fn expected_later(self, expected: &'static str) -> impl FnOnce() -> PathError {
+    fn lazy_error(self, expected: &'static str) -> impl FnOnce() -> PathError {
         move || self.expected(expected)
     }
 
@@ -196,7 +196,7 @@ impl<'a> Parser<'a> {
     fn slice(&mut self, start: Option<i64>) -> Parsed<Selector<'a>> {
         let (start, end, mut step) = (start.unwrap_or(0), self.integer().unwrap_or(i64::MAX), 1);
         if self.eat(":") && self.peek() != Some(b']') {
-            let invalid = self.expected_later(STEP);
+            let invalid = self.lazy_error(STEP);
             step = self.integer().filter(|step| *step > 0).ok_or_else(invalid)? as usize;
         }
         Ok(Selector::Slice { start, end, step })
@@ -214,7 +214,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads an index. One that overflows is as far outside any array as the nearest that does not.
+    /// Reads an index. One that overflows saturates.
     fn integer(&mut self) -> Option<i64> {
         let len = self.integer_len();
         let text = Some(self.take(len)).filter(|text| !text.is_empty())?;

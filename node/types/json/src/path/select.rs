@@ -11,7 +11,7 @@ const RECURSION_MAX: usize = 3 * DEPTH_MAX;
 /// The number of packed bytes that can be skipped in the time of one step.
 const SKIPPED_BYTES_PER_STEP: usize = 64;
 
-/// The way to a match, as a list on the stack that starts at the match.
+/// The steps from the root to a match, as a linked list on the stack.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Trail<'t> {
     Root,

@@ -54,6 +54,19 @@ fn no_write_makes_a_document_too_large() {
 }
 
 #[test]
+fn writes_that_fit_are_not_refused_for_their_size() {
+    let most = string(DOCUMENT_BYTES_MAX * 2 / 3);
+    let mut sandbox = sandbox_with(&format!(r#"{{"a":{most},"b":{{"c":{{"d":{}}}}}}}"#, zeros(4000)));
+    assert!(run(&mut sandbox, "NUMINCRBY k $.b.c.d[*] 200").starts_with('$'));
+    assert_eq!(run(&mut sandbox, &format!(r#"MERGE k $ {{"a":null,"e":{most}}}"#)), "+OK");
+}
+
+#[test]
+fn a_filter_does_not_delete_a_scalar_root() {
+    assert_eq!(run(&mut sandbox_with("5"), "DEL k $[?(@>1)]"), ":0");
+}
+
+#[test]
 fn many_matches_are_checked_against_maxmemory() {
     let mut sandbox = sandbox_with(&zeros(100));
     sandbox.memory_bytes_max = 80_000;
@@ -69,6 +82,7 @@ fn paths_have_limited_work_matches_and_nesting() {
     assert_exceeds("0", &format!("GET k ${}", "[?(@)]".repeat(1000)), Exceeded::Steps);
     assert_exceeds("0", &format!("GET k $[?{}", "(".repeat(FILTER_DEPTH_MAX)), Exceeded::PathSize);
     assert_exceeds("\"a\"", "GET k $[?(@=~'a{1000}{1000}')]", Exceeded::RegexSize);
+    assert_exceeds(&string(10_000), "GET k $[?(@=~'x[xy]{2000}z')]", Exceeded::Steps);
 }
 
 #[test]

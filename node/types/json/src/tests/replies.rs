@@ -179,7 +179,7 @@ SET k $ [257] FPHA BF16 => +OK => [256.0]
 SET k $ [70000.0] FPHA FP16 => -ERR value out of range for F16
 SET k $ [1.0] FPHA FP8 => -ERR invalid FPHA type
 NUMINCRBY k $..* 9223372036854775806 => -ERR numeric overflow
-NUMPOWBY k n -1 => -ERR numeric overflow
+NUMPOWBY k n -1 => -ERR an integer has no negative power; write the exponent as a float
 "#;
 
 #[test]

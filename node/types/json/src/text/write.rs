@@ -1,6 +1,7 @@
 //! Writes values as JSON text, either compact or with the layout that JSON.GET was given.
 
 use crate::limits::{Exceeded, REPLY_BYTES_MAX};
+use crate::packed::{self, Form, Header};
 use crate::value::{Json, Shape, Text, needs_escape};
 
 /// Returns the compact text of `value`.
@@ -15,29 +16,70 @@ fn expected_text_bytes(value: Json<'_>) -> usize {
     value.size() + value.size() / 2 + 32
 }
 
-#[inline]
 fn write_compact(value: Json<'_>, out: &mut Vec<u8>) {
-    match value.shape() {
-        Shape::Null => out.extend_from_slice(b"null"),
+    match value {
+        Json::Packed(bytes) => _ = write_packed(bytes, out),
+        Json::Expanded(container) => {
+            let mut items = container.items_from(0);
+            let write_next =
+                |out: &mut Vec<u8>| items.next().into_iter().for_each(|item| write_compact(item, out));
+            write_container(container.header(), out, write_next);
+        }
+    }
+}
+
+/// Writes a container with `header`. `write_next` writes one item after the other.
+#[inline]
+fn write_container(header: Header, out: &mut Vec<u8>, mut write_next: impl FnMut(&mut Vec<u8>)) {
+    // In an object, the items with an even index are the names.
+    let [open, after_even, close] = if header.form == Form::Object { *b"{:}" } else { *b"[,]" };
+    out.push(open);
+    for index in 0..header.items {
+        if index > 0 {
+            out.push(if index % 2 == 1 { after_even } else { b',' });
+        }
+        write_next(out);
+    }
+    out.push(close);
+}
+
+/// Writes the packed value at the start of `bytes`, and returns its packed size.
+#[inline(always)]
+fn write_packed(bytes: &[u8], out: &mut Vec<u8>) -> usize {
+    /// A string of up to this size is copied with the bytes after it, which is faster than a call of `memcpy`.
+    const BLOCK_BYTES: usize = 16;
+    match bytes
+        .split_first()
+        .and_then(|(first, rest)| Some((usize::from(*first), rest.first_chunk::<BLOCK_BYTES>()?)))
+    {
+        // The first byte of a short plain string is its size.
+        Some((len @ ..=BLOCK_BYTES, block)) => {
+            let mut quoted = [b'"'; BLOCK_BYTES + 1];
+            quoted[1..].copy_from_slice(block);
+            let end = out.len() + 1 + len;
+            out.extend_from_slice(&quoted);
+            out.truncate(end);
+            out.push(b'"');
+            1 + len
+        }
+        _ => write_any_packed(bytes, out),
+    }
+}
+
+fn write_any_packed(bytes: &[u8], out: &mut Vec<u8>) -> usize {
+    if let Some((header, mut at)) = Header::read(bytes).filter(|(header, _)| header.form.is_container()) {
+        write_container(header, out, |out| at += write_packed(&bytes[at..], out));
+        return at;
+    }
+    let size = packed::size(bytes);
+    match packed::shape(&bytes[..size]) {
         Shape::Bool(true) => out.extend_from_slice(b"true"),
         Shape::Bool(false) => out.extend_from_slice(b"false"),
         Shape::Number(number) => number.write_text(out),
         Shape::String(text) => write_string(text, out),
-        Shape::Array(_) => write_compact_items(value, *b"[,]", out),
-        Shape::Object(_) => write_compact_items(value, *b"{:}", out),
+        Shape::Null | Shape::Array(_) | Shape::Object(_) => out.extend_from_slice(b"null"),
     }
-}
-
-/// Writes a container. `after_even` follows the items with an even index, which in an object are the names.
-fn write_compact_items(container: Json<'_>, [open, after_even, close]: [u8; 3], out: &mut Vec<u8>) {
-    out.push(open);
-    for (index, item) in container.items_from(0).enumerate() {
-        if index > 0 {
-            out.push(if index % 2 == 1 { after_even } else { b',' });
-        }
-        write_compact(item, out);
-    }
-    out.push(close);
+    size
 }
 
 #[inline]

@@ -23,19 +23,19 @@ pub(crate) struct Container {
 /// Finds the members of an object. Nothing depends on the order of its table, so its seed may be random.
 #[derive(Debug, Clone, Default)]
 struct NameIndex {
-    table: HashTable<Slot>,
+    table: HashTable<IndexEntry>,
     hasher: RandomState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Slot {
+struct IndexEntry {
     /// The hash of the name, kept so that the table grows without reading any name.
     hash: u32,
     /// The index of the item that is the name.
     item: u32,
 }
 
-impl Slot {
+impl IndexEntry {
     /// Spreads the hash over the 64 bits that the table uses.
     fn table_hash(&self) -> u64 {
         u64::from(self.hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -43,22 +43,22 @@ impl Slot {
 }
 
 impl NameIndex {
-    fn slot(&self, name: &[u8], item: usize) -> Slot {
-        Slot { hash: self.hasher.hash_one(name) as u32, item: item as u32 }
+    fn entry_for(&self, name: &[u8], item: usize) -> IndexEntry {
+        IndexEntry { hash: self.hasher.hash_one(name) as u32, item: item as u32 }
     }
 
     fn insert(&mut self, name: &[u8], item: usize) {
-        let slot = self.slot(name, item);
-        self.table.insert_unique(slot.table_hash(), slot, Slot::table_hash);
+        let entry = self.entry_for(name, item);
+        self.table.insert_unique(entry.table_hash(), entry, IndexEntry::table_hash);
     }
 
     fn remove(&mut self, name: &[u8], item: usize) {
-        let slot = self.slot(name, item);
-        if let Ok(entry) = self.table.find_entry(slot.table_hash(), |other| *other == slot) {
-            entry.remove();
+        let entry = self.entry_for(name, item);
+        if let Ok(found) = self.table.find_entry(entry.table_hash(), |other| *other == entry) {
+            found.remove();
         }
         if self.table.len() < self.table.capacity() / 4 {
-            self.table.shrink_to_fit(Slot::table_hash);
+            self.table.shrink_to_fit(IndexEntry::table_hash);
         }
     }
 }
@@ -113,13 +113,13 @@ impl Container {
         match (step, &self.names) {
             (Step::Index(index), None) => Some((index, self.items_from(index).next()?)),
             (Step::Name(name), Some(names)) => {
-                let wanted = names.slot(name, 0);
-                let mut slots =
-                    names.table.iter_hash(wanted.table_hash()).filter(|slot| slot.hash == wanted.hash);
-                slots.find_map(|slot| {
-                    let mut items = self.items_from(slot.item as usize);
+                let wanted = names.entry_for(name, 0);
+                let mut candidates =
+                    names.table.iter_hash(wanted.table_hash()).filter(|entry| entry.hash == wanted.hash);
+                candidates.find_map(|entry| {
+                    let mut items = self.items_from(entry.item as usize);
                     let (found, value) = (items.next()?, items.next()?);
-                    (bytes_of(found) == name).then_some((slot.item as usize + 1, value))
+                    (bytes_of(found) == name).then_some((entry.item as usize + 1, value))
                 })
             }
             _ => None,

@@ -18,7 +18,7 @@ use crate::value::Json;
 use capstan_node_datatype::memory::{Relocator, allocation_size};
 use std::ops::ControlFlow;
 
-/// The maximum size of a packed container, and of a run with several items.
+/// The maximum size of a packed container.
 pub(crate) const PACKED_BYTES_MAX: usize = if cfg!(test) { 96 } else { 4096 };
 /// An expanded container is packed again at this size. The gap keeps it from changing its form back and
 /// forth.

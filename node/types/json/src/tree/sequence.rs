@@ -1,8 +1,8 @@
 //! The items of an expanded container, in short runs.
 //!
-//! Invariant: a run either has one item, or is packed and within [`RUN_ITEMS_MAX`] and [`PACKED_BYTES_MAX`].
+//! Invariant: a run either has one item, or is packed and within [`RUN_ITEMS_MAX`] and [`RUN_BYTES_MAX`].
 
-use super::{PACKED_BYTES_MAX, Part, fit_capacity, needs_expansion};
+use super::{Part, fit_capacity, needs_expansion};
 use crate::change::Action;
 use crate::location::Location;
 use crate::packed;
@@ -12,6 +12,10 @@ use std::ops::{ControlFlow, Range};
 
 /// The maximum number of items in a run, which are skipped one by one to reach the last.
 const RUN_ITEMS_MAX: usize = if cfg!(test) { 5 } else { 32 };
+/// The maximum size of a run with several items. Skipping an item costs a cache miss.
+const RUN_BYTES_MAX: usize = if cfg!(test) { 64 } else { 768 };
+/// The number of runs on each side of a guess that are searched first.
+const GUESS_MARGIN: usize = if cfg!(test) { 1 } else { 4 };
 
 #[derive(Debug, Clone)]
 struct Run {
@@ -73,23 +77,22 @@ pub(super) struct RunWriter {
 impl RunWriter {
     /// Adds each of the packed `values`.
     pub(super) fn extend(&mut self, values: &[u8]) {
-        self.pending.reserve(values.len().min(PACKED_BYTES_MAX).saturating_sub(self.pending.len()));
+        self.pending.reserve(values.len().min(RUN_BYTES_MAX).saturating_sub(self.pending.len()));
         packed::values(values).for_each(|value| self.push(Json::Packed(value)));
     }
 
     /// Adds the one value of `part`, without copying it if it is large.
     pub(super) fn push_part(&mut self, part: Part) {
         match &part {
-            Part::Packed(value) if value.len() <= PACKED_BYTES_MAX => self.extend(value),
+            Part::Packed(value) if value.len() <= RUN_BYTES_MAX => self.extend(value),
             _ => self.push_alone(part),
         }
     }
 
     fn push(&mut self, item: Json<'_>) {
         match item {
-            Json::Packed(value) if value.len() <= PACKED_BYTES_MAX => {
-                if self.next - self.start == RUN_ITEMS_MAX
-                    || self.pending.len() + value.len() > PACKED_BYTES_MAX
+            Json::Packed(value) if value.len() <= RUN_BYTES_MAX => {
+                if self.next - self.start == RUN_ITEMS_MAX || self.pending.len() + value.len() > RUN_BYTES_MAX
                 {
                     self.finish_run();
                 }
@@ -133,7 +136,16 @@ impl Sequence {
     /// Returns the index of the run that holds `item`, or the number of runs if there is no such item.
     #[inline]
     fn run_of(&self, item: usize) -> usize {
-        if item < self.len { self.runs.partition_point(|run| run.start <= item) - 1 } else { self.runs.len() }
+        if item >= self.len {
+            return self.runs.len();
+        }
+        // If the items have similar sizes, the run is near this guess. That saves most cache misses.
+        let guess = item * self.runs.len() / self.len;
+        let mut near = guess.saturating_sub(GUESS_MARGIN)..self.runs.len().min(guess + GUESS_MARGIN);
+        if self.start_of(near.start) > item || self.start_of(near.end) <= item {
+            near = 0..self.runs.len();
+        }
+        near.start + self.runs[near].partition_point(|run| run.start <= item) - 1
     }
 
     fn start_of(&self, run: usize) -> usize {
@@ -174,7 +186,7 @@ impl Sequence {
 
     fn is_short(&self, run: usize) -> bool {
         self.items_in(run) <= RUN_ITEMS_MAX / 2
-            && matches!(&self.runs[run].part, Part::Packed(values) if values.len() <= PACKED_BYTES_MAX / 2)
+            && matches!(&self.runs[run].part, Part::Packed(values) if values.len() <= RUN_BYTES_MAX / 2)
     }
 
     fn replace_runs(&mut self, range: Range<usize>, mut writer: RunWriter) {
@@ -228,7 +240,7 @@ impl Sequence {
         let start = self.start_of(run);
         self.change_part(run, |part| part.edit(item - start, location, action))?;
         if let Part::Packed(values) = &self.runs[run].part
-            && values.len() > PACKED_BYTES_MAX
+            && values.len() > RUN_BYTES_MAX
             && (self.items_in(run) > 1 || needs_expansion(values))
         {
             let mut writer = RunWriter { start, next: start, ..RunWriter::default() };
@@ -279,7 +291,7 @@ impl Sequence {
                 Part::Packed(values) => {
                     let count = packed::values(values).count();
                     assert!(count == self.items_in(index) && (1..=RUN_ITEMS_MAX).contains(&count));
-                    assert!(values.len() <= PACKED_BYTES_MAX || count == 1 && !needs_expansion(values));
+                    assert!(values.len() <= RUN_BYTES_MAX || count == 1 && !needs_expansion(values));
                     assert!(values.capacity() <= run.part.memory());
                 }
                 Part::Expanded(container) => {

@@ -39,7 +39,8 @@ pub(super) const ROWS: &[Command] = &[
         summary: "Creates a count-min sketch with the given width and depth",
         args: &[KEY, Arg::integer("width"), Arg::integer("depth")],
         examples: &["CMS.INITBYDIM <key>:new 100 4"],
-        run: create_by_dimensions,
+        work: Some(|args, _| work_of_creation(parse_dimensions(args))),
+        run: |ctx, args| create(ctx, args, parse_dimensions(args)),
         ..CREATE
     },
     Command {
@@ -47,7 +48,8 @@ pub(super) const ROWS: &[Command] = &[
         summary: "Creates a count-min sketch for a given error and probability",
         args: &[KEY, Arg::new("error", ArgKind::Double), Arg::new("probability", ArgKind::Double)],
         examples: &["CMS.INITBYPROB <key>:new 0.01 0.01"],
-        run: create_by_error,
+        work: Some(|args, _| work_of_creation(dimensions_for_error(args))),
+        run: |ctx, args| create(ctx, args, dimensions_for_error(args)),
         ..CREATE
     },
     Command {
@@ -90,34 +92,34 @@ fn existing(found: Option<Option<&CountMin>>) -> Result<&CountMin, Error> {
     found.flatten().ok_or_else(|| bare_error("CMS: key does not exist"))
 }
 
-fn create_by_dimensions(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    create(ctx, args, |args| {
-        let positive = |at| args.int(at).ok().filter(|number| *number > 0).map(i64::cast_unsigned);
-        Ok((positive(2).ok_or("CMS: invalid width")?, positive(3).ok_or("CMS: invalid depth")?))
-    })
+/// The width and the depth that a command asks for, or the text of its error.
+type Requested = Result<(u64, u64), &'static str>;
+
+fn parse_dimensions(args: Args<'_>) -> Requested {
+    let positive = |at| args.int(at).ok().filter(|number| *number > 0).map(i64::cast_unsigned);
+    Ok((positive(2).ok_or("CMS: invalid width")?, positive(3).ok_or("CMS: invalid depth")?))
 }
 
-fn create_by_error(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
-    create(ctx, args, |args| {
-        let fraction = |at| args.float(at).ok().filter(|number| *number > 0.0 && *number < 1.0);
-        let error = fraction(2).ok_or("CMS: invalid overestimation value")?;
-        let probability = fraction(3).ok_or("CMS: invalid prob value")?;
-        // Single precision gives the same depth as in Redis, which a later merge needs.
-        let depth = ((probability as f32).log10() / 0.5f32.log10()).ceil();
-        Ok(((2.0 / error).ceil() as u64, (depth as u64).max(1)))
-    })
+fn dimensions_for_error(args: Args<'_>) -> Requested {
+    let fraction = |at| args.float(at).ok().filter(|number| *number > 0.0 && *number < 1.0);
+    let error = fraction(2).ok_or("CMS: invalid overestimation value")?;
+    let probability = fraction(3).ok_or("CMS: invalid prob value")?;
+    // Single precision gives the same depth as in Redis, which a later merge needs.
+    let depth = ((probability as f32).log10() / 0.5f32.log10()).ceil();
+    Ok(((2.0 / error).ceil() as u64, (depth as u64).max(1)))
 }
 
-/// Creates a sketch with the width and the depth that `parse` finds.
-fn create(
-    ctx: &mut Context<'_>,
-    args: Args<'_>,
-    parse: impl FnOnce(Args<'_>) -> Result<(u64, u64), &'static str>,
-) -> Outcome {
+/// Estimates the work of zeroing the counters.
+fn work_of_creation(requested: Requested) -> usize {
+    let shape = requested.ok().and_then(|(width, depth)| Shape::<COUNTER_BYTES>::new(width, depth));
+    shape.map_or(0, |shape| shape.bytes() / work::BYTES_PER_ELEMENT)
+}
+
+fn create(ctx: &mut Context<'_>, args: Args<'_>, requested: Requested) -> Outcome {
     if !matches!(ctx.data.peek::<CountMin>(args.key(0)), Ok(None)) {
         return Err(bare_error("CMS: key already exists"));
     }
-    let (width, depth) = parse(args).map_err(bare_error)?;
+    let (width, depth) = requested.map_err(bare_error)?;
     let shape = Shape::new(width, depth).ok_or_else(|| bare_error(&too_large_text("CMS")))?;
     ctx.node.check_memory(shape.bytes())?;
     ctx.data

@@ -179,10 +179,6 @@ impl DataType for CountMin {
         Ok(())
     }
 
-    fn event(_: Change<'_>) -> Option<&'static str> {
-        None
-    }
-
     fn checksum(sketch: Option<&Self>) -> u64 {
         sketch.map_or(0, |Self { counters, total }| {
             let header = [counters.shape().width(), counters.shape().depth(), *total].map(u64::to_le_bytes);

@@ -129,10 +129,6 @@ impl DataType for Digest {
         Ok(())
     }
 
-    fn event(_: Change<'_>) -> Option<&'static str> {
-        None
-    }
-
     /// Covers the compressed digest, so that DUMP and RESTORE keep the checksum.
     fn checksum(digest: Option<&Self>) -> u64 {
         let Some(digest) = digest.map(Self::compressed) else { return 0 };

@@ -89,7 +89,7 @@ fn full_counter_is_an_error_that_no_follower_sees() {
 }
 
 #[test]
-fn merge_and_copy_skip_runs_without_news() {
+fn merge_skips_unchanged_runs_and_copy_skips_zero_runs() {
     let sandbox = &mut sandbox(&COUNT_MIN);
     for line in ["CMS.INITBYDIM a 80000 1", "CMS.INITBYDIM b 80000 1", "CMS.INCRBY a x 1", "CMS.MERGE b 1 a"]
     {

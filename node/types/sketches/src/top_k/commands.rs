@@ -96,7 +96,7 @@ pub(super) const ROWS: &[Command] = &[
             .optional(),
         ],
         examples: &["TOPK.RESERVE <key>:new 5", "TOPK.RESERVE <key>:new 5 50 4 0.925"],
-        work: Some(|args, _| args.count(2).unwrap_or(0).min(K_MAX as usize) / 16),
+        work: Some(work_of_creation),
         run: reserve,
         ..BASE
     },
@@ -116,6 +116,11 @@ fn work_on_increments(args: Args<'_>, value: &work::Value<'_>) -> usize {
     let draws_max = (20.0 / (1.0 - sketch.decay)).min(INCREMENT_MAX.into()) as usize;
     let draws = (3..args.len()).step_by(2).map(|at| args.count(at).unwrap_or(0).min(draws_max)).sum();
     work_on_items(args, value).saturating_add(sketch.buckets.shape().work(draws, 0))
+}
+
+/// Estimates the work of zeroing the buckets and the heap.
+fn work_of_creation(args: Args<'_>, _: &work::Value<'_>) -> usize {
+    parse_settings(args).map_or(0, |settings| settings.bytes() / work::BYTES_PER_ELEMENT)
 }
 
 fn work_on_heap(_: Args<'_>, value: &work::Value<'_>) -> usize {

@@ -44,7 +44,7 @@ impl Heap {
         allocation_size(self.entries.len() * size_of::<Entry>()) + self.item_bytes
     }
 
-    /// Shows the items from index `from` on to compaction, and then the entries.
+    /// Passes the items from index `from` on to `relocator`, and then the entries.
     pub(super) fn relocate(&mut self, from: usize, relocator: &mut dyn Relocator) -> Option<usize> {
         for (index, entry) in self.entries.iter_mut().enumerate().skip(from) {
             if index > from && !relocator.has_budget() {
@@ -71,7 +71,8 @@ impl Heap {
         entry.count = count;
     }
 
-    /// Moves the entry at `index` down to its place. It passes an equal count in its first step only.
+    /// Moves the entry at `index` down to its place. As in Redis, it swaps with an equal child only on the
+    /// first step.
     pub(super) fn sift_down(&mut self, index: usize) {
         let (count, mut at) = (self.entries[index].count, index);
         while let Some(child) = self.lesser_child(at) {

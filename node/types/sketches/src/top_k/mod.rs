@@ -178,10 +178,6 @@ impl DataType for TopK {
         Ok(())
     }
 
-    fn event(_: Change<'_>) -> Option<&'static str> {
-        None
-    }
-
     fn checksum(sketch: Option<&Self>) -> u64 {
         let Some(Self { decay, buckets, heap }) = sketch else { return 0 };
         let header =

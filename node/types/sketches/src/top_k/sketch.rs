@@ -104,7 +104,7 @@ impl TopK {
                 is_repeatable &= old.count.checked_add(increment).is_some();
                 Bucket { fingerprint, count: old.count.saturating_add(increment) }
             } else {
-                // A decay of 1 draws nothing here, but Redis does not apply it reliably.
+                // With a decay of 1, Capstan is deterministic but Redis is not, so a follower needs the value.
                 is_repeatable &= self.decay < 1.0;
                 self.contest(old, Bucket { fingerprint, count: increment }, &mut || {
                     is_repeatable = false;
