@@ -70,10 +70,14 @@ fn level_too_low(core: &NodeCore, within: Within, level: Level, (needed, what): 
 
 /// Checks the keys that were imported from a file against the cluster's feature level. Blocking.
 ///
-/// The node knows that level from its cache, so it may be too low: on the first start, or beside a dump that
-/// the node wrote later. In those cases the node waits for the level instead of failing. Values up to level 6
+/// The node knows that level from its cache, so it may be too low: on the first start, or if its dump is
+/// newer than the cache. In those cases the node waits for the level instead of failing. Values up to level 6
 /// need no wait, because below level 6 the keys of a node without a shard cannot join the cluster.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), ImportError> {
+    if !core.config().in_cluster() {
+        // A standalone node has every feature, and no meta group to wait for.
+        return Ok(());
+    }
     let topology = core.engine.topology();
     let Some((needed, key)) = most_demanding_key(core, topology.level) else { return Ok(()) };
     let why = |level: Level| {
@@ -90,8 +94,8 @@ pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Imp
         return Ok(());
     }
     await_level(core, needed, |level| match level {
-        Some(level) => tracing::warn!("{} is held back: {}", source.path().display(), why(level)),
-        None => tracing::warn!("{} is held back until the meta group answers", source.path().display()),
+        Some(level) => tracing::warn!("waiting to serve {}: {}", source.path().display(), why(level)),
+        None => tracing::warn!("waiting to serve {} until the meta group answers", source.path().display()),
     })
 }
 
