@@ -157,3 +157,12 @@ fn restore_refuses_a_filter_beyond_maxmemory() {
         assert!(limited_node(policy).run(&[b"RESTORE", b"filter", b"0", payload]).starts_with(b"-OOM"));
     }
 }
+
+#[test]
+fn replacing_a_value_needs_room_only_for_its_growth() {
+    let mut node = limited_node("noeviction");
+    node.run_line("CMS.INITBYDIM {t}a 100000 1");
+    assert_eq!(node.run_line("COPY {t}a {t}b"), ":1\\r\\n");
+    assert!(node.run_line("COPY {t}a {t}c").starts_with("-OOM"));
+    assert_eq!(node.run_line("COPY {t}a {t}b REPLACE"), ":1\\r\\n");
+}

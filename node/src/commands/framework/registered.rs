@@ -150,12 +150,18 @@ fn room(core: &NodeCore, value_bytes: usize) -> usize {
     }
 }
 
-/// Fails with OOM if `entry` is a module's value that would not fit into `maxmemory` as a new key. RESTORE and
-/// COPY check this, because a short command can create gigabytes of such a value.
-pub(crate) fn check_room_for(core: &NodeCore, session: &Session, entry: &Entry) -> Outcome {
+/// Fails with OOM if `entry` is a module's value that would not fit into `maxmemory` in place of a value of
+/// `replaced_bytes`. RESTORE and COPY check this, because a short command can create gigabytes of such a value.
+pub(crate) fn check_room_for(
+    core: &NodeCore,
+    session: &Session,
+    entry: &Entry,
+    replaced_bytes: usize,
+) -> Outcome {
     let is_of_module =
         ValueType::of(entry).descriptor().is_some_and(|data_type| data_type.module().is_some());
-    if is_of_module && !session.is_import && entry.allocated() > room(core, 0) {
+    let growth_bytes = || entry.allocated().saturating_sub(replaced_bytes);
+    if is_of_module && !session.is_import && growth_bytes() > room(core, replaced_bytes) {
         return Err(Error::OutOfMemory);
     }
     Ok(())

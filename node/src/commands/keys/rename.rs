@@ -7,8 +7,8 @@ use crate::commands::framework::registered::check_room_for;
 use crate::commands::{Args, Ctx, Outcome};
 use crate::key::Key;
 use crate::resp::Error;
-use crate::store::Data;
 use crate::store::events::Class;
+use crate::store::{Data, Entry};
 
 /// `RENAME key newkey`
 pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
@@ -69,10 +69,13 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     }
     let has_source = ctx.data.read(from).is_some();
     ctx.data.set_db(there);
-    let may_write = has_source && (replace || ctx.data.peek(to).is_none());
+    let replaced_bytes = ctx.data.peek(to).map(Entry::allocated);
+    let may_write = has_source && (replace || replaced_bytes.is_none());
     ctx.data.set_db(home);
     let source = ctx.data.peek(from).filter(|_| may_write);
-    source.map(|entry| check_room_for(ctx.core, ctx.session, entry)).transpose()?;
+    if let Some(entry) = source {
+        check_room_for(ctx.core, ctx.session, entry, replaced_bytes.unwrap_or(0))?;
+    }
     let copied = source.map(|entry| entry.copied(there, to.bytes));
     let writes = copied.is_some();
     if let Some(copied) = copied {

@@ -75,16 +75,14 @@ pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
     let place = TargetKey { db: ctx.data.db(), key: key.bytes, hasher: &hasher };
     let mut entry = payload::read(args.at(3), place).map_err(refused)?;
     ctx.narrow().require_level(rebuild::level(&entry), "values of this kind")?;
-    let replaced_bytes = ctx.data.peek(key).map_or(0, Entry::allocated);
-    if entry.allocated() > replaced_bytes {
-        check_room_for(ctx.core, ctx.session, &entry)?;
-    }
     if expires.is_some_and(|at| at <= ctx.now) {
         if was_there {
             ctx.data.apply(key, Change::DELETE);
             ctx.data.notify(Class::GENERIC, "del", key);
         }
     } else {
+        let replaced_bytes = ctx.data.peek(key).map_or(0, Entry::allocated);
+        check_room_for(ctx.core, ctx.session, &entry, replaced_bytes)?;
         if expires.is_some() {
             entry.set_expires(expires);
         }
