@@ -15,7 +15,7 @@ pub(super) const NOT_BUILT_IN: Omission = Omission::Unsafe(
      line if no client needs this module's commands or keys",
 );
 
-/// The settings of the built-in modules in Redis 8 and Valkey, with the values that Capstan behaves as.
+/// The settings of the built-in modules in Redis 8 and Valkey, with Capstan's fixed values.
 const DEFAULTS: [(&str, &str); 10] = [
     ("bf-error-rate", "0.01"),
     ("bf-initial-size", "100"),

@@ -127,7 +127,7 @@ struct Importer<'a> {
     placeholder_prefix: [u8; 16],
     /// Whether any placeholder for an unsupported key has been marked as possibly deleted ([`MAYBE_GONE`]).
     has_maybe_gone: bool,
-    /// Whether a Bloom filter that does not scale got the default capacity, which its server may have raised.
+    /// Whether a Bloom filter that does not scale got the default capacity. The source's may have been larger.
     has_filter_of_unknown_capacity: bool,
     /// The slots of each Valkey slot import that has started but not finished, by job name.
     imports: BTreeMap<Vec<u8>, Vec<SlotRange>>,
@@ -301,6 +301,7 @@ impl Importer<'_> {
             "renamenx" => self.drop_if_emptied(args.at(2)),
             "copy" if args.len() == 3 => self.drop_if_emptied(args.at(2)),
             _ if spec.group == Group::Generic => {}
+            name if name.starts_with("json.") => self.drop_if_root_is_replaced(spec, args),
             _ => args.keys().for_each(|key| self.drop_if_emptied(key.bytes)),
         }
         self.ctx.now = if counts_from_now(spec, args) { self.ctx.core.engine.wall_time() } else { UnixMs(0) };

@@ -6,14 +6,16 @@
 use super::{Importer, MAYBE_GONE, NAME_BYTES_MAX, Remedy};
 use crate::commands::framework::table::KeyUse;
 use crate::commands::{Args, Spec};
+use crate::store::{Change, Entry};
 
 /// Valkey's filters have other hash functions. Adding the logged items to a new filter would lose those that Valkey
 /// took for present, because it does not log them.
 const VALKEY_FILTER: &str = "a Bloom filter of Valkey";
 /// Redis logs an addition to a full Bloom filter, so a logged command may have had this error on its server too.
 const FILTER_IS_FULL: &str = "non scaling filter is full";
-/// Redis 8 then deletes the key, while older versions and Valkey keep it. The log does not say which happened.
-const EMPTIED_ROOT: &str = "JSON.DEL has emptied its root, which deletes the key only in some versions";
+/// When JSON.DEL empties the root, Redis 8 deletes the key, while older versions and Valkey keep it. The log does
+/// not say which happened.
+const EMPTIED_ROOT: &str = "JSON.DEL has emptied its root: Redis 7 always keeps a document, and Redis 8 does";
 
 impl Importer<'_> {
     /// Runs a write command of a built-in module.
@@ -29,12 +31,13 @@ impl Importer<'_> {
                 && !self.has_key(args.at(1));
         }
         let deletes_part = matches!(spec.name, "json.del" | "json.forget")
-            && args.get(2).is_some_and(|path| !matches!(path, b"$" | b"."))
+            && args.get(2).is_some_and(|path| !is_root(path))
             && self.has_key(args.at(1));
         let failure = match spec.run.call(&mut self.ctx, args) {
             Err(why) => Some(why.to_string()),
             Ok(()) if deletes_part && !self.has_key(args.at(1)) => {
-                return self.replace_changed_keys(spec, args, EMPTIED_ROOT);
+                self.has_maybe_gone = true;
+                return self.replace_changed_keys(spec, args, &format!("{EMPTIED_ROOT}{MAYBE_GONE}"));
             }
             Ok(()) if spec.name.starts_with("bf.") || spec.name.starts_with("cf.") => {
                 error_of_item(self.ctx.out.bytes())
@@ -49,6 +52,20 @@ impl Importer<'_> {
                 args,
                 &format!("{} fails here: {why}", spec.name.to_ascii_uppercase()),
             );
+        }
+    }
+
+    /// Deletes a placeholder if the result of a JSON command does not depend on the value that it stands for.
+    pub(super) fn drop_if_root_is_replaced(&mut self, spec: &Spec, args: Args<'_>) {
+        let key = self.key(args.at(1));
+        if !args.get(2).is_none_or(is_root) || !self.is_placeholder(key.bytes) {
+            return;
+        }
+        // JSON.SET keeps the expiry only if the key still existed, and with XX it needs the key.
+        let is_persistent = self.ctx.data.peek(key).and_then(Entry::expires).is_none();
+        let replaces = spec.name == "json.set" && is_persistent && (args.len() == 4 || args.is(4, "NX"));
+        if replaces || matches!(spec.name, "json.del" | "json.forget") {
+            self.ctx.data.apply(key, Change::DELETE);
         }
     }
 
@@ -74,6 +91,8 @@ impl Importer<'_> {
             b"VADD" | b"VSETATTR" => "a vector set".to_owned(),
             b"VREM" => format!("a vector set{MAYBE_GONE}"),
             b"BF.LOAD" => VALKEY_FILTER.to_owned(),
+            // These commands of old search modules change a key that is not their first argument.
+            b"FT.ADD" | b"FT.SAFEADD" | b"FT.DEL" => return None,
             name if is_index_command(name) => {
                 if name.ends_with(b"CREATE") || name.ends_with(b"CREATEIFNX") {
                     let index = args.get(1)?;
@@ -91,6 +110,10 @@ impl Importer<'_> {
         self.put_placeholder(self.db, args.get(1)?, what, None);
         Some(())
     }
+}
+
+fn is_root(path: &[u8]) -> bool {
+    matches!(path, b"$" | b".")
 }
 
 /// Returns whether `name` is a command on a search index. Such a command names no key, and Redis logs the keys

@@ -132,3 +132,12 @@ fn search_index_is_skipped_and_not_taken_for_a_key() {
     let (_, filled) = load(b"", &format!("{create}; FT._DROPINDEXIFX same")).unwrap();
     assert!(filled.unknown.is_empty() && filled.keys == 1, "{}", filled.unknown);
 }
+
+#[test]
+fn later_commands_settle_whether_an_emptied_document_was_deleted() {
+    for (later, keys) in [("SET a 1; RENAMENX a k; DEL k", 0), ("JSON.DEL k", 0), ("JSON.SET k $ 2", 1)] {
+        let (_, filled) = load(b"", &format!("JSON.SET k $ [1]; JSON.DEL k $[0]; {later}")).unwrap();
+        assert!(filled.unknown.is_empty(), "{later}: {}", filled.unknown);
+        assert_eq!(filled.keys, keys, "{later}");
+    }
+}
