@@ -12,7 +12,7 @@ use crate::{follower, rdb};
 use capstan_node_datatype::rdb::input::Input;
 use capstan_node_datatype::rdb::module;
 
-/// The default of a second for each target would be most of the crate's test time. A fuzzer ignores this.
+/// The default of a second for each target would be most of the crate's test time. `.ci/soak` lifts this.
 const ITERATIONS: usize = 800;
 
 const DOCUMENT: &str = r#"{"a":[0,1.5,"b",[null,true],{"a":{"b":-1}}],"b":{"a":"a string that makes the root a tree, since it is long"},"":[]}"#;
