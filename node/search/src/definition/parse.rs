@@ -1,0 +1,159 @@
+//! Parses the arguments of FT.CREATE.
+
+use super::{Definition, Field, FieldKind, HnswOptions, KeyType, Metric, Sortable, VectorOptions};
+use crate::arguments::{Arguments, bad_value, unknown};
+use crate::error::{Error, quoted};
+use crate::limits;
+use crate::text::{Language, STOP_WORDS, lower_case};
+
+const UNSUPPORTED_OPTIONS: &[&str] =
+    &["FILTER", "INDEXALL", "LANGUAGE_FIELD", "PAYLOAD_FIELD", "SCORE_FIELD", "SKIPINITIALSCAN", "TEMPORARY"];
+const METRICS: &[(&str, Metric)] =
+    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+const HNSW_DEFAULTS: HnswOptions = HnswOptions { m: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 };
+/// The largest WEIGHT and EPSILON.
+const FACTOR_MAX: f64 = 1e9;
+
+impl Definition {
+    /// Parses the arguments after the name of the index.
+    pub fn parse(arguments: &[&[u8]]) -> Result<Self, Error> {
+        let mut arguments = Arguments::within(arguments, limits::DEFINITION_BYTES)?;
+        let mut definition = Self {
+            key_type: KeyType::Hash,
+            prefixes: Vec::new(),
+            default_score: 1.0,
+            stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
+            language: Language::ENGLISH,
+            fields: Vec::new(),
+        };
+        while !arguments.accept("SCHEMA") {
+            definition.parse_option(&mut arguments)?;
+        }
+        if definition.prefixes.is_empty() {
+            definition.prefixes.push(Vec::new());
+        }
+        while definition.fields.is_empty() || !arguments.0.is_empty() {
+            let field = parse_field(&mut arguments, definition.key_type)?;
+            if definition.position(&field.name).is_some() {
+                return Err(Error::Invalid(format!("Duplicate field in schema - {}", quoted(&field.name))));
+            }
+            definition.fields.push(field);
+            limits::FIELDS.check(definition.fields.len())?;
+        }
+        limits::TEXT_FIELDS.check(definition.text_fields().count())?;
+        Ok(definition)
+    }
+
+    fn parse_option(&mut self, arguments: &mut Arguments<'_>) -> Result<(), Error> {
+        arguments.refuse(UNSUPPORTED_OPTIONS)?;
+        let option = arguments.value("SCHEMA")?;
+        match &option.to_ascii_uppercase()[..] {
+            b"ON" => {
+                self.key_type = arguments.choice("ON", &[("HASH", KeyType::Hash), ("JSON", KeyType::Json)])?
+            }
+            b"PREFIX" => self.prefixes = arguments.list("PREFIX")?.iter().copied().map(Vec::from).collect(),
+            b"SCORE" => self.default_score = arguments.number("SCORE", 0.0..=1.0)?,
+            b"LANGUAGE" => self.language = Language::parse(arguments)?,
+            b"STOPWORDS" => {
+                self.stop_words = arguments.list("STOPWORDS")?.iter().copied().map(lower_case).collect()
+            }
+            // These choose among Redis' encodings of an index.
+            b"MAXTEXTFIELDS" | b"NOFIELDS" | b"NOFREQS" | b"NOHL" | b"NOOFFSETS" => {}
+            _ => return Err(unknown(option)),
+        }
+        Ok(())
+    }
+}
+
+fn parse_field(arguments: &mut Arguments<'_>, key_type: KeyType) -> Result<Field, Error> {
+    let path = arguments.value("SCHEMA")?;
+    let name = if arguments.accept("AS") { arguments.value("AS")? } else { path };
+    arguments.refuse(&["GEO", "GEOSHAPE"])?;
+    let subject = format!("the type of field {}", quoted(name));
+    let type_name = arguments.value(&subject)?;
+    let kind = match &type_name.to_ascii_uppercase()[..] {
+        b"TAG" => FieldKind::Tag {
+            separator: (key_type == KeyType::Hash).then_some(b','),
+            is_case_sensitive: false,
+        },
+        b"NUMERIC" => FieldKind::Numeric,
+        b"TEXT" => FieldKind::Text { weight: 1.0, is_stemmed: true },
+        b"VECTOR" => FieldKind::Vector(parse_vector_options(arguments)?),
+        _ => return Err(bad_value(&subject, "TAG, NUMERIC, TEXT or VECTOR", type_name)),
+    };
+    let mut field =
+        Field { path: path.to_vec(), name: name.to_vec(), kind, sortable: Sortable::No, is_searchable: true };
+    // As in Redis, the options of the type come first. So `TEXT SORTABLE weight NUMERIC` starts a new field.
+    while accept_type_option(arguments, &mut field.kind)? {}
+    let is_vector = matches!(kind, FieldKind::Vector(_));
+    loop {
+        arguments.refuse(&["INDEXEMPTY", "INDEXMISSING"])?;
+        if !is_vector && arguments.accept("SORTABLE") {
+            let keeps_case = arguments.accept("UNF")
+                || key_type == KeyType::Json
+                || matches!(field.kind, FieldKind::Tag { is_case_sensitive: true, .. });
+            field.sortable = if keeps_case { Sortable::Unchanged } else { Sortable::LowerCase };
+        } else if arguments.accept("NOINDEX") {
+            if is_vector {
+                return Err(Error::Unsupported("NOINDEX on a VECTOR field"));
+            }
+            field.is_searchable = false;
+        } else {
+            return Ok(field);
+        }
+    }
+}
+
+/// Reads the next option if it belongs to `kind`, and returns whether it did.
+fn accept_type_option(arguments: &mut Arguments<'_>, kind: &mut FieldKind) -> Result<bool, Error> {
+    match kind {
+        FieldKind::Tag { separator, .. } if arguments.accept("SEPARATOR") => {
+            match arguments.value("SEPARATOR")? {
+                [byte] => *separator = Some(*byte),
+                other => return Err(bad_value("SEPARATOR", "a single ASCII character", other)),
+            }
+        }
+        FieldKind::Tag { is_case_sensitive, .. } if arguments.accept("CASESENSITIVE") => {
+            *is_case_sensitive = true
+        }
+        FieldKind::Text { weight, .. } if arguments.accept("WEIGHT") => {
+            *weight = arguments.number("WEIGHT", 0.0..=FACTOR_MAX)?
+        }
+        FieldKind::Text { is_stemmed, .. } if arguments.accept("NOSTEM") => *is_stemmed = false,
+        FieldKind::Text { .. } if arguments.accept("PHONETIC") => return Err(Error::Unsupported("PHONETIC")),
+        // This option changes no result.
+        FieldKind::Tag { .. } | FieldKind::Text { .. } => return Ok(arguments.accept("WITHSUFFIXTRIE")),
+        FieldKind::Numeric | FieldKind::Vector(_) => return Ok(false),
+    }
+    Ok(true)
+}
+
+fn parse_vector_options(arguments: &mut Arguments<'_>) -> Result<VectorOptions, Error> {
+    arguments.refuse(&["SVS-VAMANA"])?;
+    let mut hnsw = arguments.choice("VECTOR", &[("FLAT", None), ("HNSW", Some(HNSW_DEFAULTS))])?;
+    let mut options = Arguments(arguments.list("VECTOR")?);
+    let (mut has_type, mut dimensions, mut metric) = (false, None, None);
+    while let Some(option) = options.next() {
+        match (&option.to_ascii_uppercase()[..], &mut hnsw) {
+            (b"TYPE", _) => {
+                options.refuse(&["BFLOAT16", "FLOAT16", "FLOAT64", "INT8", "UINT8"])?;
+                has_type = options.choice("TYPE", &[("FLOAT32", true)])?;
+            }
+            (b"DIM", _) => dimensions = Some(limits::DIMENSIONS.check(options.positive("DIM")?)?),
+            (b"DISTANCE_METRIC", _) => metric = Some(options.choice("DISTANCE_METRIC", METRICS)?),
+            (b"INITIAL_CAP", _) => _ = options.count("INITIAL_CAP")?,
+            (b"BLOCK_SIZE", _) => _ = options.positive("BLOCK_SIZE")?,
+            (b"M", Some(hnsw)) => hnsw.m = options.positive("M")?,
+            (b"EF_CONSTRUCTION", Some(hnsw)) => hnsw.ef_construction = options.positive("EF_CONSTRUCTION")?,
+            (b"EF_RUNTIME", Some(hnsw)) => hnsw.ef_runtime = options.positive("EF_RUNTIME")?,
+            (b"EPSILON", Some(hnsw)) => hnsw.epsilon = options.number("EPSILON", 0.0..=FACTOR_MAX)?,
+            _ => return Err(unknown(option)),
+        }
+    }
+    match (has_type, dimensions, metric) {
+        (true, Some(dimensions), Some(metric)) => Ok(VectorOptions { dimensions, metric, hnsw }),
+        _ => Err(Error::Invalid(
+            "Missing mandatory parameter: VECTOR needs TYPE, DIM and DISTANCE_METRIC".into(),
+        )),
+    }
+}

@@ -1,0 +1,150 @@
+//! Finds the records that match a filter.
+//!
+//! Each clause gets the candidates that are left, and returns a subset. An intersection runs its cheap clauses
+//! first, so that phrases and vectors read few records.
+
+use super::id_set::Union;
+use super::record::Record;
+use super::terms::{PhraseFinder, TermIndex};
+use super::{FieldIndex, Id, Search};
+use crate::query::{Filter, NumberRange, Pattern};
+use crate::{Error, packed};
+use roaring::RoaringBitmap;
+use std::ops::RangeBounds;
+
+/// Reading a record takes about as long as collecting this number of ids from a range.
+const IDS_PER_RECORD_READ: usize = 16;
+
+type Matches = Result<RoaringBitmap, Error>;
+
+impl Search<'_> {
+    pub(super) fn evaluate(&mut self, filter: &Filter, candidates: &RoaringBitmap) -> Matches {
+        let (index, mut found) = (self.index, RoaringBitmap::new());
+        self.deadline.count_steps(1 + (candidates.len() / u64::from(u64::BITS)) as usize)?;
+        match filter {
+            _ if candidates.is_empty() => {}
+            Filter::And(clauses) => return self.intersection(clauses, candidates),
+            Filter::Or(clauses) => {
+                for clause in clauses {
+                    found |= self.evaluate(clause, candidates)?;
+                }
+            }
+            Filter::Not(clause) => found = candidates - self.evaluate(clause, candidates)?,
+            Filter::Keys(keys) => found.extend(
+                keys.iter().filter_map(|key| index.records.find(key)).filter(|id| candidates.contains(*id)),
+            ),
+            Filter::Tags { field, any_of } => {
+                let mut union = Union::within(candidates);
+                any_of.iter().try_for_each(|tag| self.add_matches(*field, tag, None, &mut union))?;
+                found = union.finish();
+            }
+            Filter::Word { fields, pattern, stem } => {
+                let mut union = Union::within(candidates);
+                for field in fields.positions(&index.definition) {
+                    self.add_matches(field, pattern, stem.as_deref(), &mut union)?;
+                }
+                found = union.finish();
+            }
+            Filter::Phrase { fields, words } => {
+                for field in fields.positions(&index.definition) {
+                    found |= self.phrase(field, words, candidates)?;
+                }
+            }
+            Filter::Range { field, range } => return self.range(*field, *range, candidates),
+            Filter::VectorRange { vector } => {
+                let vector = &self.request.query.vectors[*vector];
+                return self.scan(candidates, |record| record.distance(vector).is_some());
+            }
+        }
+        Ok(found)
+    }
+
+    fn intersection(&mut self, clauses: &[Filter], candidates: &RoaringBitmap) -> Matches {
+        let mut clauses = Vec::from_iter(clauses);
+        clauses.sort_by_cached_key(|clause| cost_class(clause));
+        let Some((first, others)) = clauses.split_first() else { return Ok(candidates.clone()) };
+        let remaining = self.evaluate(first, candidates)?;
+        others.iter().try_fold(remaining, |remaining, clause| self.evaluate(clause, &remaining))
+    }
+
+    /// Adds the records with a term in `field` that matches `pattern` or has `stem`.
+    fn add_matches(
+        &mut self,
+        field: usize,
+        pattern: &Pattern,
+        stem: Option<&[u8]>,
+        union: &mut Union<'_>,
+    ) -> Result<(), Error> {
+        let Some(index) = self.index.fields[field].terms() else { return Ok(()) };
+        let mut terms = index.matching(pattern, &mut self.deadline)?;
+        if let Some(stem) = stem {
+            terms.extend(index.with_stem(stem));
+            terms.sort_unstable();
+            terms.dedup();
+        }
+        terms.into_iter().try_for_each(|term| self.add_records(index, term, union))
+    }
+
+    fn add_records(&mut self, index: &TermIndex, term: Id, union: &mut Union<'_>) -> Result<(), Error> {
+        let records = index.records_of(term);
+        union.add_set(records);
+        self.deadline.count_steps(records.len())
+    }
+
+    fn phrase(&mut self, field: usize, words: &[Vec<u8>], candidates: &RoaringBitmap) -> Matches {
+        self.deadline.count_steps(words.len())?;
+        let Some(index) = self.index.fields[field].terms() else { return Ok(RoaringBitmap::new()) };
+        let Some(mut terms) = words.iter().map(|word| index.find(word)).collect::<Option<Vec<_>>>() else {
+            return Ok(RoaringBitmap::new());
+        };
+        let finder = PhraseFinder::new(&terms);
+        terms.sort_by_key(|term| index.records_of(*term).len());
+        let mut remaining = None;
+        for term in terms {
+            let mut union = Union::within(remaining.as_ref().unwrap_or(candidates));
+            self.add_records(index, term, &mut union)?;
+            remaining = Some(union.finish());
+        }
+        self.scan(&remaining.unwrap_or_default(), |record| finder.is_in(record.values(field)))
+    }
+
+    fn range(&mut self, field: usize, range: NumberRange, candidates: &RoaringBitmap) -> Matches {
+        let FieldIndex::Numbers(numbers) = &self.index.fields[field] else { return Ok(RoaringBitmap::new()) };
+        let slices = numbers.range(range);
+        self.deadline.count_steps(slices.len())?;
+        if candidates.len() as usize * IDS_PER_RECORD_READ < slices.iter().map(|slice| slice.len()).sum() {
+            return self.scan(candidates, |record| {
+                packed::numbers(record.values(field)).any(|number| range.contains(&number))
+            });
+        }
+        let mut union = Union::within(candidates);
+        for slice in slices {
+            self.deadline.count_steps(slice.len())?;
+            union.add_ids(slice.iter().map(|entry| entry.record));
+        }
+        Ok(union.finish())
+    }
+
+    /// Reads the record of each candidate.
+    fn scan(&mut self, candidates: &RoaringBitmap, is_match: impl Fn(&Record) -> bool) -> Matches {
+        let mut found = Vec::new();
+        for id in candidates {
+            let record = &self.index.records[id];
+            self.deadline.count_read(&record.bytes)?;
+            found.extend(is_match(record).then_some(id));
+        }
+        Ok(found.into_iter().collect())
+    }
+}
+
+/// Returns a number that is higher for clauses that gain more from having few candidates.
+fn cost_class(filter: &Filter) -> u8 {
+    match filter {
+        Filter::Keys(_) | Filter::Tags { .. } | Filter::Word { .. } => 0,
+        Filter::Range { .. } => 1,
+        Filter::Phrase { .. } => 2,
+        Filter::VectorRange { .. } => 3,
+        Filter::Not(clause) => cost_class(clause).max(1),
+        Filter::And(clauses) | Filter::Or(clauses) => clauses.iter().map(cost_class).max().unwrap_or(0),
+    }
+}

@@ -1,0 +1,51 @@
+//! The index of a NUMERIC field: pairs of a number and a record, in ascending order.
+
+use super::Id;
+use super::sorted::SortedList;
+use crate::packed;
+use crate::query::NumberRange;
+use std::cmp::Ordering;
+use std::ops::{Bound, RangeBounds};
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct NumberEntry {
+    /// An `f64` as bytes, so that the entry needs no padding.
+    number: [u8; 8],
+    pub(super) record: Id,
+}
+
+impl NumberEntry {
+    const fn number(&self) -> f64 {
+        f64::from_le_bytes(self.number)
+    }
+
+    fn compare(&self, number: f64, record: Id) -> Ordering {
+        self.number().total_cmp(&number).then(self.record.cmp(&record))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NumberIndex(SortedList<NumberEntry>);
+
+impl NumberIndex {
+    /// Moves `record` from the packed numbers in `old` to those in `new`.
+    pub(super) fn update(&mut self, record: Id, old: &[u8], new: &[u8]) {
+        for number in packed::numbers(old) {
+            self.0.remove(|entry| entry.compare(number, record));
+        }
+        for number in packed::numbers(new) {
+            self.0.insert(NumberEntry { number: number.to_le_bytes(), record }, |entry| {
+                entry.compare(number, record)
+            });
+        }
+    }
+
+    pub(super) fn range(&self, range: NumberRange) -> Vec<&[NumberEntry]> {
+        let from_min = (range.0, Bound::Unbounded);
+        self.0.range(|entry| !from_min.contains(&entry.number()), |entry| range.contains(&entry.number()))
+    }
+
+    pub(super) const fn memory_bytes(&self) -> usize {
+        self.0.memory_bytes()
+    }
+}

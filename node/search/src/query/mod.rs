@@ -1,0 +1,133 @@
+//! The query language, parsed into a tree in which fields, parameters, case and stems are resolved.
+//!
+//! A `field` is a position in the definition.
+
+mod fields;
+mod parser;
+mod tokens;
+mod vectors;
+
+use crate::definition::{Definition, Metric};
+use crate::text::Language;
+use hashbrown::HashMap;
+use std::ops::Bound;
+
+pub(crate) use parser::parse;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Query {
+    pub(crate) filter: Filter,
+    /// The vectors of the VECTOR_RANGE and KNN clauses.
+    pub(crate) vectors: Vec<QueryVector>,
+    pub(crate) knn: Option<Knn>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Filter {
+    And(Vec<Self>),
+    Or(Vec<Self>),
+    Not(Box<Self>),
+    Keys(Vec<Vec<u8>>),
+    Tags {
+        field: usize,
+        any_of: Vec<Pattern>,
+    },
+    Range {
+        field: usize,
+        range: NumberRange,
+    },
+    /// A word that matches `pattern`, or has the stem `stem`.
+    Word {
+        fields: TextFields,
+        pattern: Pattern,
+        stem: Option<Vec<u8>>,
+    },
+    Phrase {
+        fields: TextFields,
+        words: Vec<Vec<u8>>,
+    },
+    /// `vector` is a position in [`Query::vectors`].
+    VectorRange {
+        vector: usize,
+    },
+}
+
+impl Filter {
+    pub(crate) const EVERYTHING: Self = Self::And(Vec::new());
+    pub(crate) const NOTHING: Self = Self::Or(Vec::new());
+}
+
+pub(crate) type NumberRange = (Bound<f64>, Bound<f64>);
+
+/// A condition on a term, which is a word or a tag.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Pattern {
+    pub(crate) text: Vec<u8>,
+    pub(crate) part: TermPart,
+}
+
+/// The part of a term that must equal a pattern's text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TermPart {
+    Whole,
+    Prefix,
+    Suffix,
+    Infix,
+}
+
+/// A set of TEXT fields. Bit n stands for the nth TEXT field of the definition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TextFields(pub(crate) u128);
+
+impl TextFields {
+    pub(crate) const ALL: Self = Self(u128::MAX);
+    pub(crate) const NONE: Self = Self(0);
+
+    /// Adds the TEXT field `name`, and returns whether it exists.
+    pub(crate) fn add(&mut self, definition: &Definition, name: &[u8]) -> bool {
+        let bit = definition.text_fields().position(|(_, field)| field.name == name);
+        bit.inspect(|bit| self.0 |= 1 << bit).is_some()
+    }
+
+    pub(crate) fn positions(self, definition: &Definition) -> impl Iterator<Item = usize> {
+        let members = definition.text_fields().enumerate().filter(move |(bit, _)| self.0 & (1 << bit) != 0);
+        members.map(|(_, (position, _))| position)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct QueryVector {
+    pub(crate) field: usize,
+    pub(crate) metric: Metric,
+    pub(crate) prepared: Vec<u8>,
+    /// The largest distance that matches. Infinite for KNN.
+    pub(crate) radius: f32,
+    /// The name of the distance in SORTBY and in the reply.
+    pub(crate) distance_name: Option<Vec<u8>>,
+}
+
+/// Keeps the `k` matches of the filter that are nearest to a vector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Knn {
+    pub(crate) k: usize,
+    /// A position in [`Query::vectors`].
+    pub(crate) vector: usize,
+}
+
+/// The grammar of a query. Redis' dialects 3 and 4 have the grammar of dialect 2.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    One,
+    Two,
+}
+
+/// The options of a command that change the meaning of its query.
+#[derive(Debug)]
+pub(crate) struct QueryOptions<'a> {
+    pub(crate) dialect: Dialect,
+    pub(crate) parameters: HashMap<&'a [u8], &'a [u8]>,
+    pub(crate) language: Language,
+    pub(crate) is_verbatim: bool,
+    pub(crate) keeps_stop_words: bool,
+    pub(crate) text_fields: TextFields,
+}

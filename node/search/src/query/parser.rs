@@ -1,0 +1,227 @@
+//! Parses the operators and the words of a query. The dialects differ in what binds more tightly:
+//!
+//! | Query | Dialect 1 | Dialect 2 |
+//! | --- | --- | --- |
+//! | `x y\|z` | `(x y)\|z` | `(x y)\|z` |
+//! | `(x) (y)\|(z)` | `x (y\|z)` | `(x y)\|z` |
+//! | `-x y` | `-(x y)` | `(-x) y` |
+//! | `@f:x y\|z` | `@f:((x y)\|z)` | `((@f:x) y)\|z` |
+
+use super::tokens::{Token, Tokens, unescape};
+use super::{Dialect, Filter, Pattern, Query, QueryOptions, QueryVector, TermPart, TextFields};
+use crate::arguments::is_keyword;
+use crate::error::{Error, quoted};
+use crate::text::{for_each_word, make_lower_case};
+use crate::{Definition, limits};
+
+/// An expression, or `None` if it has only stop words. The operator around it then ignores it.
+pub(super) type Parsed = Result<Option<Filter>, Error>;
+
+pub(super) struct Parser<'a> {
+    pub(super) definition: &'a Definition,
+    pub(super) options: &'a QueryOptions<'a>,
+    pub(super) tokens: Tokens<'a>,
+    pub(super) vectors: Vec<QueryVector>,
+    /// The fields in which a word at the current position is searched.
+    pub(super) text_fields: TextFields,
+    stems_words: bool,
+    depth: usize,
+    /// The size of the query and of the parameters that it has used so far.
+    query_bytes: usize,
+}
+
+pub(crate) fn parse(
+    query: &[u8],
+    definition: &Definition,
+    options: &QueryOptions<'_>,
+) -> Result<Query, Error> {
+    let query_bytes = limits::QUERY_BYTES.check(query.len())?;
+    let (tokens, text_fields) = (Tokens::new(query, options.dialect), options.text_fields);
+    let mut parser = Parser {
+        definition,
+        options,
+        tokens,
+        vectors: Vec::new(),
+        text_fields,
+        stems_words: !options.is_verbatim,
+        depth: 0,
+        query_bytes,
+    };
+    let filter = if parser.tokens.current == Token::End { None } else { parser.expression()? };
+    let knn = if parser.tokens.accept("=>") { Some(parser.knn()?) } else { None };
+    if parser.tokens.current != Token::End {
+        return Err(parser.expected("the end of the query"));
+    }
+    let filter = filter.unwrap_or(if knn.is_some() { Filter::EVERYTHING } else { Filter::NOTHING });
+    Ok(Query { filter, vectors: parser.vectors, knn })
+}
+
+impl<'a> Parser<'a> {
+    fn expression(&mut self) -> Parsed {
+        if self.tokens.accept("*") {
+            return Ok(Some(Filter::EVERYTHING));
+        }
+        match self.options.dialect {
+            Dialect::One => self.all_of(Self::field_operand, starts_operand),
+            Dialect::Two => self.any_of(|parser| parser.all_of(Self::operand, starts_operand)),
+        }
+    }
+
+    /// Parses the expression that a preceding `@field:` would apply to.
+    pub(super) fn field_operand(&mut self) -> Parsed {
+        match self.options.dialect {
+            Dialect::One => self.any_of(Self::operand),
+            Dialect::Two => self.operand(),
+        }
+    }
+
+    /// Parses the expression after a minus sign. As in Redis, its words are not stemmed.
+    fn negated_operand(&mut self) -> Parsed {
+        let continues = |token: Token<'_>| {
+            starts_operand(token) && !matches!(token, Token::Symbol("-") | Token::Quoted(..))
+        };
+        let stems_outside = std::mem::replace(&mut self.stems_words, false);
+        let operand = match self.options.dialect {
+            Dialect::One => self.all_of(Self::field_operand, continues),
+            Dialect::Two => self.operand(),
+        };
+        self.stems_words = stems_outside;
+        operand
+    }
+
+    /// Parses one `operand`, and another while the next token `continues` the intersection.
+    fn all_of(&mut self, operand: fn(&mut Self) -> Parsed, continues: fn(Token<'_>) -> bool) -> Parsed {
+        let mut operands = Vec::from_iter(operand(self)?);
+        while continues(self.tokens.current) {
+            operands.extend(operand(self)?);
+        }
+        Ok(if operands.len() > 1 { Some(Filter::And(operands)) } else { operands.pop() })
+    }
+
+    fn any_of(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut operands = Vec::from_iter(operand(self)?);
+        while self.tokens.accept("|") {
+            operands.extend(operand(self)?);
+        }
+        Ok(if operands.len() > 1 { Some(Filter::Or(operands)) } else { operands.pop() })
+    }
+
+    /// Parses an expression without a binary operator. All recursion passes through here.
+    fn operand(&mut self) -> Parsed {
+        self.depth = limits::NESTING.check(self.depth + 1)?;
+        let is_plain_word = |token: Token<'_>| matches!(token, Token::Word(_, TermPart::Whole));
+        let token = self.tokens.current;
+        let operand = match token {
+            _ if self.tokens.accept("-") => self.negated_operand()?.map(|filter| Filter::Not(filter.into())),
+            _ if self.tokens.accept("(") => {
+                let inner = self.expression()?;
+                self.expect(")")?;
+                inner
+            }
+            Token::Symbol("~") => return Err(Error::Unsupported("An optional term (~)")),
+            Token::Symbol("%") => return Err(Error::Unsupported("Fuzzy matching (%)")),
+            Token::Word(word, _) if is_keyword(word, "ismissing") && self.is_followed_by("(") => {
+                return Err(Error::Unsupported("ismissing()"));
+            }
+            Token::Field(name) => self.field_clause(name)?,
+            Token::Quoted(text, TermPart::Whole) => self.phrase(text),
+            _ if is_plain_word(token) && self.options.dialect == Dialect::One => {
+                self.all_of(Self::word, is_plain_word)?
+            }
+            _ => self.word()?,
+        };
+        let vector = if let Some(Filter::VectorRange { vector }) = operand { Some(vector) } else { None };
+        self.attributes(vector)?;
+        self.depth -= 1;
+        Ok(operand)
+    }
+
+    fn word(&mut self) -> Parsed {
+        let mut pattern = self.pattern("a word, a phrase, @field or (")?;
+        make_lower_case(&mut pattern.text);
+        let is_whole = pattern.part == TermPart::Whole;
+        if is_whole && self.is_stop_word(&pattern.text) {
+            return Ok(None);
+        }
+        let stem = (is_whole && self.stems_words).then(|| self.options.language.stem(&pattern.text));
+        Ok(Some(Filter::Word { fields: self.text_fields, pattern, stem }))
+    }
+
+    fn phrase(&mut self, text: &[u8]) -> Option<Filter> {
+        self.tokens.advance();
+        let mut words = Vec::new();
+        for_each_word(text, |word| words.extend((!self.is_stop_word(word)).then(|| word.to_vec())));
+        Some(if words.is_empty() {
+            Filter::NOTHING
+        } else {
+            Filter::Phrase { fields: self.text_fields, words }
+        })
+    }
+
+    fn is_stop_word(&self, word: &[u8]) -> bool {
+        !self.options.keeps_stop_words && self.definition.stop_words.contains(word)
+    }
+
+    /// Reads a word, a quoted text or a parameter. A parameter's value is never parsed as a query.
+    pub(super) fn pattern(&mut self, expected: &'static str) -> Result<Pattern, Error> {
+        let pattern = match self.tokens.current {
+            Token::Word(text, part) | Token::Quoted(text, part) => Pattern { text: unescape(text), part },
+            Token::Parameter(name, part) => Pattern { text: self.parameter(name)?.to_vec(), part },
+            Token::Symbol("w'") => return Err(Error::Unsupported("Wildcard matching (w'...')")),
+            Token::Field(_) | Token::Symbol(_) | Token::End => return Err(self.expected(expected)),
+        };
+        self.tokens.advance();
+        Ok(pattern)
+    }
+
+    /// Reads a pattern without asterisks, and returns its text.
+    pub(super) fn value(&mut self, expected: &'static str) -> Result<Vec<u8>, Error> {
+        match self.tokens.current {
+            Token::Word(_, TermPart::Whole) | Token::Parameter(_, TermPart::Whole) => {
+                Ok(self.pattern(expected)?.text)
+            }
+            _ => Err(self.expected(expected)),
+        }
+    }
+
+    fn parameter(&mut self, name: &[u8]) -> Result<&'a [u8], Error> {
+        if self.options.dialect == Dialect::One {
+            return Err(self.expected("DIALECT 2 for a query with parameters"));
+        }
+        let value = self.options.parameters.get(name);
+        let value = value.ok_or_else(|| Error::Invalid(format!("No such parameter {}", quoted(name))))?;
+        self.query_bytes = limits::QUERY_BYTES.check(self.query_bytes + value.len())?;
+        Ok(value)
+    }
+
+    /// Skips the current token if it is the word `keyword`.
+    pub(super) fn accept_keyword(&mut self, keyword: &str) -> bool {
+        let is_current =
+            matches!(self.tokens.current, Token::Word(word, TermPart::Whole) if is_keyword(word, keyword));
+        if is_current {
+            self.tokens.advance();
+        }
+        is_current
+    }
+
+    /// Returns whether `symbol` comes after the current token.
+    pub(super) fn is_followed_by(&self, symbol: &'static str) -> bool {
+        let mut ahead = self.tokens.clone();
+        ahead.advance();
+        ahead.current == Token::Symbol(symbol)
+    }
+
+    pub(super) fn expect(&mut self, symbol: &'static str) -> Result<(), Error> {
+        if self.tokens.accept(symbol) { Ok(()) } else { Err(self.expected(symbol)) }
+    }
+
+    pub(super) fn expected(&self, expected: &'static str) -> Error {
+        let near =
+            if self.tokens.current == Token::End { "the end".into() } else { quoted(self.tokens.rest()) };
+        Error::Syntax { offset: self.tokens.start, near, expected }
+    }
+}
+
+fn starts_operand(token: Token<'_>) -> bool {
+    !matches!(token, Token::End | Token::Symbol(")" | "|" | "=>"))
+}

@@ -1,0 +1,236 @@
+//! Compares random schemas, writes and searches with a model that scans every key. The keys are spread over one
+//! to three indexes, whose hits are merged.
+
+use super::{Fixture, UNRESTRICTED, keys_of};
+use crate::{Document, Hits, JsonValue, Scope};
+use capstan_base::slot::Slot;
+use capstan_base::time::UnixMs;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
+
+/// Words with their stems.
+const WORDS: [(&str, &str); 12] = [
+    ("run", "run"),
+    ("Runs", "run"),
+    ("running", "run"),
+    ("rune", "rune"),
+    ("prune", "prune"),
+    ("pruning", "prune"),
+    ("red", "red"),
+    ("RED", "red"),
+    ("hat", "hat"),
+    ("hats", "hat"),
+    ("cities", "citi"),
+    ("city", "citi"),
+];
+
+#[derive(Debug, Clone, Copy)]
+struct Schema {
+    is_case_sensitive: bool,
+    is_stemmed: bool,
+    is_sortable: bool,
+}
+
+#[derive(Debug)]
+struct Row {
+    tags: Vec<&'static str>,
+    text: Vec<(&'static str, &'static str)>,
+    numbers: Vec<i32>,
+    point: Option<[i32; 2]>,
+    expires: Option<UnixMs>,
+}
+
+type Predicate = Box<dyn Fn(&Row) -> bool>;
+
+/// Picks later words less often, so that terms disappear and return.
+fn random_word(rng: &mut SmallRng) -> (&'static str, &'static str) {
+    let last = rng.gen_range(0..WORDS.len());
+    WORDS[rng.gen_range(0..=last)]
+}
+
+fn random_expiry(rng: &mut SmallRng) -> Option<UnixMs> {
+    rng.gen_bool(0.3).then(|| UnixMs(rng.gen_range(0..4)))
+}
+
+impl Schema {
+    fn definition(self) -> String {
+        let case = if self.is_case_sensitive { "CASESENSITIVE" } else { "" };
+        let sortable = if self.is_sortable { "SORTABLE" } else { "" };
+        let stem = if self.is_stemmed { "" } else { "NOSTEM" };
+        format!(
+            "ON JSON SCHEMA tags TAG {case} {sortable} text TEXT {stem} numbers NUMERIC \
+             point VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+        )
+    }
+
+    fn random_query(self, rng: &mut SmallRng, depth: usize) -> (String, Predicate) {
+        if depth == 0 || rng.gen_bool(0.3) {
+            return self.random_clause(rng);
+        }
+        if rng.gen_bool(0.3) {
+            let (inner, is_inner) = Self { is_stemmed: false, ..self }.random_query(rng, depth - 1);
+            return (format!("-{inner}"), Box::new(move |row| !is_inner(row)));
+        }
+        let [(left, is_left), (right, is_right)] = [(); 2].map(|()| self.random_query(rng, depth - 1));
+        if rng.gen_bool(0.5) {
+            (format!("({left} {right})"), Box::new(move |row| is_left(row) && is_right(row)))
+        } else {
+            (format!("({left}|{right})"), Box::new(move |row| is_left(row) || is_right(row)))
+        }
+    }
+
+    fn random_clause(self, rng: &mut SmallRng) -> (String, Predicate) {
+        let ((word, stem), (other, _)) = (random_word(rng), random_word(rng));
+        let (min, max) = (rng.gen_range(-25..20), rng.gen_range(0..25));
+        let fold = move |tag: &str| if self.is_case_sensitive { tag.to_owned() } else { tag.to_lowercase() };
+        let is_tag = move |tag: &&str| fold(tag) == fold(word) || fold(tag).starts_with(&fold(other));
+        let is_phrase = move |pair: &[(&str, &str)]| {
+            pair[0].0.eq_ignore_ascii_case(word) && pair[1].0.eq_ignore_ascii_case(other)
+        };
+        let has_word = |test: fn(&str, &str) -> bool| -> Predicate {
+            Box::new(move |row| {
+                row.text.iter().any(|(stored, _)| test(&stored.to_lowercase(), &word.to_lowercase()))
+            })
+        };
+        match rng.gen_range(0..8) {
+            0 => (format!("@tags:{{{word}|{other}*}}"), Box::new(move |row| row.tags.iter().any(is_tag))),
+            1 if self.is_stemmed => {
+                (word.into(), Box::new(move |row| row.text.iter().any(|(_, stored)| *stored == stem)))
+            }
+            1 => (word.into(), has_word(|stored, word| stored == word)),
+            2 => (format!("*{word}"), has_word(|stored, word| stored.ends_with(word))),
+            3 => (format!("*{word}*"), has_word(|stored, word| stored.contains(word))),
+            4 => (format!("\"{word} {other}\""), Box::new(move |row| row.text.windows(2).any(is_phrase))),
+            5 => (
+                format!("@point:[VECTOR_RANGE {max} $origin]"),
+                Box::new(move |row| row.distance().is_some_and(|distance| distance <= max)),
+            ),
+            _ => (
+                format!("@numbers:[({min} {max}]"),
+                Box::new(move |row| row.numbers.iter().any(|number| (min + 1..=max).contains(number))),
+            ),
+        }
+    }
+}
+
+impl Row {
+    fn random(rng: &mut SmallRng) -> Self {
+        Self {
+            tags: (0..rng.gen_range(0..3)).map(|_| random_word(rng).0).collect(),
+            text: (0..rng.gen_range(0..5)).map(|_| random_word(rng)).collect(),
+            numbers: (0..rng.gen_range(0..4)).map(|_| rng.gen_range(-20..20)).collect(),
+            point: rng.gen_bool(0.8).then(|| [(); 2].map(|()| rng.gen_range(-5..5))),
+            expires: random_expiry(rng),
+        }
+    }
+
+    fn distance(&self) -> Option<i32> {
+        self.point.map(|[x, y]| x * x + y * y)
+    }
+
+    fn store(&self, key: &str, fixture: &mut Fixture) {
+        let text = Vec::from_iter(self.text.iter().map(|(word, _)| *word)).join(", the ");
+        let numbers = |numbers: &[i32]| {
+            Vec::from_iter(numbers.iter().map(|number| JsonValue::Number((*number).into())))
+        };
+        let document = Document::from_json(&fixture.definition, |field| match &field.name[..] {
+            b"tags" => self.tags.iter().map(|tag| JsonValue::String(tag.as_bytes())).collect(),
+            b"text" => vec![JsonValue::String(text.as_bytes())],
+            b"numbers" => numbers(&self.numbers),
+            _ => self.point.iter().map(|point| JsonValue::Array(numbers(point))).collect(),
+        });
+        fixture.index.insert(key.as_bytes(), &document.unwrap(), self.expires).unwrap();
+    }
+}
+
+/// Runs a random search on the model and on the indexes. Returns the number of hits.
+fn compare_search(
+    rng: &mut SmallRng,
+    schema: Schema,
+    rows: &BTreeMap<String, Row>,
+    parts: &[Fixture],
+) -> usize {
+    let (mut query, is_match) = schema.random_query(rng, 3);
+    let (now, first_slot) = (UnixMs(rng.gen_range(0..4)), rng.gen_range(0..4000));
+    let includes_slot = |slot: Slot| slot.number() >= first_slot;
+    let mut expected = Vec::from_iter(rows.iter().filter(|(key, row)| {
+        is_match(row) && includes_slot(Slot::of_key(key.as_bytes())) && row.expires.is_none_or(|at| at >= now)
+    }));
+    if rng.gen_bool(0.3) {
+        let k = rng.gen_range(0..12);
+        query += &format!("=>[KNN {k} @point $origin]");
+        expected.retain(|(_, row)| row.point.is_some());
+        expected.sort_by_key(|(_, row)| row.distance());
+        expected.truncate(k);
+    }
+    let order = match rng.gen_range(0..3) {
+        0 => {
+            expected.sort_by_key(|(key, row)| (row.tags.is_empty(), row.tags.first(), *key));
+            "SORTBY tags"
+        }
+        1 => {
+            expected.sort_by_key(|(key, row)| std::cmp::Reverse((row.numbers.first(), *key)));
+            "SORTBY numbers DESC"
+        }
+        _ => "",
+    };
+    let (offset, count) = (rng.gen_range(0..3), [0, 1, 5, 1000][rng.gen_range(0..4)]);
+    let options = format!("DIALECT 2 {order} LIMIT {offset} {count}");
+    let (request, mut merged) = (parts[0].request(&query, &options).unwrap(), Hits::default());
+    for part in parts {
+        let mut hits = part
+            .index
+            .search(&request, Scope { includes_slot: &includes_slot, now, ..UNRESTRICTED })
+            .unwrap();
+        if request.sort_field_to_load(&part.definition).is_some() {
+            hits.load_sort_values(|key| {
+                rows[str::from_utf8(key).unwrap()].tags.first().copied().map(Vec::from)
+            });
+        }
+        merged.merge(hits, &request);
+    }
+    let page = merged.into_page(&request);
+    let keys = Vec::from_iter(expected.iter().skip(offset).take(count).map(|(key, _)| key.as_str()));
+    assert_eq!((page.total, keys_of(&page)), (expected.len(), keys.join(" ")), "{query} {options}");
+    keys.len()
+}
+
+#[test]
+fn merged_indexes_answer_like_a_scan_of_every_key() {
+    for seed in 0..24 {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let schema = Schema {
+            is_case_sensitive: seed & 1 != 0,
+            is_stemmed: seed & 2 != 0,
+            is_sortable: seed & 4 != 0,
+        };
+        println!("seed {seed}: {schema:?}");
+        let part_count = 1 + seed as usize / 8;
+        let mut parts = Vec::from_iter((0..part_count).map(|_| Fixture::new(&schema.definition())));
+        let (mut rows, mut hits) = (BTreeMap::<String, Row>::new(), 0);
+        for step in 0..900 {
+            let number = rng.gen_range(0..120);
+            let (key, part) = (number.to_string(), &mut parts[number % part_count]);
+            // The indexes fill, drain and fill again.
+            if rng.gen_bool(if step / 300 == 1 { 0.9 } else { 0.1 }) {
+                assert_eq!(part.index.remove(key.as_bytes()), rows.remove(&key).is_some());
+            } else if let Some(row) = rows.get_mut(&key).filter(|_| rng.gen_bool(0.2)) {
+                row.expires = random_expiry(rng);
+                part.index.set_expiry(key.as_bytes(), row.expires);
+            } else {
+                let row = Row::random(rng);
+                row.store(&key, part);
+                rows.insert(key, row);
+            }
+            if step % 5 == 0 {
+                hits += compare_search(rng, schema, &rows, &parts);
+            }
+        }
+        assert!(hits > 300, "only {hits} hits were compared");
+        for Fixture { index, .. } in &mut parts {
+            rows.keys().for_each(|key| _ = index.remove(key.as_bytes()));
+            assert_eq!((index.key_count(), index.memory_bytes()), (0, 0));
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Which keys and values are indexed, and the memory that they take.
+
+use super::{Fixture, SCHEMA, vector};
+use crate::JsonValue::{Array, Bool, Nested, Null, Number, String as Text};
+use crate::{Document, Error, limits};
+
+#[test]
+fn definition_covers_its_prefixes_or_all_keys() {
+    let definition = Fixture::new("PREFIX 2 a: b: SCHEMA tags TAG").definition;
+    assert_eq!([b"a:1", b"b:1", b"A:1"].map(|key| definition.covers(key)), [true, true, false]);
+    assert!(Fixture::new("PREFIX 0 SCHEMA tags TAG").definition.covers(b""));
+}
+
+#[test]
+fn hash_with_a_wrong_value_is_refused_with_the_name_of_the_field() {
+    let mut fixture = Fixture::new(SCHEMA);
+    let not_finite = vector(&[0.0, f32::NAN]);
+    for (field, value) in
+        [("price", &b""[..]), ("price", b" 1"), ("price", b"nan"), ("place", b"abc"), ("place", &not_finite)]
+    {
+        let error = fixture.set("key", &[(field, value)]).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("Invalid value in field `{field}`")), "{error}");
+    }
+    let largest = vec![b'x'; limits::DOCUMENT_BYTES.max];
+    assert_eq!(
+        fixture.set("key", &[("title", b"x"), ("body", &largest)]),
+        Err(Error::Exceeded(limits::DOCUMENT_BYTES))
+    );
+}
+
+#[test]
+fn json_values_are_indexed_only_in_a_field_of_their_type() {
+    const VECTOR: &str = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+    let point = |x| Array(vec![Number(x), Number(0.0)]);
+    // The query finds the key. Without one, the document is refused.
+    for (kind, matches, query) in [
+        ("TAG", vec![Bool(true)], Some("@field:{true}")),
+        ("TAG", vec![Text(b" P,q")], Some("@field:{\\ p\\,q}")),
+        ("TAG SEPARATOR |", vec![Array(vec![Text(b"p | q"), Null])], Some("@field:{q}")),
+        ("TAG", vec![Number(1.0)], None),
+        ("TEXT", vec![Text(b"red"), Text(b"hat")], Some("red hat -\"red hat\"")),
+        ("TEXT", vec![Nested], None),
+        ("NUMERIC", vec![Array(vec![Number(1.0), Number(3.0)])], Some("@field==1 @field==3 @field!=2")),
+        ("NUMERIC", vec![Text(b"1")], None),
+        (VECTOR, vec![point(9.0), point(1.0)], Some("@field:[VECTOR_RANGE 1 $origin]")),
+        (VECTOR, vec![Null], Some("*")),
+        (VECTOR, vec![Array(vec![])], None),
+        (VECTOR, vec![point(1e300)], None),
+    ] {
+        let mut fixture = Fixture::new(&format!("ON JSON SCHEMA $.path AS field {kind}"));
+        let document = Document::from_json(&fixture.definition, |_| matches.clone());
+        assert_eq!(document.is_ok(), query.is_some(), "{kind}: {matches:?}");
+        if let Some((document, query)) = document.ok().zip(query) {
+            fixture.index.insert(b"key", &document, None).unwrap();
+            assert_eq!(fixture.keys(query, "DIALECT 2"), "key", "{kind}: {matches:?}");
+        }
+    }
+}
+
+#[test]
+fn phrase_does_not_match_the_end_of_a_longer_id() {
+    let mut fixture = Fixture::new(SCHEMA);
+    let text = String::from_iter((0..200).map(|number| format!("word{number} ")));
+    fixture.set("key", &[("body", text.as_bytes())]).unwrap();
+    // The second byte of the id of word149 equals the id of word0.
+    assert_eq!(
+        ["\"word0 word150\"", "\"word149 word150\""].map(|query| fixture.keys(query, "")),
+        ["", "key"]
+    );
+}
+
+#[test]
+fn memory_stays_level_while_every_value_is_replaced() {
+    let mut fixture = Fixture::new(SCHEMA);
+    let bytes = [1, 2, 3, 4, 5, 6].map(|round| {
+        for key in 0..300 {
+            let value = (round * 1000 + key).to_string();
+            let body = format!("red item{value}shoes");
+            fixture
+                .set(
+                    &key.to_string(),
+                    &[("tags", value.as_bytes()), ("price", value.as_bytes()), ("body", body.as_bytes())],
+                )
+                .unwrap();
+        }
+        fixture.index.memory_bytes()
+    });
+    assert!(bytes[0] > 300 * 100 && bytes[5] < bytes[0] * 5 / 4, "{bytes:?}");
+}

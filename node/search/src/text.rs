@@ -1,0 +1,97 @@
+//! Splits text into words, and finds their lower case and their stems. Documents and queries share these rules.
+
+use crate::Error;
+use crate::arguments::Arguments;
+use rust_stemmers::{Algorithm, Stemmer};
+
+/// Redis' default stop words.
+pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on or such \
+                                     that the their then there these they this to was will with";
+/// A longer word is its own stem, which bounds the stemmer's time.
+const STEMMED_BYTES_MAX: usize = 128;
+
+/// The language whose stemmer is used.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Language(Algorithm);
+
+impl Language {
+    pub(crate) const ENGLISH: Self = Self(Algorithm::English);
+    pub(crate) const ALL: [(&str, Self); 17] = [
+        ("arabic", Self(Algorithm::Arabic)),
+        ("danish", Self(Algorithm::Danish)),
+        ("dutch", Self(Algorithm::Dutch)),
+        ("english", Self::ENGLISH),
+        ("finnish", Self(Algorithm::Finnish)),
+        ("french", Self(Algorithm::French)),
+        ("german", Self(Algorithm::German)),
+        ("hungarian", Self(Algorithm::Hungarian)),
+        ("italian", Self(Algorithm::Italian)),
+        ("norwegian", Self(Algorithm::Norwegian)),
+        ("portuguese", Self(Algorithm::Portuguese)),
+        ("romanian", Self(Algorithm::Romanian)),
+        ("russian", Self(Algorithm::Russian)),
+        ("spanish", Self(Algorithm::Spanish)),
+        ("swedish", Self(Algorithm::Swedish)),
+        ("tamil", Self(Algorithm::Tamil)),
+        ("turkish", Self(Algorithm::Turkish)),
+    ];
+
+    pub(crate) fn parse(arguments: &mut Arguments<'_>) -> Result<Self, Error> {
+        arguments.choice("LANGUAGE", &Self::ALL)
+    }
+
+    /// Returns the stem of a lower-case `word`.
+    pub(crate) fn stem(self, word: &[u8]) -> Vec<u8> {
+        match str::from_utf8(word) {
+            Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
+                Stemmer::create(self.0).stem(word).into_owned().into()
+            }
+            _ => word.to_vec(),
+        }
+    }
+}
+
+pub(crate) const fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Converts `text` to lower case. Bytes that are not UTF-8 stay as they are.
+pub(crate) fn make_lower_case(text: &mut Vec<u8>) {
+    if text.is_ascii() {
+        return text.make_ascii_lowercase();
+    }
+    for chunk in std::mem::take(text).utf8_chunks() {
+        for letter in chunk.valid().chars().flat_map(char::to_lowercase) {
+            // The capital sigma has two lower cases.
+            let letter = if letter == 'ς' { 'σ' } else { letter };
+            text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+        }
+        text.extend_from_slice(chunk.invalid());
+    }
+}
+
+pub(crate) fn lower_case(text: &[u8]) -> Vec<u8> {
+    let mut text = text.to_vec();
+    make_lower_case(&mut text);
+    text
+}
+
+/// Calls `visit` with each word of `text`, in lower case. A backslash makes the next byte part of the word.
+pub(crate) fn for_each_word(mut text: &[u8], mut visit: impl FnMut(&[u8])) {
+    let mut word = Vec::with_capacity(32);
+    while !text.is_empty() || !word.is_empty() {
+        let (letters, rest) = text.split_at(text.iter().take_while(|byte| is_word_byte(**byte)).count());
+        word.extend_from_slice(letters);
+        if let [b'\\', escaped, rest @ ..] = rest {
+            word.push(*escaped);
+            text = rest;
+            continue;
+        }
+        if !word.is_empty() {
+            make_lower_case(&mut word);
+            visit(&word);
+            word.clear();
+        }
+        text = rest.get(1..).unwrap_or_default();
+    }
+}
