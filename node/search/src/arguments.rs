@@ -1,18 +1,19 @@
 //! Reads the keywords, numbers and counted lists in the arguments of a command.
 
 use crate::error::{Error, quoted};
-use crate::limits::Limit;
+use crate::limits::{ARGUMENTS, Limit};
 use capstan_node_resp::numbers::text::parse_float;
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
 /// The arguments that have not been read yet. In each method, `option` is the name to show in an error.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arguments<'a>(pub(crate) &'a [&'a [u8]]);
 
 impl<'a> Arguments<'a> {
-    /// Checks the total size, in which each argument counts one more byte.
-    pub(crate) fn within(arguments: &'a [&'a [u8]], bytes: Limit) -> Result<Self, Error> {
-        bytes.check(arguments.iter().map(|argument| argument.len() + 1).sum())?;
+    /// Checks the number of arguments and their total size.
+    pub(crate) fn with_size_limit(arguments: &'a [&'a [u8]], bytes: Limit) -> Result<Self, Error> {
+        ARGUMENTS.check(arguments.len())?;
+        bytes.check(arguments.iter().map(|argument| argument.len()).sum())?;
         Ok(Self(arguments))
     }
 
@@ -47,6 +48,16 @@ impl<'a> Arguments<'a> {
         let expected = || format!("a number from {} to {}", range.start(), range.end());
         let number = parse_float(text).filter(|number| range.contains(number));
         number.ok_or_else(|| bad_value(option, &expected(), text))
+    }
+
+    /// Reads one end of a range. A leading `(` excludes the number.
+    pub(crate) fn bound(&mut self, option: &str) -> Result<Bound<f64>, Error> {
+        let text = self.value(option)?;
+        let bound = match text {
+            [b'(', number @ ..] => parse_float(number).map(Bound::Excluded),
+            number => parse_float(number).map(Bound::Included),
+        };
+        bound.ok_or_else(|| bad_value(option, "a number", text))
     }
 
     /// Reads a count, and then that number of arguments.

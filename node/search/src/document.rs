@@ -8,7 +8,7 @@ use crate::text::{for_each_word, lower_case};
 use crate::{limits, packed};
 use capstan_node_resp::numbers::text::parse_float;
 
-/// The indexed values of one key. It fits only an index with the definition that it was made with.
+/// The indexed values of one key. Valid only for an index with the same definition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
     pub(crate) fields: Vec<FieldValues>,

@@ -4,9 +4,9 @@
 //! values of one key, already split into words and tags, so that this work needs no lock. An [`Index`] stores
 //! documents, and answers a request with [`Hits`].
 //!
-//! **A result does not depend on how the keys are spread over indexes.** Ties are broken by key, and a search
-//! that exceeds a [limit](limits) fails instead of leaving out matches. So the merged hits of several indexes
-//! with different keys equal the hits of one index with all keys.
+//! **A successful result does not depend on how the keys are spread over indexes.** Ties are broken by key. A
+//! search that exceeds a [limit](limits) fails instead of leaving out matches. So the merged hits of several
+//! indexes with different keys equal the hits of one index with all keys.
 //!
 //! The crate knows no store, network or cluster, takes no lock, and reads no clock. It is internal to Capstan
 //! and has no stable API.
@@ -14,10 +14,10 @@
 //! # Differences from Redis Stack 7.4
 //!
 //! * Without SORTBY, hits are ordered by key, or by distance after KNN. There are no scores.
-//! * Case is ignored in all scripts, not only in ASCII. A line break or another control character separates
+//! * Letters beyond ASCII are put in lower case too. A line break or another control character separates
 //!   words; Redis joins them.
-//! * A phrase may contain stop words, and never continues in the next field. A word that it repeats must be
-//!   repeated in the text.
+//! * A phrase may contain stop words, and never continues in the next field. It is split like the text of
+//!   a document, also at numbers and backslashes. `"red red"` needs the word twice.
 //! * A word is not stemmed for a NOSTEM field. It is stemmed in the filter of a KNN query.
 //! * A prefix, suffix or infix matches all its terms; Redis takes the first 200, and also matches stems.
 //! * From dialect 2 on, an unknown field or one of the wrong type is an error, and `-` and `@field:` always

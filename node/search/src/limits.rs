@@ -10,17 +10,18 @@ pub struct Limit {
     pub counted: &'static str,
 }
 
+pub const ARGUMENTS: Limit = Limit { max: 100_000, counted: "arguments" };
 pub const DEFINITION_BYTES: Limit = Limit { max: 256 << 10, counted: "bytes in the definition of an index" };
 pub const FIELDS: Limit = Limit { max: 1024, counted: "fields" };
 pub const TEXT_FIELDS: Limit = Limit { max: u128::BITS as usize, counted: "TEXT fields" };
 pub const DIMENSIONS: Limit = Limit { max: 32_768, counted: "dimensions of a vector" };
 pub const DOCUMENT_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the indexed fields of a key" };
-/// Ids have 32 bits. The margin is for the terms of the document that reaches the limit.
+/// Checked before an insert, so it leaves room below `u32::MAX` for one document's terms.
 pub const ENTRIES: Limit = Limit { max: 4_000_000_000, counted: "keys in an index, or terms in a field" };
 /// Each use of a parameter counts.
 pub const QUERY_BYTES: Limit = Limit { max: 1 << 20, counted: "bytes in a query with its parameters" };
 pub const REQUEST_BYTES: Limit = Limit { max: 16 << 20, counted: "bytes in the arguments of a search" };
-pub const NESTING: Limit = Limit { max: 128, counted: "levels of nesting in a query" };
+pub const NESTING: Limit = Limit { max: 256, counted: "levels of nesting in a query" };
 pub const QUERY_VECTORS: Limit = Limit { max: 16, counted: "vectors in a query" };
 pub const EXPANSIONS: Limit = Limit { max: 100_000, counted: "terms that match a prefix, suffix or infix" };
 pub const RESULTS: Limit = Limit { max: 1_000_000, counted: "results, including those before the offset" };

@@ -22,11 +22,6 @@ pub(crate) fn take_integer(bytes: &mut &[u8]) -> Option<usize> {
     }
 }
 
-/// Returns whether no integer in `bytes` extends across `offset`.
-pub(crate) fn is_between_integers(bytes: &[u8], offset: usize) -> bool {
-    bytes[..offset].last().is_none_or(|byte| *byte < 0x80)
-}
-
 /// Appends the length of `string`, and its bytes.
 pub(crate) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
     push_integer(out, string.len());

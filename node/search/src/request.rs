@@ -6,8 +6,7 @@ use crate::error::{Error, quoted};
 use crate::limits;
 use crate::query::{self, Dialect, Filter, Query, QueryOptions, TextFields};
 use crate::text::Language;
-use capstan_node_resp::numbers::text::parse_float;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 const UNSUPPORTED_OPTIONS: &[&str] = &[
     "EXPANDER",
@@ -25,7 +24,7 @@ const UNSUPPORTED_OPTIONS: &[&str] = &[
     "WITHSORTKEYS",
 ];
 
-/// A search. It fits only an index with the definition that it was parsed with.
+/// A search. Valid only for an index with the same definition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Request {
     pub(crate) query: Query,
@@ -89,7 +88,7 @@ impl Order {
 impl Request {
     /// Parses the arguments after the name of the index.
     pub fn parse(definition: &Definition, arguments: &[&[u8]]) -> Result<Self, Error> {
-        let mut arguments = Arguments::within(arguments, limits::REQUEST_BYTES)?;
+        let mut arguments = Arguments::with_size_limit(arguments, limits::REQUEST_BYTES)?;
         let text = arguments.value("the query")?;
         let mut options = Options::new(definition);
         while !arguments.0.is_empty() {
@@ -247,13 +246,5 @@ fn parse_filter(definition: &Definition, arguments: &mut Arguments<'_>) -> Resul
     let field =
         definition.position(name).filter(|field| definition.fields[*field].kind == FieldKind::Numeric);
     let field = field.ok_or_else(|| bad_value("FILTER", "a NUMERIC field", name))?;
-    let mut bound = || {
-        let text = arguments.value("FILTER")?;
-        let bound = match text {
-            [b'(', number @ ..] => parse_float(number).map(Bound::Excluded),
-            number => parse_float(number).map(Bound::Included),
-        };
-        bound.ok_or_else(|| bad_value("FILTER", "a number", text))
-    };
-    Ok(Filter::Range { field, range: (bound()?, bound()?) })
+    Ok(Filter::Range { field, range: (arguments.bound("FILTER")?, arguments.bound("FILTER")?) })
 }

@@ -17,7 +17,7 @@ const FACTOR_MAX: f64 = 1e9;
 impl Definition {
     /// Parses the arguments after the name of the index.
     pub fn parse(arguments: &[&[u8]]) -> Result<Self, Error> {
-        let mut arguments = Arguments::within(arguments, limits::DEFINITION_BYTES)?;
+        let mut arguments = Arguments::with_size_limit(arguments, limits::DEFINITION_BYTES)?;
         let mut definition = Self {
             key_type: KeyType::Hash,
             prefixes: Vec::new(),

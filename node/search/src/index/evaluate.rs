@@ -30,9 +30,12 @@ impl Search<'_> {
                 }
             }
             Filter::Not(clause) => found = candidates - self.evaluate(clause, candidates)?,
-            Filter::Keys(keys) => found.extend(
-                keys.iter().filter_map(|key| index.records.find(key)).filter(|id| candidates.contains(*id)),
-            ),
+            Filter::Keys(keys) => {
+                for key in keys {
+                    self.deadline.count_read(key)?;
+                    found.extend(index.records.find(key).filter(|id| candidates.contains(*id)));
+                }
+            }
             Filter::Tags { field, any_of } => {
                 let mut union = Union::within(candidates);
                 any_of.iter().try_for_each(|tag| self.add_matches(*field, tag, None, &mut union))?;

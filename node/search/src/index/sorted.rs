@@ -17,8 +17,9 @@ pub(super) struct SortedList<T> {
 impl<T: Copy> SortedList<T> {
     /// Adds `item` unless it is present. `compare` compares a stored item with `item`.
     pub(super) fn insert(&mut self, item: T, compare: impl Fn(&T) -> Ordering) {
-        let position =
-            self.first_chunk_from(|stored| compare(stored).is_lt()).min(self.chunks.len().saturating_sub(1));
+        let position = self
+            .first_chunk_not_before(|stored| compare(stored).is_lt())
+            .min(self.chunks.len().saturating_sub(1));
         if self.chunks.is_empty() {
             self.chunks.push(Vec::new());
         }
@@ -40,7 +41,7 @@ impl<T: Copy> SortedList<T> {
 
     /// Removes the item for which `compare` returns `Equal`, if there is one.
     pub(super) fn remove(&mut self, compare: impl Fn(&T) -> Ordering) {
-        let position = self.first_chunk_from(|stored| compare(stored).is_lt());
+        let position = self.first_chunk_not_before(|stored| compare(stored).is_lt());
         let Some((chunk, later_chunks)) = self.chunks[position..].split_first_mut() else { return };
         let Ok(offset) = chunk.binary_search_by(compare) else { return };
         chunk.remove(offset);
@@ -66,7 +67,7 @@ impl<T: Copy> SortedList<T> {
     /// `is_within` is asked only of the others.
     pub(super) fn range(&self, is_before: impl Fn(&T) -> bool, is_within: impl Fn(&T) -> bool) -> Vec<&[T]> {
         let mut slices = Vec::new();
-        for chunk in &self.chunks[self.first_chunk_from(&is_before)..] {
+        for chunk in &self.chunks[self.first_chunk_not_before(&is_before)..] {
             let items = if slices.is_empty() { &chunk[chunk.partition_point(&is_before)..] } else { chunk };
             if !items.last().is_some_and(&is_within) {
                 slices.push(&items[..items.partition_point(&is_within)]);
@@ -82,7 +83,7 @@ impl<T: Copy> SortedList<T> {
     }
 
     /// Returns the position of the first chunk that has an item for which `is_before` is false.
-    fn first_chunk_from(&self, is_before: impl Fn(&T) -> bool) -> usize {
+    fn first_chunk_not_before(&self, is_before: impl Fn(&T) -> bool) -> usize {
         self.chunks.partition_point(|chunk| chunk.last().is_some_and(&is_before))
     }
 }

@@ -1,6 +1,6 @@
 //! The index of a TAG or TEXT field.
 //!
-//! A stem leads to its words, not to records. So a word is stemmed only when it enters or leaves the
+//! Stems map to words, and words to records. So a word is stemmed only when it enters or leaves the
 //! dictionary, and a record is stored once for each word.
 
 use super::Id;
@@ -153,34 +153,52 @@ impl TermIndex {
     }
 }
 
+/// Returns the terms in a record's `values`, with `None` for each separator.
+fn terms_in(mut values: &[u8]) -> impl Iterator<Item = Option<Id>> {
+    let integers = std::iter::from_fn(move || packed::take_integer(&mut values));
+    integers.map(|integer| (integer != SEPARATOR).then(|| (integer - 1) as Id))
+}
+
 /// Returns the terms in a record's `values`, in ascending order.
-fn distinct_terms(mut values: &[u8]) -> Vec<Id> {
+fn distinct_terms(values: &[u8]) -> Vec<Id> {
     let mut terms = Vec::with_capacity(values.len());
-    let integers = std::iter::from_fn(|| packed::take_integer(&mut values));
-    terms.extend(integers.filter(|integer| *integer != SEPARATOR).map(|integer| (integer - 1) as Id));
+    terms.extend(terms_in(values).flatten());
     terms.sort_unstable();
     terms.dedup();
     terms
 }
 
-/// Finds consecutive terms in a record's values, by a search for their packed bytes.
-pub(super) struct PhraseFinder(Finder<'static>);
+/// Finds consecutive terms in a record's values in linear time, by the method of Knuth, Morris and Pratt.
+pub(super) struct PhraseFinder {
+    phrase: Vec<Id>,
+    /// For each n, the length of the longest proper prefix of `phrase[..=n]` that is also its suffix.
+    overlaps: Vec<usize>,
+}
 
 impl PhraseFinder {
-    pub(super) fn new(terms: &[Id]) -> Self {
-        let mut bytes = Vec::new();
-        terms.iter().for_each(|term| packed::push_integer(&mut bytes, *term as usize + 1));
-        Self(Finder::new(&bytes).into_owned())
+    /// `phrase` must not be empty.
+    pub(super) fn new(phrase: &[Id]) -> Self {
+        let (mut finder, mut matched) = (Self { phrase: phrase.to_vec(), overlaps: vec![0] }, 0);
+        for term in phrase.iter().skip(1) {
+            matched = finder.advance(matched, *term);
+            finder.overlaps.push(matched);
+        }
+        finder
     }
 
     pub(super) fn is_in(&self, values: &[u8]) -> bool {
-        let mut from = 0;
-        while let Some(start) = self.0.find(&values[from..]).map(|offset| from + offset) {
-            if packed::is_between_integers(values, start) {
-                return true;
-            }
-            from = start + 1;
+        let mut matched = 0;
+        terms_in(values).any(|term| {
+            matched = term.map_or(0, |term| self.advance(matched, term));
+            matched == self.phrase.len()
+        })
+    }
+
+    /// Returns how many terms of the phrase are matched if `term` follows a match of the first `matched`.
+    fn advance(&self, mut matched: usize, term: Id) -> usize {
+        while matched > 0 && self.phrase[matched] != term {
+            matched = self.overlaps[matched - 1];
         }
-        false
+        matched + usize::from(self.phrase[matched] == term)
     }
 }

@@ -3,7 +3,7 @@
 use super::parser::{Parsed, Parser};
 use super::tokens::{Token, unescape};
 use super::{Dialect, Filter, NumberRange, Pattern, TermPart, TextFields};
-use crate::arguments::bad_value;
+use crate::arguments::{Arguments, bad_value};
 use crate::definition::FieldKind;
 use crate::error::{Error, quoted};
 use crate::text::make_lower_case;
@@ -113,7 +113,13 @@ impl Parser<'_> {
     }
 
     fn bound(&mut self) -> Result<Bound<f64>, Error> {
-        if self.tokens.accept("(") { self.number().map(Excluded) } else { self.number().map(Included) }
+        if matches!(self.tokens.current, Token::Parameter(..)) {
+            Arguments(&[&self.value("a number")?]).bound("a range")
+        } else if self.tokens.accept("(") {
+            self.number().map(Excluded)
+        } else {
+            self.number().map(Included)
+        }
     }
 
     pub(super) fn number(&mut self) -> Result<f64, Error> {

@@ -80,12 +80,12 @@ impl<'a> Parser<'a> {
         let continues = |token: Token<'_>| {
             starts_operand(token) && !matches!(token, Token::Symbol("-") | Token::Quoted(..))
         };
-        let stems_outside = std::mem::replace(&mut self.stems_words, false);
+        let was_stemming = std::mem::replace(&mut self.stems_words, false);
         let operand = match self.options.dialect {
             Dialect::One => self.all_of(Self::field_operand, continues),
             Dialect::Two => self.operand(),
         };
-        self.stems_words = stems_outside;
+        self.stems_words = was_stemming;
         operand
     }
 
@@ -162,11 +162,11 @@ impl<'a> Parser<'a> {
         !self.options.keeps_stop_words && self.definition.stop_words.contains(word)
     }
 
-    /// Reads a word, a quoted text or a parameter. A parameter's value is never parsed as a query.
+    /// Reads a word, a quoted text or a parameter. In a parameter's value, only backslashes have a meaning.
     pub(super) fn pattern(&mut self, expected: &'static str) -> Result<Pattern, Error> {
         let pattern = match self.tokens.current {
             Token::Word(text, part) | Token::Quoted(text, part) => Pattern { text: unescape(text), part },
-            Token::Parameter(name, part) => Pattern { text: self.parameter(name)?.to_vec(), part },
+            Token::Parameter(name, part) => Pattern { text: unescape(self.parameter(name)?), part },
             Token::Symbol("w'") => return Err(Error::Unsupported("Wildcard matching (w'...')")),
             Token::Field(_) | Token::Symbol(_) | Token::End => return Err(self.expected(expected)),
         };
@@ -174,14 +174,15 @@ impl<'a> Parser<'a> {
         Ok(pattern)
     }
 
-    /// Reads a pattern without asterisks, and returns its text.
+    /// Reads a word without asterisks, or the unchanged value of a parameter.
     pub(super) fn value(&mut self, expected: &'static str) -> Result<Vec<u8>, Error> {
-        match self.tokens.current {
-            Token::Word(_, TermPart::Whole) | Token::Parameter(_, TermPart::Whole) => {
-                Ok(self.pattern(expected)?.text)
-            }
-            _ => Err(self.expected(expected)),
-        }
+        let value = match self.tokens.current {
+            Token::Word(text, TermPart::Whole) => unescape(text),
+            Token::Parameter(name, TermPart::Whole) => self.parameter(name)?.to_vec(),
+            _ => return Err(self.expected(expected)),
+        };
+        self.tokens.advance();
+        Ok(value)
     }
 
     fn parameter(&mut self, name: &[u8]) -> Result<&'a [u8], Error> {

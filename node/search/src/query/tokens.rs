@@ -17,8 +17,8 @@ pub(super) enum Token<'a> {
     End,
 }
 
-/// A symbol stands before any other that it starts with.
 const SYMBOLS: [&str; 14] = ["=>", "(", ")", "{", "}", "[", "]", "|", "-", ":", "*", "~", "%", "\""];
+/// Longer symbols come first, so `<=` is tried before `<`.
 const COMPARISONS: [&str; 6] = ["==", "!=", "<=", ">=", "<", ">"];
 
 #[derive(Debug, Clone)]
@@ -93,8 +93,10 @@ impl<'a> Tokens<'a> {
     fn scan_term(&self) -> Option<(Token<'a>, usize)> {
         let has_leading_star = self.rest().starts_with(b"*");
         let text = &self.rest()[usize::from(has_leading_star)..];
+        let follows_word = self.query[..self.start].last().copied().is_some_and(is_word_byte);
         let len = match text {
             [b'"', ..] => quoted_len(text)?,
+            [b'\'', ..] if self.dialect == Dialect::Two && !follows_word => quoted_len(text)?,
             [b'$', name @ ..] => Some(word_len(name)).filter(|len| *len > 0)? + 1,
             _ => Some(word_len(text).max(self.number_len(text))).filter(|len| *len > 0)?,
         };
@@ -105,7 +107,7 @@ impl<'a> Tokens<'a> {
             (true, true) => (TermPart::Infix, 2),
         };
         let token = match &text[..len] {
-            [b'"', inner @ .., _] => Token::Quoted(inner, part),
+            [b'"' | b'\'', inner @ .., _] => Token::Quoted(inner, part),
             [b'$', name @ ..] => Token::Parameter(name, part),
             word => Token::Word(word, part),
         };
@@ -148,13 +150,20 @@ fn word_len(text: &[u8]) -> usize {
     }
 }
 
-/// Returns the length of a quoted text with both quotes, or `None` if it does not end.
+/// Returns the length of a quoted text with both quotes, or `None` if it does not end. As in Redis, the last
+/// escaped quote ends the text if no other quote does.
 fn quoted_len(text: &[u8]) -> Option<usize> {
-    let mut len = 1;
+    let (mut len, mut len_to_escaped_quote) = (1, None);
     loop {
-        match text.get(len)? {
-            b'"' => return Some(len + 1),
-            b'\\' => len += 2,
+        match text[len..] {
+            [] => return len_to_escaped_quote,
+            [byte, ..] if byte == text[0] => return Some(len + 1),
+            [b'\\', escaped, ..] => {
+                len += 2;
+                if escaped == text[0] {
+                    len_to_escaped_quote = Some(len);
+                }
+            }
             _ => len += 1,
         }
     }

@@ -40,6 +40,7 @@ fn words_match_by_stem_and_stop_words_are_ignored() {
 fn phrases_match_exact_words_in_one_field() {
     assert_in_both_dialects(&[
         ("\"red shoes\"", "1"),
+        (r#""rain\-proof""#, "3"),
         ("\"shoes red\"", ""),
         ("\"shoe\"", "2"),
         ("\"running rain\"", "1"),
@@ -97,6 +98,8 @@ fn options_narrow_and_order_the_hits() {
         ("runs", "VERBATIM", "2"),
         ("the hat", "NOSTOPWORDS", ""),
         ("@tags:{$tag} @price:[-$min inf]", "DIALECT 2 PARAMS 4 tag A-b@c.de min 99", "2"),
+        ("@tags:{$tag} @price:[$min inf]", r"DIALECT 2 PARAMS 4 tag a\-b@c.de min (10", "2"),
+        ("@tags:{'a-b@c.de'} | 'shoes red' | 'red hat'", "DIALECT 2", "2 3"),
         ("$word", "DIALECT 2 PARAMS 2 word red|hat", ""),
         ("(the)=>[KNN 1 @place $origin]", "DIALECT 2", "4"),
         ("*=>[KNN 9 @place $origin]", "DIALECT 2", "4 1 3 2"),
@@ -149,4 +152,13 @@ fn each_metric_gives_its_distance_at_every_length() {
             assert!((distance - expected).abs() < 1e-5, "{metric} in {dimensions} dimensions: {distance}");
         }
     }
+}
+
+#[test]
+fn deepest_query_fits_the_stack() {
+    let levels = crate::limits::NESTING.max - 1;
+    assert_in_both_dialects(&[(
+        &format!("{}green{}", "(".repeat(levels), "|red hat)".repeat(levels)),
+        "3 4",
+    )]);
 }

@@ -58,15 +58,18 @@ fn json_values_are_indexed_only_in_a_field_of_their_type() {
 }
 
 #[test]
-fn phrase_does_not_match_the_end_of_a_longer_id() {
+fn phrase_is_found_after_a_partial_match_that_overlaps_it() {
     let mut fixture = Fixture::new(SCHEMA);
-    let text = String::from_iter((0..200).map(|number| format!("word{number} ")));
-    fixture.set("key", &[("body", text.as_bytes())]).unwrap();
-    // The second byte of the id of word149 equals the id of word0.
-    assert_eq!(
-        ["\"word0 word150\"", "\"word149 word150\""].map(|query| fixture.keys(query, "")),
-        ["", "key"]
-    );
+    fixture.set("key", &[("body", b"x x y x x x y x x x x")]).unwrap();
+    assert_eq!(fixture.keys("\"x x y x x x x\"", ""), "key");
+    assert_eq!(fixture.keys("\"y x x y\"", ""), "");
+}
+
+#[test]
+fn phrase_may_end_in_a_backslash() {
+    let mut fixture = Fixture::new(SCHEMA);
+    fixture.set("key", &[("body", b"folder\\")]).unwrap();
+    assert_eq!(fixture.keys(r#"@body:("folder\")"#, "DIALECT 2"), "key");
 }
 
 #[test]
