@@ -11,6 +11,7 @@ use crate::resp::Error;
 use crate::store::{Data, rebuild};
 use capstan_proto::env::UnixMs;
 use capstan_proto::level::Level;
+use capstan_proto::topology::Topology;
 use std::time::Duration;
 
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,20 +60,23 @@ pub(super) fn require(
 #[cold]
 fn level_too_low(core: &NodeCore, within: Within, level: Level, (needed, what): (Level, &str)) -> Error {
     let fact = format!("{what} need feature level {needed}, but the cluster is at level {level}");
-    let topology = core.engine.topology();
-    let is_new = level == Level::FIRST && topology.nodes.values().all(|row| row.software == CAPSTAN_VERSION);
-    if !is_new {
+    if !is_new_cluster(&core.engine.topology(), level) {
         return Error::err(format!("{fact}: finish its upgrade first"));
     }
     let code = if within == Within::Connection { "TRYAGAIN" } else { "ERR" };
     Error::Custom(format!("{code} {fact}: a new cluster raises it within seconds").into())
 }
 
+/// Returns whether a cluster at `level` has yet to raise its level for the first time, and needs no upgrade.
+fn is_new_cluster(topology: &Topology, level: Level) -> bool {
+    level == Level::FIRST && topology.nodes.values().all(|row| row.software == CAPSTAN_VERSION)
+}
+
 /// Checks the keys that were imported from a file against the cluster's feature level. Blocking.
 ///
-/// The node knows that level from its cache, so it may be too low: on the first start, or if its dump is
-/// newer than the cache. In those cases the node waits for the level instead of failing. Values up to level 6
-/// need no wait, because below level 6 the keys of a node without a shard cannot join the cluster.
+/// The node knows that level from its cache, so it may be too low: on the first start, in a new cluster, or
+/// if its dump is newer than the cache. In those cases the node waits for the level instead of failing. A node
+/// without a shard need not wait for levels up to 6, because below level 6 its keys cannot join the cluster.
 pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), ImportError> {
     if !core.config().in_cluster() {
         // A standalone node has every feature, and no meta group to wait for.
@@ -87,10 +91,11 @@ pub(crate) fn check_imported(core: &NodeCore, source: &Source) -> Result<(), Imp
     };
     let shard = core.engine.id().and_then(|id| topology.nodes.get(id)?.shard);
     let is_own_dump = matches!(source, Source::OurDump(_));
-    if !is_own_dump && (shard.is_some() || topology.level >= Level::SIXTH) {
+    let must_have_level = !is_own_dump && (shard.is_some() || topology.level >= Level::SIXTH);
+    if must_have_level && !is_new_cluster(&topology, topology.level) {
         return Err(ImportError::Unknown(source.path().to_owned(), why(topology.level)));
     }
-    if needed <= Level::SIXTH {
+    if !must_have_level && needed <= Level::SIXTH {
         return Ok(());
     }
     await_level(core, needed, |level| match level {
@@ -138,7 +143,6 @@ fn await_level(core: &NodeCore, needed: Level, report: impl Fn(Option<Level>)) -
 mod tests {
     use super::*;
     use crate::commands::test_harness::TestNode;
-    use capstan_proto::topology::Topology;
     use std::sync::Arc;
     use tokio::sync::watch;
 
@@ -153,8 +157,19 @@ mod tests {
     }
 
     #[test]
+    fn a_standalone_node_does_not_wait_for_a_level() {
+        let mut node = TestNode::new();
+        node.run_line("JSON.SET document $ 1");
+        assert!(check_imported(&node.core, &Source::OurDump("dump.rdb".into())).is_ok());
+    }
+
+    #[test]
     fn an_import_waits_until_the_meta_group_reports_its_level() {
-        let state = |level| Arc::new(Topology { level, ..Topology::default() });
+        let state = |level| {
+            let mut topology = Topology::default();
+            topology.level = level;
+            Arc::new(topology)
+        };
         let (node, states) = (TestNode::new(), watch::Sender::new(state(Level::EIGHTH)));
         node.core.engine.group_binding.seen.get_or_init(|| states.subscribe());
         let finish_upgrade = |reported| {
