@@ -136,6 +136,7 @@ fn a_value_that_eviction_cannot_make_room_for_is_refused() {
     let is_refused = |node: &mut TestNode, line: &str| node.run_line(line).starts_with("-OOM");
     let mut node = limited_node("allkeys-lru");
     assert!(is_refused(&mut node, "CMS.INITBYDIM sketch 270000 1"));
+    assert!(is_refused(&mut node, "CMS.INITBYDIM sketch 240000 1"), "its allocation is exactly the limit");
     assert!(!is_refused(&mut node, "CF.RESERVE filter 500000 BUCKETSIZE 1 MAXITERATIONS 1"));
     // Each further copy of an item needs another sub-filter, and the filter is evicted as a whole.
     let refusals = [(); 3].map(|()| is_refused(&mut node, "CF.ADD filter item"));

@@ -22,6 +22,9 @@ use capstan_node_datatype::erased::AnyValue;
 /// With a `volatile-*` policy it is unknown how much eviction can free. A command may count on `maxmemory`
 /// divided by this.
 const VOLATILE_SHARE_DIVISOR: usize = 8;
+/// With an `allkeys-*` policy, a value leaves `maxmemory` divided by this for tables and other keys. A larger
+/// value could evict every key, and then itself.
+const HEADROOM_DIVISOR: usize = 8;
 
 /// Returns the rows of the commands of all registered types.
 pub(crate) fn rows() -> Vec<Spec> {
@@ -145,8 +148,7 @@ fn room(core: &NodeCore, value_bytes: usize) -> usize {
     match policy(core.config()).map(|policy| policy.scope) {
         None => free,
         Some(Scope::Volatile) => free.max(limit / VOLATILE_SHARE_DIVISOR),
-        // Eviction can free everything but the value itself.
-        Some(Scope::AllKeys) => limit.saturating_sub(value_bytes),
+        Some(Scope::AllKeys) => (limit - limit / HEADROOM_DIVISOR).saturating_sub(value_bytes),
     }
 }
 

@@ -12,6 +12,8 @@ use std::ops::Range;
 
 /// Growth beyond this is checked against `maxmemory`, since many matches multiply a small argument.
 const UNCHECKED_GROWTH_BYTES_MAX: usize = 64 << 10;
+/// The memory that is assumed for each packed byte of growth. An indexed object of tiny members needs about this.
+const MEMORY_PER_PACKED_BYTE: usize = 4;
 
 /// The matches of a path, with their locations.
 #[derive(Debug, Default)]
@@ -208,7 +210,7 @@ impl Plan {
     }
 }
 
-/// Returns by how many bytes a command may grow a document that has `size` packed bytes.
+/// Returns by how many packed bytes a command may grow a document that has `size` packed bytes.
 pub(super) fn room(node: &dyn Node, size: usize) -> usize {
-    node.room(size).max(UNCHECKED_GROWTH_BYTES_MAX)
+    (node.room(size) / MEMORY_PER_PACKED_BYTE).max(UNCHECKED_GROWTH_BYTES_MAX)
 }

@@ -69,9 +69,11 @@ fn a_filter_does_not_delete_a_scalar_root() {
 #[test]
 fn many_matches_are_checked_against_maxmemory() {
     let mut sandbox = sandbox_with(&zeros(100));
-    sandbox.memory_bytes_max = 80_000;
+    sandbox.memory_bytes_max = 300_000;
     assert!(run(&mut sandbox, &format!("SET k $[*] {}", string(1000))).starts_with("-OOM"));
     assert_eq!(text_of(&sandbox), zeros(100));
+    sandbox.memory_bytes_max = 500_000;
+    assert!(run(&mut sandbox, &format!("SET k $[*] {}", string(1000))).starts_with("+OK"));
 }
 
 #[test]
