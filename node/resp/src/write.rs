@@ -155,8 +155,20 @@ impl Reply {
         S: AsRef<[u8]> + Send + Sync + 'static,
     {
         let Some(handle) = self.may_share.then(share).flatten() else { return self.bulk(value) };
-        self.header(b'$', value.len() as u64);
-        self.shared.push(self.bytes.len(), Box::new(handle));
+        self.share(handle);
+    }
+
+    /// Writes `value` as a bulk string. If this writer may share values, it keeps a large one instead of a copy.
+    #[inline]
+    pub fn bulk_owned(&mut self, value: Vec<u8>) {
+        const SHARED_BYTES_MIN: usize = 64 << 10;
+        if self.may_share && value.len() >= SHARED_BYTES_MIN { self.share(value) } else { self.bulk(&value) }
+    }
+
+    #[inline]
+    fn share(&mut self, value: impl AsRef<[u8]> + Send + Sync + 'static) {
+        self.header(b'$', value.as_ref().len() as u64);
+        self.shared.push(self.bytes.len(), Box::new(value));
         self.bytes.extend_from_slice(b"\r\n");
     }
 

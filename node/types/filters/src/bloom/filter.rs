@@ -60,7 +60,7 @@ impl Bloom {
             return Ok(Addition::Full);
         };
         let (hash, layer) = (self.settings.hash(item), older.len() as u16);
-        // An addition needs all these bytes. Without an early exit, their cache misses overlap.
+        // An addition needs all these bytes. Without an early exit, the processor fetches them in parallel.
         let missing_bits = last.bits_of(hash).fold(0, |missing, (at, mask)| missing | mask & !bytes[at]);
         if is_in_any(older, hash) || missing_bits == 0 {
             Ok(Addition::Present)

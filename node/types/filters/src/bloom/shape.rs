@@ -132,10 +132,50 @@ impl Shape {
 
     /// Returns the byte offset and the mask of each bit of an item.
     pub(super) fn bits_of(&self, hash: Hash) -> impl Iterator<Item = (usize, u8)> + use<> {
-        let used_bits = if self.log2_bits == 0 { self.bits } else { 1 << self.log2_bits };
+        let used_bits = Divisor::new(if self.log2_bits == 0 { self.bits } else { 1 << self.log2_bits });
         (0..u64::from(self.hashes)).map(move |round| {
-            let bit = hash.first.wrapping_add(round.wrapping_mul(hash.step)) % used_bits;
+            let bit = used_bits.remainder_of(hash.first.wrapping_add(round.wrapping_mul(hash.step)));
             ((bit / 8) as usize, 1 << (bit % 8))
         })
+    }
+}
+
+/// Computes many remainders with one division, by Barrett reduction. Divisions are slow, and keep the processor
+/// from fetching several bytes of a bitmap at once.
+#[derive(Debug, Clone, Copy)]
+struct Divisor {
+    value: u64,
+    reciprocal: u64,
+}
+
+impl Divisor {
+    const fn new(value: u64) -> Self {
+        Self { value, reciprocal: u64::MAX / value }
+    }
+
+    fn remainder_of(self, dividend: u64) -> u64 {
+        // This quotient is exact, or too low by one.
+        let quotient = ((u128::from(dividend) * u128::from(self.reciprocal)) >> u64::BITS) as u64;
+        let rest = dividend - quotient * self.value;
+        rest.min(rest.wrapping_sub(self.value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Divisor;
+
+    #[test]
+    fn remainders_equal_those_of_a_division() {
+        for divisor in [1, 2, 3, 64, 1152, 158_202_880, (1 << 34) - 64, 1 << 63, u64::MAX] {
+            let last_multiple = u64::MAX - u64::MAX % divisor;
+            for dividend in [0, divisor - 1, divisor, last_multiple - 1, last_multiple, u64::MAX] {
+                assert_eq!(
+                    Divisor::new(divisor).remainder_of(dividend),
+                    dividend % divisor,
+                    "{dividend} % {divisor}"
+                );
+            }
+        }
     }
 }

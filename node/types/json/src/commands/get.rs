@@ -84,7 +84,7 @@ pub(super) fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Outcome {
         }
         write_by_path(&mut search, &paths, &mut writer)?;
     }
-    ctx.out.bulk(writer.text());
+    ctx.out.bulk_owned(writer.into_text());
     Ok(())
 }
 

@@ -46,20 +46,16 @@ fn write_container(header: Header, out: &mut Vec<u8>, mut write_next: impl FnMut
 /// Writes the packed value at the start of `bytes`, and returns its packed size.
 #[inline(always)]
 fn write_packed(bytes: &[u8], out: &mut Vec<u8>) -> usize {
-    /// A string of up to this size is copied with the bytes after it, which is faster than a call of `memcpy`.
-    const BLOCK_BYTES: usize = 16;
-    match bytes
-        .split_first()
-        .and_then(|(first, rest)| Some((usize::from(*first), rest.first_chunk::<BLOCK_BYTES>()?)))
-    {
-        // The first byte of a short plain string is its size.
-        Some((len @ ..=BLOCK_BYTES, block)) => {
-            let mut quoted = [b'"'; BLOCK_BYTES + 1];
-            quoted[1..].copy_from_slice(block);
-            let end = out.len() + 1 + len;
-            out.extend_from_slice(&quoted);
-            out.truncate(end);
-            out.push(b'"');
+    /// A short string is copied with the bytes after it, because a fixed size needs no call of `memcpy`.
+    const BLOCK_BYTES: usize = 64;
+    match bytes.first_chunk::<BLOCK_BYTES>() {
+        // The first byte of a short plain string is its size. Quotes replace it and the byte after the string.
+        Some(block) if usize::from(block[0]) + 2 <= BLOCK_BYTES => {
+            let (start, len) = (out.len(), usize::from(block[0]));
+            out.extend_from_slice(block);
+            let copy = &mut out[start..];
+            (copy[0], copy[1 + len]) = (b'"', b'"');
+            out.truncate(start + len + 2);
             1 + len
         }
         _ => write_any_packed(bytes, out),
@@ -138,6 +134,10 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn text(&self) -> &[u8] {
         &self.text
+    }
+
+    pub(crate) fn into_text(self) -> Vec<u8> {
+        self.text
     }
 
     /// Starts a container with `bracket`.
