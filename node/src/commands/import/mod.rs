@@ -86,7 +86,7 @@ impl UnsupportedKeys {
     pub(super) fn advice(&self) -> String {
         let remedies = self.remedies.iter().map(|remedy| match remedy {
             Remedy::Rewrite => {
-                "First run BGREWRITEAOF on the server that wrote the files and take the new ones, in which some of these keys may be readable or gone. "
+                "First run BGREWRITEAOF on the server that wrote the files and take the new files, which have only the current values. "
             }
             Remedy::Databases => {
                 "To keep the keys of another database, start a standalone node with enough --databases, or MOVE them to database 0 there. "
@@ -274,7 +274,9 @@ impl Importer<'_> {
         let key = self.key(key);
         let what =
             self.ctx.data.peek(key).and_then(|entry| placeholder_text(entry, &self.placeholder_prefix));
-        if what.is_some_and(|what| what.ends_with(MAYBE_GONE.as_bytes())) {
+        if what.is_some_and(|what| {
+            what.ends_with(MAYBE_GONE.as_bytes()) || what == modules::EMPTIED_ROOT.as_bytes()
+        }) {
             self.ctx.data.apply(key, Change::DELETE);
         }
     }

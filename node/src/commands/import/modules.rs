@@ -13,9 +13,9 @@ use crate::store::{Change, Entry};
 const VALKEY_FILTER: &str = "a Bloom filter of Valkey";
 /// Redis logs an addition to a full Bloom filter, so a logged command may have had this error on its server too.
 const FILTER_IS_FULL: &str = "non scaling filter is full";
-/// When JSON.DEL empties the root, Redis 8 deletes the key, while older versions and Valkey keep it. The log does
-/// not say which happened.
-const EMPTIED_ROOT: &str = "JSON.DEL has emptied its root: Redis 7 always keeps a document, and Redis 8 does";
+/// Describes a document that may be gone, because the log does not say which version wrote it.
+pub(super) const EMPTIED_ROOT: &str =
+    "JSON.DEL has emptied its root, which deletes the key in Redis 8 but not in Redis 7";
 
 impl Importer<'_> {
     /// Runs a write command of a built-in module.
@@ -37,7 +37,7 @@ impl Importer<'_> {
             Err(why) => Some(why.to_string()),
             Ok(()) if deletes_part && !self.has_key(args.at(1)) => {
                 self.has_maybe_gone = true;
-                return self.replace_changed_keys(spec, args, &format!("{EMPTIED_ROOT}{MAYBE_GONE}"));
+                return self.replace_changed_keys(spec, args, EMPTIED_ROOT);
             }
             Ok(()) if spec.name.starts_with("bf.") || spec.name.starts_with("cf.") => {
                 error_of_item(self.ctx.out.bytes())

@@ -41,7 +41,7 @@ pub enum Untranslatable {
 /// A value has a type that Redis keeps in a module, and the replica is not known to have that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node has {}, which need the module {}: load it on the follower, then set follower-modules to yes",
+    "this node has {}, which need the module {}: load it on the follower, then set follower-modules to yes on the primary",
     .0.plural,
     .0.module().map_or("", |module| module.name)
 )]
