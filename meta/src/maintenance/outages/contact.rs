@@ -1,5 +1,6 @@
 //! Remembers when this server last knew a leader of the meta group. It does no I/O.
 
+use super::OUTAGE_AFTER;
 use capstan_proto::env::BootInstant;
 use capstan_proto::ids::LeaderId;
 use std::time::Duration;
@@ -39,7 +40,11 @@ impl LeaderContact {
         if let Some(ended) = self.current.take_if(is_over) {
             self.previous_leader = Some(ended.leader);
             let was_suspended = now.since(ended.last) > OBSERVATION_GAP_MAX;
-            if ended.saw_leader_change || was_suspended || ended.last.since(ended.first) >= STALE_LEADER_MAX {
+            // A leader that is replaced right after an outage may not have recorded it, so the next one must.
+            let follows_outage =
+                self.lost_at.is_some_and(|lost_at| ended.first.since(lost_at) > OUTAGE_AFTER);
+            let is_ordinary_change = ended.saw_leader_change && !follows_outage;
+            if is_ordinary_change || was_suspended || ended.last.since(ended.first) >= STALE_LEADER_MAX {
                 self.lost_at = Some(ended.last);
             }
         }
@@ -99,6 +104,12 @@ mod tests {
     fn leader_that_is_only_remembered_does_not_end_a_gap() {
         assert_eq!(after(&[(1, 0, 5000), (1, 30_000, 30_500), (2, 31_000, 31_000)]).0, Some(at(5000)));
         assert_eq!(after(&[(1, 0, 500), (0, 600, 900), (2, 1000, 1000)]).0, None, "after a restart");
+    }
+
+    #[test]
+    fn short_lived_leader_does_not_hide_the_outage_before_it() {
+        assert_eq!(after(&[(1, 0, 5000), (2, 30_000, 30_300), (3, 30_400, 30_400)]).0, Some(at(5000)));
+        assert_eq!(after(&[(1, 0, 5000), (2, 30_000, 32_000), (3, 32_100, 32_100)]).0, Some(at(32_000)));
     }
 
     #[test]
