@@ -4,7 +4,11 @@ use super::fixture::PlainGroup;
 use super::model::{Model, read_lists};
 use capstan_tests::dev::{DevCluster, Shape};
 use capstan_tests::talk::Talk;
-use capstan_tests::wait::{eventually, until};
+use capstan_tests::wait::{eventually, until, wait_until};
+use std::time::Duration;
+
+/// An idle primary writes a timestamp every second.
+const NEXT_TIMESTAMP_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns a time up to which `backup` can be restored with every write so far.
 fn restorable_time(group: &PlainGroup, backup: &str) -> String {
@@ -17,7 +21,11 @@ fn restorable_time(group: &PlainGroup, backup: &str) -> String {
     eventually("the log has a timestamp after the last write", || {
         let time = now();
         let dry_run = format!("backup restore {backup} --replace --dry-run --until {time}");
-        eventually("the log reaches that time", || (group.attempt(&dry_run).0 == 0).then_some(()));
+        // A time before the first timestamp after the backup, or within a stall, never becomes restorable.
+        if !wait_until(NEXT_TIMESTAMP_WAIT, || group.attempt(&dry_run).0 == 0) {
+            println!("trying a later time than {time}: {}", group.attempt(&dry_run).1);
+            return None;
+        }
         (group.run(&dry_run)["backup"]["until"]["complete"].as_str() > Some(&written)).then_some(time)
     })
 }
