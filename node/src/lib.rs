@@ -30,6 +30,7 @@ mod expiry;
 pub mod metrics;
 mod notifications;
 pub mod pubsub;
+mod search;
 pub mod server;
 
 pub use capstan_node_engine::{

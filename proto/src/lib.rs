@@ -22,6 +22,7 @@ mod names;
 pub mod reach;
 pub mod refusal;
 pub mod rpc;
+pub mod search_index;
 pub mod settings;
 pub mod topology;
 pub mod usage;

@@ -19,8 +19,9 @@ use tonic::Status;
 /// The initial delay between polls. It doubles up to [`PAUSE_MAX`].
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(1);
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a change of the function libraries waits for a member that is not marked as failed.
-const LIBRARIES_MEMBER_WAIT: Duration = Duration::from_secs(5);
+/// How long a change of the function libraries or search indexes waits for a member that is not marked as
+/// failed.
+const DEFINITIONS_MEMBER_WAIT: Duration = Duration::from_secs(5);
 /// The same for a setting, which matters little on a node that serves no slots.
 const SETTING_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
@@ -29,7 +30,8 @@ const SETTING_MEMBER_WAIT: Duration = Duration::from_secs(1);
 pub(crate) enum ConfigChange {
     /// A cluster-wide setting that nodes act on.
     Setting,
-    Libraries,
+    /// The function libraries or the search indexes.
+    Definitions,
     /// The `write-safety` override or the replicas of these shards.
     Shards(BTreeSet<ShardId>),
 }
@@ -37,14 +39,14 @@ pub(crate) enum ConfigChange {
 impl ConfigChange {
     fn concerns(&self, shard: ShardId) -> bool {
         match self {
-            Self::Setting | Self::Libraries => true,
+            Self::Setting | Self::Definitions => true,
             Self::Shards(shards) => shards.contains(&shard),
         }
     }
 
     const fn member_wait(&self) -> Duration {
         match self {
-            Self::Libraries => LIBRARIES_MEMBER_WAIT,
+            Self::Definitions => DEFINITIONS_MEMBER_WAIT,
             Self::Setting => SETTING_MEMBER_WAIT,
             Self::Shards(_) => Duration::ZERO,
         }

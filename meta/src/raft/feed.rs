@@ -14,7 +14,7 @@ use tokio::sync::broadcast;
 const WINDOW_CHANGES: usize = 4096;
 /// The maximum total number of rows in the kept changes.
 const WINDOW_ROWS: usize = 64 * 1024;
-/// When kept changes are counted against `WINDOW_ROWS`, a function library or an ACL user counts as one extra
+/// When kept changes are counted against `WINDOW_ROWS`, a library, search index or ACL user counts as one extra
 /// row for every `ROW_BYTES` bytes of its size.
 const ROW_BYTES: usize = 256;
 /// The maximum number of changes by which a live watcher may lag.
@@ -39,7 +39,9 @@ impl Change {
     fn weight(&self) -> usize {
         let code = |row: &Row| if let Row::Library(library) = row { library.bytes() } else { 0 };
         let rules = |row: &Row| if let Row::User(user) = row { user.bytes() } else { 0 };
-        self.rows.len() + self.rows.iter().map(|row| code(row) + rules(row)).sum::<usize>() / ROW_BYTES
+        let schema = |row: &Row| if let Row::SearchIndex(index) = row { index.bytes() } else { 0 };
+        self.rows.len()
+            + self.rows.iter().map(|row| code(row) + rules(row) + schema(row)).sum::<usize>() / ROW_BYTES
     }
 
     /// Returns the rows in wire format. They are encoded once and shared by all watchers.

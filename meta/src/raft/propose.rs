@@ -200,9 +200,14 @@ fn size(command: &Command) -> Result<usize, ProposeError> {
     // An encoding error counts as too large, but cannot occur: a command is plain data, and
     // `Command::for_log` has already rejected commands that have no log format.
     let bytes = codec::encode(0, command).map_or(usize::MAX, |bytes| bytes.len());
-    match bytes <= COMMAND_BYTES_MAX {
+    let mut most = COMMAND_BYTES_MAX;
+    if let Operation::Restore(restore) = &command.operation {
+        // Only a group without a cluster accepts this command, so its size delays no failover.
+        most += restore.last.search_indexes.bytes().min(capstan_proto::search_index::CATALOG_BYTES_MAX);
+    }
+    match bytes <= most {
         true => Ok(bytes),
-        false => Err(ProposeError::TooLarge { bytes, most: COMMAND_BYTES_MAX }),
+        false => Err(ProposeError::TooLarge { bytes, most }),
     }
 }
 

@@ -42,8 +42,8 @@ impl Awaited {
                 None => Self::Nothing,
             };
         }
-        if matches!(operation, Operation::Libraries(_)) {
-            return Self::Config(ConfigChange::Libraries);
+        if matches!(operation, Operation::Libraries(_) | Operation::SearchIndex(_)) {
+            return Self::Config(ConfigChange::Definitions);
         }
         if matches!(operation, Operation::Users(_)) { Self::Users } else { Self::Nothing }
     }

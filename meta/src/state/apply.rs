@@ -13,8 +13,8 @@ use super::rejection::Rejection;
 use super::requests::{Digest, FinishedRequest};
 use super::{
     State, access, announcements, autopilot, cluster_commands, failover, key_moves, layout, levels,
-    libraries, members, migrations, notes, past, plain, planned, replicas, restore, settings, shard_versions,
-    slots, users, witnesses,
+    libraries, members, migrations, notes, past, plain, planned, replicas, restore, search_indexes, settings,
+    shard_versions, slots, users, witnesses,
 };
 use capstan_proto::codec;
 use capstan_proto::env::UnixMs;
@@ -166,6 +166,7 @@ impl State {
             Operation::Restore(what) => restore::judge(self, what, rules),
             Operation::Access(change) => access::judge(self, change, command),
             Operation::Libraries(change) => libraries::judge(self, change),
+            Operation::SearchIndex(change) => search_indexes::judge(self, change),
             Operation::Users(change) => users::judge(self, change),
             Operation::Witnesses(change) => witnesses::judge(self, change, command.leader, rules),
             Operation::Outage(outage) => Ok(outage.record(self)),

@@ -217,6 +217,9 @@ pub enum Operation {
     /// Loads or deletes function libraries.
     #[serde(skip)]
     Libraries(LibraryChange),
+    /// Changes a search index or an alias.
+    #[serde(skip)]
+    SearchIndex(capstan_proto::search_index::IndexChange),
     /// Sets or deletes ACL users.
     #[serde(skip)]
     Users(capstan_proto::users::UserChange),

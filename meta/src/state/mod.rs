@@ -42,6 +42,7 @@ mod rejection;
 pub(crate) mod replicas;
 mod requests;
 mod restore;
+mod search_indexes;
 mod settings;
 mod shard_versions;
 mod shared_queue;

@@ -196,6 +196,8 @@ pub(super) fn replaced_by(before: &Topology, row: &Row) -> Vec<Row> {
         Row::Level(_) => vec![Row::Level(before.level)],
         Row::Library(library) => vec![super::libraries::undo_row(before, &library.name)],
         Row::LibraryGone(name) => vec![super::libraries::undo_row(before, name)],
+        Row::SearchIndex(index) => vec![super::search_indexes::undo_row(before, &index.name)],
+        Row::SearchIndexGone(name) => vec![super::search_indexes::undo_row(before, name)],
         // The undo log stores no password hashes, so a past topology shows the current ACL users.
         Row::User(_) => vec![Row::User(capstan_proto::users::UserRow::Stage(before.users.stage()))],
         Row::Migration(row) => vec![migration(row.id)],

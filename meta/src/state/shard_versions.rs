@@ -11,7 +11,8 @@
 //!   counter.
 //!
 //! A grant also names the version of the shard's *configuration*: the settings that nodes act on, the
-//! function libraries, the shard's `write-safety` override, and the last removal of one of its replicas.
+//! function libraries, the search indexes, the shard's `write-safety` override, and the last removal of one
+//! of its replicas.
 //! Commands that change these rely on it (`controller/propagation.rs`). No other change delays a grant.
 //!
 //! The module also tracks the version at which the lease duration was last set or the feature level raised,
@@ -104,8 +105,9 @@ pub(super) fn config_scope(before: &Topology, row: &Row) -> Option<ConfigScope> 
         let is_changed = old.safety.own != new.safety.own || old.replicas.iter().any(has_left);
         return is_changed.then_some(ConfigScope::Shard(new.id));
     }
-    let is_shared = matches!(row, Row::Library(_) | Row::LibraryGone(_))
-        || matches!(row, Row::Setting { name, .. } if is_applied_by_nodes(name));
+    let is_shared =
+        matches!(row, Row::Library(_) | Row::LibraryGone(_) | Row::SearchIndex(_) | Row::SearchIndexGone(_))
+            || matches!(row, Row::Setting { name, .. } if is_applied_by_nodes(name));
     is_shared.then_some(ConfigScope::Cluster)
 }
 
@@ -142,6 +144,8 @@ pub(super) fn affected_shards(before: &Topology, row: &Row) -> Vec<ShardId> {
         | Row::Level(_)
         | Row::Library(_)
         | Row::LibraryGone(_)
+        | Row::SearchIndex(_)
+        | Row::SearchIndexGone(_)
         | Row::User(_)
         // A migration row changes nothing that a primary may serve: the owner keeps the slots until they
         // move, and they move only after it has confirmed that it stopped serving them.

@@ -1,9 +1,9 @@
 //! Reads the keywords, numbers and counted lists in the arguments of a command.
 
 use crate::error::{Error, quoted};
-use crate::limits::{ARGUMENTS, Limit};
+use crate::limits::{ARGUMENTS, Limit, RESULTS};
 use capstan_node_resp::numbers::text::parse_float;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::{Bound, Range, RangeInclusive};
 
 /// The arguments that have not been read yet. In each method, `option` is the name to show in an error.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +58,17 @@ impl<'a> Arguments<'a> {
             number => parse_float(number).map(Bound::Included),
         };
         bound.ok_or_else(|| bad_value(option, "a number", text))
+    }
+
+    /// Reads the offset and the count after LIMIT.
+    pub(crate) fn page(&mut self) -> Result<Range<usize>, Error> {
+        let (offset, count) = (self.count("LIMIT")?, self.count("LIMIT")?);
+        Ok(offset..RESULTS.check(offset.saturating_add(count))?)
+    }
+
+    /// Reads an optional ASC or DESC.
+    pub(crate) fn is_descending(&mut self) -> bool {
+        !self.accept("ASC") && self.accept("DESC")
     }
 
     /// Reads a count, and then that number of arguments.

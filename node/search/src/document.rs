@@ -2,8 +2,9 @@
 //!
 //! As in Redis, one value of the wrong type keeps the whole key out of the index. A missing field does not.
 
-use crate::definition::{Definition, Field, FieldKind, Sortable, VectorOptions};
+use crate::definition::{Definition, Field, FieldKind, Sortable};
 use crate::error::{Error, quoted};
+use crate::geo::Point;
 use crate::text::{for_each_word, lower_case};
 use crate::{limits, packed};
 use capstan_node_resp::numbers::text::parse_float;
@@ -16,11 +17,19 @@ pub struct Document {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FieldValues {
-    /// Packed numbers, prepared vectors, or packed strings for tags and words. An empty string separates the
-    /// words of two values.
+    /// Packed numbers or points, prepared vectors, or packed strings for tags and words. An empty string
+    /// separates the words of two values.
     pub(crate) values: Vec<u8>,
     /// The first value of a SORTABLE TAG or TEXT field, as a packed string. Empty if there is none.
     pub(crate) sort_text: Vec<u8>,
+    pub(crate) absence: Option<Absence>,
+}
+
+/// What INDEXMISSING and INDEXEMPTY make searchable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Absence {
+    Missing,
+    Empty,
 }
 
 /// A match of a JSON path.
@@ -36,24 +45,34 @@ pub enum JsonValue<'a> {
 }
 
 impl Document {
+    pub fn memory_bytes(&self) -> usize {
+        self.fields
+            .iter()
+            .map(|field| size_of_val(field) + field.values.capacity() + field.sort_text.capacity())
+            .sum()
+    }
+
     /// Reads a hash. `value_of` returns the value at a field's path.
     pub fn from_hash<'a>(
         definition: &Definition,
         mut value_of: impl FnMut(&Field) -> Option<&'a [u8]>,
     ) -> Result<Self, Error> {
         Self::build(definition, |builder| {
-            value_of(builder.field).map_or(Ok(()), |value| builder.add_hash_value(value))
+            let value = value_of(builder.field);
+            builder.out.absence = value.is_none().then_some(Absence::Missing);
+            value.map_or(Ok(()), |value| builder.add_hash_value(value))
         })
     }
 
     /// Reads a JSON document. `matches_of` returns the matches of a field's path.
     pub fn from_json<'a>(
         definition: &Definition,
-        mut matches_of: impl FnMut(&Field) -> Vec<JsonValue<'a>>,
+        mut matches_of: impl FnMut(&Field) -> Result<Vec<JsonValue<'a>>, Error>,
     ) -> Result<Self, Error> {
         Self::build(definition, |builder| {
             let (matches, is_vector) =
-                (matches_of(builder.field), matches!(builder.field.kind, FieldKind::Vector(_)));
+                (matches_of(builder.field)?, matches!(builder.field.kind, FieldKind::Vector(_)));
+            builder.out.absence = matches.is_empty().then_some(Absence::Missing);
             let values = match &matches[..] {
                 [JsonValue::Array(elements)] if !is_vector => elements,
                 _ => &matches,
@@ -94,7 +113,8 @@ impl FieldBuilder<'_> {
             FieldKind::Numeric => {
                 self.add_number(parse_float(value).ok_or_else(|| self.expected("a number"))?)
             }
-            FieldKind::Vector(options) => self.add_vector(&options, value),
+            FieldKind::Geo => self.add_point(value),
+            FieldKind::Vector(options) => self.add_vector(options.prepare(value)),
         }
     }
 
@@ -106,23 +126,31 @@ impl FieldBuilder<'_> {
             }
             (FieldKind::Tag { .. }, JsonValue::Bool(flag)) => self.add_string(flag.to_string().as_bytes()),
             (FieldKind::Numeric, JsonValue::Number(number)) => self.add_number(*number),
+            (FieldKind::Geo, JsonValue::String(text)) => self.add_point(text),
             (FieldKind::Vector(options), JsonValue::Array(elements)) => {
                 let components = elements.iter().map(|element| match element {
-                    JsonValue::Number(number) => Ok((*number as f32).to_le_bytes()),
+                    JsonValue::Number(number) => Ok(*number as f32),
                     _ => Err(self.expected("an array of numbers")),
                 });
                 let components = components.collect::<Result<Vec<_>, _>>()?;
-                self.add_vector(&options, components.as_flattened())
+                self.add_vector(options.prepare_components(&components))
             }
             (FieldKind::Tag { .. }, _) => Err(self.expected("a string or a boolean")),
-            (FieldKind::Text { .. }, _) => Err(self.expected("a string")),
+            (FieldKind::Text { .. } | FieldKind::Geo, _) => Err(self.expected("a string")),
             (FieldKind::Numeric, _) => Err(self.expected("a number")),
             (FieldKind::Vector(_), _) => Err(self.expected("an array of numbers")),
         }
     }
 
-    fn add_string(&mut self, text: &[u8]) -> Result<(), Error> {
-        self.count_bytes(text.len().max(1))?;
+    fn add_point(&mut self, text: &[u8]) -> Result<(), Error> {
+        let point = Point::parse(text)
+            .ok_or_else(|| self.expected("a longitude and a latitude, such as 2.35,48.86"))?;
+        self.count_bytes(text.len())?;
+        self.offer_sort_text(text);
+        self.add_number(point.latitude).and_then(|()| self.add_number(point.longitude))
+    }
+
+    fn offer_sort_text(&mut self, text: &[u8]) {
         if self.out.sort_text.is_empty() {
             match self.field.sortable {
                 Sortable::No => {}
@@ -130,14 +158,24 @@ impl FieldBuilder<'_> {
                 Sortable::Unchanged => packed::push_string(&mut self.out.sort_text, text),
             }
         }
+    }
+
+    fn add_string(&mut self, text: &[u8]) -> Result<(), Error> {
+        self.count_bytes(text.len().max(1))?;
+        self.offer_sort_text(text);
         if !self.field.is_searchable {
             return Ok(());
+        }
+        if text.is_empty() {
+            self.out.absence = Some(Absence::Empty);
         }
         let values = &mut self.out.values;
         values.reserve(text.len() + 2);
         if let FieldKind::Tag { separator, is_case_sensitive } = self.field.kind {
             for tag in split_tags(text, separator) {
-                if is_case_sensitive {
+                if tag.is_empty() {
+                    self.out.absence = Some(Absence::Empty);
+                } else if is_case_sensitive {
                     packed::push_string(values, tag);
                 } else {
                     packed::push_string(values, &lower_case(tag));
@@ -163,8 +201,8 @@ impl FieldBuilder<'_> {
         Ok(())
     }
 
-    fn add_vector(&mut self, options: &VectorOptions, vector: &[u8]) -> Result<(), Error> {
-        let prepared = options.prepare(vector).map_err(|expected| self.expected(&expected))?;
+    fn add_vector(&mut self, prepared: Result<Vec<u8>, String>) -> Result<(), Error> {
+        let prepared = prepared.map_err(|expected| self.expected(&expected))?;
         self.count_bytes(prepared.len())?;
         self.out.values.extend(prepared);
         Ok(())
@@ -180,9 +218,8 @@ impl FieldBuilder<'_> {
     }
 }
 
-/// Returns the tags in `text` that are not empty. They are trimmed only if there is a separator.
+/// Returns the tags in `text`. They are trimmed only if there is a separator.
 fn split_tags(text: &[u8], separator: Option<u8>) -> impl Iterator<Item = &[u8]> {
     let tags = text.split(move |byte| Some(*byte) == separator);
     tags.map(move |tag| if separator.is_some() { tag.trim_ascii() } else { tag })
-        .filter(|tag| !tag.is_empty())
 }

@@ -20,7 +20,7 @@ pub enum Error {
 }
 
 /// Returns the start of a user's `text` in backticks, with control characters replaced.
-pub(crate) fn quoted(text: &[u8]) -> String {
+pub fn quoted(text: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
     let start = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]);
     format!("`{}`", start.replace(char::is_control, " "))

@@ -25,15 +25,25 @@ pub const NESTING: Limit = Limit { max: 256, counted: "levels of nesting in a qu
 pub const QUERY_VECTORS: Limit = Limit { max: 16, counted: "vectors in a query" };
 pub const EXPANSIONS: Limit = Limit { max: 100_000, counted: "terms that match a prefix, suffix or infix" };
 pub const RESULTS: Limit = Limit { max: 1_000_000, counted: "results, including those before the offset" };
-pub const LOADED_FOR_SORTING: Limit =
-    Limit { max: 1_000_000, counted: "matches to sort by a field that is not SORTABLE" };
+pub const LOADED_MATCHES: Limit =
+    Limit { max: 2_000_000, counted: "matches to sort or aggregate by a field that is not SORTABLE" };
+pub const KEYS_IN_OPEN_SLOT: Limit =
+    Limit { max: 1_000_000, counted: "keys in a slot that is being moved key by key" };
+pub const RESULT_BYTES: Limit = Limit { max: 192 << 20, counted: "bytes in a result" };
+pub const NAME_BYTES: Limit = Limit { max: 4096, counted: "bytes in the name of a returned field" };
+pub const STEPS: Limit = Limit { max: 256, counted: "steps in an aggregation" };
+pub const OPERANDS: Limit = Limit { max: 256, counted: "operands and parentheses in an expression" };
+pub const COMPUTED_BYTES: Limit = Limit { max: 1 << 20, counted: "bytes in the result of a function" };
+pub const GROUPS_OF_ROW: Limit = Limit { max: 100_000, counted: "combinations of list elements in GROUPBY" };
+/// The largest weight and EPSILON.
+pub(crate) const FACTOR_MAX: f64 = 1e9;
 
 const _: () = assert!(ENTRIES.max + DOCUMENT_BYTES.max < u32::MAX as usize);
 const _: () = assert!(DIMENSIONS.max * size_of::<f32>() < QUERY_BYTES.max);
 
 impl Limit {
     /// Returns `count` if it is within the limit.
-    pub(crate) const fn check(self, count: usize) -> Result<usize, Error> {
+    pub const fn check(self, count: usize) -> Result<usize, Error> {
         if count <= self.max { Ok(count) } else { Err(Error::Exceeded(self)) }
     }
 }

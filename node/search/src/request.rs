@@ -1,27 +1,26 @@
 //! Parses the arguments of FT.SEARCH.
 
 use crate::arguments::{Arguments, bad_value, unknown};
-use crate::definition::{Definition, Field, FieldKind, Sortable};
+use crate::definition::{Definition, FieldKind, Sortable};
 use crate::error::{Error, quoted};
-use crate::limits;
+use crate::geo::Circle;
 use crate::query::{self, Dialect, Filter, Query, QueryOptions, TextFields};
+use crate::scorer::Scorer;
 use crate::text::Language;
+use crate::{Column, JsonForm, Source, limits};
 use std::ops::Range;
 
 const UNSUPPORTED_OPTIONS: &[&str] = &[
     "EXPANDER",
     "EXPLAINSCORE",
     "FORMAT",
-    "GEOFILTER",
     "HIGHLIGHT",
     "INORDER",
     "PAYLOAD",
-    "SCORER",
     "SLOP",
     "SUMMARIZE",
     "WITHPAYLOADS",
-    "WITHSCORES",
-    "WITHSORTKEYS",
+    "WITHSCHEMA",
 ];
 
 /// A search. Valid only for an index with the same definition.
@@ -31,29 +30,19 @@ pub struct Request {
     pub(crate) order: Order,
     /// The positions of the requested hits among all matches.
     pub(crate) page: Range<usize>,
-    pub content: Content,
-    /// From 1 to 4. From 3 on, a reply has all matches of a JSON path.
-    pub dialect: u8,
+    /// Whether an index reports all matches, because the caller loads values from each key before it chooses.
+    pub(crate) keeps_all_matches: bool,
+    pub(crate) scorer: Scorer,
+    pub(crate) has_scores: bool,
+    pub(crate) has_sort_keys: bool,
+    /// What the reply has beside each key.
+    pub columns: Vec<Column>,
     /// The value of TIMEOUT, in which 0 asks for no limit.
     pub timeout_ms: Option<usize>,
 }
 
-/// What the reply has beside each key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Content {
-    None,
-    All,
-    Fields(Vec<Returned>),
-}
-
-/// An item of RETURN.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Returned {
-    /// The name of a field or a distance, or a path.
-    pub source: Vec<u8>,
-    /// The name in the reply.
-    pub name: Vec<u8>,
-}
+/// An item of RETURN or LOAD: what to read, and its name in the reply.
+type Returned<'a> = (&'a [u8], &'a [u8]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Order {
@@ -64,6 +53,8 @@ pub(crate) struct Order {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SortBy {
     Key,
+    /// The highest score comes first in ascending order.
+    Score,
     Number {
         field: usize,
     },
@@ -94,24 +85,29 @@ impl Request {
         while !arguments.0.is_empty() {
             options.parse_next(definition, &mut arguments)?;
         }
-        let mut query = query::parse(text, definition, &options.query)?;
-        if !options.filters.is_empty() {
-            options.filters.push(query.filter);
-            query.filter = Filter::And(options.filters);
-        }
-        let by = match (options.sort_name, query.knn) {
-            (Some(name), _) => sort_by(definition, &query, name)?,
-            (None, Some(knn)) => SortBy::Distance { vector: knn.vector },
-            (None, None) => SortBy::Key,
-        };
-        let Options { page, content, dialect, timeout_ms, is_descending, .. } = options;
-        Ok(Self { query, order: Order { by, is_descending }, page, content, dialect, timeout_ms })
+        options.into_request(definition, text)
     }
 
-    /// Returns the field whose values the caller must give to [`crate::Hits::load_sort_values`], if any.
-    pub fn sort_field_to_load<'d>(&self, definition: &'d Definition) -> Option<&'d Field> {
+    /// Returns the source of the values that the caller must give to [`crate::Hit::set_sort_value`], if any.
+    pub fn sort_source(&self, definition: &Definition) -> Option<Source> {
         let SortBy::LoadedText { field } = self.order.by else { return None };
-        definition.fields.get(field)
+        Some(Source::Path(definition.fields[field].path.clone(), JsonForm::FirstMatch))
+    }
+
+    /// Returns whether the caller must read some of the columns from the keys.
+    pub fn loads_values(&self) -> bool {
+        self.columns.iter().any(|column| column.source.is_loaded())
+    }
+
+    /// Returns whether the result depends on [`crate::Statistics`].
+    pub fn needs_statistics(&self) -> bool {
+        let is_scored = !self.page.is_empty() && (self.has_scores || self.order.by == SortBy::Score);
+        is_scored
+            && match self.scorer {
+                Scorer::TfIdf | Scorer::TfIdfByLength => self.query.filter.is_scored(),
+                Scorer::Bm25 | Scorer::OldBm25 => true,
+                Scorer::Constant => false,
+            }
     }
 
     /// Returns how many matches an index must report, and the order in which it chooses them.
@@ -125,9 +121,7 @@ impl Request {
 }
 
 fn sort_by(definition: &Definition, query: &Query, name: &[u8]) -> Result<SortBy, Error> {
-    if let Some(vector) =
-        query.vectors.iter().position(|vector| vector.distance_name.as_deref() == Some(name))
-    {
+    if let Some(vector) = query.vector_named(name) {
         return Ok(SortBy::Distance { vector });
     }
     let not_found = || Error::Invalid(format!("Property {} not loaded nor in schema", quoted(name)));
@@ -137,26 +131,30 @@ fn sort_by(definition: &Definition, query: &Query, name: &[u8]) -> Result<SortBy
         (FieldKind::Vector(_), _) => {
             Err(bad_value("SORTBY", "the name of a distance, not of a VECTOR field", name))
         }
-        (FieldKind::Tag { .. } | FieldKind::Text { .. }, Sortable::No) => Ok(SortBy::LoadedText { field }),
-        (FieldKind::Tag { .. } | FieldKind::Text { .. }, _) => Ok(SortBy::StoredText { field }),
+        (_, Sortable::No) => Ok(SortBy::LoadedText { field }),
+        (_, Sortable::LowerCase | Sortable::Unchanged) => Ok(SortBy::StoredText { field }),
     }
 }
 
 /// The options after the query, which must be known before the query can be parsed.
-struct Options<'a> {
+pub(crate) struct Options<'a> {
     query: QueryOptions<'a>,
-    /// The conditions of FILTER and INKEYS.
+    /// The conditions of FILTER, GEOFILTER and INKEYS.
     filters: Vec<Filter>,
     sort_name: Option<&'a [u8]>,
     is_descending: bool,
     page: Range<usize>,
-    content: Content,
+    /// The items of RETURN, or `None` for all fields.
+    returned: Option<Vec<Returned<'a>>>,
+    scorer: Scorer,
+    pub(crate) has_scores: bool,
+    has_sort_keys: bool,
     dialect: u8,
     timeout_ms: Option<usize>,
 }
 
 impl<'a> Options<'a> {
-    fn new(definition: &Definition) -> Self {
+    pub(crate) fn new(definition: &Definition) -> Self {
         let query = QueryOptions {
             dialect: Dialect::One,
             parameters: Default::default(),
@@ -171,31 +169,102 @@ impl<'a> Options<'a> {
             sort_name: None,
             is_descending: false,
             page: 0..10,
-            content: Content::All,
+            returned: None,
+            scorer: Scorer::TfIdf,
+            has_scores: false,
+            has_sort_keys: false,
             dialect: 1,
             timeout_ms: None,
         }
     }
 
+    pub(crate) const fn json_form(&self) -> JsonForm {
+        if self.dialect >= 3 { JsonForm::AllMatches } else { JsonForm::FirstMatch }
+    }
+
+    /// Parses the query in `text`.
+    pub(crate) fn into_request(mut self, definition: &Definition, text: &[u8]) -> Result<Request, Error> {
+        let mut query = query::parse(text, definition, &self.query)?;
+        let columns = self.columns(definition, &query);
+        if !self.filters.is_empty() {
+            self.filters.push(query.filter);
+            query.filter = Filter::And(self.filters);
+        }
+        let by = match (self.sort_name, query.knn) {
+            (Some(name), _) => sort_by(definition, &query, name)?,
+            (None, Some(knn)) => SortBy::Distance { vector: knn.vector },
+            (None, None) => SortBy::Score,
+        };
+        let keeps_all_matches = query.knn.is_none() && matches!(by, SortBy::LoadedText { .. });
+        let Self { page, scorer, has_scores, has_sort_keys, timeout_ms, is_descending, .. } = self;
+        Ok(Request {
+            query,
+            order: Order { by, is_descending },
+            page,
+            keeps_all_matches,
+            scorer,
+            has_scores,
+            has_sort_keys,
+            columns,
+            timeout_ms,
+        })
+    }
+
+    fn columns(&self, definition: &Definition, query: &Query) -> Vec<Column> {
+        let column = |(source, name): Returned<'_>| Column {
+            name: name.to_vec(),
+            source: query.source_of(definition, source, self.json_form()),
+        };
+        if let Some(returned) = &self.returned {
+            return returned.iter().copied().map(column).collect();
+        }
+        let mut columns = query.distance_columns();
+        columns.extend(
+            self.sort_name.filter(|name| query.vector_named(name).is_none()).map(|name| column((name, name))),
+        );
+        columns.push(Column { name: Vec::new(), source: Source::Everything(self.json_form()) });
+        columns
+    }
+
     fn parse_next(&mut self, definition: &Definition, arguments: &mut Arguments<'a>) -> Result<(), Error> {
+        if arguments.accept("NOCONTENT") {
+            self.returned = Some(Vec::new());
+        } else if arguments.accept("RETURN") {
+            let returned = parse_returned(Arguments(arguments.list("RETURN")?))?;
+            self.returned = self.returned.take().filter(Vec::is_empty).or(Some(returned));
+        } else if arguments.accept("SORTBY") {
+            self.sort_name = Some(arguments.value("SORTBY")?);
+            self.is_descending = arguments.is_descending();
+        } else if arguments.accept("LIMIT") {
+            self.page = arguments.page()?;
+        } else if arguments.accept("FILTER") {
+            let field = filtered_field(definition, arguments, FieldKind::Numeric, "a NUMERIC field")?;
+            self.filters.push(Filter::Range {
+                field,
+                range: (arguments.bound("FILTER")?, arguments.bound("FILTER")?),
+            });
+        } else if arguments.accept("GEOFILTER") {
+            let field = filtered_field(definition, arguments, FieldKind::Geo, "a GEO field")?;
+            self.filters.push(Filter::Near { field, circle: Circle::parse(arguments)? });
+        } else if arguments.accept("WITHSCORES") {
+            self.has_scores = true;
+        } else if arguments.accept("WITHSORTKEYS") {
+            self.has_sort_keys = true;
+        } else {
+            return self.parse_query_option(definition, arguments);
+        }
+        Ok(())
+    }
+
+    /// Parses an option that FT.SEARCH and FT.AGGREGATE share.
+    pub(crate) fn parse_query_option(
+        &mut self,
+        definition: &Definition,
+        arguments: &mut Arguments<'a>,
+    ) -> Result<(), Error> {
         arguments.refuse(UNSUPPORTED_OPTIONS)?;
-        let option = arguments.value("FT.SEARCH")?;
+        let option = arguments.value("an option")?;
         match &option.to_ascii_uppercase()[..] {
-            b"NOCONTENT" => self.content = Content::None,
-            b"RETURN" => {
-                let content = parse_returned(Arguments(arguments.list("RETURN")?))?;
-                if self.content != Content::None {
-                    self.content = content;
-                }
-            }
-            b"SORTBY" => {
-                self.sort_name = Some(arguments.value("SORTBY")?);
-                self.is_descending = !arguments.accept("ASC") && arguments.accept("DESC");
-            }
-            b"LIMIT" => {
-                let (offset, count) = (arguments.count("LIMIT")?, arguments.count("LIMIT")?);
-                self.page = offset..limits::RESULTS.check(offset.saturating_add(count))?;
-            }
             b"PARAMS" => {
                 let mut pairs = Arguments(arguments.list("PARAMS")?);
                 while let Some(name) = pairs.next() {
@@ -217,7 +286,7 @@ impl<'a> Options<'a> {
             b"INKEYS" => self
                 .filters
                 .push(Filter::Keys(arguments.list("INKEYS")?.iter().copied().map(Vec::from).collect())),
-            b"FILTER" => self.filters.push(parse_filter(definition, arguments)?),
+            b"SCORER" => self.scorer = arguments.choice("SCORER", Scorer::NAMES)?,
             b"LANGUAGE" => self.query.language = Language::parse(arguments)?,
             b"VERBATIM" => self.query.is_verbatim = true,
             b"NOSTOPWORDS" => self.query.keeps_stop_words = true,
@@ -230,21 +299,27 @@ impl<'a> Options<'a> {
     }
 }
 
-fn parse_returned(mut items: Arguments<'_>) -> Result<Content, Error> {
-    let mut fields = Vec::new();
+pub(crate) fn parse_returned(mut items: Arguments<'_>) -> Result<Vec<Returned<'_>>, Error> {
+    let mut fields: Vec<Returned<'_>> = Vec::new();
     while let Some(source) = items.next() {
         let name = if items.accept("AS") { items.value("AS")? } else { source };
-        fields.push(Returned { source: source.to_vec(), name: name.to_vec() });
+        limits::NAME_BYTES.check(source.len().max(name.len()))?;
+        if fields.iter().all(|(_, earlier)| *earlier != name) {
+            fields.push((source, name));
+        }
         limits::FIELDS.check(fields.len())?;
     }
-    Ok(if fields.is_empty() { Content::None } else { Content::Fields(fields) })
+    Ok(fields)
 }
 
-/// Parses `field min max`.
-fn parse_filter(definition: &Definition, arguments: &mut Arguments<'_>) -> Result<Filter, Error> {
-    let name = arguments.value("FILTER")?;
-    let field =
-        definition.position(name).filter(|field| definition.fields[*field].kind == FieldKind::Numeric);
-    let field = field.ok_or_else(|| bad_value("FILTER", "a NUMERIC field", name))?;
-    Ok(Filter::Range { field, range: (arguments.bound("FILTER")?, arguments.bound("FILTER")?) })
+/// Reads the name of a field of `kind`, which an error calls `expected`, and returns its position.
+fn filtered_field(
+    definition: &Definition,
+    arguments: &mut Arguments<'_>,
+    kind: FieldKind,
+    expected: &str,
+) -> Result<usize, Error> {
+    let name = arguments.value("a filter")?;
+    let field = definition.position(name).filter(|field| definition.fields[*field].kind == kind);
+    field.ok_or_else(|| bad_value("a filter", expected, name))
 }

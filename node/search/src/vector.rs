@@ -1,37 +1,47 @@
-//! Checks vectors and measures their distances. A vector is a string of little-endian `f32`.
+//! Checks vectors and measures their distances. A prepared vector is a string of little-endian `f32`.
 
-use crate::definition::{Metric, VectorOptions};
+use crate::definition::{ElementType, Metric, VectorOptions};
+use crate::limits;
 
 type Component = [u8; size_of::<f32>()];
 
-fn components(vector: &[u8]) -> impl Iterator<Item = f32> {
-    vector.as_chunks().0.iter().copied().map(f32::from_le_bytes)
+fn decode<const BYTES: usize>(vector: &[u8], convert: fn([u8; BYTES]) -> f32) -> (usize, Vec<f32>) {
+    (BYTES, vector.as_chunks().0.iter().take(limits::DIMENSIONS.max).copied().map(convert).collect())
 }
 
 impl VectorOptions {
-    pub(crate) const fn vector_bytes(&self) -> usize {
-        self.dimensions * size_of::<Component>()
-    }
-
     /// Returns `vector` in the form that [`Metric::distance`] takes, or says what was expected instead.
     pub(crate) fn prepare(&self, vector: &[u8]) -> Result<Vec<u8>, String> {
-        if vector.len() != self.vector_bytes() {
-            let (dimensions, expected, found) = (self.dimensions, self.vector_bytes(), vector.len());
+        let (component_bytes, components) = match self.element_type {
+            ElementType::Float32 => decode(vector, f32::from_le_bytes),
+            ElementType::Float64 => decode(vector, |bytes| f64::from_le_bytes(bytes) as f32),
+            ElementType::Float16 => decode(vector, |bytes| half::f16::from_le_bytes(bytes).to_f32()),
+            ElementType::BFloat16 => decode(vector, |bytes| half::bf16::from_le_bytes(bytes).to_f32()),
+            ElementType::Int8 => decode(vector, |bytes| i8::from_le_bytes(bytes).into()),
+            ElementType::UInt8 => decode(vector, |[byte]| byte.into()),
+        };
+        let (dimensions, expected, found) =
+            (self.dimensions, self.dimensions * component_bytes, vector.len());
+        if found != expected {
             return Err(format!(
-                "a vector of {dimensions} FLOAT32, which is {expected} bytes and not {found}"
+                "a vector of {dimensions} components, which is {expected} bytes and not {found}"
             ));
         }
-        if !components(vector).all(f32::is_finite) {
+        self.prepare_components(&components)
+    }
+
+    pub(crate) fn prepare_components(&self, components: &[f32]) -> Result<Vec<u8>, String> {
+        if components.len() != self.dimensions {
+            return Err(format!("a vector of {} components, and not {}", self.dimensions, components.len()));
+        }
+        if !components.iter().all(|component| component.is_finite()) {
             return Err("a vector without NaN or infinity".into());
         }
-        if self.metric != Metric::Cosine {
-            return Ok(vector.to_vec());
-        }
-        let length = components(vector).map(|component| f64::from(component).powi(2)).sum::<f64>().sqrt();
-        let scale = if length > 0.0 { length.recip() } else { 0.0 };
-        Ok(components(vector)
-            .flat_map(|component| ((f64::from(component) * scale) as f32).to_le_bytes())
-            .collect())
+        let components = components.iter().copied().map(f64::from);
+        let length = (self.metric == Metric::Cosine)
+            .then(|| components.clone().map(|component| component.powi(2)).sum::<f64>().sqrt());
+        let scale = length.filter(|length| *length > 0.0).map_or(1.0, f64::recip);
+        Ok(components.flat_map(|component| ((component * scale) as f32).to_le_bytes()).collect())
     }
 }
 

@@ -54,6 +54,14 @@ impl KeyPattern {
         &self.text
     }
 
+    /// Returns whether every key that starts with `prefix` is known to match. A final `*` matches any rest, unless it
+    /// is escaped or in brackets.
+    pub(super) fn matches_prefix(&self, prefix: &[u8]) -> bool {
+        let takes_any_rest =
+            self.text.ends_with(b"*") && !self.text.ends_with(b"\\*") && !self.text.contains(&b'[');
+        takes_any_rest && self.matches(prefix, Head::of(prefix))
+    }
+
     /// Returns whether `key` matches. `head` must be `Head::of(key)`.
     #[inline]
     pub(super) fn matches(&self, key: &[u8], head: Head) -> bool {

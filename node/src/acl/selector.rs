@@ -15,6 +15,7 @@ pub struct Access {
 }
 
 impl Access {
+    pub const READ: Self = Self { read: true, write: false };
     /// Read and write access.
     pub const FULL: Self = Self { read: true, write: true };
 
@@ -230,6 +231,13 @@ impl Selector {
         let head = Head::of(key);
         self.all_keys
             || self.keys.iter().any(|rule| rule.pattern.matches(key, head) && rule.grants.covers(needs))
+    }
+
+    /// Returns whether a single pattern grants `needs` for every key that starts with `prefix`.
+    #[must_use]
+    pub fn allows_prefix(&self, prefix: &[u8], needs: Access) -> bool {
+        self.all_keys
+            || self.keys.iter().any(|rule| rule.pattern.matches_prefix(prefix) && rule.grants.covers(needs))
     }
 
     #[must_use]

@@ -4,7 +4,7 @@
 
 use super::framework::lookup::CommandTable;
 use super::framework::registered;
-use super::{Spec, cluster, keys, server, types};
+use super::{Spec, cluster, keys, search, server, types};
 use std::sync::LazyLock;
 
 /// The rows of the command table, one slice for each family of related commands. To add a family, add a line
@@ -39,6 +39,7 @@ static FAMILIES: &[&[Spec]] = &[
     server::replication::ROWS,
     server::save::ROWS,
     server::script::ROWS,
+    search::ROWS,
     server::node::ROWS,
     types::set::ROWS,
     server::slow::ROWS,

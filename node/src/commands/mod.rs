@@ -22,6 +22,7 @@ pub(crate) mod keys;
 mod reference;
 #[cfg(test)]
 mod registered_tests;
+mod search;
 pub(crate) mod sentinel;
 pub(crate) mod server;
 #[cfg(test)]

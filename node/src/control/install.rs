@@ -76,9 +76,9 @@ pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch:
             installer.run_step(&topology, RoleStep::Leave(DataOnLeave::Dropped)).await;
         }
         let version = topology.version;
-        // Update the function libraries before a heartbeat reports this version, because FUNCTION LOAD
-        // replies once the nodes have reported it.
-        incarnation.core.engine.libraries.follow(&topology, incarnation.node);
+        // Update the definitions before a heartbeat reports this version, because FUNCTION LOAD and FT.CREATE
+        // reply once the nodes have reported it.
+        incarnation.core.engine.follow_definitions(&topology, incarnation.node);
         let duty = ShardRole::of(&topology, incarnation.node, incarnation.id);
         let before = *incarnation.duty.borrow();
         let succession = succession_of(&incarnation.core, &before);

@@ -103,7 +103,10 @@ async fn last_heartbeat(group: &MetaGroup, row: &NodeRow) -> Option<v1::Heartbea
 /// Fetches the meta leader's heartbeat reports for all nodes. Returns `None` if the call fails.
 pub(super) async fn reports(group: &MetaGroup) -> Option<Vec<v1::NodeReport>> {
     let (address, channel) = group.pick().ok()?;
-    let reply = AdminClient::new(channel).state(v1::StateRequest { linearizable: true }).await;
+    let reply = AdminClient::new(channel)
+        .max_decoding_message_size(capstan_proto::rpc::transport::MESSAGE_MAX)
+        .state(v1::StateRequest { linearizable: true })
+        .await;
     Some(reply.inspect_err(|status| group.failed(&address, status)).ok()?.into_inner().reports)
 }
 

@@ -328,7 +328,7 @@ async fn open(core: &Arc<Control>) -> Result<(Opened, Option<Adoption>), Control
         let place = data_dir.place();
         let now = of_disk.engine.wall_time();
         let shown = with_own_row(known.clone(), &of_disk, identity.node);
-        of_disk.engine.libraries.follow(&known, identity.node);
+        of_disk.engine.follow_definitions(&known, identity.node);
         install::publish_view(
             &of_disk,
             View::new(Arc::new(shown), identity.node, None, ViewSource::Saved, now),

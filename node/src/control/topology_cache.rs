@@ -24,6 +24,8 @@ const WAIT_PER_NODE: Duration = Duration::from_millis(100);
 /// When the delay before the cluster state is cached is computed, this many open slots count as one node.
 /// Importing Redis files can open thousands of slots, and closing each one creates new versions.
 const OPEN_SLOTS_PER_NODE: usize = 20;
+/// The same for the bytes of the definitions of search indexes.
+const INDEX_BYTES_PER_NODE: usize = 16 << 10;
 /// The interval between writes while the cluster state keeps changing. A reshard makes hundreds of versions
 /// a second, and the fsyncs of all nodes would slow down those of the meta servers on the same disks.
 const SUSTAINED_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,7 +66,11 @@ impl WriteTimer {
 pub(crate) async fn run(incarnation: Arc<IncarnationContext>, mut states: watch::Receiver<Arc<Topology>>) {
     let mut pace = WritePace { busy_until: BootInstant(0) };
     while states.changed().await.is_ok() {
-        let size = |state: &Topology| state.nodes.len() + state.open.len() / OPEN_SLOTS_PER_NODE;
+        let size = |state: &Topology| {
+            state.nodes.len()
+                + state.open.len() / OPEN_SLOTS_PER_NODE
+                + state.search_indexes.bytes() / INDEX_BYTES_PER_NODE
+        };
         let further = size(&states.borrow()).saturating_sub(SMALL_CLUSTER_NODES) as u32;
         let mut delay = pace.delay(incarnation.core.engine.now());
         if further > 0 {

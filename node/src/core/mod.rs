@@ -57,7 +57,9 @@ pub struct NodeCore {
     /// The clients blocked in commands such as BLPOP.
     pub blocking: Arc<Blocking>,
     /// The state of CLIENT PAUSE.
-    pub pause: Pause,
+    pub pause: Arc<Pause>,
+    /// Runs searches across the shards.
+    pub(crate) search: Arc<crate::search::Search>,
     /// The clients that have sent MONITOR.
     pub monitors: Arc<Monitors>,
     /// Pub/sub subscriptions.

@@ -34,16 +34,14 @@ impl NodeCore {
         let table = crate::commands::table();
         let stats = Stats::new(table.all().iter().map(|command| command.spec.flags.contains(Flags::WRITE)));
         let (renames, outcome) = renames(&config);
-        if let Err(why) = outcome {
-            tracing::error!("{why}: the entry is ignored");
-        }
+        outcome.unwrap_or_else(|why| tracing::error!("{why}: the entry is ignored"));
         let engine = Engine::new(env, config, stats);
         crate::eviction::follow_settings(&engine);
         crate::notifications::follow_settings(&engine);
         Arc::new_cyclic(|me: &Weak<Self>| {
             engine.lanes.observers().listen(me.clone());
             let services = Services::new(engine.clone(), me.clone());
-            let (admin, notices, busy, promoting, clients, blocking) = Default::default();
+            let (admin, notices, busy, promoting, clients, blocking, pause) = Default::default();
             let (pubsub, catalog) =
                 (crate::pubsub::PubSub::new(services.clone()), crate::commands::server::acl::catalog(table));
             let acl =
@@ -66,6 +64,7 @@ impl NodeCore {
                 me: me.clone(),
                 pubsub,
                 sentinel_channels: crate::pubsub::PubSub::unlinked(control.services.clone()),
+                search: crate::search::Search::new(control.services.clone(), Arc::clone(&pause)),
                 acl: control.acl.clone(),
                 engine,
                 disk: control.services.disk.clone(),
@@ -78,7 +77,7 @@ impl NodeCore {
                 changing_tls: Default::default(),
                 trackers: Arc::default(),
                 held_events: Default::default(),
-                pause: Default::default(),
+                pause,
                 monitors: Default::default(),
                 hotkeys: Default::default(),
                 targets: Default::default(),

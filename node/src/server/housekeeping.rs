@@ -60,6 +60,7 @@ pub(super) async fn run(core: Arc<NodeCore>) {
             core.acl.sweep(core.now());
             crate::persistence::saving::save_if_due(&core.disk);
             core.targets.sweep(core.now());
+            core.search.sweep(core.now());
         }
         if count.is_multiple_of(RECLAIM_TICKS) {
             core.lanes().reclaim_tick();

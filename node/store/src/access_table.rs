@@ -40,6 +40,9 @@ impl AccessTable {
         let access: Arc<[Access]> = Slot::all().map(access).collect();
         let mut known = self.access.lock();
         let (old_access, old_versions) = &*known;
+        if *old_access == access && *old_versions == versions {
+            return;
+        }
         if old_access.len() == access.len() && old_versions.is_some() == versions.is_some() {
             changed_access(old_access, &access).for_each(|index| self.mark_behind(index));
             if let Some((old, new)) = old_versions.as_ref().zip(versions.as_ref()) {
@@ -51,6 +54,10 @@ impl AccessTable {
         }
         // A lane that sees its mark early still reads the new table, because it waits for this lock.
         *known = (access, versions);
+    }
+
+    pub(super) fn current(&self) -> Arc<[Access]> {
+        Arc::clone(&self.access.lock().0)
     }
 
     /// Marks the lane that holds the slot with this `index`.

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! * An account is the sum of [`SlotTable::occupied`] over its slots, in the node's lanes and in all its
-//!   shadows.
+//!   shadows. [`Account::Counted`] also has the search indexes.
 
 use super::lane::{Access, Lane, SlotTable};
 use capstan_base::slot::Slot;

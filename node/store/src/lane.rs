@@ -143,6 +143,12 @@ impl SlotTable {
         self.access
     }
 
+    /// Returns a number that changes whenever entries change their buckets.
+    #[must_use]
+    pub const fn moves(&self) -> u32 {
+        self.moves
+    }
+
     /// Iterates over the entries in arbitrary order.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()

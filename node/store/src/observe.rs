@@ -1,10 +1,12 @@
 //! How the lanes report keyspace events, and changes to keys that clients may have cached, to the node.
 //!
-//! All lanes share one [`Observers`]. While no event is selected and no client tracks keys, a change costs
-//! one relaxed load here.
+//! All lanes share one [`Observers`]. While no event is selected, no client tracks keys and there is no
+//! search index, a change costs one relaxed load here.
 
 use crate::effect::{Change, Effect, KeyChange};
 use crate::events::{self, Class};
+use crate::indexing::Indexing;
+use crate::watch::Watchers;
 use crate::{Access, Lane};
 use capstan_base::slot::Slot;
 use std::cell::Cell;
@@ -57,12 +59,14 @@ pub enum Audience {
 
 /// The bits of [`Observers::wanted`] that are event classes.
 const CLASSES: u32 = Class::all().bits();
+/// The node has a search index.
+const INDEXING: u32 = 1 << 29;
 /// Some client has tracking on.
 const TRACKING: u32 = 1 << 30;
 /// Some client has tracking on in broadcast mode.
 const BROADCAST: u32 = 1 << 31;
 
-const _: () = assert!(CLASSES < TRACKING);
+const _: () = assert!(CLASSES < INDEXING);
 
 thread_local! {
     /// The tracking client whose command runs on this thread.
@@ -88,6 +92,7 @@ pub(crate) fn writer() -> Option<TrackerId> {
 pub struct Observers {
     wanted: AtomicU32,
     listener: OnceLock<Weak<dyn Listener>>,
+    pub indexing: Indexing,
     pub(crate) totals: Totals,
 }
 
@@ -117,6 +122,16 @@ impl Observers {
     pub fn set_trackers(&self, all: usize, broadcast: usize) {
         let bit = |count: usize, bit: u32| if count > 0 { bit } else { 0 };
         self.replace(TRACKING | BROADCAST, bit(all, TRACKING) | bit(broadcast, BROADCAST));
+    }
+
+    /// Makes the lanes report at least the keys with one of `prefixes` to the indexer. Calls must not be concurrent.
+    pub fn index_prefixes<'a>(&self, prefixes: impl Iterator<Item = &'a [u8]>) {
+        self.replace(INDEXING, if self.indexing.select(prefixes) { INDEXING } else { 0 });
+    }
+
+    #[inline]
+    pub(crate) fn has_only_indexes(&self) -> bool {
+        self.wanted.load(Relaxed) == INDEXING
     }
 
     fn replace(&self, mask: u32, bits: u32) {
@@ -176,17 +191,17 @@ impl Lane {
     #[inline(never)]
     fn announce_observed(&mut self, effect: &Effect<'_>) {
         let access = self.slot(effect.slot).access();
-        if access == Access::Staged
-            || matches!(
-                effect.change,
-                Change::Key(KeyChange::Clear | KeyChange::Version(_) | KeyChange::Marker { .. })
-            )
-        {
+        if matches!(
+            effect.change,
+            Change::Key(KeyChange::Clear | KeyChange::Version(_) | KeyChange::Marker { .. })
+        ) {
             return;
         }
-        self.watchers.touch(effect.db, effect.key);
+        // Clients cannot see a staged slot, but it is indexed so that it can be searched once it has arrived.
+        let touch = if access == Access::Staged { Watchers::note_for_indexes } else { Watchers::touch };
+        touch(&mut self.watchers, effect.db, effect.key);
         if let Change::Key(KeyChange::Rename { to }) = effect.change {
-            self.watchers.touch(effect.db, to);
+            touch(&mut self.watchers, effect.db, to);
         }
         if access == Access::Replica {
             events::replica::raise(self, effect);

@@ -13,6 +13,7 @@
 
 use super::codec::{self, DecodeError};
 use super::effect::{self, Change, Effect, KeyChange, NodeWide, TextChange};
+use super::indexing::Contents;
 use super::lane::Lane;
 use super::lanes::Lanes;
 use super::raw::Entry;
@@ -126,6 +127,7 @@ impl Shadow {
         for (held, fresh) in all.iter_mut().zip(&mut self.lanes) {
             held.replace_with(fresh);
         }
+        lanes.observers().indexing.report_replaced(Contents::Unknown);
         after_swap()
     }
 }

@@ -6,6 +6,7 @@
 
 use super::deferred_cleanup::{Interest, StaleInterest};
 use super::hash::Hasher;
+use super::indexing::Unreported;
 use super::key_filter::KeyFilter;
 use super::observe::Observers;
 use super::tracked::Tracked;
@@ -103,11 +104,17 @@ pub struct Watchers {
     marks: KeyFilter,
     /// The keys that clients may have cached.
     pub tracked: Tracked,
+    pub(crate) unreported: Unreported,
 }
 
 impl Watchers {
     pub(crate) fn new(observers: Arc<Observers>, hasher: Hasher) -> Self {
-        Self { by_key: None, marks: KeyFilter::default(), tracked: Tracked::new(observers, hasher) }
+        Self {
+            by_key: None,
+            marks: KeyFilter::default(),
+            tracked: Tracked::new(observers, hasher),
+            unreported: Unreported::default(),
+        }
     }
 
     #[inline]
@@ -121,17 +128,28 @@ impl Watchers {
         self.by_key.is_none() && self.observers().is_idle()
     }
 
-    /// Reports a change of `key`: sets the dirty flags of the connections that watch it, and invalidates it
-    /// for tracking clients.
+    /// Reports a change of `key`: sets the dirty flags of the connections that watch it, invalidates it
+    /// for tracking clients, and notes it for the search indexes.
     #[inline]
     pub fn touch(&mut self, db: u8, key: &[u8]) {
         if !self.observers().is_idle() {
-            self.tracked.touch(key);
+            self.note_for_indexes(db, key);
+            if !self.observers().has_only_indexes() {
+                self.tracked.touch(key);
+            }
         }
         if let Some(by_key) = &self.by_key
             && self.marks.may_hold(key)
         {
             touch(by_key, db, key);
+        }
+    }
+
+    /// Reports a change of `key` only to the search indexes.
+    #[inline]
+    pub(crate) fn note_for_indexes(&mut self, db: u8, key: &[u8]) {
+        if self.observers().indexing.may_cover(db, key) {
+            self.unreported.add_key(key);
         }
     }
 

@@ -10,6 +10,7 @@ pub mod ids;
 pub mod level;
 pub mod rules;
 pub mod slot;
+pub mod slot_set;
 pub mod slot_version;
 pub mod time;
 pub mod timing;

@@ -170,12 +170,14 @@ pub enum Break {
     OldEpochAcknowledgement,
     /// A primary serves on the promise of any one witness.
     OnePromise,
+    /// A search counts the slots that it has asked a shard for, and not those that the shard has answered for.
+    SearchSkipsSlots,
 }
 
 /// Each injectable defect, with its name and the rules that it switches off. A defect that needs more than a
 /// disabled rule is injected by code that checks [`Rules::is_broken`].
 #[cfg(debug_assertions)]
-const BREAKS: [(&str, Break, &[Rule]); 7] = [
+const BREAKS: [(&str, Break, &[Rule]); 8] = [
     ("no-lease-check", Break::NoLeaseCheck, &[Rule::CheckUnderLaneLock, Rule::CheckBeforeReply]),
     ("no-grace-period", Break::NoGracePeriod, &[Rule::NewLeaderWaits]),
     ("reply-before-in-sync", Break::ReplyBeforeInSync, &[Rule::RepliesWaitForInSync]),
@@ -183,6 +185,7 @@ const BREAKS: [(&str, Break, &[Rule]); 7] = [
     ("migration-committed-early", Break::MigrationCommittedEarly, &[]),
     ("old-epoch-acknowledgement", Break::OldEpochAcknowledgement, &[Rule::AcknowledgementsNameTheirEpoch]),
     ("one-promise", Break::OnePromise, &[Rule::PromisesFromAll]),
+    ("search-skips-slots", Break::SearchSkipsSlots, &[]),
 ];
 
 /// The set of rules in force. In a release build, [`Rules::ALL`] is the only possible value.

@@ -46,6 +46,7 @@ kinds! {
     AccessChanged = "access-changed", "An admin role was granted or revoked.";
     UsersChanged = "users-changed", "ACL users were created, changed or deleted.";
     LibrariesChanged = "libraries-changed", "Function libraries were loaded, replaced or deleted.";
+    SearchIndexChanged = "search-index-changed", "A search index or an alias was created, changed or dropped.";
     BackupRecorded = "backup-recorded", "A backup was made.";
     BackupScheduleChanged = "backup-schedule-changed", "The expected interval of backups changed.";
     AutopilotChanged = "autopilot-changed", "Autopilot's mode or aim changed.";

@@ -38,6 +38,7 @@ use crate::level::Level;
 use crate::library::{Libraries, Library};
 use crate::migration::{Mark, Migration, MigrationId, Staged};
 use crate::reach::Reach;
+use crate::search_index::{Catalog, IndexRow};
 use crate::slot::{Slot, SlotRange};
 use crate::users::{UserRow, Users};
 use crate::witness::WitnessSet;
@@ -229,6 +230,12 @@ pub enum Row {
     /// What autopilot aims at.
     #[serde(skip)]
     Autopilot(Arc<Autopilot>),
+    /// A search index was added or changed.
+    #[serde(skip)]
+    SearchIndex(Arc<IndexRow>),
+    /// A search index was dropped.
+    #[serde(skip)]
+    SearchIndexGone(String),
 }
 
 /// One version of the cluster as data nodes, clients and tools see it. Clones share the nodes, shards and
@@ -262,6 +269,7 @@ pub struct Topology {
     pub slot_versions: SlotVersions,
     /// The function libraries.
     pub libraries: Libraries,
+    pub search_indexes: Catalog,
     /// The ACL users.
     pub users: Users,
     pub autopilot: Arc<Autopilot>,
@@ -285,6 +293,7 @@ impl Default for Topology {
             layout: None,
             slot_versions: SlotVersions::default(),
             libraries: Libraries::default(),
+            search_indexes: Catalog::default(),
             users: Users::default(),
             autopilot: Arc::default(),
             owners: Owners::default(),
@@ -334,6 +343,8 @@ impl Topology {
             Row::SlotVersion { shard, slots, version } => self.slot_versions.set(shard, slots, version),
             Row::Library(library) => self.libraries.put(library),
             Row::LibraryGone(name) => self.libraries.remove(&name),
+            Row::SearchIndex(index) => self.search_indexes.put(index),
+            Row::SearchIndexGone(name) => self.search_indexes.remove(&name),
             Row::User(row) => self.users.change(row),
             Row::Autopilot(row) => std::mem::replace(&mut self.autopilot, row) != self.autopilot,
         }
@@ -369,6 +380,7 @@ impl Topology {
         let settings = self.settings.iter();
         rows.extend(settings.map(|(name, value)| Row::Setting { name: name.clone(), value: value.clone() }));
         rows.extend(self.libraries.iter().cloned().map(Row::Library));
+        rows.extend(self.search_indexes.iter().cloned().map(Row::SearchIndex));
         rows.extend(self.users.rows().map(Row::User));
         if *self.autopilot != Autopilot::default() {
             rows.push(Row::Autopilot(Arc::clone(&self.autopilot)));

@@ -33,6 +33,8 @@ pub enum RowKey {
     /// cluster-wide ACL users.
     User(Option<String>),
     Autopilot,
+    /// A search index or its removal.
+    SearchIndex(String),
 }
 
 impl Row {
@@ -58,6 +60,8 @@ impl Row {
             Self::LibraryGone(name) => RowKey::Library(name.clone()),
             Self::User(row) => RowKey::User(row.name().map(str::to_owned)),
             Self::Autopilot(_) => RowKey::Autopilot,
+            Self::SearchIndex(index) => RowKey::SearchIndex(index.name.clone()),
+            Self::SearchIndexGone(name) => RowKey::SearchIndex(name.clone()),
         })
     }
 }

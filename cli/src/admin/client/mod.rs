@@ -248,6 +248,7 @@ impl Client {
             verb,
             v1::verb::Verb::Users(_)
                 | v1::verb::Verb::Libraries(_)
+                | v1::verb::Verb::SearchIndex(_)
                 | v1::verb::Verb::Asked(v1::Asked { ask: Some(v1::asked::Ask::Forget(_)), .. })
         );
         let message = v1::ProposeRequest {

@@ -89,6 +89,7 @@ impl Topic {
             | Kind::AccessChanged
             | Kind::UsersChanged
             | Kind::LibrariesChanged
+            | Kind::SearchIndexChanged
             | Kind::BackupRecorded
             | Kind::BackupScheduleChanged
             | Kind::AutopilotChanged

@@ -119,6 +119,7 @@ fn command_role(verb: &Verb) -> (Role, &'static str) {
         Verb::Layout(_) => (Owner, "declaring a layout"),
         Verb::Restore(_) => (Owner, "restoring a cluster state"),
         Verb::Libraries(_) => (Owner, "changing function libraries"),
+        Verb::SearchIndex(_) => (Owner, "changing search indexes"),
         Verb::Users(_) => (Owner, "changing ACL users"),
         Verb::Access(_) => (Owner, "granting or revoking access"),
     }

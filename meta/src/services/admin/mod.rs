@@ -127,6 +127,9 @@ fn awaited_level(operation: &Operation) -> Option<Level> {
     if let Operation::Access(change) = operation {
         return Some(change.level());
     }
+    if matches!(operation, Operation::SearchIndex(_)) {
+        return Some(Level::NINTH);
+    }
     let is_sixth = matches!(operation, Operation::Libraries(_) | Operation::Users(_));
     is_sixth.then_some(Level::SIXTH).or(matches!(operation, Operation::Autopilot(_)).then_some(Level::EIGHTH))
 }

@@ -69,6 +69,9 @@ pub(super) fn operation(verb: v1::Verb, who: &str) -> Result<Operation, Status> 
         v1::verb::Verb::Libraries(change) => {
             Operation::Libraries(change.try_into().map_err(invalid_argument)?)
         }
+        v1::verb::Verb::SearchIndex(change) => {
+            Operation::SearchIndex(change.try_into().map_err(invalid_argument)?)
+        }
         v1::verb::Verb::Users(change) => Operation::Users(change.try_into().map_err(invalid_argument)?),
         v1::verb::Verb::Autopilot(change) => {
             Operation::Autopilot(change.try_into().map_err(invalid_argument)?)

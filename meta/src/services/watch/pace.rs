@@ -77,9 +77,13 @@ impl Interest {
             Row::Slots(run) => run.owner.is_some_and(own),
             Row::Migration(migration) => own(migration.id.source) || migration.target.is_some_and(own),
             Row::MigrationGone(id) => own(id.source) || self.arriving.contains(id),
-            Row::Setting { .. } | Row::Level(_) | Row::Library(_) | Row::LibraryGone(_) | Row::User(_) => {
-                true
-            }
+            Row::Setting { .. }
+            | Row::Level(_)
+            | Row::Library(_)
+            | Row::LibraryGone(_)
+            | Row::SearchIndex(_)
+            | Row::SearchIndexGone(_)
+            | Row::User(_) => true,
             Row::Cluster { .. } | Row::Layout(_) | Row::Autopilot(_) => false,
         }
     }

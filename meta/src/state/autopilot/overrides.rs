@@ -46,6 +46,8 @@ fn would_be_undone(before: &Topology, row: &Row) -> bool {
         | Row::SlotVersion { .. }
         | Row::Library(_)
         | Row::LibraryGone(_)
+        | Row::SearchIndex(_)
+        | Row::SearchIndexGone(_)
         | Row::User(_)
         | Row::Autopilot(_) => false,
     }

@@ -2,17 +2,17 @@
 //! built in.
 
 use super::foreign::Omission;
-use crate::store::registered::TYPES;
 
 /// The names of the files that provide each module in Redis and Valkey, as [`stem`] returns them.
-const FILES: [(&str, &[&str]); 2] = [
+const FILES: [(&str, &[&str]); 3] = [
     ("ReJSON", &["json", "redisjson", "rejson", "valkeyjson"]),
     ("bf", &["rebloom", "redisbloom", "valkeybloom"]),
+    ("search", &["redisearch", "search", "valkeysearch"]),
 ];
 
 pub(super) const NOT_BUILT_IN: Omission = Omission::Unsafe(
-    "modules cannot be loaded, and only those for JSON and the probabilistic types are built in. Remove the \
-     line if no client needs this module's commands or keys",
+    "modules cannot be loaded, and only those for JSON, search and the probabilistic types are built in. \
+     Remove the line if no client needs this module's commands or keys",
 );
 
 /// The settings of the built-in modules in Redis 8 and Valkey, with Capstan's fixed values.
@@ -60,8 +60,7 @@ pub(super) fn omission(value: &str) -> Omission {
 
 fn is_built_in(path: &str) -> bool {
     let stem = stem(path);
-    let mut modules = TYPES.iter().filter_map(|data_type| data_type.module());
-    modules.any(|module| FILES.iter().any(|(name, stems)| *name == module.name && stems.contains(&&*stem)))
+    FILES.iter().any(|(_, stems)| stems.contains(&&*stem))
 }
 
 /// Returns the file's name up to its first dot, in lower case and without `lib`, hyphens and underscores.
@@ -73,6 +72,7 @@ fn stem(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::registered::TYPES;
 
     #[test]
     fn only_a_built_in_module_without_arguments_is_ignored() {
@@ -90,7 +90,7 @@ mod tests {
                 "{path}"
             );
         }
-        for value in ["", "redisearch.so", "/rejson.so/other.so", "other.so rejson.so", "myjson.so"] {
+        for value in ["", "redistimeseries.so", "/rejson.so/other.so", "other.so rejson.so", "myjson.so"] {
             assert_eq!(omission(value), NOT_BUILT_IN, "{value}");
         }
     }

@@ -36,6 +36,7 @@ use crate::view::serving::Serving;
 use crate::view::slot_pause::SlotPauses;
 use announcements::Announcements;
 use arc_swap::ArcSwap;
+use capstan_node_indexes::Indexes;
 use capstan_proto::env::{BootInstant, Env};
 use capstan_proto::ids::{NodeId, ShardId};
 use capstan_proto::level::Level;
@@ -66,6 +67,7 @@ pub struct Engine {
     pub memory: Arc<MemoryBudget>,
     /// The loaded function libraries.
     pub libraries: LibraryStore,
+    pub indexes: Arc<Indexes>,
     /// The script cache for EVALSHA.
     pub scripts: ScriptCache,
     /// The replication log: changes to the data, as numbered batches.
@@ -153,6 +155,7 @@ impl Engine {
             mode,
             is_sharded: mode == Mode::Cluster && !config.is_plain(),
             memory: Arc::new(MemoryBudget::new(Arc::clone(&config), Arc::clone(&lanes))),
+            indexes: Indexes::new(Arc::clone(&lanes)),
             config,
             lanes,
             log,
@@ -186,6 +189,17 @@ impl Engine {
             log_shard: Mutex::default(),
             env,
         })
+    }
+
+    /// Takes the function libraries and search indexes from the cluster state. A node without a shard gets none.
+    pub fn follow_definitions(&self, topology: &Topology, me: NodeId) {
+        self.libraries.follow(topology, me);
+        let is_member = topology.nodes.get(&me).is_some_and(|node| node.shard.is_some());
+        self.indexes.set_catalog(if is_member {
+            topology.search_indexes.clone()
+        } else {
+            Default::default()
+        });
     }
 
     /// Returns this node's role in the newest cluster state that it knows. A node without a shard counts as a

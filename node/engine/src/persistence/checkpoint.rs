@@ -73,8 +73,12 @@ async fn attempt(core: &Arc<Persistence>, dir: &WalDir) -> Result<Manifest, Chec
     let (wal, checkpoint) = (core.engine.log.wal(), core.engine.env.random.u64());
     let (files, path) = (Arc::clone(&dir.files), dir.path(FileName::Checkpoint(checkpoint)));
     let of = Arc::clone(core);
-    let file =
-        monitored_io(core, move || super::libraries::sync(&of).and_then(|()| files.write(&path))).await?;
+    let file = monitored_io(core, move || {
+        super::libraries::sync(&of)
+            .and_then(|()| super::search_indexes::sync(&of))
+            .and_then(|()| files.write(&path))
+    })
+    .await?;
     let start = wal.change(|State { watermarks: ledger, .. }| {
         ledger.end_segment();
         let history = &ledger.current;

@@ -122,15 +122,19 @@ impl Dump {
         Ok(dump.with_libraries(&libraries))
     }
 
-    /// Adds the node's current keys. Fails if they are too incomplete for `purpose`. `all` are the guards
-    /// of all lanes, which were locked between two batches.
+    /// Adds the node's current keys and the definitions of its indexes. Fails if the keys are too incomplete
+    /// for `purpose`. `all` are the guards of all lanes, which were locked between two batches.
     pub(super) fn with_keys(
-        self,
+        mut self,
         core: &Persistence,
         all: &mut [LaneGuard<'_>],
         purpose: Purpose,
     ) -> Result<Self, CopyError> {
         let snapshot = Some(completeness::snapshot(core, all, purpose)?);
+        let catalog = core.engine.indexes.catalog();
+        if let Some(writing) = self.writing.as_mut().filter(|_| !catalog.is_empty()) {
+            writing.search_indexes(&capstan_proto::search_index::encode(&catalog));
+        }
         Ok(Self { snapshot, _running: Some(Arc::clone(&core.saves.running)), ..self })
     }
 

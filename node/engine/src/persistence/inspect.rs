@@ -5,7 +5,7 @@
 
 use super::identity::DataDir;
 use super::import::sources::{self, Checked};
-use super::libraries;
+use super::{libraries, search_indexes};
 use crate::persistence;
 use capstan_proto::env::Env;
 use serde::Serialize;
@@ -76,6 +76,14 @@ fn inspect_dir(env: &Env, dir: &Path) -> io::Result<Vec<Finding>> {
         Ok(None) => {}
         Err(why) => report(libraries::NAME, Verdict::Damaged, why),
     }
+    let read = env.disk.read(&dir.join(search_indexes::NAME)).map_err(|error| error.to_string());
+    match read.and_then(|bytes| bytes.map(|bytes| search_indexes::parse(&bytes)).transpose()) {
+        Ok(Some(all)) => {
+            report(search_indexes::NAME, Verdict::Sound, format!("search indexes: {}", all.iter().len()))
+        }
+        Ok(None) => {}
+        Err(why) => report(search_indexes::NAME, Verdict::Damaged, why),
+    }
     inspect_wal(dir, |verdict, text| report("data", verdict, text));
     all.extend(sources::names_in(dir)?.iter().flat_map(|name| inspect_redis_source(dir, name)));
     Ok(all)
@@ -98,7 +106,9 @@ pub fn any(env: &Env, path: &Path) -> io::Result<(PathBuf, Vec<Finding>)> {
         _ if is_dir && !within.iter().any(|name| name.ends_with(".manifest")) => {
             Ok((path.clone(), inspect_dir(env, &path)?))
         }
-        "identity" | "adoption" | "cluster-state" | "users" | libraries::NAME => part(above, &name),
+        "identity" | "adoption" | "cluster-state" | "users" | libraries::NAME | search_indexes::NAME => {
+            part(above, &name)
+        }
         "reached" => part(above, "data"),
         _ if above.ends_with("data") && name.starts_with("kept-") && name.contains("-log-") => {
             Err(io::Error::other(

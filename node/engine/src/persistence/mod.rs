@@ -13,7 +13,7 @@
 //!    dump is newer than the WAL.
 //! 6. [`saving`] and [`dump`] write RDB files, and [`transfer`] sends them, unless [`completeness`] refuses.
 //!    [`import`] decides which Redis files are read at startup.
-//! 7. [`libraries`] stores function libraries in a separate file.
+//! 7. [`libraries`] stores function libraries in a separate file, and [`search_indexes`] definitions in another.
 //!
 //! A *WAL stream* is a log without a gap, identified by its stream id. When the data changes in a way that
 //! the log does not record, a new stream begins. The old one stays on disk until the first manifest of the
@@ -34,6 +34,7 @@ mod reading;
 mod recovery;
 pub mod retention;
 pub mod saving;
+pub mod search_indexes;
 pub(crate) mod spill;
 mod stall_detector;
 pub(crate) mod stamp;

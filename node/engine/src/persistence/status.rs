@@ -107,6 +107,7 @@ pub struct Persistence {
     /// The state of RDB dumps.
     pub saves: Saves,
     pub(super) library_file: super::libraries::LibraryFile,
+    pub(super) index_file: super::search_indexes::IndexFile,
     /// Redis files to rename once a checkpoint holds their data.
     pub(super) pending_renames: Mutex<super::import::Renames>,
     clock: Arc<dyn Clock>,
@@ -149,6 +150,7 @@ impl Persistence {
             urge_replicas,
             saves: Saves::default(),
             library_file: Default::default(),
+            index_file: Default::default(),
             pending_renames: Mutex::default(),
             conditions: AtomicU8::new(0),
             phase: watch::Sender::new(Phase::Unopened),

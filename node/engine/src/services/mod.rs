@@ -3,14 +3,21 @@
 
 pub mod peer_port;
 pub mod pubsub_link;
+pub mod search_link;
 pub mod witness_link;
 
 use crate::backup::Backups;
 use crate::engine::Engine;
 use crate::migration::Migrations;
 use crate::persistence::{Frontend, Persistence};
-use crate::replication::{Replication, urge_replicas};
+use crate::replication::{Replication, receiver, urge_replicas};
+use capstan_proto::auth::Service;
+use capstan_proto::env::Stream;
+use capstan_proto::ids::NodeId;
+use capstan_proto::rpc::transport;
+use std::io;
 use std::sync::{Arc, Weak};
+use tokio::io::AsyncWriteExt;
 
 /// The parts of a data node that the control path builds on: the engine, persistence, replication, migration
 /// and backup.
@@ -27,6 +34,8 @@ pub struct Services {
     pub(crate) backups: Arc<Backups>,
     /// The handler for messages that other nodes publish.
     pub subscribers: std::sync::OnceLock<Weak<dyn pubsub_link::Subscribers>>,
+    /// The handler for the searches of other nodes.
+    pub searcher: std::sync::OnceLock<Weak<dyn search_link::Searcher>>,
     /// The connections on which primaries ask this node for promises.
     pub witness_links: witness_link::WitnessLinks,
 }
@@ -48,8 +57,19 @@ impl Services {
             migrations: migrations.into(),
             backups: backups.into(),
             subscribers: Default::default(),
+            searcher: Default::default(),
             witness_links: Default::default(),
         })
+    }
+
+    /// Connects to the peer port of `node`, authenticates, and sends `opening`.
+    async fn dial(&self, node: NodeId, opening: &[u8]) -> io::Result<Stream> {
+        let address = receiver::address(&self.replication, node)
+            .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
+        let mut stream =
+            transport::dial(&self.engine.env, Service::Peer, &self.replication.secret(), &address).await?;
+        stream.write_all(opening).await?;
+        Ok(stream)
     }
 
     /// Creates a node without the command and client layers.

@@ -1,5 +1,5 @@
 //! The peer port: accepts connections from other nodes, authenticates them, and passes each to replication,
-//! migration, backup, pub/sub or the witness on the control thread.
+//! migration, backup, search, pub/sub or the witness on the control thread.
 //!
 //! Without a cluster secret it listens on loopback only. Slow or idle peers are disconnected by the timeouts
 //! of the handshake and the session, and no peer can make the listener fail.
@@ -12,9 +12,9 @@ use crate::migration::source;
 use crate::replication::session::{self, HELLO_TIMEOUT, SessionError};
 use crate::replication::wire::migration::{self as moving, MigrationMessage, MigrationRequest};
 use crate::replication::wire::{Hello, Inbox, Message, Received, Refusal, Side, WireError};
-use crate::services::Services;
 use crate::services::pubsub_link::OPENING;
 use crate::services::witness_link::{self, AcceptedLink};
+use crate::services::{Services, search_link};
 use capstan_proto::auth::{Secret, Service};
 use capstan_proto::env::{Listener, Stream};
 use capstan_proto::rpc::authenticator::Authenticator;
@@ -147,6 +147,13 @@ pub(crate) async fn serve(
             let received = inbox.buffer_mut().split_off(witness_link::OPENING.len());
             return core.witness_links.pass_on(AcceptedLink { stream: read.unsplit(write), received }).into();
         }
+        Ok(Ok(None)) if inbox.buffer_mut().starts_with(&search_link::OPENING) => {
+            let Some(searcher) = core.searcher.get().and_then(std::sync::Weak::upgrade) else {
+                return WireError::Foreign.into();
+            };
+            let received = inbox.buffer_mut().split_off(search_link::OPENING.len());
+            return searcher.serve(read.unsplit(write), received).await.into();
+        }
         Ok(Ok(None)) => {
             let Ok(_place) = sessions.try_acquire() else { return Refusal::Full.into() };
             return Box::pin(crate::backup::session::serve(&core.backups, read.unsplit(write))).await.into();
@@ -175,8 +182,8 @@ enum FirstMessage {
     Target(MigrationRequest),
 }
 
-/// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub or witness link,
-/// whose opening bytes stay in `inbox`.
+/// Reads the peer's first message. Returns `None` for an admin command, and for a pub/sub, search or
+/// witness link, whose opening bytes stay in `inbox`.
 async fn read_first_message(
     read: &mut ReadHalf<Stream>,
     inbox: &mut Inbox,
@@ -185,7 +192,10 @@ async fn read_first_message(
         if read.read_buf(inbox.buffer_mut()).await? == 0 {
             return Err(SessionError::Closed);
         }
-        if [OPENING, witness_link::OPENING].iter().any(|opening| inbox.buffer_mut().starts_with(opening)) {
+        if [OPENING, search_link::OPENING, witness_link::OPENING]
+            .iter()
+            .any(|opening| inbox.buffer_mut().starts_with(opening))
+        {
             return Ok(None);
         }
         match inbox.pop()? {

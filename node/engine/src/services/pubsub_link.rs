@@ -1,16 +1,12 @@
 //! Opens the peer connections that carry pub/sub messages. Their protocol belongs to a higher layer.
 
-use crate::replication::receiver;
 use crate::replication::wire::VERSION;
 use crate::services::Services;
 use bytes::BytesMut;
-use capstan_proto::auth::Service;
 use capstan_proto::env::{BoxFuture, Stream};
 use capstan_proto::ids::NodeId;
-use capstan_proto::rpc::transport;
 use std::io;
 use std::sync::Arc;
-use tokio::io::AsyncWriteExt;
 
 /// The first message of a pub/sub link between two nodes: a peer message of kind 64, without a body. Requires
 /// feature level 6.
@@ -25,10 +21,5 @@ pub trait Subscribers: Send + Sync {
 
 /// Opens a pub/sub link to `node`: connects to its peer port, authenticates, and sends `OPENING`.
 pub async fn dial(core: &Services, node: NodeId) -> io::Result<Stream> {
-    let address = receiver::address(&core.replication, node)
-        .ok_or_else(|| io::Error::other("the node is not in the cluster state"))?;
-    let mut stream =
-        transport::dial(&core.engine.env, Service::Peer, &core.replication.secret(), &address).await?;
-    stream.write_all(&OPENING).await?;
-    Ok(stream)
+    core.dial(node, &OPENING).await
 }

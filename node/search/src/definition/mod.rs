@@ -1,8 +1,11 @@
 //! The definition of an index: the keys that it covers, and the fields that it reads from them.
 
+mod describe;
 mod parse;
 
 use crate::text::Language;
+use capstan_base::slot::Slot;
+use capstan_base::slot_set::SlotSet;
 use hashbrown::HashSet;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -33,12 +36,17 @@ pub struct Field {
     pub sortable: Sortable,
     /// False for NOINDEX: the field can order hits, but matches no query.
     pub is_searchable: bool,
+    pub indexes_missing: bool,
+    pub indexes_empty: bool,
+    /// Whether WITHSUFFIXTRIE was given, which changes nothing.
+    pub has_suffix_option: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum FieldKind {
     Tag { separator: Option<u8>, is_case_sensitive: bool },
     Numeric,
+    Geo,
     Text { weight: f64, is_stemmed: bool },
     Vector(VectorOptions),
 }
@@ -53,10 +61,22 @@ pub enum Sortable {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct VectorOptions {
+    pub element_type: ElementType,
     pub dimensions: usize,
     pub metric: Metric,
     /// The parameters of a field that was declared HNSW. Such a field is searched exactly too.
     pub hnsw: Option<HnswOptions>,
+}
+
+/// The type of the components in a hash or a query. The index converts them to `f32`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ElementType {
+    Float32,
+    Float64,
+    Float16,
+    BFloat16,
+    Int8,
+    UInt8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +97,41 @@ pub struct HnswOptions {
     pub epsilon: f64,
 }
 
+impl ElementType {
+    const NAMES: &[(&str, Self)] = &[
+        ("FLOAT32", Self::Float32),
+        ("FLOAT64", Self::Float64),
+        ("FLOAT16", Self::Float16),
+        ("BFLOAT16", Self::BFloat16),
+        ("INT8", Self::Int8),
+        ("UINT8", Self::UInt8),
+    ];
+}
+
+impl Metric {
+    const NAMES: &[(&str, Self)] = &[("L2", Self::L2), ("IP", Self::InnerProduct), ("COSINE", Self::Cosine)];
+}
+
+impl Field {
+    /// Returns how much each word of the field counts in a score.
+    pub(crate) const fn weight(&self) -> f64 {
+        if let FieldKind::Text { weight, .. } = self.kind { weight } else { 0.0 }
+    }
+}
+
 impl Definition {
+    /// Returns the slots in which a covered key can be. A prefix with a whole hash tag has only one.
+    pub fn slots(&self) -> SlotSet {
+        let slot_of = |prefix: &Vec<u8>| {
+            let mut after_brace = prefix.iter().skip_while(|byte| **byte != b'{').skip(1);
+            after_brace
+                .position(|byte| *byte == b'}')
+                .filter(|tag_len| *tag_len > 0)
+                .map(|_| Slot::of_key(prefix))
+        };
+        self.prefixes.iter().map(slot_of).collect::<Option<_>>().unwrap_or_else(SlotSet::all)
+    }
+
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }

@@ -1,18 +1,16 @@
 //! Parses the arguments of FT.CREATE.
 
-use super::{Definition, Field, FieldKind, HnswOptions, KeyType, Metric, Sortable, VectorOptions};
+use super::{
+    Definition, ElementType, Field, FieldKind, HnswOptions, KeyType, Metric, Sortable, VectorOptions,
+};
 use crate::arguments::{Arguments, bad_value, unknown};
 use crate::error::{Error, quoted};
-use crate::limits;
+use crate::limits::{self, FACTOR_MAX};
 use crate::text::{Language, STOP_WORDS, lower_case};
 
 const UNSUPPORTED_OPTIONS: &[&str] =
     &["FILTER", "INDEXALL", "LANGUAGE_FIELD", "PAYLOAD_FIELD", "SCORE_FIELD", "SKIPINITIALSCAN", "TEMPORARY"];
-const METRICS: &[(&str, Metric)] =
-    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 const HNSW_DEFAULTS: HnswOptions = HnswOptions { m: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 };
-/// The largest WEIGHT and EPSILON.
-const FACTOR_MAX: f64 = 1e9;
 
 impl Definition {
     /// Parses the arguments after the name of the index.
@@ -32,16 +30,23 @@ impl Definition {
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Vec::new());
         }
-        while definition.fields.is_empty() || !arguments.0.is_empty() {
-            let field = parse_field(&mut arguments, definition.key_type)?;
-            if definition.position(&field.name).is_some() {
+        definition.with_fields(arguments.0)
+    }
+
+    /// Adds the fields in `arguments`, as FT.ALTER does.
+    pub fn with_fields(mut self, arguments: &[&[u8]]) -> Result<Self, Error> {
+        let mut arguments = Arguments::with_size_limit(arguments, limits::DEFINITION_BYTES)?;
+        let count_before = self.fields.len();
+        while self.fields.len() == count_before || !arguments.0.is_empty() {
+            let field = parse_field(&mut arguments, self.key_type)?;
+            if self.position(&field.name).is_some() {
                 return Err(Error::Invalid(format!("Duplicate field in schema - {}", quoted(&field.name))));
             }
-            definition.fields.push(field);
-            limits::FIELDS.check(definition.fields.len())?;
+            self.fields.push(field);
+            limits::FIELDS.check(self.fields.len())?;
         }
-        limits::TEXT_FIELDS.check(definition.text_fields().count())?;
-        Ok(definition)
+        limits::TEXT_FIELDS.check(self.text_fields().count())?;
+        Ok(self)
     }
 
     fn parse_option(&mut self, arguments: &mut Arguments<'_>) -> Result<(), Error> {
@@ -68,7 +73,7 @@ impl Definition {
 fn parse_field(arguments: &mut Arguments<'_>, key_type: KeyType) -> Result<Field, Error> {
     let path = arguments.value("SCHEMA")?;
     let name = if arguments.accept("AS") { arguments.value("AS")? } else { path };
-    arguments.refuse(&["GEO", "GEOSHAPE"])?;
+    arguments.refuse(&["GEOSHAPE"])?;
     let subject = format!("the type of field {}", quoted(name));
     let type_name = arguments.value(&subject)?;
     let kind = match &type_name.to_ascii_uppercase()[..] {
@@ -77,18 +82,32 @@ fn parse_field(arguments: &mut Arguments<'_>, key_type: KeyType) -> Result<Field
             is_case_sensitive: false,
         },
         b"NUMERIC" => FieldKind::Numeric,
+        b"GEO" => FieldKind::Geo,
         b"TEXT" => FieldKind::Text { weight: 1.0, is_stemmed: true },
         b"VECTOR" => FieldKind::Vector(parse_vector_options(arguments)?),
-        _ => return Err(bad_value(&subject, "TAG, NUMERIC, TEXT or VECTOR", type_name)),
+        _ => return Err(bad_value(&subject, "TAG, NUMERIC, TEXT, GEO or VECTOR", type_name)),
     };
-    let mut field =
-        Field { path: path.to_vec(), name: name.to_vec(), kind, sortable: Sortable::No, is_searchable: true };
+    let mut field = Field {
+        path: path.to_vec(),
+        name: name.to_vec(),
+        kind,
+        sortable: Sortable::No,
+        is_searchable: true,
+        indexes_missing: false,
+        indexes_empty: false,
+        has_suffix_option: false,
+    };
     // As in Redis, the options of the type come first. So `TEXT SORTABLE weight NUMERIC` starts a new field.
-    while accept_type_option(arguments, &mut field.kind)? {}
+    while accept_type_option(arguments, &mut field)? {}
     let is_vector = matches!(kind, FieldKind::Vector(_));
     loop {
-        arguments.refuse(&["INDEXEMPTY", "INDEXMISSING"])?;
-        if !is_vector && arguments.accept("SORTABLE") {
+        if arguments.accept("INDEXMISSING") {
+            field.indexes_missing = true;
+        } else if matches!(kind, FieldKind::Tag { .. } | FieldKind::Text { .. })
+            && arguments.accept("INDEXEMPTY")
+        {
+            field.indexes_empty = true;
+        } else if !is_vector && arguments.accept("SORTABLE") {
             let keeps_case = arguments.accept("UNF")
                 || key_type == KeyType::Json
                 || matches!(field.kind, FieldKind::Tag { is_case_sensitive: true, .. });
@@ -104,9 +123,9 @@ fn parse_field(arguments: &mut Arguments<'_>, key_type: KeyType) -> Result<Field
     }
 }
 
-/// Reads the next option if it belongs to `kind`, and returns whether it did.
-fn accept_type_option(arguments: &mut Arguments<'_>, kind: &mut FieldKind) -> Result<bool, Error> {
-    match kind {
+/// Reads the next option if it belongs to the type of `field`, and returns whether it did.
+fn accept_type_option(arguments: &mut Arguments<'_>, field: &mut Field) -> Result<bool, Error> {
+    match &mut field.kind {
         FieldKind::Tag { separator, .. } if arguments.accept("SEPARATOR") => {
             match arguments.value("SEPARATOR")? {
                 [byte] => *separator = Some(*byte),
@@ -121,9 +140,14 @@ fn accept_type_option(arguments: &mut Arguments<'_>, kind: &mut FieldKind) -> Re
         }
         FieldKind::Text { is_stemmed, .. } if arguments.accept("NOSTEM") => *is_stemmed = false,
         FieldKind::Text { .. } if arguments.accept("PHONETIC") => return Err(Error::Unsupported("PHONETIC")),
-        // This option changes no result.
-        FieldKind::Tag { .. } | FieldKind::Text { .. } => return Ok(arguments.accept("WITHSUFFIXTRIE")),
-        FieldKind::Numeric | FieldKind::Vector(_) => return Ok(false),
+        FieldKind::Tag { .. } | FieldKind::Text { .. } if arguments.accept("WITHSUFFIXTRIE") => {
+            field.has_suffix_option = true
+        }
+        FieldKind::Tag { .. } | FieldKind::Text { .. } if arguments.accept("INDEXEMPTY") => {
+            field.indexes_empty = true
+        }
+        _ if arguments.accept("INDEXMISSING") => field.indexes_missing = true,
+        _ => return Ok(false),
     }
     Ok(true)
 }
@@ -132,15 +156,12 @@ fn parse_vector_options(arguments: &mut Arguments<'_>) -> Result<VectorOptions, 
     arguments.refuse(&["SVS-VAMANA"])?;
     let mut hnsw = arguments.choice("VECTOR", &[("FLAT", None), ("HNSW", Some(HNSW_DEFAULTS))])?;
     let mut options = Arguments(arguments.list("VECTOR")?);
-    let (mut has_type, mut dimensions, mut metric) = (false, None, None);
+    let (mut element_type, mut dimensions, mut metric) = (None, None, None);
     while let Some(option) = options.next() {
         match (&option.to_ascii_uppercase()[..], &mut hnsw) {
-            (b"TYPE", _) => {
-                options.refuse(&["BFLOAT16", "FLOAT16", "FLOAT64", "INT8", "UINT8"])?;
-                has_type = options.choice("TYPE", &[("FLOAT32", true)])?;
-            }
+            (b"TYPE", _) => element_type = Some(options.choice("TYPE", ElementType::NAMES)?),
             (b"DIM", _) => dimensions = Some(limits::DIMENSIONS.check(options.positive("DIM")?)?),
-            (b"DISTANCE_METRIC", _) => metric = Some(options.choice("DISTANCE_METRIC", METRICS)?),
+            (b"DISTANCE_METRIC", _) => metric = Some(options.choice("DISTANCE_METRIC", Metric::NAMES)?),
             (b"INITIAL_CAP", _) => _ = options.count("INITIAL_CAP")?,
             (b"BLOCK_SIZE", _) => _ = options.positive("BLOCK_SIZE")?,
             (b"M", Some(hnsw)) => hnsw.m = options.positive("M")?,
@@ -150,8 +171,10 @@ fn parse_vector_options(arguments: &mut Arguments<'_>) -> Result<VectorOptions, 
             _ => return Err(unknown(option)),
         }
     }
-    match (has_type, dimensions, metric) {
-        (true, Some(dimensions), Some(metric)) => Ok(VectorOptions { dimensions, metric, hnsw }),
+    match (element_type, dimensions, metric) {
+        (Some(element_type), Some(dimensions), Some(metric)) => {
+            Ok(VectorOptions { element_type, dimensions, metric, hnsw })
+        }
         _ => Err(Error::Invalid(
             "Missing mandatory parameter: VECTOR needs TYPE, DIM and DISTANCE_METRIC".into(),
         )),

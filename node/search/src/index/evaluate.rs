@@ -7,6 +7,7 @@ use super::id_set::Union;
 use super::record::Record;
 use super::terms::{PhraseFinder, TermIndex};
 use super::{FieldIndex, Id, Search};
+use crate::geo::Point;
 use crate::query::{Filter, NumberRange, Pattern};
 use crate::{Error, packed};
 use roaring::RoaringBitmap;
@@ -18,9 +19,17 @@ const IDS_PER_RECORD_READ: usize = 16;
 type Matches = Result<RoaringBitmap, Error>;
 
 impl Search<'_> {
+    /// Returns the matches of the query. KNN leaves out the keys that lack its vector.
+    pub(super) fn matches(&mut self, visible: &RoaringBitmap) -> Matches {
+        let query = &self.request.query;
+        let matches = self.evaluate(&query.filter, visible)?;
+        let Some(knn) = query.knn else { return Ok(matches) };
+        self.scan(&matches, |record| !record.values(query.vectors[knn.vector].field).is_empty())
+    }
+
     pub(super) fn evaluate(&mut self, filter: &Filter, candidates: &RoaringBitmap) -> Matches {
         let (index, mut found) = (self.index, RoaringBitmap::new());
-        self.deadline.count_steps(1 + (candidates.len() / u64::from(u64::BITS)) as usize)?;
+        self.deadline.count_steps(1 + (candidates.len() / 1024) as usize)?;
         match filter {
             _ if candidates.is_empty() => {}
             Filter::And(clauses) => return self.intersection(clauses, candidates),
@@ -30,6 +39,23 @@ impl Search<'_> {
                 }
             }
             Filter::Not(clause) => found = candidates - self.evaluate(clause, candidates)?,
+            Filter::Optional(_) => found = candidates.clone(),
+            Filter::Weighted(clause, _) => return self.evaluate(clause, candidates),
+            Filter::Absent { field, absence } => {
+                let mut union = Union::within(candidates);
+                let set = index
+                    .absent
+                    .iter()
+                    .find(|(other_field, other, _)| (other_field, other) == (field, absence));
+                set.iter().for_each(|(.., ids)| union.add_set(ids));
+                found = union.finish();
+            }
+            Filter::Near { field, circle } => {
+                let band = self.range(*field, circle.latitudes(), candidates)?;
+                return self.scan(&band, |record| {
+                    Point::unpack(record.values(*field)).any(|point| circle.contains(point))
+                });
+            }
             Filter::Keys(keys) => {
                 for key in keys {
                     self.deadline.count_read(key)?;
@@ -81,14 +107,19 @@ impl Search<'_> {
         let Some(index) = self.index.fields[field].terms() else { return Ok(()) };
         let mut terms = index.matching(pattern, &mut self.deadline)?;
         if let Some(stem) = stem {
-            terms.extend(index.with_stem(stem));
+            terms.extend(index.inflections(stem).into_iter().chain(index.find_stem(stem)));
             terms.sort_unstable();
             terms.dedup();
         }
         terms.into_iter().try_for_each(|term| self.add_records(index, term, union))
     }
 
-    fn add_records(&mut self, index: &TermIndex, term: Id, union: &mut Union<'_>) -> Result<(), Error> {
+    pub(super) fn add_records(
+        &mut self,
+        index: &TermIndex,
+        term: Id,
+        union: &mut Union<'_>,
+    ) -> Result<(), Error> {
         let records = index.records_of(term);
         union.add_set(records);
         self.deadline.count_steps(records.len())
@@ -111,8 +142,12 @@ impl Search<'_> {
         self.scan(&remaining.unwrap_or_default(), |record| finder.is_in(record.values(field)))
     }
 
+    /// For a GEO field, returns at least the candidates with a latitude in `range`.
     fn range(&mut self, field: usize, range: NumberRange, candidates: &RoaringBitmap) -> Matches {
-        let FieldIndex::Numbers(numbers) = &self.index.fields[field] else { return Ok(RoaringBitmap::new()) };
+        let (FieldIndex::Numbers(numbers) | FieldIndex::Latitudes(numbers)) = &self.index.fields[field]
+        else {
+            return Ok(RoaringBitmap::new());
+        };
         let slices = numbers.range(range);
         self.deadline.count_steps(slices.len())?;
         if candidates.len() as usize * IDS_PER_RECORD_READ < slices.iter().map(|slice| slice.len()).sum() {
@@ -143,9 +178,10 @@ impl Search<'_> {
 /// Returns a number that is higher for clauses that gain more from having few candidates.
 fn cost_class(filter: &Filter) -> u8 {
     match filter {
-        Filter::Keys(_) | Filter::Tags { .. } | Filter::Word { .. } => 0,
+        Filter::Keys(_) | Filter::Tags { .. } | Filter::Word { .. } | Filter::Absent { .. } => 0,
         Filter::Range { .. } => 1,
-        Filter::Phrase { .. } => 2,
+        Filter::Phrase { .. } | Filter::Near { .. } | Filter::Optional(_) => 2,
+        Filter::Weighted(clause, _) => cost_class(clause),
         Filter::VectorRange { .. } => 3,
         Filter::Not(clause) => cost_class(clause).max(1),
         Filter::And(clauses) | Filter::Or(clauses) => clauses.iter().map(cost_class).max().unwrap_or(0),

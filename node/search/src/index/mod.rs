@@ -4,22 +4,30 @@
 //! removes exactly those entries at once, without the key's old value and without garbage collection. The
 //! record has the words in their order, which serves phrases, so the maps hold ids only.
 
-mod deadline;
 mod dictionary;
 mod evaluate;
 mod id_set;
 mod numbers;
 mod record;
+mod score;
 mod select;
 mod sorted;
 mod table;
 mod terms;
+mod view;
 
+pub use view::{Scope, View};
+
+use crate::deadline::Deadline;
 use crate::definition::FieldKind;
-use crate::{Definition, Document, Error, Hits, Request, limits, packed};
+use crate::document::Absence;
+use crate::geo::Point;
+use crate::{Definition, Document, Error, Request, limits, packed};
 use capstan_base::slot::Slot;
+use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
-use deadline::Deadline;
+use hashbrown::HashMap;
+use id_set::IdSet;
 use numbers::NumberIndex;
 use record::{NEVER, Record};
 use std::sync::Arc;
@@ -37,24 +45,24 @@ pub struct Index {
     record_bytes: usize,
     /// One for each field of the definition.
     fields: Vec<FieldIndex>,
+    /// The records in which a field with INDEXMISSING or INDEXEMPTY has that absence.
+    absent: Vec<(usize, Absence, IdSet)>,
+    /// The expiry of each record that has one, in milliseconds.
+    expiries: NumberIndex,
+    /// The sum of the records' text lengths.
+    text_length: u64,
+    /// The slots that have a record, and their numbers of records.
+    slots: SlotSet,
+    keys_by_slot: HashMap<Slot, u32>,
 }
 
 #[derive(Debug)]
 enum FieldIndex {
     Terms(Box<TermIndex>),
     Numbers(NumberIndex),
+    Latitudes(NumberIndex),
     /// For vectors and NOINDEX fields, whose values are only in the records.
     None,
-}
-
-/// The keys that a search may see, and the time that it may take.
-#[derive(Clone, Copy)]
-pub struct Scope<'a> {
-    pub includes_slot: &'a dyn Fn(Slot) -> bool,
-    /// A key whose expiry is before this time is not seen.
-    pub now: UnixMs,
-    /// Polled during the search, which fails once this returns true.
-    pub has_timed_out: &'a dyn Fn() -> bool,
 }
 
 /// The state of one search.
@@ -73,9 +81,26 @@ impl Index {
                 FieldIndex::Terms(TermIndex::new(is_stemmed.then_some(definition.language)).into())
             }
             FieldKind::Numeric => FieldIndex::Numbers(NumberIndex::default()),
+            FieldKind::Geo => FieldIndex::Latitudes(NumberIndex::default()),
             FieldKind::Vector(_) => FieldIndex::None,
         });
-        Self { fields: fields.collect(), definition, records: Table::default(), record_bytes: 0 }
+        let mut absent = Vec::new();
+        for (position, field) in definition.fields.iter().enumerate() {
+            absent.extend(field.indexes_missing.then(|| (position, Absence::Missing, IdSet::default())));
+            absent.extend(field.indexes_empty.then(|| (position, Absence::Empty, IdSet::default())));
+        }
+        let (records, expiries, slots, keys_by_slot) = Default::default();
+        Self {
+            fields: fields.collect(),
+            definition,
+            records,
+            record_bytes: 0,
+            absent,
+            expiries,
+            text_length: 0,
+            slots,
+            keys_by_slot,
+        }
     }
 
     /// Returns the number of keys, including expired ones that have not been removed.
@@ -83,80 +108,138 @@ impl Index {
         self.records.len()
     }
 
+    /// Returns the number of distinct words and tags, counted for each field.
+    pub fn term_count(&self) -> usize {
+        self.fields.iter().filter_map(FieldIndex::terms).map(TermIndex::len).sum()
+    }
+
     /// Returns an estimate of the memory for keys and values. Its time grows only with the number of fields.
     pub fn memory_bytes(&self) -> usize {
         let fields = self.fields.iter().map(|field| match field {
             FieldIndex::Terms(terms) => terms.memory_bytes(),
-            FieldIndex::Numbers(numbers) => numbers.memory_bytes(),
+            FieldIndex::Numbers(numbers) | FieldIndex::Latitudes(numbers) => numbers.memory_bytes(),
             FieldIndex::None => 0,
         });
-        self.records.memory_bytes() + self.record_bytes + fields.sum::<usize>()
+        let absent = self.absent.iter().map(|(.., ids)| ids.memory_bytes());
+        self.records.memory_bytes()
+            + self.record_bytes
+            + self.keys_by_slot.len() * 2 * size_of::<(Slot, u32)>()
+            + self.expiries.memory_bytes()
+            + fields.chain(absent).sum::<usize>()
     }
 
     /// Adds `key`, or replaces its values and its expiry. An error leaves the index unchanged.
     pub fn insert(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Result<(), Error> {
         let term_counts = self.fields.iter().filter_map(FieldIndex::terms).map(TermIndex::len);
         limits::ENTRIES.check(term_counts.fold(self.records.len() + 1, usize::max))?;
+        let record = self.record_of(key, document, expires);
+        let (id, old) = match self.records.find(key) {
+            Some(id) => (id, std::mem::replace(&mut self.records[id], record)),
+            None => {
+                self.slots.add(record.slot);
+                *self.keys_by_slot.entry(record.slot).or_default() += 1;
+                (self.records.insert(record), Record::default())
+            }
+        };
+        self.update_maps(id, &old, Some(document));
+        Ok(())
+    }
+
+    /// Builds a record, and gives its new terms their ids.
+    fn record_of(&mut self, key: &[u8], document: &Document, expires: Option<UnixMs>) -> Record {
         let (mut bytes, mut term_ids) = (Vec::with_capacity(256), Vec::with_capacity(128));
+        let (mut length, mut frequency_max) = (0.0, 0.0f64);
         packed::push_string(&mut bytes, key);
-        for (field, values) in self.fields.iter_mut().zip(&document.fields) {
-            if let FieldIndex::Terms(terms) = field {
+        for ((index, values), field) in
+            self.fields.iter_mut().zip(&document.fields).zip(&self.definition.fields)
+        {
+            if let FieldIndex::Terms(terms) = index {
                 terms.assign_ids(&values.values, &mut term_ids);
                 packed::push_string(&mut bytes, &term_ids);
+                if field.weight() > 0.0 {
+                    let words = terms::sorted_terms(&term_ids);
+                    let repeats = words.chunk_by(Id::eq).map(<[Id]>::len).max().unwrap_or(0);
+                    length += field.weight() * words.len() as f64;
+                    frequency_max = frequency_max.max(field.weight() * repeats as f64);
+                }
             } else {
                 packed::push_string(&mut bytes, &values.values);
             }
             packed::push_string(&mut bytes, &values.sort_text);
         }
-        let record =
-            Record { bytes: bytes[..].into(), slot: Slot::of_key(key), expires: expires.unwrap_or(NEVER) };
-        let (id, old) = match self.records.find(key) {
-            Some(id) => (id, std::mem::replace(&mut self.records[id], record)),
-            None => (self.records.insert(record), Record::default()),
-        };
-        let new = &self.records[id];
-        self.record_bytes = self.record_bytes + new.memory_bytes() - old.memory_bytes();
-        update_fields(&mut self.fields, id, &old, new);
-        Ok(())
-    }
-
-    /// Changes the expiry of `key`, if the index has that key.
-    pub fn set_expiry(&mut self, key: &[u8], expires: Option<UnixMs>) {
-        if let Some(id) = self.records.find(key) {
-            self.records[id].expires = expires.unwrap_or(NEVER);
+        Record {
+            bytes: bytes[..].into(),
+            slot: Slot::of_key(key),
+            expires: expires.unwrap_or(NEVER),
+            text_length: length as u32,
+            frequency_max: frequency_max as u16,
         }
     }
 
     /// Removes `key`, and returns whether the index had it.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(id) = self.records.find(key) else { return false };
-        let old = self.records.remove(id);
-        self.record_bytes -= old.memory_bytes();
-        update_fields(&mut self.fields, id, &old, &Record::default());
-        true
+        self.records.find(key).map(|id| self.remove_record(id)).is_some()
     }
 
-    pub fn search(&self, request: &Request, scope: Scope<'_>) -> Result<Hits, Error> {
-        let mut search = Search { index: self, request, deadline: Deadline::new(scope.has_timed_out) };
-        let matches = search.evaluate(&request.query.filter, self.records.ids())?;
-        search.select(&matches, scope)
+    /// Removes some of the keys in `slots`. `cursor` is 0 at first, and then the result of the previous call, until
+    /// that is `None`. Keys that are inserted between the calls may be removed or kept.
+    pub fn remove_slots(&mut self, slots: &SlotSet, cursor: u32) -> Option<u32> {
+        const RECORDS_PER_CALL: usize = 512;
+        let ids = Vec::from_iter(self.records.ids().range(cursor..).take(RECORDS_PER_CALL));
+        if self.slots.intersection(slots).is_empty() {
+            return None;
+        }
+        for id in &ids {
+            if slots.has(self.records[*id].slot) {
+                self.remove_record(*id);
+            }
+        }
+        ids.last().map(|last| last + 1)
+    }
+
+    fn remove_record(&mut self, id: Id) {
+        let old = self.records.remove(id);
+        self.update_maps(id, &old, None);
+        let keys = self.keys_by_slot.entry(old.slot).or_insert(1);
+        *keys -= 1;
+        if *keys == 0 {
+            self.keys_by_slot.remove(&old.slot);
+            self.slots.remove(old.slot);
+        }
+    }
+
+    /// Moves the record `id` from its `old` values to the stored ones, which came from `document`. Without a
+    /// document, the record was removed.
+    fn update_maps(&mut self, id: Id, old: &Record, document: Option<&Document>) {
+        let new = if document.is_some() { &self.records[id] } else { &Record::default() };
+        self.record_bytes = self.record_bytes + new.memory_bytes() - old.memory_bytes();
+        self.text_length = self.text_length + u64::from(new.text_length) - u64::from(old.text_length);
+        if old.expires != new.expires {
+            let times = [old, new].map(|record| (record.expires != NEVER).then_some(record.expires.0 as f64));
+            self.expiries.update(id, times);
+        }
+        for (field, absence, ids) in &mut self.absent {
+            if document.is_some_and(|document| document.fields[*field].absence == Some(*absence)) {
+                ids.insert(id);
+            } else {
+                ids.remove(id);
+            }
+        }
+        for (field, (old, new)) in self.fields.iter_mut().zip(old.all_values().zip(new.all_values())) {
+            match field {
+                _ if old == new => {}
+                FieldIndex::Terms(terms) => terms.update(id, old, new),
+                FieldIndex::Numbers(numbers) => numbers.update(id, [old, new].map(packed::numbers)),
+                FieldIndex::Latitudes(numbers) => numbers
+                    .update(id, [old, new].map(|points| Point::unpack(points).map(|point| point.latitude))),
+                FieldIndex::None => {}
+            }
+        }
     }
 }
 
 impl FieldIndex {
     fn terms(&self) -> Option<&TermIndex> {
         if let Self::Terms(terms) = self { Some(terms) } else { None }
-    }
-}
-
-/// Moves the record `id` from its `old` values to its `new` values, in the fields that have changed.
-fn update_fields(fields: &mut [FieldIndex], id: Id, old: &Record, new: &Record) {
-    for (field, (old, new)) in fields.iter_mut().zip(old.all_values().zip(new.all_values())) {
-        match field {
-            _ if old == new => {}
-            FieldIndex::Terms(terms) => terms.update(id, old, new),
-            FieldIndex::Numbers(numbers) => numbers.update(id, old, new),
-            FieldIndex::None => {}
-        }
     }
 }

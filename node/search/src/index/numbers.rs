@@ -2,7 +2,6 @@
 
 use super::Id;
 use super::sorted::SortedList;
-use crate::packed;
 use crate::query::NumberRange;
 use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
@@ -28,16 +27,20 @@ impl NumberEntry {
 pub(super) struct NumberIndex(SortedList<NumberEntry>);
 
 impl NumberIndex {
-    /// Moves `record` from the packed numbers in `old` to those in `new`.
-    pub(super) fn update(&mut self, record: Id, old: &[u8], new: &[u8]) {
-        for number in packed::numbers(old) {
-            self.0.remove(|entry| entry.compare(number, record));
-        }
-        for number in packed::numbers(new) {
-            self.0.insert(NumberEntry { number: number.to_le_bytes(), record }, |entry| {
-                entry.compare(number, record)
-            });
-        }
+    /// Moves `record` from the numbers in `old` to those in `new`.
+    pub(super) fn update(&mut self, record: Id, [old, new]: [impl IntoIterator<Item = f64>; 2]) {
+        old.into_iter().for_each(|number| self.remove(record, number));
+        new.into_iter().for_each(|number| self.insert(record, number));
+    }
+
+    fn remove(&mut self, record: Id, number: f64) {
+        self.0.remove(|entry| entry.compare(number, record));
+    }
+
+    fn insert(&mut self, record: Id, number: f64) {
+        self.0.insert(NumberEntry { number: number.to_le_bytes(), record }, |entry| {
+            entry.compare(number, record)
+        });
     }
 
     pub(super) fn range(&self, range: NumberRange) -> Vec<&[NumberEntry]> {

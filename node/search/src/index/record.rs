@@ -3,6 +3,7 @@
 use super::table::Named;
 use crate::packed;
 use crate::query::QueryVector;
+use crate::scorer::TextSize;
 use capstan_base::slot::Slot;
 use capstan_base::time::UnixMs;
 use capstan_node_datatype::memory::allocation_size;
@@ -17,11 +18,20 @@ pub(super) struct Record {
     pub(super) bytes: Box<[u8]>,
     pub(super) slot: Slot,
     pub(super) expires: UnixMs,
+    /// The parts of a [`TextSize`], which fill the padding here.
+    pub(super) text_length: u32,
+    pub(super) frequency_max: u16,
 }
 
 impl Default for Record {
     fn default() -> Self {
-        Self { bytes: Box::default(), slot: Slot::of_key(b""), expires: NEVER }
+        Self {
+            bytes: Box::default(),
+            slot: Slot::of_key(b""),
+            expires: NEVER,
+            text_length: 0,
+            frequency_max: 0,
+        }
     }
 }
 
@@ -45,6 +55,10 @@ impl Record {
     /// Returns the values of each field, and then empty values without end.
     pub(super) fn all_values(&self) -> impl Iterator<Item = &[u8]> {
         packed::strings(&self.bytes).skip(1).step_by(2).chain(std::iter::repeat(&[][..]))
+    }
+
+    pub(super) const fn text_size(&self) -> TextSize {
+        TextSize { length: self.text_length, frequency_max: self.frequency_max }
     }
 
     pub(super) fn sort_text(&self, field: usize) -> Option<&[u8]> {

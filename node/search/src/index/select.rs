@@ -2,46 +2,73 @@
 
 use super::record::Record;
 use super::table::Named;
-use super::{Scope, Search};
+use super::{Id, Search};
 use crate::hits::{Hit, Hits, Rank, SortValue};
 use crate::request::{Order, SortBy};
-use crate::{Error, limits, packed};
+use crate::{Error, Source, Statistics, Value, limits, packed};
 use roaring::RoaringBitmap;
 
+/// The work of ranking a match and of reporting a hit. It is counted beforehand, so that a search that is too
+/// long for its thread stops early.
+const STEPS_PER_MATCH: usize = 4;
+const STEPS_PER_HIT: usize = 128;
+
 impl<'a> Search<'a> {
-    pub(super) fn select(&mut self, matches: &RoaringBitmap, scope: Scope<'_>) -> Result<Hits, Error> {
-        let (query, (count, order)) = (&self.request.query, self.request.selection());
-        let keeps_all = count > 0 && matches!(order.by, SortBy::LoadedText { .. });
-        let count = if keeps_all { limits::LOADED_FOR_SORTING.max } else { count };
-        let knn_field = query.knn.map(|knn| query.vectors[knn.vector].field);
-        let (mut hits, mut best) = (Hits::default(), Best { count, order, kept: Vec::new(), cutoff: None });
-        for id in matches {
-            let record = &self.index.records[id];
-            self.deadline.count_read(&record.bytes)?;
-            let is_in_scope = record.expires >= scope.now && (scope.includes_slot)(record.slot);
-            if !is_in_scope || knn_field.is_some_and(|field| record.values(field).is_empty()) {
-                continue;
+    pub(super) fn select(&mut self, matches: &RoaringBitmap, statistics: &Statistics) -> Result<Hits, Error> {
+        let (request, total) = (self.request, matches.len() as usize);
+        let (count, order) = request.selection();
+        if count == 0 {
+            return Ok(Hits { total, best: Vec::new() });
+        }
+        let chosen = if request.keeps_all_matches {
+            limits::LOADED_MATCHES.check(total)?;
+            matches
+        } else if total <= count {
+            matches
+        } else {
+            &self.best(matches, count, order, statistics)?
+        };
+        self.deadline.count_steps(chosen.len() as usize * STEPS_PER_HIT)?;
+        let is_scored = request.has_scores || order.by == SortBy::Score;
+        let mut scores = if is_scored { self.scores(chosen, statistics)? } else { Vec::new() }.into_iter();
+        let (mut best, mut bytes) = (Vec::with_capacity(chosen.len() as usize), 0);
+        for id in chosen {
+            let hit = self.hit(&self.index.records[id], scores.next().map_or(0.0, |(_, score)| score))?;
+            bytes = limits::RESULT_BYTES.check(bytes + hit.key.len() + Value::bytes_of(&hit.values))?;
+            best.push(hit);
+        }
+        Ok(Hits { total, best })
+    }
+
+    /// Returns the first `count` of `matches` in `order`.
+    fn best(
+        &mut self,
+        matches: &RoaringBitmap,
+        count: usize,
+        order: Order,
+        statistics: &Statistics,
+    ) -> Result<RoaringBitmap, Error> {
+        let (records, mut best) =
+            (&self.index.records, Best { count, order, kept: Vec::new(), cutoff: None });
+        self.deadline.count_steps(matches.len() as usize * STEPS_PER_MATCH)?;
+        if order.by == SortBy::Score {
+            for (id, score) in self.scores(matches, statistics)? {
+                best.offer(Some(SortValue::Number(-score)), id, &records[id]);
             }
-            hits.total += 1;
-            if keeps_all {
-                limits::LOADED_FOR_SORTING.check(hits.total)?;
-            }
-            if count > 0 {
-                best.offer(Rank { value: self.sort_value(record, order.by), key: record.name() }, record);
+        } else {
+            for id in matches {
+                self.deadline.count_read(&records[id].bytes)?;
+                best.offer(self.sort_value(&records[id], order.by), id, &records[id]);
             }
         }
         best.trim();
-        for (_, record) in best.kept {
-            self.deadline.count_read(&record.bytes)?;
-            hits.best.push(self.hit(record));
-        }
-        Ok(hits)
+        Ok(best.kept.iter().map(|(_, id)| id).collect())
     }
 
     #[inline]
     fn sort_value(&self, record: &'a Record, by: SortBy) -> Option<SortValue<'a>> {
         match by {
-            SortBy::Key | SortBy::LoadedText { .. } => None,
+            SortBy::Key | SortBy::Score | SortBy::LoadedText { .. } => None,
             SortBy::Number { field } => packed::numbers(record.values(field)).next().map(SortValue::Number),
             SortBy::StoredText { field } => record.sort_text(field).map(SortValue::Text),
             SortBy::Distance { vector } => record
@@ -50,14 +77,44 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn hit(&self, record: &'a Record) -> Hit {
-        let (sort_number, sort_text) = match self.sort_value(record, self.request.order.by) {
-            Some(SortValue::Number(number)) => (Some(number), None),
-            Some(SortValue::Text(text)) => (None, Some(text.to_vec())),
-            None => (None, None),
-        };
+    fn hit(&mut self, record: &'a Record, score: f64) -> Result<Hit, Error> {
+        self.deadline.count_read(&record.bytes)?;
         let distances = self.request.query.vectors.iter().map(|vector| record.distance(vector)).collect();
-        Hit { key: record.name().to_vec(), sort_number, sort_text, distances }
+        let mut hit = Hit { key: record.name().to_vec(), score, distances, ..Hit::default() };
+        match self.sort_value(record, self.request.order.by) {
+            Some(SortValue::Number(number)) => hit.sort_number = Some(number),
+            Some(SortValue::Text(text)) => hit.sort_text = Some(text.to_vec()),
+            None => {}
+        }
+        self.fill(&mut hit.values, record, score).map(|()| hit)
+    }
+
+    /// Sets `row` to the columns of `record`. Those that the index lacks are missing.
+    pub(super) fn fill(&mut self, row: &mut Vec<Value>, record: &'a Record, score: f64) -> Result<(), Error> {
+        let (columns, mut text_bytes) = (&self.request.columns, 0);
+        row.reserve_exact(columns.len().saturating_sub(row.len()));
+        row.resize(columns.len(), Value::Missing);
+        for (value, column) in row.iter_mut().zip(columns) {
+            let stored = match column.source {
+                Source::Key => Some(SortValue::Text(record.name())),
+                Source::Score => Some(SortValue::Number(score)),
+                Source::Distance { vector } => self.sort_value(record, SortBy::Distance { vector }),
+                Source::Number { field } => self.sort_value(record, SortBy::Number { field }),
+                Source::SortText { field } => self.sort_value(record, SortBy::StoredText { field }),
+                Source::Path(..) | Source::Everything(_) | Source::Computed => None,
+            };
+            if let Some(SortValue::Text(text)) = stored {
+                text_bytes = limits::RESULT_BYTES.check(text_bytes + text.len())?;
+                self.deadline.count_read(text)?;
+            }
+            match (stored, value) {
+                (Some(SortValue::Text(text)), Value::Text(buffer)) => text.clone_into(buffer),
+                (Some(SortValue::Text(text)), value) => *value = Value::Text(text.to_vec()),
+                (Some(SortValue::Number(number)), value) => *value = Value::Number(number),
+                (None, value) => *value = Value::Missing,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -65,16 +122,23 @@ impl<'a> Search<'a> {
 struct Best<'a> {
     count: usize,
     order: Order,
-    kept: Vec<(Rank<'a>, &'a Record)>,
+    kept: Vec<(Rank<'a>, Id)>,
     /// The best rank that was dropped.
     cutoff: Option<Rank<'a>>,
 }
 
 impl<'a> Best<'a> {
     #[inline]
-    fn offer(&mut self, rank: Rank<'a>, record: &'a Record) {
+    fn offer(&mut self, value: Option<SortValue<'a>>, id: Id, record: &'a Record) {
+        // Most records lose by their value, and their keys need not be read.
+        if self.cutoff.is_some_and(|cutoff| {
+            self.order.compare(&Rank { value, key: b"" }, &Rank { key: b"", ..cutoff }).is_gt()
+        }) {
+            return;
+        }
+        let rank = Rank { value, key: record.name() };
         if self.cutoff.is_none_or(|cutoff| self.order.compare(&rank, &cutoff).is_lt()) {
-            self.kept.push((rank, record));
+            self.kept.push((rank, id));
             if self.kept.len() > 2 * self.count + 16 {
                 self.trim();
             }

@@ -4,10 +4,10 @@
 //! dictionary, and a record is stored once for each word.
 
 use super::Id;
-use super::deadline::Deadline;
 use super::dictionary::Dictionary;
 use super::id_set::IdSet;
 use super::sorted::SortedList;
+use crate::deadline::Deadline;
 use crate::query::{Pattern, TermPart};
 use crate::text::Language;
 use crate::{Error, limits, packed};
@@ -111,11 +111,14 @@ impl TermIndex {
         self.records_by_term.terms().find(text)
     }
 
-    /// Returns the words that are `stem` or have that stem. A field that is not stemmed has none.
-    pub(super) fn with_stem(&self, stem: &[u8]) -> Vec<Id> {
-        let mut words = self.terms_by_stem.ids_of(stem).map(IdSet::to_vec).unwrap_or_default();
-        words.extend(self.language.and_then(|_| self.find(stem)));
-        words
+    /// Returns the words other than `stem` that have that stem. A field that is not stemmed has none.
+    pub(super) fn inflections(&self, stem: &[u8]) -> Vec<Id> {
+        self.terms_by_stem.ids_of(stem).map(IdSet::to_vec).unwrap_or_default()
+    }
+
+    /// Finds the word `stem`, if the field is stemmed.
+    pub(super) fn find_stem(&self, stem: &[u8]) -> Option<Id> {
+        self.language.and_then(|_| self.find(stem))
     }
 
     /// Returns the terms that match `pattern`.
@@ -160,12 +163,22 @@ fn terms_in(mut values: &[u8]) -> impl Iterator<Item = Option<Id>> {
 }
 
 /// Returns the terms in a record's `values`, in ascending order.
-fn distinct_terms(values: &[u8]) -> Vec<Id> {
+pub(super) fn sorted_terms(values: &[u8]) -> Vec<Id> {
     let mut terms = Vec::with_capacity(values.len());
     terms.extend(terms_in(values).flatten());
     terms.sort_unstable();
+    terms
+}
+
+fn distinct_terms(values: &[u8]) -> Vec<Id> {
+    let mut terms = sorted_terms(values);
     terms.dedup();
     terms
+}
+
+/// Counts the terms in a record's `values` that are among the ascending `wanted`.
+pub(super) fn count_occurrences(values: &[u8], wanted: &[Id]) -> usize {
+    terms_in(values).flatten().filter(|term| wanted.binary_search(term).is_ok()).count()
 }
 
 /// Finds consecutive terms in a record's values in linear time, by the method of Knuth, Morris and Pratt.

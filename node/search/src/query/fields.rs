@@ -1,11 +1,13 @@
-//! Parses the clauses that start with `@field`: text, tags, numeric ranges and comparisons.
+//! Parses the clauses that start with `@field`: text, tags, numeric ranges, comparisons and circles.
 
 use super::parser::{Parsed, Parser};
 use super::tokens::{Token, unescape};
 use super::{Dialect, Filter, NumberRange, Pattern, TermPart, TextFields};
 use crate::arguments::{Arguments, bad_value};
 use crate::definition::FieldKind;
+use crate::document::Absence;
 use crate::error::{Error, quoted};
+use crate::geo::Circle;
 use crate::text::make_lower_case;
 use capstan_node_resp::numbers::text::parse_float;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -27,6 +29,8 @@ impl Parser<'_> {
             [name] if self.tokens.accept("[") => {
                 let filter = if self.accept_keyword("VECTOR_RANGE") {
                     self.vector_range(name)?
+                } else if let Some((field, FieldKind::Geo)) = self.field(name) {
+                    Filter::Near { field, circle: self.circle()? }
                 } else {
                     self.range(name)?
                 };
@@ -64,6 +68,9 @@ impl Parser<'_> {
         if !is_case_sensitive {
             any_of.iter_mut().for_each(|tag| make_lower_case(&mut tag.text));
         }
+        if any_of.iter().any(|tag| tag.text.is_empty()) {
+            return Ok(Filter::Or(vec![self.empty_in(&[field])?, Filter::Tags { field, any_of }]));
+        }
         Ok(Filter::Tags { field, any_of })
     }
 
@@ -81,7 +88,45 @@ impl Parser<'_> {
             tag.text.extend(next.text);
             tag.part = next.part;
         }
-        if tag.text.is_empty() { Err(Error::Unsupported("An empty tag (INDEXEMPTY)")) } else { Ok(tag) }
+        Ok(tag)
+    }
+
+    /// Returns the filter for an empty string in one of `fields`.
+    pub(super) fn empty_in(&self, fields: &[usize]) -> Result<Filter, Error> {
+        let indexed = fields.iter().copied().filter(|field| self.definition.fields[*field].indexes_empty);
+        let clauses = Vec::from_iter(indexed.map(|field| Filter::Absent { field, absence: Absence::Empty }));
+        if clauses.is_empty() {
+            return Err(Error::Invalid(
+                "Use `INDEXEMPTY` in field creation to search for empty strings".into(),
+            ));
+        }
+        Ok(Filter::Or(clauses))
+    }
+
+    /// Parses `ismissing(@field)`.
+    pub(super) fn missing(&mut self) -> Result<Filter, Error> {
+        self.tokens.advance();
+        self.expect("(")?;
+        let Token::Field(name) = self.tokens.current else { return Err(self.expected("@field")) };
+        self.tokens.advance();
+        self.expect(")")?;
+        match self
+            .definition
+            .position(&unescape(name))
+            .filter(|field| self.definition.fields[*field].indexes_missing)
+        {
+            Some(field) => Ok(Filter::Absent { field, absence: Absence::Missing }),
+            None => Err(Error::Invalid(format!(
+                "ismissing() needs field {} to be defined with 'INDEXMISSING'",
+                quoted(name)
+            ))),
+        }
+    }
+
+    fn circle(&mut self) -> Result<Circle, Error> {
+        let [longitude, latitude, radius] =
+            [self.number()?, self.number()?, self.number()?].map(|number| number.to_string().into_bytes());
+        Circle::parse(&mut Arguments(&[&longitude, &latitude, &radius, &self.value("a unit")?]))
     }
 
     fn range(&mut self, name: &[u8]) -> Result<Filter, Error> {

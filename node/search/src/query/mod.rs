@@ -7,12 +7,16 @@ mod parser;
 mod tokens;
 mod vectors;
 
-use crate::definition::{Definition, Metric};
+use crate::definition::{Definition, KeyType, Metric};
+use crate::document::Absence;
+use crate::geo::Circle;
 use crate::text::Language;
+use crate::{Column, JsonForm, Source};
 use hashbrown::HashMap;
 use std::ops::Bound;
 
 pub(crate) use parser::parse;
+pub(crate) use tokens::unescape;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Query {
@@ -27,6 +31,18 @@ pub(crate) enum Filter {
     And(Vec<Self>),
     Or(Vec<Self>),
     Not(Box<Self>),
+    /// Matches every key, and raises the score of those that match the clause.
+    Optional(Box<Self>),
+    /// Multiplies the score of the clause.
+    Weighted(Box<Self>, f64),
+    Absent {
+        field: usize,
+        absence: Absence,
+    },
+    Near {
+        field: usize,
+        circle: Circle,
+    },
     Keys(Vec<Vec<u8>>),
     Tags {
         field: usize,
@@ -55,6 +71,49 @@ pub(crate) enum Filter {
 impl Filter {
     pub(crate) const EVERYTHING: Self = Self::And(Vec::new());
     pub(crate) const NOTHING: Self = Self::Or(Vec::new());
+
+    /// Returns the clauses directly within this one that can add to a score.
+    pub(crate) fn scored_clauses(&self) -> &[Self] {
+        match self {
+            Self::And(clauses) | Self::Or(clauses) => clauses,
+            Self::Optional(clause) | Self::Weighted(clause, _) => std::slice::from_ref(clause),
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn is_scored(&self) -> bool {
+        matches!(self, Self::Word { .. } | Self::Phrase { .. } | Self::Optional(_) | Self::Weighted(..))
+            || self.scored_clauses().iter().any(Self::is_scored)
+    }
+}
+
+impl Query {
+    /// Returns a column for each distance that has a name.
+    pub(crate) fn distance_columns(&self) -> Vec<Column> {
+        let names = self.vectors.iter().map(|vector| vector.distance_name.clone()).enumerate();
+        names
+            .filter_map(|(vector, name)| Some(Column { name: name?, source: Source::Distance { vector } }))
+            .collect()
+    }
+
+    pub(crate) fn vector_named(&self, name: &[u8]) -> Option<usize> {
+        self.vectors.iter().position(|vector| vector.distance_name.as_deref() == Some(name))
+    }
+
+    /// Resolves `name`, which is that of a distance or a field, or else a path.
+    pub(crate) fn source_of(&self, definition: &Definition, name: &[u8], json_form: JsonForm) -> Source {
+        if let Some(vector) = self.vector_named(name) {
+            return Source::Distance { vector };
+        }
+        let path = match definition.position(name) {
+            Some(field) => &definition.fields[field].path,
+            None if definition.key_type == KeyType::Json && !name.starts_with(b"$") => {
+                return Source::Computed;
+            }
+            None => name,
+        };
+        Source::Path(path.to_vec(), json_form)
+    }
 }
 
 pub(crate) type NumberRange = (Bound<f64>, Bound<f64>);

@@ -118,28 +118,34 @@ impl<'a> Parser<'a> {
                 self.expect(")")?;
                 inner
             }
-            Token::Symbol("~") => return Err(Error::Unsupported("An optional term (~)")),
+            _ if self.tokens.accept("~") => self.operand()?.map(|filter| Filter::Optional(filter.into())),
             Token::Symbol("%") => return Err(Error::Unsupported("Fuzzy matching (%)")),
             Token::Word(word, _) if is_keyword(word, "ismissing") && self.is_followed_by("(") => {
-                return Err(Error::Unsupported("ismissing()"));
+                Some(self.missing()?)
             }
             Token::Field(name) => self.field_clause(name)?,
-            Token::Quoted(text, TermPart::Whole) => self.phrase(text),
+            Token::Quoted(text, TermPart::Whole) if !text.is_empty() => self.phrase(text),
             _ if is_plain_word(token) && self.options.dialect == Dialect::One => {
                 self.all_of(Self::word, is_plain_word)?
             }
             _ => self.word()?,
         };
         let vector = if let Some(Filter::VectorRange { vector }) = operand { Some(vector) } else { None };
-        self.attributes(vector)?;
+        let weight = self.attributes(vector)?;
         self.depth -= 1;
-        Ok(operand)
+        Ok(match weight {
+            Some(weight) => operand.map(|filter| Filter::Weighted(filter.into(), weight)),
+            None => operand,
+        })
     }
 
     fn word(&mut self) -> Parsed {
         let mut pattern = self.pattern("a word, a phrase, @field or (")?;
         make_lower_case(&mut pattern.text);
         let is_whole = pattern.part == TermPart::Whole;
+        if is_whole && pattern.text.is_empty() {
+            return self.empty_in(&Vec::from_iter(self.text_fields.positions(self.definition))).map(Some);
+        }
         if is_whole && self.is_stop_word(&pattern.text) {
             return Ok(None);
         }

@@ -173,7 +173,7 @@ const fn is_escapable(byte: u8) -> bool {
     byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
 }
 
-pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
+pub(crate) fn unescape(text: &[u8]) -> Vec<u8> {
     let (mut bytes, mut out) = (text.iter().copied().peekable(), Vec::with_capacity(text.len()));
     while let Some(byte) = bytes.next() {
         out.push(bytes.next_if(|next| byte == b'\\' && is_escapable(*next)).unwrap_or(byte));

@@ -3,7 +3,7 @@
 use super::parser::Parser;
 use super::tokens::{Token, unescape};
 use super::{Filter, Knn, QueryVector, TermPart};
-use crate::arguments::{Arguments, unknown};
+use crate::arguments::{Arguments, is_keyword, unknown};
 use crate::definition::FieldKind;
 use crate::error::{Error, quoted};
 use crate::limits;
@@ -65,19 +65,26 @@ impl Parser<'_> {
     }
 
     /// Parses `=>{$name: value; ...}` if it follows. `vector` belongs to the clause before, if that has one.
-    pub(super) fn attributes(&mut self, vector: Option<usize>) -> Result<(), Error> {
+    /// Returns the value of `$weight`.
+    pub(super) fn attributes(&mut self, vector: Option<usize>) -> Result<Option<f64>, Error> {
         if self.tokens.current != Token::Symbol("=>") || !self.is_followed_by("{") {
-            return Ok(());
+            return Ok(None);
         }
         self.expect("=>")?;
         self.expect("{")?;
+        let mut weight = None;
         while let Token::Parameter(name, TermPart::Whole) = self.tokens.current {
             self.tokens.advance();
             self.expect(":")?;
-            Arguments(&[&[b"$", name].concat()]).refuse(&["$inorder", "$phonetic", "$slop", "$weight"])?;
-            self.vector_option(vector.ok_or_else(|| unknown(name))?, name)?;
+            Arguments(&[&[b"$", name].concat()]).refuse(&["$inorder", "$phonetic", "$slop"])?;
+            if is_keyword(name, "weight") {
+                weight =
+                    Some(Arguments(&[&self.value("a weight")?]).number("$weight", 0.0..=limits::FACTOR_MAX)?);
+            } else {
+                self.vector_option(vector.ok_or_else(|| unknown(name))?, name)?;
+            }
         }
-        self.expect("}")
+        self.expect("}").map(|()| weight)
     }
 
     /// Reads the value of `option`. Options that tune an approximate search are only checked.
@@ -103,6 +110,7 @@ impl Parser<'_> {
                 quoted(&name)
             )));
         }
+        limits::NAME_BYTES.check(name.len())?;
         self.vectors[vector].distance_name = Some(name);
         Ok(())
     }

@@ -20,7 +20,8 @@ fn expand<'a>(bytes: &'a [u8], tokens: &'a str) -> Vec<&'a [u8]> {
 #[test]
 fn search_queries() {
     const TOKENS: &str = r#"red the é 1 .5 e , ( ) | - * " \ @title: @tags:{ } @price:[ ] @price <= $origin inf
-        =>[KNN,2@place$origin @place:[VECTOR_RANGE,4$origin] =>{ $yield_distance_as: ,AS, @tags:{sale} (hat)"#;
+        =>[KNN,2@place$origin @place:[VECTOR_RANGE,4$origin] =>{ $yield_distance_as: ,AS, @tags:{sale} (hat)
+        ~ =>{$weight:2} ismissing("#;
     let shop = std::panic::AssertUnwindSafe(Fixture::shop());
     bolero::check!().with_iterations(ITERATIONS).with_max_len(32).for_each(|bytes: &[u8]| {
         let query = expand(bytes, TOKENS).concat();
@@ -67,5 +68,22 @@ fn search_documents_in_every_language() {
         fixture.set("key", &[("a", &expand(text, TOKENS).concat())]).unwrap();
         assert!(fixture.index.remove(b"key"));
         assert_eq!(fixture.index.memory_bytes(), 0);
+    });
+}
+
+#[test]
+fn search_aggregations() {
+    const STEPS: &str = "LOAD,1,__key LOAD,* GROUPBY,0 GROUPBY,1,title GROUPBY,2,x,price REDUCE,SUM,1,x,AS,x \
+        REDUCE,FIRST_VALUE,3,x,BY,price REDUCE,QUANTILE,2,price,1 REDUCE,TOLIST,1,x SORTBY,1,x SORTBY,2,title,DESC \
+        LIMIT,1,2 LIMIT,0,0 LIMIT,9,1 APPLY,@price,AS,x APPLY,split(@title),AS,x FILTER,@x ADDSCORES 1";
+    const EXPRESSION: &str = r"@price @title @ 1 1e '%s' ' \ NULL + - / ^ == && ! ( ) , substr(@title, split( format( geodistance(";
+    let shop = std::panic::AssertUnwindSafe([Fixture::shop(), Fixture::shop()]);
+    bolero::check!().with_iterations(ITERATIONS).with_max_len(16).for_each(|bytes: &[u8]| {
+        let steps = String::from_utf8_lossy(&expand(bytes, STEPS).join(&b',')).replace(',', " ");
+        let apply = format!("APPLY {}", String::from_utf8_lossy(&expand(bytes, EXPRESSION).concat()));
+        for (query, pipeline) in [("*", &steps), ("*=>[KNN 3 @place $origin]", &steps), ("*", &apply)] {
+            let error = super::aggregations::run(&*shop, query, pipeline).err();
+            assert!(error.is_none_or(|error| !error.to_string().contains(char::is_control)));
+        }
     });
 }

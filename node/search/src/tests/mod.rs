@@ -1,18 +1,25 @@
 //! Tests through the public interface, and their fixture.
 
+mod aggregations;
 mod fuzz;
 mod model;
 mod queries;
+mod ranking;
 mod refusals;
 mod writes;
 
 use crate::{Definition, Document, Error, Index, Page, Request, Scope};
+use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-const UNRESTRICTED: Scope<'_> = Scope { includes_slot: &|_| true, now: UnixMs(0), has_timed_out: &|| false };
 const SCHEMA: &str = "SCHEMA title TEXT SORTABLE body TEXT tags TAG price NUMERIC \
                       place VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+
+fn unrestricted() -> Scope<'static> {
+    static SLOTS: LazyLock<SlotSet> = LazyLock::new(SlotSet::all);
+    Scope { slots: &SLOTS, excluded_keys: &[], now: UnixMs(0), should_stop: &|_| false }
+}
 
 fn words(line: &str) -> Vec<&[u8]> {
     line.split_whitespace().map(str::as_bytes).collect()
@@ -76,11 +83,12 @@ impl Fixture {
 
     fn search(&self, query: impl AsRef<[u8]>, options: &str) -> Result<Page, Error> {
         let request = self.request(query, options)?;
-        Ok(self.index.search(&request, UNRESTRICTED)?.into_page(&request))
+        Ok(self.index.view(unrestricted())?.search(&request, None)?.into_page(&request))
     }
 
-    /// Returns the keys that a search finds, or its error.
+    /// Returns the keys that a search finds, or its error. Scores do not affect their order.
     fn keys(&self, query: &str, options: &str) -> String {
-        self.search(query, options).map_or_else(|error| error.to_string(), |page| keys_of(&page))
+        self.search(query, &format!("SCORER DOCSCORE {options}"))
+            .map_or_else(|error| error.to_string(), |page| keys_of(&page))
     }
 }

@@ -1,9 +1,10 @@
 //! Compares random schemas, writes and searches with a model that scans every key. The keys are spread over one
 //! to three indexes, whose hits are merged.
 
-use super::{Fixture, UNRESTRICTED, keys_of};
-use crate::{Document, Hits, JsonValue, Scope};
-use capstan_base::slot::Slot;
+use super::{Fixture, keys_of, unrestricted};
+use crate::{Document, Hits, JsonValue, Scope, Value};
+use capstan_base::slot::{Slot, SlotRange};
+use capstan_base::slot_set::SlotSet;
 use capstan_base::time::UnixMs;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -134,11 +135,13 @@ impl Row {
         let numbers = |numbers: &[i32]| {
             Vec::from_iter(numbers.iter().map(|number| JsonValue::Number((*number).into())))
         };
-        let document = Document::from_json(&fixture.definition, |field| match &field.name[..] {
-            b"tags" => self.tags.iter().map(|tag| JsonValue::String(tag.as_bytes())).collect(),
-            b"text" => vec![JsonValue::String(text.as_bytes())],
-            b"numbers" => numbers(&self.numbers),
-            _ => self.point.iter().map(|point| JsonValue::Array(numbers(point))).collect(),
+        let document = Document::from_json(&fixture.definition, |field| {
+            Ok(match &field.name[..] {
+                b"tags" => self.tags.iter().map(|tag| JsonValue::String(tag.as_bytes())).collect(),
+                b"text" => vec![JsonValue::String(text.as_bytes())],
+                b"numbers" => numbers(&self.numbers),
+                _ => self.point.iter().map(|point| JsonValue::Array(numbers(point))).collect(),
+            })
         });
         fixture.index.insert(key.as_bytes(), &document.unwrap(), self.expires).unwrap();
     }
@@ -153,9 +156,10 @@ fn compare_search(
 ) -> usize {
     let (mut query, is_match) = schema.random_query(rng, 3);
     let (now, first_slot) = (UnixMs(rng.gen_range(0..4)), rng.gen_range(0..4000));
-    let includes_slot = |slot: Slot| slot.number() >= first_slot;
+    let slots =
+        &SlotSet::of(&[SlotRange { first: Slot::new(first_slot).unwrap(), last: Slot::new(16383).unwrap() }]);
     let mut expected = Vec::from_iter(rows.iter().filter(|(key, row)| {
-        is_match(row) && includes_slot(Slot::of_key(key.as_bytes())) && row.expires.is_none_or(|at| at >= now)
+        is_match(row) && slots.has(Slot::of_key(key.as_bytes())) && row.expires.is_none_or(|at| at > now)
     }));
     if rng.gen_bool(0.3) {
         let k = rng.gen_range(0..12);
@@ -173,20 +177,17 @@ fn compare_search(
             expected.sort_by_key(|(key, row)| std::cmp::Reverse((row.numbers.first(), *key)));
             "SORTBY numbers DESC"
         }
-        _ => "",
+        _ => "SCORER DOCSCORE",
     };
     let (offset, count) = (rng.gen_range(0..3), [0, 1, 5, 1000][rng.gen_range(0..4)]);
     let options = format!("DIALECT 2 {order} LIMIT {offset} {count}");
     let (request, mut merged) = (parts[0].request(&query, &options).unwrap(), Hits::default());
     for part in parts {
-        let mut hits = part
-            .index
-            .search(&request, Scope { includes_slot: &includes_slot, now, ..UNRESTRICTED })
-            .unwrap();
-        if request.sort_field_to_load(&part.definition).is_some() {
-            hits.load_sort_values(|key| {
-                rows[str::from_utf8(key).unwrap()].tags.first().copied().map(Vec::from)
-            });
+        let mut hits =
+            part.index.view(Scope { slots, now, ..unrestricted() }).unwrap().search(&request, None).unwrap();
+        for hit in hits.best.iter_mut().filter(|_| request.sort_source(&part.definition).is_some()) {
+            let tag = rows[str::from_utf8(&hit.key).unwrap()].tags.first();
+            hit.set_sort_value(&tag.map_or(Value::Missing, |tag| Value::Text(Vec::from(*tag))));
         }
         merged.merge(hits, &request);
     }
@@ -217,7 +218,7 @@ fn merged_indexes_answer_like_a_scan_of_every_key() {
                 assert_eq!(part.index.remove(key.as_bytes()), rows.remove(&key).is_some());
             } else if let Some(row) = rows.get_mut(&key).filter(|_| rng.gen_bool(0.2)) {
                 row.expires = random_expiry(rng);
-                part.index.set_expiry(key.as_bytes(), row.expires);
+                row.store(&key, part);
             } else {
                 let row = Row::random(rng);
                 row.store(&key, part);
@@ -231,6 +232,34 @@ fn merged_indexes_answer_like_a_scan_of_every_key() {
         for Fixture { index, .. } in &mut parts {
             rows.keys().for_each(|key| _ = index.remove(key.as_bytes()));
             assert_eq!((index.key_count(), index.memory_bytes()), (0, 0));
+        }
+    }
+}
+
+#[test]
+fn scores_and_aggregations_do_not_depend_on_how_keys_are_spread() {
+    const PIPELINES: [&str; 4] = [
+        "ADDSCORES SCORER BM25STD LOAD 1 __key SORTBY 2 __score DESC MAX 7",
+        "ADDSCORES LOAD 1 __key LIMIT 2 5",
+        "GROUPBY 1 tags REDUCE COUNT 0 REDUCE AVG 1 numbers REDUCE MIN 1 numbers REDUCE STDDEV 1 numbers",
+        "GROUPBY 0 REDUCE QUANTILE 2 numbers 0.3 REDUCE TOLIST 1 tags REDUCE FIRST_VALUE 4 __key BY numbers DESC",
+    ];
+    let schema = Schema { is_case_sensitive: false, is_stemmed: true, is_sortable: true };
+    for seed in 0..8 {
+        println!("seed {seed}");
+        let (rng, mut indexes) =
+            (&mut SmallRng::seed_from_u64(seed), [(); 4].map(|()| Fixture::new(&schema.definition())));
+        let (whole, parts) = indexes.split_at_mut(1);
+        for number in 0..200 {
+            let (row, key) = (Row::random(rng), (number % 150).to_string());
+            row.store(&key, &mut parts[number % 3]);
+            row.store(&key, &mut whole[0]);
+        }
+        for pipeline in PIPELINES.repeat(10) {
+            let query = format!("{} ~{}", schema.random_query(rng, 2).0, schema.random_clause(rng).0);
+            let [expected, merged] =
+                [&*whole, parts].map(|indexes| super::aggregations::run(indexes, &query, pipeline).unwrap());
+            assert_eq!(merged, expected, "{query} {pipeline}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The meaning of queries and options, on [`Fixture::shop`].
 
 use super::{Fixture, vector};
-use crate::{Content, Returned};
+use crate::{Column, JsonForm, Source};
 
 fn assert_in_both_dialects(cases: &[(&str, &str)]) {
     let shop = Fixture::shop();
@@ -117,16 +117,64 @@ fn options_narrow_and_order_the_hits() {
 
 #[test]
 fn return_names_the_content_unless_there_is_none() {
-    let content = |options| Fixture::shop().request("*", options).unwrap().content;
-    let returned = |source: &str, name: &str| Returned { source: source.into(), name: name.into() };
-    assert_eq!(
-        content("RETURN 4 $.a AS b c"),
-        Content::Fields(vec![returned("$.a", "b"), returned("c", "c")])
-    );
-    assert_eq!(
-        ["", "RETURN 0", "NOCONTENT RETURN 1 a"].map(content),
-        [Content::All, Content::None, Content::None]
-    );
+    let columns = |options| Fixture::shop().request("*", options).unwrap().columns;
+    let column = |path: &str, name: &str| Column {
+        source: Source::Path(path.into(), JsonForm::FirstMatch),
+        name: name.into(),
+    };
+    assert_eq!(columns("RETURN 5 $.a AS b c c"), [column("$.a", "b"), column("c", "c")]);
+    assert_eq!(columns("DIALECT 3")[0].source, Source::Everything(JsonForm::AllMatches));
+    assert_eq!(["RETURN 0", "NOCONTENT RETURN 1 a"].map(columns), [[], []]);
+}
+
+#[test]
+fn missing_and_empty_fields_are_found_until_they_get_a_value() {
+    let mut fixture = Fixture::new("SCHEMA tags TAG INDEXEMPTY INDEXMISSING text TEXT SORTABLE INDEXEMPTY");
+    fixture.set("1", &[("tags", b"a, "), ("text", b"the")]).unwrap();
+    fixture.set("2", &[("text", b"")]).unwrap();
+    let found = |fixture: &Fixture| {
+        ["ismissing(@tags)", "@tags:{''}", "@text:''", "-ismissing(@tags)"]
+            .map(|query| fixture.keys(query, "DIALECT 2"))
+    };
+    assert_eq!(found(&fixture), ["2", "1", "2", "1"]);
+    fixture.set("1", &[]).unwrap();
+    fixture.set("2", &[("tags", b"a"), ("text", b"b")]).unwrap();
+    assert_eq!(found(&fixture), ["1", "", "", "2"]);
+    assert!(fixture.keys("ismissing(@text)", "DIALECT 2").contains("INDEXMISSING"));
+}
+
+#[test]
+fn circles_measure_along_the_surface_and_cross_the_date_line() {
+    let mut fixture = Fixture::new("SCHEMA at GEO");
+    for (key, point) in [("catania", "15.087269,37.502669"), ("east", "179.9 -5"), ("west", "-179.9, -5")] {
+        fixture.set(key, &[("at", point.as_bytes())]).unwrap();
+    }
+    assert_eq!(fixture.keys("@at:[13.361389 38.115556 166.2 km]", ""), "");
+    assert_eq!(fixture.keys("@at:[13.361389 38.115556 166.3 km]", ""), "catania");
+    assert_eq!(fixture.keys("*", "GEOFILTER at -180 -5 8 mi"), "east west");
+    assert!(fixture.set("pole", &[("at", b"0,90")]).is_err());
+}
+
+#[test]
+fn every_element_type_gives_the_same_distance() {
+    for (element_type, two) in [
+        ("FLOAT64", &b"\0\0\0\0\0\0\0@"[..]),
+        ("FLOAT16", b"\0@"),
+        ("BFLOAT16", b"\0@"),
+        ("INT8", b"\xfe"),
+        ("UINT8", b"\x02"),
+    ] {
+        let mut fixture = Fixture::new(&format!(
+            "SCHEMA v VECTOR FLAT 6 TYPE {element_type} DIM {} DISTANCE_METRIC L2",
+            8 / two.len()
+        ));
+        fixture.set("key", &[("v", &[two, &[0; 8][two.len()..]].concat())]).unwrap();
+        assert_eq!(
+            fixture.search("*=>[KNN 1 @v $origin]", "DIALECT 2").unwrap().hits[0].distances,
+            [Some(4.0)],
+            "{element_type}"
+        );
+    }
 }
 
 #[test]
@@ -147,8 +195,8 @@ fn each_metric_gives_its_distance_at_every_length() {
             let (query, options) = ("*=>[KNN 1 @v $twos AS far]", format!("DIALECT 2 PARAMS 2 twos {twos}"));
             let (request, page) =
                 (fixture.request(query, &options).unwrap(), fixture.search(query, &options).unwrap());
-            let (name, distance) = page.hits[0].named_distances(&request).next().unwrap();
-            assert_eq!(name, b"far");
+            let distance = page.hits[0].values[0].to_number().unwrap() as f32;
+            assert_eq!(request.columns[0].name, b"far");
             assert!((distance - expected).abs() < 1e-5, "{metric} in {dimensions} dimensions: {distance}");
         }
     }

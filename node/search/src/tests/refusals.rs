@@ -1,6 +1,6 @@
 //! Wrong arguments, unsupported features, limits and the timeout.
 
-use super::{Fixture, SCHEMA, UNRESTRICTED, words};
+use super::{Fixture, SCHEMA, unrestricted, words};
 use crate::{Definition, Error, Scope, limits};
 
 #[test]
@@ -69,14 +69,14 @@ fn pattern_with_too_many_terms_fails_instead_of_dropping_some() {
 }
 
 #[test]
-fn long_search_fails_at_its_timeout_even_if_no_key_is_in_scope() {
+fn long_search_fails_at_its_timeout() {
     let mut fixture = Fixture::new(SCHEMA);
     for key in (0..5000).map(|number| number.to_string()) {
         fixture.set(&key, &[("tags", key.as_bytes()), ("price", b"1"), ("body", b"red hat")]).unwrap();
     }
-    let scope = Scope { has_timed_out: &|| true, includes_slot: &|_| false, ..UNRESTRICTED };
+    let scope = Scope { should_stop: &|_| true, ..unrestricted() };
     for query in ["*", "@tags:{*none}", "-@price:[0 2]", "\"hat red\"", "@place:[VECTOR_RANGE 1 $origin]"] {
         let request = fixture.request(query, "DIALECT 2").unwrap();
-        assert_eq!(fixture.index.search(&request, scope), Err(Error::Timeout), "{query}");
+        assert_eq!(fixture.index.view(scope).unwrap().search(&request, None), Err(Error::Timeout), "{query}");
     }
 }

@@ -249,6 +249,36 @@ pub(crate) fn may_read_any_key(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     })
 }
 
+/// Returns whether one selector of the connection's user allows both the command in `args`, and the access
+/// `needs` to every key with one of `prefixes`.
+pub(crate) fn may_access_prefixes(
+    ctx: &Ctx<'_>,
+    args: Args<'_>,
+    prefixes: &[Vec<u8>],
+    needs: Access,
+) -> bool {
+    let login = &ctx.session.login;
+    let Some(user) = login.user.as_deref().filter(|_| login.is_checked) else { return true };
+    ctx.table.command(args.at(0)).is_some_and(|command| {
+        let mut selectors =
+            user.all_selectors().filter(|selector| check_selector(selector, command, args).is_ok());
+        selectors.any(|selector| prefixes.iter().all(|prefix| selector.allows_prefix(prefix, needs)))
+    })
+}
+
+/// Like [`may_access_prefixes`], for the prefixes of a search index. Logs a denial.
+pub(crate) fn permit_prefixes(ctx: &Ctx<'_>, args: Args<'_>, prefixes: &[Vec<u8>], needs: Access) -> Outcome {
+    let Some(user) =
+        ctx.session.login.user.as_deref().filter(|_| !may_access_prefixes(ctx, args, prefixes, needs))
+    else {
+        return Ok(());
+    };
+    let context = if ctx.within == Within::Script { "lua" } else { context(ctx.session, ctx.within) };
+    let refusal = Refusal::new(Reason::Key, context, &prefixes.join(&b' '), user.name.as_bytes());
+    record(ctx.core, ctx.session.client.as_deref(), ctx.table.command(args.at(0)), refusal);
+    Err(noperm("No permissions to access all keys that the index covers"))
+}
+
 /// Wraps `attempt`, the closure that tries to serve a blocked command, so that it first checks the command's
 /// permissions again if the ACL users have changed during the wait.
 pub(super) fn guarded(ctx: &DataCtx<'_, '_>, args: Args<'_>, attempt: ServeFn) -> ServeFn {

@@ -33,12 +33,13 @@ bitflags::bitflags! {
         const CONNECTION = 1 << 18;
         const TRANSACTION = 1 << 19;
         const SCRIPTING = 1 << 20;
+        const SEARCH = 1 << 21;
     }
 }
 
 impl Categories {
     /// The categories that belong to no registered type, with their names, in Redis' order and spelling.
-    const BUILT_IN: [(Self, &'static str); 21] = [
+    const BUILT_IN: [(Self, &'static str); 22] = [
         (Self::KEYSPACE, "@keyspace"),
         (Self::READ, "@read"),
         (Self::WRITE, "@write"),
@@ -60,6 +61,7 @@ impl Categories {
         (Self::CONNECTION, "@connection"),
         (Self::TRANSACTION, "@transaction"),
         (Self::SCRIPTING, "@scripting"),
+        (Self::SEARCH, "@search"),
     ];
 
     /// Iterates over all categories with their names. Those of the registered types follow `@string`.
@@ -117,6 +119,7 @@ impl Categories {
             Group::Stream => Self::STREAM,
             Group::Registered(data_type) => Self::of_type(data_type),
             Group::Bitmap => Self::BITMAP,
+            Group::Search => Self::SEARCH,
             Group::Server | Group::Cluster => Self::empty(),
         }
     }

@@ -34,7 +34,7 @@ impl DataCtx<'_, '_> {
 
 /// Returns whether the command is being replayed from an imported append-only file. An import is recognized by
 /// its clock, which it sets to 0.
-pub(super) fn is_import(data: &Data<'_>) -> bool {
+pub(crate) fn is_import(data: &Data<'_>) -> bool {
     data.now() == UnixMs(0)
 }
 

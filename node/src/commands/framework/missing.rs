@@ -17,7 +17,7 @@ const VECTOR_SETS: [&str; 13] = [
     "VSIM",
 ];
 /// Command prefixes (the part before the dot) of the modules of Redis or Valkey that are not built in.
-const MODULES: [&str; 3] = ["FT", "GRAPH", "TS"];
+const MODULES: [&str; 2] = ["GRAPH", "TS"];
 
 /// Returns the explanation to append to Redis' "unknown command" error, if there is one for `name`.
 pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
@@ -27,6 +27,9 @@ pub(crate) fn reason(name: &[u8]) -> Option<&'static str> {
         Some(dot) if is_among(&name[..dot], &MODULES) => Some(
             "(this is a command of a Redis module that Capstan lacks; MODULE LIST shows the built-in modules)",
         ),
+        Some(dot) if is_among(&name[..dot], &["FT"]) => {
+            Some("(Capstan does not support this search command)")
+        }
         None if is_among(name, &VECTOR_SETS) => Some("(Capstan does not support vector sets)"),
         None if is_among(name, &["TRIMSLOTS"]) => {
             Some("(Capstan frees a slot's keys when the slot has moved; `capstan repair` handles stray keys)")

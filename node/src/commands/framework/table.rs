@@ -153,6 +153,7 @@ pub enum Group {
     Geo,
     Stream,
     Bitmap,
+    Search,
     /// The commands of a registered data type.
     Registered(&'static Descriptor),
 }
@@ -179,6 +180,7 @@ impl Group {
             Self::Stream => "stream",
             Self::Registered(data_type) => data_type.group,
             Self::Bitmap => "bitmap",
+            Self::Search => "search",
         }
     }
 }

@@ -115,6 +115,8 @@ pub(super) struct ImportResult {
     pub(super) expired: usize,
     pub(super) unknown: UnsupportedKeys,
     pub(super) libraries: capstan_proto::library::Libraries,
+    /// The encoded definitions of search indexes in a dump of Capstan.
+    search_indexes: Option<Vec<u8>>,
 }
 
 /// The state of an import in progress.
@@ -191,6 +193,7 @@ impl Importer<'_> {
             }
             RdbItem::Import { name, slots } => _ = self.imports.insert(name.to_vec(), slots),
             RdbItem::Functions(code) => self.put_library(code),
+            RdbItem::SearchIndexes(catalog) => self.result.search_indexes = Some(catalog.to_vec()),
         }
     }
 
@@ -214,7 +217,10 @@ impl Importer<'_> {
     fn replay_command(&mut self, args: Args<'_>) -> Result<(), String> {
         let name = || args.at(0)[..args.at(0).len().min(NAME_BYTES_MAX)].escape_ascii();
         let writes = |spec: &&Spec| {
-            spec.flags.contains(Flags::WRITE) && spec.accepts_argc(args.len()) && spec.name != "migrate"
+            spec.flags.contains(Flags::WRITE)
+                && spec.accepts_argc(args.len())
+                && spec.name != "migrate"
+                && spec.group != Group::Search
         };
         if let Some((at, replay)) = replay_of(args) {
             return self.replay(args, at, replay).map_err(|why| format!("{} fails here: {why}", name()));
@@ -456,6 +462,10 @@ pub(crate) fn load(core: &NodeCore, source: &Source) -> Result<(), StartError> {
         unknown => tracing::warn!("skipped because of leave-out-unknown: {unknown}"),
     }
     crate::persistence::libraries::imported(&core.disk, &filled.libraries, source)?;
+    if let Some(catalog) = &filled.search_indexes {
+        crate::persistence::search_indexes::imported(&core.disk, catalog)
+            .map_err(|why| StartError::Unknown(from.to_owned(), why))?;
+    }
     let took = core.now().since(began);
     tracing::info!(
         keys = filled.keys,

@@ -1,8 +1,9 @@
 //! The commands for whole databases: DBSIZE, FLUSHALL, FLUSHDB and SWAPDB.
 
-use crate::commands::{Args, Ctx, Outcome};
+use crate::commands::{Args, Ctx, Outcome, search};
 use crate::resp::Error;
 use crate::store::NodeWide;
+use crate::store::indexing::INDEXED_DB;
 
 /// `DBSIZE`
 pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>) -> Outcome {
@@ -30,6 +31,9 @@ fn flush(ctx: &mut Ctx<'_>, args: Args<'_>, record: NodeWide) -> Outcome {
         1 => {}
         2 if args.is(1, "ASYNC") || args.is(1, "SYNC") => {}
         _ => return Err(Error::Syntax),
+    }
+    if matches!(record, NodeWide::FlushAll | NodeWide::FlushDb(INDEXED_DB)) {
+        search::drop_all_for_flush(ctx)?;
     }
     ctx.data.apply_node_wide(record);
     ctx.out.ok();

@@ -78,14 +78,23 @@ static SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
-/// Returns the modules of the registered types.
+/// Libraries choose features by this version. It is that of Redis Stack 7.4, whose defaults Capstan has.
+const SEARCH: Module = Module { name: "search", version: 21005 };
+
+/// Returns the modules of the registered types, and that of search.
 pub(super) fn built_in() -> BTreeSet<Module> {
-    TYPES.iter().filter_map(|data_type| data_type.module()).collect()
+    TYPES.iter().filter_map(|data_type| data_type.module()).chain([SEARCH]).collect()
 }
 
 /// Returns the module that provides the command `spec` in Redis, if any.
 pub(super) const fn of_command(spec: &Spec) -> Option<Module> {
-    if let Group::Registered(data_type) = spec.group { data_type.module() } else { None }
+    if let Group::Registered(data_type) = spec.group {
+        data_type.module()
+    } else if matches!(spec.group, Group::Search) {
+        Some(SEARCH)
+    } else {
+        None
+    }
 }
 
 /// Writes the list for MODULE LIST and HELLO. As in Redis, a built-in module has an empty path.

@@ -286,6 +286,7 @@ pub fn apply_preallocated(lane: &mut Lane, effect: &Effect<'_>, entry: Entry) {
     places::put(lane, KeyLocation { slot: effect.slot, hash, db: effect.db, key: effect.key }, entry);
     lane.publish_count(effect.db.into());
     lane.log.record(effect);
+    lane.watchers.note_for_indexes(effect.db, effect.key);
 }
 
 /// Applies a node-wide change to one lane. The caller holds all lanes.
@@ -336,6 +337,9 @@ fn flush_all(lane: &mut Lane) {
 pub(super) fn clear_slot(lane: &mut Lane, slot: Slot) {
     lane.watchers.touch_where(|db, key| Slot::of_key(key) == slot && key_exists(lane, db, key));
     lane.invalidate_cleared(slot);
+    if !lane.watchers.is_idle() && !lane.slot(slot).is_empty() {
+        lane.watchers.unreported.add_cleared(slot);
+    }
     lane.waiting.nudge_all();
     let whole_slot = lane.slot_count(slot);
     let table = lane.slot_mut(slot);

@@ -65,7 +65,7 @@ impl LaneMemory {
 }
 
 impl Lanes {
-    /// Returns the bytes used by entries and tables. Lanes report with a delay, so the result can be off by
+    /// Returns the bytes used by keys and indexes. Lanes report with a delay, so the result can be off by
     /// 16 KiB per lane and [`Account`].
     #[inline]
     #[must_use]
@@ -78,6 +78,11 @@ impl Lanes {
     #[must_use]
     pub fn memory_in(&self, account: Account) -> usize {
         usize::try_from(self.memory.bytes[account as usize].load(Relaxed)).unwrap_or(0)
+    }
+
+    /// Adds `bytes` of search indexes to the memory that counts against `maxmemory`.
+    pub fn account_indexes(&self, bytes: i64) {
+        self.memory.bytes[Account::Counted as usize].fetch_add(bytes, Relaxed);
     }
 
     /// Returns the bytes of deleted values that wait to be freed in the background.

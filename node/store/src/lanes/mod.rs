@@ -10,6 +10,7 @@
 //! Work that does not need the lock does not wait for it: counters are stored outside the lock, and the
 //! cleanup for a disconnected client is left to the next thread that locks the lane.
 
+mod access;
 mod fetch;
 pub(crate) mod memory;
 mod observed;
@@ -23,16 +24,16 @@ use super::deferred_cleanup::DeferredCleanup;
 use super::effect::NodeWide;
 use super::fairness::WaiterCount;
 use super::hash::Hasher;
-use super::lane::{Access, DatabaseCount, Lane, LaneStats};
+use super::lane::{DatabaseCount, Lane, LaneStats};
 use super::log::{self, BatchBuffers, OpenBatch, Order};
 use super::observe::Observers;
 use super::reclaim::Reclaimer;
 use super::usage::Usage;
 use super::watch::Watchers;
 use capstan_base::slot::Slot;
-use capstan_base::slot_version::ShardVersions;
 use memory::MemorySum;
 use parking_lot::{Mutex, MutexGuard};
+use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -111,7 +112,7 @@ impl PaddedLane {
         if self.cleanup.has_some() {
             self.cleanup.clear_from(&mut lane);
         }
-        LaneGuard { lane, padded: self, long_queue: None, is_kept: false }
+        LaneGuard { lane, padded: self, long_queue: None, is_kept: Cell::new(false) }
     }
 
     /// Waits for this long command's turn, then lets connections that waited for the previous one go first.
@@ -141,7 +142,7 @@ pub struct LaneGuard<'a> {
     padded: &'a PaddedLane,
     /// For a long command: the lock that keeps the next long command waiting.
     long_queue: Option<MutexGuard<'a, ()>>,
-    is_kept: bool,
+    is_kept: Cell<bool>,
 }
 
 impl LaneGuard<'_> {
@@ -178,7 +179,10 @@ impl Drop for LaneGuard<'_> {
         if !self.lane.log.is_empty() {
             self.padded.recorded.take_over(&mut self.lane.log);
         }
-        if self.long_queue.is_some() | self.is_kept {
+        if self.lane.watchers.unreported.is_due {
+            self.lane.finish_indexing();
+        }
+        if self.long_queue.is_some() | self.is_kept.get() {
             self.end_long();
         }
     }
@@ -433,6 +437,7 @@ impl Lanes {
         if lanes.iter().any(|lane| lane.log.is_enabled()) {
             self.close(lanes.into_iter(), Some(record));
         }
+        self.observers.indexing.report_node_wide(record);
     }
 
     /// Closes the open batch, so that no more effects enter it. The caller holds every lane.
@@ -450,50 +455,5 @@ impl Lanes {
     #[must_use]
     pub const fn recorded(&self, lane: usize) -> &BatchBuffers {
         &self.lanes[lane].recorded
-    }
-
-    /// Sets the access of every slot, without waiting for any lane. It applies whenever a lane is locked from
-    /// now on. A command that already holds its lane may still be running; see [`Self::settle_access`].
-    pub fn put_access_in_force(&self, access: impl Fn(Slot) -> Access) {
-        self.put_access_and_versions_in_force(access, None);
-    }
-
-    /// Like `put_access_in_force`, but for a primary. When each lane is next locked, it also updates its
-    /// slots' `SlotVersion`s to `versions`, and frees the keys of released slots (rule `free-on-release`).
-    pub fn put_access_and_versions_in_force(
-        &self,
-        access: impl Fn(Slot) -> Access,
-        versions: Option<ShardVersions>,
-    ) {
-        self.access_table.put(access, versions);
-        self.make_stale();
-    }
-
-    /// Sets whether effects are logged, without waiting. Each lane applies this when it is next locked.
-    pub fn set_logging(&self, wanted: bool) {
-        self.access_table.want(wanted);
-        self.make_stale();
-    }
-
-    fn make_stale(&self) {
-        self.lanes.iter().for_each(|padded| padded.stale.store(true, Ordering::SeqCst));
-    }
-
-    /// Waits until every lane has been locked once since the last `put_access_in_force`. After that, no
-    /// command that was checked against the old access is still running (rule `check-under-lane-lock`). This
-    /// blocks, so do not call it on a worker thread.
-    pub fn settle_access(&self) {
-        for (number, padded) in self.lanes.iter().enumerate() {
-            // If the lane is no longer marked as stale, another thread has locked it since the change.
-            if padded.stale.load(Ordering::SeqCst) {
-                drop(self.lock(number));
-            }
-        }
-    }
-
-    /// Calls `put_access_in_force` and then `settle_access`. Blocking: not for worker threads.
-    pub fn set_access(&self, access: impl Fn(Slot) -> Access) {
-        self.put_access_in_force(access);
-        self.settle_access();
     }
 }

@@ -39,6 +39,12 @@ impl PaddedLane {
 }
 
 impl LaneGuard<'_> {
+    /// Announces that the lane may stay locked for a long time, so that no worker thread blocks on it.
+    pub fn keep(&self) {
+        self.is_kept.set(true);
+        self.padded.kept.store(true, Ordering::Release);
+    }
+
     /// Wakes the tasks that wait for a long command or script to release this lane. This runs just before the
     /// lock is released, so a task that retries at once may still block briefly.
     #[cold]
@@ -96,15 +102,7 @@ impl<'a> Data<'a> {
     /// Announces that a script may keep the lanes that it holds for a long time. Until they are released,
     /// worker threads and threads that hold another lane do not block on them.
     pub fn keep_lanes(&mut self) {
-        let keep = |held: &mut LaneGuard<'_>| {
-            held.is_kept = true;
-            held.padded.kept.store(true, Ordering::Release);
-        };
-        match &mut self.locked {
-            Locked::One(held) => keep(held),
-            Locked::Many(all) => all.iter_mut().flatten().for_each(keep),
-            Locked::Visiting(_) => {}
-        }
+        self.locked.all().for_each(LaneGuard::keep);
     }
 
     /// Logs the effects of all held lanes in one batch. Otherwise each lane would log its effects when it is

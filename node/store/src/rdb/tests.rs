@@ -360,7 +360,10 @@ fn a_file_holds_every_key_with_its_database_and_expiry() {
     let log_behind = [&bytes[..], b"*1\r\n"].concat();
     let read = file::read(&log_behind, &hasher(), |there| match there {
         RdbItem::Key(entry) => found.push(facts(&entry)),
-        RdbItem::Foreign { .. } | RdbItem::Import { .. } | RdbItem::Functions(_) => {
+        RdbItem::Foreign { .. }
+        | RdbItem::Import { .. }
+        | RdbItem::Functions(_)
+        | RdbItem::SearchIndexes(_) => {
             panic!("{there:?}")
         }
     });

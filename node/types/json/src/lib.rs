@@ -18,6 +18,7 @@ mod packed;
 mod path;
 mod precision;
 mod rdb;
+pub mod read;
 #[cfg(test)]
 mod tests;
 mod text;

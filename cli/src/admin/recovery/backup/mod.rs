@@ -19,6 +19,7 @@ mod replicas;
 mod restore;
 mod safety;
 mod schedule;
+mod search_indexes;
 mod shape;
 pub(super) mod stored;
 mod summary;

@@ -10,7 +10,7 @@ use super::manifest::Manifest;
 use super::safety::Safety;
 use super::stored::{self, Reader};
 use super::summary::{check, print_summary};
-use super::{libraries, replicas, shape, unfinished, until, users};
+use super::{libraries, replicas, search_indexes, shape, unfinished, until, users};
 use crate::admin::client::{Client, connect_with_secret};
 use crate::admin::peer::{self, ExistingKeys, Peer, Request, call_all, owners, slots_of};
 use crate::admin::unexplained::{self, Unexplained};
@@ -174,12 +174,19 @@ fn plan(manifest: &Manifest, view: &View, args: &RestoreArgs) -> Result<(Vec<Ver
     }
     let policy = if args.replace { Policy::Replace } else { Policy::Append };
     // Do not restore function libraries with `--until`. The backup that it builds has the libraries of the
-    // moment of building, perhaps an earlier dry run, and not those of the requested time.
+    // moment of building, perhaps an earlier dry run, and not those of the requested time. The same holds for
+    // search indexes.
     if args.until.is_none()
         && let Some((request, words)) = libraries::request(manifest, view, policy)?
     {
         requests.push(request);
         descriptions.push(words);
+    }
+    if args.until.is_none() {
+        for (request, description) in search_indexes::requests(manifest, view, args)? {
+            requests.push(request);
+            descriptions.push(description);
+        }
     }
     users::plan(manifest, view, args, (&mut requests, &mut descriptions));
     let safety = Safety::of(manifest, view, args);

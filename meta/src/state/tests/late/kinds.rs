@@ -2,7 +2,7 @@
 
 use crate::state::Operation;
 
-pub(super) const KINDS: [&str; 34] = [
+pub(super) const KINDS: [&str; 35] = [
     "Found",
     "Register",
     "Dead",
@@ -30,6 +30,7 @@ pub(super) const KINDS: [&str; 34] = [
     "Restore",
     "Access",
     "Libraries",
+    "SearchIndex",
     "Users",
     "Witnesses",
     "PoweredOff",
@@ -69,6 +70,7 @@ pub(super) fn kind(operation: &Operation) -> &'static str {
         Operation::Restore(_) => "Restore",
         Operation::Access(_) => "Access",
         Operation::Libraries(_) => "Libraries",
+        Operation::SearchIndex(_) => "SearchIndex",
         Operation::Users(_) => "Users",
         Operation::Witnesses(_) => "Witnesses",
         Operation::PoweredOff { .. } => "PoweredOff",

@@ -10,6 +10,7 @@ use capstan_proto::access::{AccessChange, Credential, Identity, Kind, Role};
 use capstan_proto::level::Level;
 use capstan_proto::library::{Library, LibraryChange, Policy};
 use capstan_proto::rpc::v1::autopilot_change::Switch;
+use capstan_proto::search_index::{IndexChange, IndexRow};
 use capstan_proto::users::{RuleText, UserChange};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -43,6 +44,7 @@ pub(super) fn cases() -> Vec<Case> {
             Expected::NoChange(Done::Updated),
         ),
         library(),
+        search_index(),
         configured_user(),
         revocation(),
         fence(),
@@ -89,6 +91,19 @@ fn library() -> Case {
             })
         },
         moves_on: |bench| drop(bench.done(Operation::Libraries(LibraryChange::Delete { name: "a".into() }))),
+        then: Expected::NewRequest,
+    }
+}
+
+fn search_index() -> Case {
+    Case {
+        what: "a search index, after it was dropped",
+        command: |bench| {
+            bench.done(Operation::Raise { level: Level::NINTH, evidence: String::new() });
+            let row = IndexRow { name: "a".into(), parts: Vec::new(), aliases: Default::default() };
+            Operation::SearchIndex(IndexChange::Create(row.into()))
+        },
+        moves_on: |bench| drop(bench.done(Operation::SearchIndex(IndexChange::Drop { name: "a".into() }))),
         then: Expected::NewRequest,
     }
 }

@@ -20,6 +20,8 @@ const HEADER_BYTES: usize = 9;
 const SLOT_IMPORT: u8 = 243;
 /// Slot statistics: three numbers.
 const SLOT_INFO: u8 = 244;
+/// The auxiliary field with the definitions of search indexes. Redis and Valkey ignore it.
+const SEARCH_INDEXES_FIELD: &[u8] = b"capstan-search-indexes";
 /// The source of a function library.
 pub(super) const FUNCTIONS: u8 = 245;
 /// A module's auxiliary data, which belongs to no key.

@@ -35,6 +35,8 @@ pub enum RdbItem<'a> {
         name: &'a [u8],
         slots: Vec<SlotRange>,
     },
+    /// Capstan's encoded definitions of search indexes.
+    SearchIndexes(&'a [u8]),
     /// The source of a function library.
     Functions(&'a [u8]),
 }
@@ -256,6 +258,9 @@ impl<'h> RdbReader<'h> {
             FREQUENCY => input.byte().map(drop),
             AUX => {
                 let (name, fact) = (input.text()?, input.text()?);
+                if *name == *super::SEARCH_INDEXES_FIELD {
+                    visit(RdbItem::SearchIndexes(&fact));
+                }
                 self.active_times = (*name == *stream::activity::FIELD).then(|| fact.into_owned());
                 Ok(())
             }

@@ -49,6 +49,13 @@ impl RdbWriter {
         functions::put(&mut self.out, source);
     }
 
+    /// Appends the encoded definitions of search indexes.
+    pub fn search_indexes(&mut self, catalog: &[u8]) {
+        self.out.push(AUX);
+        output::text(&mut self.out, super::SEARCH_INDEXES_FIELD);
+        output::text(&mut self.out, catalog);
+    }
+
     /// Appends a key. The caller must not append the same key twice.
     pub fn key(&mut self, entry: &Entry) {
         self.key_in(entry.db(), entry);

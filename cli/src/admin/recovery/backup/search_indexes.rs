@@ -1,0 +1,41 @@
+//! Builds the requests that restore the search indexes in a backup's cluster state. Does no I/O.
+//!
+//! A restore adds them to the cluster's indexes, and drops none.
+
+use super::manifest::Manifest;
+use crate::admin::view::View;
+use crate::args::recovery::RestoreArgs;
+use crate::output::Ended;
+use capstan_proto::rpc::v1::verb::Verb;
+use capstan_proto::search_index::{Conflict, IndexChange};
+use std::sync::Arc;
+
+/// Returns a request for each index that the cluster lacks, with a description of it.
+pub(super) fn requests(
+    manifest: &Manifest,
+    view: &View,
+    args: &RestoreArgs,
+) -> Result<Vec<(Verb, String)>, Ended> {
+    let (stored, mut catalog) =
+        (manifest.state().unwrap_or_default().search_indexes, view.topology.search_indexes.clone());
+    let mut requests = Vec::new();
+    for row in stored.iter().filter(|row| view.topology.search_indexes.get(&row.name) != Some(row)) {
+        let change = if args.replace { IndexChange::Replace } else { IndexChange::Create }(Arc::clone(row));
+        catalog.apply(&change).map_err(|conflict| {
+            let why = if conflict == Conflict::IndexExists {
+                "the cluster has another definition or other aliases for it. Pass --replace to replace them"
+                    .to_owned()
+            } else if conflict == Conflict::AliasExists {
+                "another index has its name or alias. Remove that with FT.ALIASDEL or FT.DROPINDEX".to_owned()
+            } else {
+                conflict.to_string()
+            };
+            Ended::refused(format!("the backup's search index {} cannot be restored: {why}", row.name))
+        })?;
+        requests.push((
+            Verb::SearchIndex((&change).into()),
+            format!("the cluster gets the search index {}", row.name),
+        ));
+    }
+    Ok(requests)
+}

@@ -1,0 +1,187 @@
+//! The background work: indexing existing keys, removing those of cleared slots, and freeing retired indexes.
+//!
+//! One thread does it, and ends when nothing is left. A pass over a lane serves all incomplete indexes, so a
+//! start with thousands of them reads each key once.
+
+use crate::live::LiveIndex;
+use crate::registry::Registry;
+use crate::{Failure, Indexes, Pace, SlotScan};
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{Entry, Locked};
+use capstan_proto::slot::{SLOTS, Slot};
+use std::sync::{Arc, Weak};
+
+#[derive(Default)]
+pub(crate) struct Builder {
+    is_running: bool,
+    /// Whether work may have arrived since the thread last looked.
+    has_work: bool,
+    pub(crate) retired: Vec<Arc<LiveIndex>>,
+}
+
+/// The slots for which an index may be wrong. A slot passes through the sets in their order.
+pub(crate) struct Progress {
+    /// The index may have keys that these slots have lost.
+    cleared: SlotSet,
+    /// The index is removing all keys of these slots, even new ones.
+    removing: SlotSet,
+    /// The index may lack keys of these slots.
+    unscanned: SlotSet,
+}
+
+impl Progress {
+    pub(crate) fn new(unscanned: SlotSet) -> Self {
+        Self { cleared: SlotSet::default(), removing: SlotSet::default(), unscanned }
+    }
+
+    pub(crate) fn add_cleared(&mut self, slot: Slot) {
+        self.cleared.add(slot);
+    }
+
+    pub(crate) fn is_complete_for(&self, slot: Slot) -> bool {
+        !(self.cleared.has(slot) || self.removing.has(slot) || self.unscanned.has(slot))
+    }
+
+    fn has_removals(&self) -> bool {
+        !self.cleared.is_empty() || !self.removing.is_empty()
+    }
+}
+
+impl LiveIndex {
+    /// Returns the fraction of `slots` for which the index, with its queue, is right.
+    pub(crate) fn indexed_fraction(&self, slots: &SlotSet) -> f64 {
+        let progress = self.progress.lock();
+        if !progress.has_removals() && progress.unscanned.is_empty() {
+            return 1.0;
+        }
+        let mut complete = slots.clone();
+        [&progress.cleared, &progress.removing, &progress.unscanned]
+            .into_iter()
+            .for_each(|set| complete.remove_all(set));
+        f64::from(complete.count()) / f64::from(slots.count().max(1))
+    }
+
+    fn remove_cleared_slots(&self) {
+        let mut progress = self.progress.lock();
+        if progress.cleared.is_empty() {
+            return;
+        }
+        let slots = std::mem::take(&mut progress.cleared);
+        progress.removing.add_all(&slots);
+        drop(progress);
+        self.remove_slots(&slots);
+        let mut progress = self.progress.lock();
+        progress.unscanned.add_all(&slots);
+        progress.removing.remove_all(&slots);
+    }
+
+    /// Completes the index for a transaction or script, whose `lanes` the background thread cannot get.
+    pub(crate) fn complete_with(&self, lanes: &Locked<'_>, pace: &Pace<'_>) -> Result<(), Failure> {
+        let progress = self.progress.lock();
+        if progress.has_removals() || progress.unscanned.is_empty() {
+            return Ok(());
+        }
+        let (unscanned, mut scan) = (progress.unscanned.clone(), SlotScan::default());
+        drop(progress);
+        for (slot, table) in
+            lanes.all().flat_map(|lane| lane.slots()).filter(|(slot, _)| unscanned.has(*slot))
+        {
+            let mut add = |entry: &Entry| {
+                self.schema
+                    .definition
+                    .covers(entry.key())
+                    .then(|| self.update(slot, entry.key(), Some(entry)))
+                    .is_some()
+            };
+            while !scan.step(table, &mut add) {
+                pace.require_thread()?;
+            }
+            self.progress.lock().unscanned.remove(slot);
+        }
+        Ok(())
+    }
+}
+
+impl Indexes {
+    /// Has updates applied that stayed queued when the writes ended. Call this regularly.
+    pub fn tick(&self) {
+        let has_work = self.builder.lock().has_work;
+        if has_work || self.registry.load().all.iter().any(|index| index.has_queued_updates()) {
+            self.wake_builder();
+        }
+    }
+
+    pub(crate) fn wake_builder(&self) {
+        let mut builder = self.builder.lock();
+        builder.has_work = true;
+        if !builder.is_running {
+            let indexes = self.me.clone();
+            match std::thread::Builder::new().name("indexer".into()).spawn(move || run(&indexes)) {
+                Ok(_) => builder.is_running = true,
+                Err(error) => {
+                    tracing::error!(%error, "cannot start the thread that builds search indexes: trying again")
+                }
+            }
+        }
+    }
+
+    /// Does the work that needs no lane, and returns the positions of the indexes that need a scan.
+    fn maintain(&self) -> (Arc<Registry>, Vec<usize>) {
+        self.follow_catalog();
+        let retired = std::mem::take(&mut self.builder.lock().retired);
+        retired.into_iter().for_each(|index| index.free());
+        let registry = self.registry.load_full();
+        for index in &registry.all {
+            index.remove_cleared_slots();
+            index.apply_leftovers();
+        }
+        let is_incomplete = |position: &usize| !registry.all[*position].progress.lock().unscanned.is_empty();
+        let incomplete = (0..registry.all.len()).filter(is_incomplete).collect();
+        (registry, incomplete)
+    }
+
+    /// Scans the slots of lane `number` that one of the `incomplete` indexes lacks.
+    fn scan_lane(&self, number: usize, registry: &Registry, incomplete: &[usize]) {
+        let mut unscanned = SlotSet::default();
+        incomplete
+            .iter()
+            .for_each(|position| unscanned.add_all(&registry.all[*position].progress.lock().unscanned));
+        let in_lane = (number as u16..SLOTS).step_by(self.lanes.count()).filter_map(Slot::new);
+        let slots: SlotSet = in_lane.filter(|slot| unscanned.has(*slot)).collect();
+        let (mut scan, mut lane) = (SlotScan::default(), None);
+        for slot in slots.slots() {
+            let mut add = |entry: &Entry| {
+                let covering = registry.covering(entry.key()).map(|position| &registry.all[position]);
+                let lacking =
+                    covering.filter(|index| !index.is_retired() && index.progress.lock().unscanned.has(slot));
+                lacking.inspect(|index| index.update(slot, entry.key(), Some(entry))).count() > 0
+            };
+            while !scan.step(lane.get_or_insert_with(|| self.lanes.lock_long(number)).slot(slot), &mut add) {
+                lane = None;
+            }
+        }
+        drop(lane);
+        incomplete
+            .iter()
+            .for_each(|position| registry.all[*position].progress.lock().unscanned.remove_all(&slots));
+    }
+}
+
+fn run(indexes: &Weak<Indexes>) {
+    let (mut registry, mut incomplete) = (Arc::default(), Vec::new());
+    let (mut lane, mut lanes_left) = (0, 0);
+    while let Some(indexes) = indexes.upgrade() {
+        let mut builder = indexes.builder.lock();
+        let has_work = std::mem::take(&mut builder.has_work);
+        if !has_work && lanes_left == 0 {
+            builder.is_running = false;
+            return;
+        }
+        drop(builder);
+        if has_work {
+            ((registry, incomplete), lanes_left) = (indexes.maintain(), indexes.lanes.count());
+        }
+        indexes.scan_lane(lane, &registry, &incomplete);
+        (lane, lanes_left) = ((lane + 1) % indexes.lanes.count(), lanes_left - 1);
+    }
+}

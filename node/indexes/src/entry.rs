@@ -1,0 +1,107 @@
+//! Reads hashes and JSON documents: the values to index, and those to return.
+
+use capstan_node_store::Entry;
+use capstan_node_store::object::{self, Collection, Hash, hash};
+use capstan_node_store::registered::Registered;
+use capstan_proto::env::UnixMs;
+use capstan_search::definition::KeyType;
+use capstan_search::{Definition, Document, Error, JsonForm, JsonValue, Source, Value, limits, quoted};
+use capstan_type_json::read::{Content, Node};
+
+/// Up to this magnitude, an `f64` holds every integer.
+const EXACT_INTEGER_MAX: f64 = ((1u64 << f64::MANTISSA_DIGITS) - 1) as f64;
+
+/// The value of a key of an indexed type.
+#[derive(Clone, Copy)]
+pub(crate) enum Contents<'a> {
+    Hash(hash::View<'a>),
+    Json(Node<'a>),
+}
+
+impl<'a> Contents<'a> {
+    /// Returns the value of `entry`, if it has the type that `definition` indexes.
+    pub(crate) fn of(entry: &'a Entry, definition: &Definition) -> Option<Self> {
+        match definition.key_type {
+            KeyType::Hash => Hash::of(object::Value::of(entry)).map(Self::Hash),
+            KeyType::Json => Node::root(Registered::of(object::Value::of(entry))?).map(Self::Json),
+        }
+    }
+
+    /// Returns the values to index. An expired field counts until the primary removes it.
+    pub(crate) fn document(self, definition: &Definition) -> Result<Document, Error> {
+        match self {
+            Self::Hash(hash) => Document::from_hash(definition, |field| hash.get(&field.path)),
+            Self::Json(root) => Document::from_json(definition, |field| {
+                let matches = select(root, &field.path)?;
+                limits::DOCUMENT_BYTES.check(matches.iter().map(|node| node.size()).sum())?;
+                let indexed = matches.into_iter().map(|node| match node.content() {
+                    Content::Array => JsonValue::Array(node.elements().map(scalar).collect()),
+                    _ => scalar(node),
+                });
+                Ok(indexed.collect())
+            }),
+        }
+    }
+
+    /// Returns the value for a `source` that [is loaded](Source::is_loaded).
+    pub(crate) fn load(self, source: &Source, now: UnixMs) -> Result<Value, Error> {
+        Ok(match (self, source) {
+            (Self::Hash(stored), Source::Path(field, _)) => hash::Live { stored, now }
+                .get(field)
+                .map_or(Value::Missing, |value| Value::Text(value.to_vec())),
+            (Self::Hash(stored), Source::Everything(_)) => {
+                let mut fields = Vec::with_capacity(stored.len());
+                hash::Live { stored, now }.each(|name, value| fields.push((name.to_vec(), value.to_vec())));
+                Value::Fields(fields)
+            }
+            (Self::Json(root), Source::Path(path, form)) => match (&select(root, path)?[..], form) {
+                ([], _) => Value::Missing,
+                ([first, ..], JsonForm::FirstMatch) => returned(*first),
+                (matches, JsonForm::AllMatches) => Value::Text(array_text(matches)?),
+            },
+            (Self::Json(root), Source::Everything(form)) => {
+                let text = if *form == JsonForm::FirstMatch { root.to_text() } else { array_text(&[root])? };
+                Value::Fields(vec![(b"$".to_vec(), text)])
+            }
+            _ => Value::Missing,
+        })
+    }
+}
+
+fn select<'a>(root: Node<'a>, path: &[u8]) -> Result<Vec<Node<'a>>, Error> {
+    root.select(path).map_err(|why| path_error(path, &why))
+}
+
+pub(crate) fn path_error(path: &[u8], why: &capstan_node_resp::Error) -> Error {
+    Error::Invalid(format!(
+        "Invalid JSONPath {}: {:.200}",
+        quoted(path),
+        why.to_string().trim_start_matches("ERR ")
+    ))
+}
+
+fn scalar(node: Node<'_>) -> JsonValue<'_> {
+    match node.content() {
+        Content::Null => JsonValue::Null,
+        Content::Bool(flag) => JsonValue::Bool(flag),
+        Content::Integer(number) | Content::Float(number) => JsonValue::Number(number),
+        Content::String(text) => JsonValue::String(text),
+        Content::Array | Content::Object => JsonValue::Nested,
+    }
+}
+
+fn returned(node: Node<'_>) -> Value {
+    match node.content() {
+        Content::Null => Value::Null,
+        Content::Bool(flag) => flag.into(),
+        Content::Integer(number) if number.abs() <= EXACT_INTEGER_MAX => Value::Number(number),
+        Content::Float(number) => Value::Number(number),
+        Content::String(text) => Value::Text(text.to_vec()),
+        Content::Integer(_) | Content::Array | Content::Object => Value::Text(node.to_text()),
+    }
+}
+
+fn array_text(matches: &[Node<'_>]) -> Result<Vec<u8>, Error> {
+    limits::RESULT_BYTES.check(matches.iter().map(|node| node.size()).sum())?;
+    Ok([b"[", &Vec::from_iter(matches.iter().map(|node| node.to_text())).join(&b',')[..], b"]"].concat())
+}

@@ -1,0 +1,28 @@
+//! The search indexes of one node. This crate keeps them equal to the keys in the lanes, and answers a [`Query`]
+//! for named slots. `docs/internals/search.md` has the design.
+//!
+//! **A thread that holds an index never waits for a lane.** A writer holds its lane first, and then updates the
+//! index or its queue. A search releases the index before it loads values from the keys.
+//!
+//! The crate knows no network, lease or clock. It is internal to Capstan and has no stable API.
+#![forbid(unsafe_code)]
+
+mod answer;
+mod build;
+mod entry;
+mod info;
+mod live;
+mod load;
+mod pace;
+mod query;
+mod registry;
+mod scan;
+mod schema;
+
+pub use answer::{Answer, Outcome, Part, Phase, Role};
+pub use info::{Info, Usage};
+pub use pace::{Failure, Pace};
+pub use query::{Command, Plan, Query};
+pub use registry::Indexes;
+pub use scan::SlotScan;
+pub use schema::Schema;

@@ -1,0 +1,101 @@
+//! How long a search may work and wait on its thread, and why it may have no result.
+
+use capstan_search::Error;
+use serde::{Deserialize, Serialize};
+use std::cell::Cell;
+use std::time::Duration;
+
+/// The steps of work that a worker thread does for one search, which take about a millisecond.
+const WORKER_STEPS_MAX: usize = 200_000;
+const BYTES_PER_STEP: usize = 4;
+const WORKER_LOCK_WAIT: Duration = Duration::from_micros(100);
+/// How often a thread that waits for a lock checks the timeout.
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Failure {
+    /// The error for the client, with its code.
+    Refused(String),
+    /// The reason for which there is no answer yet. The caller may ask again.
+    Unavailable(String),
+    /// The work is too long for a worker thread, or has exceeded its timeout on another thread.
+    Stopped,
+}
+
+impl Failure {
+    pub fn slots_moving() -> Self {
+        Self::Unavailable("slots were changing their primary".into())
+    }
+
+    pub fn other_definition() -> Self {
+        Self::Unavailable("a node had another definition of the index".into())
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        if error == Error::Timeout { Self::Stopped } else { Self::Refused(format!("ERR {error}")) }
+    }
+}
+
+impl From<Failure> for capstan_node_resp::Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(text) => Self::Custom(text.into()),
+            Failure::Unavailable(why) => {
+                Self::err(format!("Timeout limit was reached while {why}: try again later"))
+            }
+            Failure::Stopped => Self::err(Error::Timeout.to_string()),
+        }
+    }
+}
+
+pub enum Pace<'a> {
+    /// On a worker thread, with the steps of work so far.
+    Worker(Cell<usize>),
+    /// On a thread that may block, until the function returns true.
+    Until(&'a dyn Fn() -> bool),
+}
+
+impl Pace<'_> {
+    pub const fn on_worker() -> Self {
+        Self::Worker(Cell::new(0))
+    }
+
+    pub fn should_stop(&self, steps: usize) -> bool {
+        match self {
+            Self::Worker(sum) => {
+                sum.set(sum.get().saturating_add(steps));
+                sum.get() > WORKER_STEPS_MAX
+            }
+            Self::Until(is_overdue) => is_overdue(),
+        }
+    }
+
+    /// Counts the work of copying or encoding `bytes`, which is about to be done.
+    pub fn count_bytes(&self, bytes: usize) -> Result<(), Failure> {
+        if self.should_stop(bytes / BYTES_PER_STEP) { Err(Failure::Stopped) } else { Ok(()) }
+    }
+
+    /// Fails on a worker thread, and after the timeout.
+    pub fn require_thread(&self) -> Result<(), Failure> {
+        self.count_bytes(usize::MAX)
+    }
+
+    pub(crate) fn check_timeout(&self) -> Result<(), Failure> {
+        self.count_bytes(0)
+    }
+
+    /// Takes a lock with `try_lock_for`, which waits for at most the given time.
+    pub fn lock<T>(&self, try_lock_for: impl Fn(Duration) -> Option<T>) -> Result<T, Failure> {
+        let Self::Until(is_overdue) = self else {
+            return try_lock_for(WORKER_LOCK_WAIT).ok_or(Failure::Stopped);
+        };
+        loop {
+            match try_lock_for(LOCK_POLL_INTERVAL) {
+                None if !is_overdue() => {}
+                guard => return guard.ok_or(Failure::Stopped),
+            }
+        }
+    }
+}

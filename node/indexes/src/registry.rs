@@ -1,0 +1,200 @@
+//! All indexes of a node, by name and by prefix.
+//!
+//! Setting the definitions only stores them, so that it cannot delay a heartbeat or a failover. The background
+//! thread or the next search creates the indexes. A new index starts incomplete, so the delay loses no write.
+
+use crate::answer::ServedSlots;
+use crate::build::{Builder, Progress};
+use crate::live::LiveIndex;
+use crate::{Failure, Schema, Usage};
+use arc_swap::ArcSwap;
+use capstan_node_store::indexing::{Contents, Indexer};
+use capstan_node_store::slot_set::SlotSet;
+use capstan_node_store::{Lane, Lanes};
+use capstan_proto::search_index::{Catalog, IndexRow, NAME_BYTES_MAX};
+use capstan_proto::slot::Slot;
+use foldhash::fast::RandomState;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+pub struct Indexes {
+    pub(crate) me: Weak<Self>,
+    pub(crate) lanes: Arc<Lanes>,
+    catalog: ArcSwap<Catalog>,
+    pub(crate) registry: ArcSwap<Registry>,
+    /// Held while `registry` is replaced. Its holder waits for no lane.
+    replacing: Mutex<()>,
+    pub(crate) builder: Mutex<Builder>,
+    pub(crate) served: ArcSwap<ServedSlots>,
+}
+
+/// The indexes of one catalog. The maps hold positions in `all`.
+#[derive(Default)]
+pub(crate) struct Registry {
+    catalog: Catalog,
+    pub(crate) all: Vec<Arc<LiveIndex>>,
+    /// Includes the aliases.
+    by_name: HashMap<String, usize, RandomState>,
+    by_prefix: HashMap<Vec<u8>, Vec<usize>, RandomState>,
+    /// The lengths of the prefixes, in ascending order.
+    prefix_lengths: Vec<usize>,
+}
+
+impl Registry {
+    pub(crate) fn get(&self, name: &str) -> Option<&Arc<LiveIndex>> {
+        self.by_name.get(name).map(|position| &self.all[*position])
+    }
+
+    /// Returns the positions of the indexes that cover `key`.
+    pub(crate) fn covering(&self, key: &[u8]) -> impl Iterator<Item = usize> {
+        let prefixes = self.prefix_lengths.iter().map_while(|len| key.get(..*len));
+        prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied()
+    }
+
+    /// Returns the index that has the name and the definition of `row`.
+    fn unchanged(&self, row: &Arc<IndexRow>) -> Option<&Arc<LiveIndex>> {
+        self.catalog.get(&row.name).filter(|known| Arc::ptr_eq(known, row) || known.parts == row.parts)?;
+        self.get(&row.name)
+    }
+
+    fn add(&mut self, row: &IndexRow, index: Arc<LiveIndex>) {
+        let mut prefixes = index.schema.definition.prefixes.clone();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        for prefix in prefixes {
+            if let Err(position) = self.prefix_lengths.binary_search(&prefix.len()) {
+                self.prefix_lengths.insert(position, prefix.len());
+            }
+            self.by_prefix.entry(prefix).or_default().push(self.all.len());
+        }
+        self.by_name.extend(row.names().map(|name| (name.to_owned(), self.all.len())));
+        self.all.push(index);
+    }
+}
+
+impl Indexes {
+    /// Starts no thread before there is an index.
+    pub fn new(lanes: Arc<Lanes>) -> Arc<Self> {
+        Arc::new_cyclic(|me: &Weak<Self>| {
+            lanes.observers().indexing.set_indexer(me.clone());
+            let (catalog, registry, replacing, builder, served) = Default::default();
+            Self { me: me.clone(), lanes, catalog, registry, replacing, builder, served }
+        })
+    }
+
+    pub fn catalog(&self) -> Catalog {
+        Catalog::clone(&self.catalog.load())
+    }
+
+    /// Replaces the definitions, in constant time. Calls must not be concurrent.
+    pub fn set_catalog(&self, catalog: Catalog) {
+        if !self.catalog.load().is_same(&catalog) {
+            self.catalog.store(Arc::new(catalog));
+            self.wake_builder();
+        }
+    }
+
+    /// Returns the stored definition of the index with this name or alias.
+    pub fn row(&self, name: &[u8]) -> Result<Arc<IndexRow>, Failure> {
+        let catalog = self.catalog.load();
+        let row =
+            str::from_utf8(name).ok().and_then(|name| catalog.get(name).or_else(|| catalog.aliased(name)));
+        row.cloned().ok_or_else(|| {
+            let shown = String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)]);
+            Failure::Refused(format!("SEARCH_INDEX_NOT_FOUND Index not found: {shown} (no such index)"))
+        })
+    }
+
+    /// Returns the parsed definition of the index with this name or alias.
+    pub fn schema(&self, name: &[u8]) -> Result<Arc<Schema>, Failure> {
+        let registry = self.registry.load();
+        let known = str::from_utf8(name).ok().and_then(|name| registry.get(name));
+        if let Some(index) = known.filter(|_| registry.catalog.is_same(&self.catalog.load())) {
+            return Ok(Arc::clone(&index.schema));
+        }
+        let row = self.row(name)?;
+        match registry.unchanged(&row) {
+            Some(index) => Ok(Arc::clone(&index.schema)),
+            None => Ok(Schema::parse(&row.name, &row.parts)?),
+        }
+    }
+
+    /// Calls `visit` with each index, its size on this node, and the fraction of its slots that is indexed. Waits
+    /// for no lane and no search.
+    pub fn for_each_usage(&self, visit: &mut dyn FnMut(&Schema, Usage, f64)) {
+        for index in &self.registry.load_full().all {
+            visit(&index.schema, index.usage(), index.indexed_fraction(&index.schema.slots));
+        }
+    }
+
+    /// Creates and retires indexes until they match the catalog.
+    pub(crate) fn follow_catalog(&self) {
+        if !self.registry.load().catalog.is_same(&self.catalog.load()) {
+            self.replace_registry(None);
+        }
+    }
+
+    /// If the database was `replaced`, no index is kept.
+    fn replace_registry(&self, replaced: Option<Contents>) {
+        let _replacing = self.replacing.lock();
+        let (old, catalog) = (self.registry.load_full(), self.catalog());
+        let mut new = Registry { catalog: catalog.clone(), ..Registry::default() };
+        let create = |schema: Arc<Schema>| {
+            let unscanned =
+                if replaced == Some(Contents::Empty) { SlotSet::default() } else { schema.slots.clone() };
+            LiveIndex::new(schema, Arc::clone(&self.lanes), Progress::new(unscanned))
+        };
+        for row in catalog.iter() {
+            let index = match old.unchanged(row) {
+                Some(index) if replaced.is_none() => Ok(Arc::clone(index)),
+                Some(index) => Ok(create(Arc::clone(&index.schema))),
+                None => Schema::parse(&row.name, &row.parts).map(create),
+            };
+            match index {
+                Ok(index) => new.add(row, index),
+                Err(why) => tracing::error!(index = row.name, %why, "cannot parse a search index: drop it"),
+            }
+        }
+        let is_kept =
+            |index: &Arc<LiveIndex>| new.get(&index.schema.name).is_some_and(|kept| Arc::ptr_eq(kept, index));
+        let retired = Vec::from_iter(old.all.iter().filter(|index| !is_kept(index)).cloned());
+        // An index is retired before it misses a write, and gets all writes before its scan can begin.
+        retired.iter().for_each(|index| index.retire());
+        self.lanes.observers().index_prefixes(new.by_prefix.keys().map(Vec::as_slice));
+        self.registry.store(Arc::new(new));
+        self.builder.lock().retired.extend(retired);
+        self.wake_builder();
+    }
+}
+
+impl Indexer for Indexes {
+    fn key_changed(&self, lane: &Lane, key: &[u8]) {
+        let registry = self.registry.load();
+        for position in registry.covering(key) {
+            let slot = Slot::of_key(key);
+            registry.all[position].update(slot, key, lane.find_indexed(slot, key));
+        }
+    }
+
+    fn slots_cleared(&self, slots: &[Slot]) {
+        let registry = self.registry.load();
+        for index in &registry.all {
+            let mut progress = index.progress.lock();
+            slots
+                .iter()
+                .filter(|slot| index.schema.slots.has(**slot))
+                .for_each(|slot| progress.add_cleared(*slot));
+        }
+        if !registry.all.is_empty() {
+            self.wake_builder();
+        }
+    }
+
+    fn database_replaced(&self, contents: Contents) {
+        // An index that is being created right now has scanned nothing, because the caller holds all lanes.
+        if !self.registry.load().all.is_empty() {
+            self.replace_registry(Some(contents));
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Runs the stages of an aggregation, and merges the results that the shards have for the first stage.
+
+use super::reducer::{Reducer, State};
+use super::{Aggregation, Row, Sort, Stage, StageEnd, Step, TIE_CELL, Table};
+use crate::deadline::{Deadline, ShouldStop};
+use crate::{Error, Page, Value, limits};
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+use serde::{Deserialize, Serialize};
+use std::hash::{BuildHasher, Hash, Hasher};
+
+/// The work of storing a row or a group, and of sorting it later.
+const STEPS_PER_STORED_ROW: usize = 64;
+
+/// What a stage has made of some rows.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Reduced {
+    /// The number of rows that have reached a sort.
+    total: usize,
+    /// Those that can be on its page.
+    rows: Vec<Row>,
+    groups: Vec<Group>,
+    /// An estimate of the memory of the rows and groups.
+    bytes: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Group {
+    values: Row,
+    /// One for each reducer.
+    states: Vec<State>,
+}
+
+/// A stage that is running.
+pub struct Collector<'a> {
+    aggregation: &'a Aggregation,
+    stage: &'a Stage,
+    reduced: Reduced,
+    /// The hash and the position of each group.
+    group_positions: HashTable<(u64, usize)>,
+    hasher: RandomState,
+    deadline: Deadline<'a>,
+}
+
+impl Reduced {
+    pub const fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes = limits::RESULT_BYTES.check(self.bytes + bytes)?;
+        Ok(())
+    }
+}
+
+impl<'a> Collector<'a> {
+    /// Starts the first stage.
+    pub fn new(aggregation: &'a Aggregation, should_stop: ShouldStop<'a>) -> Self {
+        let (reduced, group_positions, hasher) = Default::default();
+        Self {
+            aggregation,
+            stage: &aggregation.stages[0],
+            reduced,
+            group_positions,
+            hasher,
+            deadline: Deadline::new(should_stop),
+        }
+    }
+
+    /// Adds the values of a hit. Afterwards `row` is only good for its allocations.
+    pub fn add(&mut self, row: &mut Row) -> Result<(), Error> {
+        for step in &self.stage.steps {
+            match step {
+                Step::Filter(expression) if expression.evaluate(row, &mut self.deadline)?.is_true() => {}
+                Step::Filter(_) => return Ok(()),
+                Step::Apply { expression, cell } => {
+                    let value = expression.evaluate(row, &mut self.deadline)?.into_owned();
+                    row.resize(row.len().max(cell + 1), Value::Missing);
+                    row[*cell] = value;
+                    limits::RESULT_BYTES.check(Value::bytes_of(row))?;
+                }
+            }
+        }
+        match &self.stage.end {
+            StageEnd::Group { cells, reducers } => self.add_to_groups(row, cells, reducers),
+            StageEnd::Sort(sort) => {
+                self.reduced.total += 1;
+                self.keep(std::mem::take(row), sort)
+            }
+        }
+    }
+
+    /// Adds the merged hits of an aggregation that [starts with a page](Aggregation::starts_with_page).
+    pub fn add_page(&mut self, page: Page) -> Result<(), Error> {
+        self.reduced.total += page.total.saturating_sub(page.hits.len());
+        let width = self.aggregation.request.columns.len();
+        self.add_in_order(
+            page.hits.into_iter().map(|hit| hit.values).filter(|row| row.len() == width).collect(),
+        )
+    }
+
+    fn add_in_order(&mut self, rows: Vec<Row>) -> Result<(), Error> {
+        rows.into_iter().enumerate().try_for_each(|(position, mut row)| {
+            row[TIE_CELL] = Value::Number(position as f64);
+            self.add(&mut row)
+        })
+    }
+
+    /// Adds the result of the first stage for other keys.
+    pub fn merge(&mut self, other: Reduced) -> Result<(), Error> {
+        self.reduced.total += other.total;
+        match &self.stage.end {
+            StageEnd::Sort(sort) => {
+                let width = self.aggregation.request.columns.len();
+                other.rows.into_iter().try_for_each(|mut row| {
+                    row.resize(width, Value::Missing);
+                    self.keep(row, sort)
+                })
+            }
+            StageEnd::Group { cells, reducers } => other.groups.into_iter().try_for_each(|mut group| {
+                group.values.resize(cells.len(), Value::Missing);
+                let position = self.group_of(group.values.iter(), reducers)?;
+                let states = self.reduced.groups[position].states.iter_mut().zip(group.states);
+                let bytes = reducers
+                    .iter()
+                    .zip(states)
+                    .map(|(reducer, (ours, theirs))| reducer.merge(ours, theirs))
+                    .sum();
+                self.reduced.count_bytes(bytes)
+            }),
+        }
+    }
+
+    pub fn into_reduced(mut self) -> Reduced {
+        if let StageEnd::Sort(sort @ Sort { page: Some(_), .. }) = &self.stage.end {
+            self.sort(sort);
+        }
+        self.reduced
+    }
+
+    /// Ends the first stage, and runs the others.
+    pub fn into_table(mut self) -> Result<Table, Error> {
+        let (mut rows, mut total) = self.end_stage();
+        for stage in &self.aggregation.stages[1..] {
+            let beyond_page = total.saturating_sub(rows.len());
+            self.stage = stage;
+            self.add_in_order(rows)?;
+            (rows, total) = self.end_stage();
+            if matches!(stage.end, StageEnd::Sort(Sort { page: None, .. })) {
+                total += beyond_page;
+            }
+        }
+        let (names, cells): (Vec<_>, Vec<_>) = self.aggregation.output.iter().cloned().unzip();
+        // The reply repeats the names in each row.
+        limits::RESULT_BYTES.check(rows.len() * names.iter().map(Vec::len).sum::<usize>())?;
+        let shown = |mut row: Row| cells.iter().map(|cell| std::mem::take(&mut row[*cell])).collect();
+        Ok(Table { names, rows: rows.into_iter().map(shown).collect(), total })
+    }
+
+    /// Returns the rows that leave the stage, and their number before any LIMIT.
+    fn end_stage(&mut self) -> (Vec<Row>, usize) {
+        match &self.stage.end {
+            StageEnd::Sort(sort) => {
+                self.sort(sort);
+                let Reduced { mut rows, total, .. } = std::mem::take(&mut self.reduced);
+                rows.drain(..sort.page.as_ref().map_or(0, |page| page.start.min(rows.len())));
+                (rows, total)
+            }
+            StageEnd::Group { reducers, .. } => {
+                self.group_positions.clear();
+                let mut rows: Vec<Row> = Vec::new();
+                for Group { values, states } in std::mem::take(&mut self.reduced).groups {
+                    let results = reducers.iter().zip(states).map(|(reducer, state)| reducer.finish(state));
+                    rows.push([Value::Missing].into_iter().chain(values).chain(results).collect());
+                }
+                rows.sort_unstable();
+                let total = rows.len();
+                (rows, total)
+            }
+        }
+    }
+
+    fn keep(&mut self, row: Row, sort: &Sort) -> Result<(), Error> {
+        self.deadline.count_steps(STEPS_PER_STORED_ROW)?;
+        self.reduced.count_bytes(size_of::<Row>() + Value::bytes_of(&row))?;
+        self.reduced.rows.push(row);
+        if sort.page.as_ref().is_some_and(|page| self.reduced.rows.len() > 2 * page.end + 16) {
+            self.sort(sort);
+        }
+        Ok(())
+    }
+
+    /// Sorts the rows, and drops those behind the page. A missing value is last in both directions.
+    fn sort(&mut self, sort: &Sort) {
+        let rows = &mut self.reduced.rows;
+        rows.sort_unstable_by(|left, right| {
+            let mut orders = sort.keys.iter().map(|key| {
+                let (left, right) = (&left[key.cell], &right[key.cell]);
+                if key.is_descending && left.exists() && right.exists() {
+                    right.cmp(left)
+                } else {
+                    left.cmp(right)
+                }
+            });
+            orders.find(|order| order.is_ne()).unwrap_or_else(|| left[TIE_CELL].cmp(&right[TIE_CELL]))
+        });
+        for row in rows.drain(sort.page.as_ref().map_or(usize::MAX, |page| page.end).min(rows.len())..) {
+            self.reduced.bytes -= size_of::<Row>() + Value::bytes_of(&row);
+        }
+    }
+
+    /// Adds `row` to its group. If it has lists, each combination of their elements is a group.
+    fn add_to_groups(&mut self, row: &Row, cells: &[usize], reducers: &[Reducer]) -> Result<(), Error> {
+        let lists = || {
+            cells.iter().map(|cell| {
+                Some(row[*cell].elements()).filter(|list| !list.is_empty()).unwrap_or(&[Value::Null])
+            })
+        };
+        let combinations =
+            limits::GROUPS_OF_ROW.check(lists().map(<[Value]>::len).fold(1, usize::saturating_mul))?;
+        for combination in 0..combinations {
+            let values = lists().scan(combination, |rest, list| {
+                // Most rows have one combination, and need no division.
+                if *rest == 0 {
+                    list.first()
+                } else {
+                    list.get(std::mem::replace(rest, *rest / list.len()) % list.len())
+                }
+            });
+            let position = self.group_of(values, reducers)?;
+            let states = &mut self.reduced.groups[position].states;
+            let bytes = reducers.iter().zip(states).map(|(reducer, state)| reducer.add(state, row)).sum();
+            self.reduced.count_bytes(bytes)?;
+            self.deadline.count_steps(1 + cells.len() + reducers.len() + bytes / 4)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the position of the group with `values`, which it adds if necessary.
+    fn group_of<'v>(
+        &mut self,
+        values: impl Iterator<Item = &'v Value> + Clone,
+        reducers: &[Reducer],
+    ) -> Result<usize, Error> {
+        let mut hasher = self.hasher.build_hasher();
+        values.clone().for_each(|value| value.hash(&mut hasher));
+        let (hash, groups) = (hasher.finish(), &mut self.reduced.groups);
+        if let Some((_, position)) = self
+            .group_positions
+            .find(hash, |(_, position)| groups[*position].values.iter().eq(values.clone()))
+        {
+            return Ok(*position);
+        }
+        let position = groups.len();
+        let mut group = Group { values: Vec::new(), states: reducers.iter().map(Reducer::start).collect() };
+        self.reduced.count_bytes(size_of::<Group>() + size_of_val(&group.states[..]))?;
+        for value in values {
+            self.reduced.count_bytes(Value::bytes_of(std::slice::from_ref(value)))?;
+            group.values.reserve_exact(1);
+            group.values.push(if value.exists() { value.clone() } else { Value::Null });
+        }
+        self.reduced.groups.push(group);
+        self.group_positions.insert_unique(hash, (hash, position), |(hash, _)| *hash);
+        self.deadline.count_steps(STEPS_PER_STORED_ROW).map(|()| position)
+    }
+}

@@ -1,0 +1,41 @@
+//! Counts the work of a search, so that its timeout is polled regularly but not for every key.
+
+use crate::Error;
+
+/// A step takes some nanoseconds, like the visit of one id.
+const STEPS_BETWEEN_POLLS: usize = 4096;
+const BYTES_PER_STEP: usize = 32;
+
+/// Is polled with the steps of work since the last call, some of which may still lie ahead. The search fails with
+/// [`Error::Timeout`] once it returns true.
+pub type ShouldStop<'a> = &'a dyn Fn(usize) -> bool;
+
+pub(crate) struct Deadline<'a> {
+    should_stop: ShouldStop<'a>,
+    steps_since_poll: usize,
+}
+
+impl<'a> Deadline<'a> {
+    pub(crate) fn new(should_stop: ShouldStop<'a>) -> Self {
+        Self { should_stop, steps_since_poll: 0 }
+    }
+
+    #[inline]
+    pub(crate) fn count_steps(&mut self, steps: usize) -> Result<(), Error> {
+        self.steps_since_poll += steps;
+        if self.steps_since_poll < STEPS_BETWEEN_POLLS {
+            return Ok(());
+        }
+        if (self.should_stop)(std::mem::take(&mut self.steps_since_poll)) {
+            Err(Error::Timeout)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Counts the work of reading `bytes`.
+    #[inline]
+    pub(crate) fn count_read(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.count_steps(1 + bytes.len() / BYTES_PER_STEP)
+    }
+}

@@ -1,0 +1,195 @@
+//! Scores the matches of a search.
+//!
+//! Each word that is not negated adds to the score of the keys that its clause matches. As in Redis, the word
+//! itself, its stem, and the other words with that stem are three terms, so an exact match ranks higher. A
+//! clause without words counts like one word of rarity 1 if it is optional, weighted, or the whole query.
+
+use super::id_set::Union;
+use super::terms::{TermIndex, count_occurrences};
+use super::{Id, Search};
+use crate::Error;
+use crate::deadline::Deadline;
+use crate::query::{Filter, TextFields};
+use crate::scorer::{Scorer, Statistics};
+use roaring::RoaringBitmap;
+
+/// Words that are counted as one: for each field, its position and the ascending ids of the words.
+type ScoredTerm = Vec<(usize, Vec<Id>)>;
+type FindWords<'f> = &'f dyn Fn(&TermIndex, &mut Deadline<'_>) -> Result<Vec<Id>, Error>;
+
+struct Scores<'a> {
+    statistics: &'a Statistics,
+    /// The position of the next term in `statistics`.
+    next_term: usize,
+    /// In ascending order of the ids.
+    sums: Vec<(Id, f64)>,
+}
+
+impl Search<'_> {
+    pub(super) fn statistics(&mut self, visible: &RoaringBitmap) -> Result<Statistics, Error> {
+        let records = &self.index.records;
+        let mut statistics =
+            Statistics { keys: visible.len(), length: self.index.text_length, keys_by_term: Vec::new() };
+        if visible.len() < records.len() as u64 {
+            statistics.length -=
+                (records.ids() - visible).iter().map(|id| u64::from(records[id].text_length)).sum::<u64>();
+        }
+        self.count_keys(&self.request.query.filter, visible, &mut statistics.keys_by_term)?;
+        Ok(statistics)
+    }
+
+    fn count_keys(
+        &mut self,
+        filter: &Filter,
+        visible: &RoaringBitmap,
+        counts: &mut Vec<u64>,
+    ) -> Result<(), Error> {
+        for term in self.scored_terms(filter)? {
+            counts.push(self.records_with(&term, visible)?.len());
+        }
+        filter.scored_clauses().iter().try_for_each(|clause| self.count_keys(clause, visible, counts))
+    }
+
+    /// Returns the ids in `matches` with their scores.
+    pub(super) fn scores(
+        &mut self,
+        matches: &RoaringBitmap,
+        statistics: &Statistics,
+    ) -> Result<Vec<(Id, f64)>, Error> {
+        let mut scores =
+            Scores { statistics, next_term: 0, sums: matches.iter().map(|id| (id, 0.0)).collect() };
+        let filter = if self.request.scorer == Scorer::Constant {
+            &Filter::EVERYTHING
+        } else {
+            &self.request.query.filter
+        };
+        self.add_at_least_one_term(filter, matches, self.index.definition.default_score, &mut scores)?;
+        Ok(scores.sums)
+    }
+
+    fn add_at_least_one_term(
+        &mut self,
+        filter: &Filter,
+        matches: &RoaringBitmap,
+        weight: f64,
+        scores: &mut Scores<'_>,
+    ) -> Result<(), Error> {
+        if filter.is_scored() {
+            self.add_clause(filter, matches, weight, scores)
+        } else {
+            self.add_term(None, matches, weight, scores)
+        }
+    }
+
+    /// Adds the score of `filter` to its `matches`. It visits the terms in the order of `count_keys`.
+    fn add_clause(
+        &mut self,
+        filter: &Filter,
+        matches: &RoaringBitmap,
+        weight: f64,
+        scores: &mut Scores<'_>,
+    ) -> Result<(), Error> {
+        for term in self.scored_terms(filter)? {
+            let rarity = self.request.scorer.rarity(scores.statistics, scores.next_term);
+            scores.next_term += 1;
+            let with_term = self.records_with(&term, matches)?;
+            self.add_term(Some(&term), &with_term, weight * rarity, scores)?;
+        }
+        for clause in filter.scored_clauses() {
+            match filter {
+                Filter::Weighted(_, factor) => {
+                    // The bound keeps every score finite.
+                    self.add_at_least_one_term(
+                        clause,
+                        matches,
+                        (weight * factor).min(f32::MAX.into()),
+                        scores,
+                    )?
+                }
+                Filter::Optional(_) => {
+                    let matches = self.evaluate(clause, matches)?;
+                    self.add_at_least_one_term(clause, &matches, weight, scores)?;
+                }
+                Filter::Or(_) if clause.is_scored() => {
+                    let matches = self.evaluate(clause, matches)?;
+                    self.add_clause(clause, &matches, weight, scores)?;
+                }
+                _ => self.add_clause(clause, matches, weight, scores)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the score of `term` to the records `ids`. `None` stands for a term that each has once.
+    fn add_term(
+        &mut self,
+        term: Option<&ScoredTerm>,
+        ids: &RoaringBitmap,
+        weight: f64,
+        scores: &mut Scores<'_>,
+    ) -> Result<(), Error> {
+        let (index, mean_length) = (self.index, scores.statistics.mean_length());
+        self.deadline.count_steps(scores.sums.len() / 8)?;
+        let mut sums = scores.sums.iter_mut();
+        for id in ids {
+            let record = &index.records[id];
+            let mut frequency = f64::from(term.is_none());
+            for (field, words) in term.into_iter().flatten() {
+                let values = record.values(*field);
+                self.deadline.count_steps(1 + values.len() / 8)?;
+                frequency +=
+                    index.definition.fields[*field].weight() * count_occurrences(values, words) as f64;
+            }
+            if let Some((_, sum)) = sums.find(|(other, _)| *other == id) {
+                *sum += weight * self.request.scorer.relevance(frequency, record.text_size(), mean_length);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the terms of a word or a phrase. Their number depends only on the query.
+    fn scored_terms(&mut self, filter: &Filter) -> Result<Vec<ScoredTerm>, Error> {
+        let mut terms = Vec::new();
+        if let Filter::Word { fields, pattern, stem } = filter {
+            terms.push(self.find_term(*fields, &|index, deadline| index.matching(pattern, deadline))?);
+            if let Some(stem) = stem {
+                terms.push(self.find_term(*fields, &|index, _| Ok(index.inflections(stem)))?);
+                if *stem != pattern.text {
+                    terms.push(
+                        self.find_term(*fields, &|index, _| Ok(Vec::from_iter(index.find_stem(stem))))?,
+                    );
+                }
+            }
+        } else if let Filter::Phrase { fields, words } = filter {
+            for word in words {
+                terms.push(self.find_term(*fields, &|index, _| Ok(Vec::from_iter(index.find(word))))?);
+            }
+        }
+        Ok(terms)
+    }
+
+    fn find_term(&mut self, fields: TextFields, find: FindWords<'_>) -> Result<ScoredTerm, Error> {
+        let mut term = Vec::new();
+        for field in fields.positions(&self.index.definition) {
+            let Some(index) = self.index.fields[field].terms() else { continue };
+            let mut words = find(index, &mut self.deadline)?;
+            self.deadline.count_steps(1 + words.len())?;
+            words.sort_unstable();
+            term.extend((!words.is_empty()).then_some((field, words)));
+        }
+        Ok(term)
+    }
+
+    fn records_with(
+        &mut self,
+        term: &ScoredTerm,
+        candidates: &RoaringBitmap,
+    ) -> Result<RoaringBitmap, Error> {
+        let mut union = Union::within(candidates);
+        for (field, words) in term {
+            let Some(index) = self.index.fields[*field].terms() else { continue };
+            words.iter().try_for_each(|word| self.add_records(index, *word, &mut union))?;
+        }
+        Ok(union.finish())
+    }
+}

@@ -1,0 +1,110 @@
+//! The part of an index that one request may see, and the questions that it answers.
+
+use super::table::Named;
+use super::{Index, Search};
+use crate::aggregate::{Aggregation, Collector, Reduced};
+use crate::deadline::{Deadline, ShouldStop};
+use crate::{Error, Hits, Request, Statistics, Value, limits};
+use capstan_base::slot_set::SlotSet;
+use capstan_base::time::UnixMs;
+use roaring::RoaringBitmap;
+use std::borrow::Cow;
+use std::ops::Bound::{Included, Unbounded};
+
+/// The keys that a search may see, and the time that it may take.
+#[derive(Clone, Copy)]
+pub struct Scope<'a> {
+    pub slots: &'a SlotSet,
+    pub excluded_keys: &'a [Vec<u8>],
+    /// A key that expires at or before this time is not seen.
+    pub now: UnixMs,
+    pub should_stop: ShouldStop<'a>,
+}
+
+/// The keys of an index within a [`Scope`]. A method that takes `statistics` uses those of these keys if it
+/// gets none.
+pub struct View<'a> {
+    index: &'a Index,
+    visible: Cow<'a, RoaringBitmap>,
+    should_stop: ShouldStop<'a>,
+}
+
+impl Index {
+    /// Reads no record, unless the index has keys in slots outside `scope`, as during a migration.
+    pub fn view<'a>(&'a self, scope: Scope<'a>) -> Result<View<'a>, Error> {
+        let (mut visible, mut deadline) =
+            (Cow::Borrowed(self.records.ids()), Deadline::new(scope.should_stop));
+        if !self.slots.is_subset(scope.slots) {
+            deadline.count_steps(self.records.len())?;
+            visible =
+                Cow::Owned(visible.iter().filter(|id| scope.slots.has(self.records[*id].slot)).collect());
+        }
+        let expired = self.expiries.range((Unbounded, Included(scope.now.0 as f64)));
+        let excluded = scope.excluded_keys.iter().filter_map(|key| self.records.find(key));
+        for id in expired.into_iter().flatten().map(|entry| entry.record).chain(excluded) {
+            deadline.count_steps(4)?;
+            visible.to_mut().remove(id);
+        }
+        Ok(View { index: self, visible, should_stop: scope.should_stop })
+    }
+}
+
+impl View<'_> {
+    pub fn key_count(&self) -> u64 {
+        self.visible.len()
+    }
+
+    /// Returns the keys that match the filter of `request`, or all keys.
+    pub fn keys(&self, request: Option<&Request>) -> Result<Vec<Vec<u8>>, Error> {
+        let matches = request.map(|request| self.begin(request).matches(&self.visible)).transpose()?;
+        let ids = matches.as_ref().unwrap_or(&self.visible);
+        Deadline::new(self.should_stop)
+            .count_steps(8 * limits::KEYS_IN_OPEN_SLOT.check(ids.len() as usize)?)?;
+        Ok(ids.iter().map(|id| self.index.records[id].name().to_vec()).collect())
+    }
+
+    pub fn statistics(&self, request: &Request) -> Result<Statistics, Error> {
+        self.begin(request).statistics(&self.visible)
+    }
+
+    pub fn search(&self, request: &Request, statistics: Option<&Statistics>) -> Result<Hits, Error> {
+        let (mut search, statistics) = (self.begin(request), self.statistics_or_own(request, statistics)?);
+        let matches = search.matches(&self.visible)?;
+        search.select(&matches, &statistics)
+    }
+
+    /// Reduces the matches of an aggregation that loads nothing from the keys.
+    pub fn reduce(
+        &self,
+        aggregation: &Aggregation,
+        statistics: Option<&Statistics>,
+    ) -> Result<Reduced, Error> {
+        let request = &aggregation.request;
+        let (mut search, statistics) = (self.begin(request), self.statistics_or_own(request, statistics)?);
+        let matches = search.matches(&self.visible)?;
+        search.deadline.count_steps(matches.len() as usize * 4 * request.columns.len())?;
+        let mut scores =
+            if request.has_scores { search.scores(&matches, &statistics)? } else { Vec::new() }.into_iter();
+        let (mut collector, mut row) = (Collector::new(aggregation, self.should_stop), Vec::<Value>::new());
+        for id in &matches {
+            search.fill(&mut row, &self.index.records[id], scores.next().map_or(0.0, |(_, score)| score))?;
+            collector.add(&mut row)?;
+        }
+        Ok(collector.into_reduced())
+    }
+
+    fn statistics_or_own(
+        &self,
+        request: &Request,
+        statistics: Option<&Statistics>,
+    ) -> Result<Statistics, Error> {
+        match statistics {
+            None if request.needs_statistics() => self.statistics(request),
+            _ => Ok(statistics.cloned().unwrap_or_default()),
+        }
+    }
+
+    fn begin<'a>(&'a self, request: &'a Request) -> Search<'a> {
+        Search { index: self.index, request, deadline: Deadline::new(self.should_stop) }
+    }
+}

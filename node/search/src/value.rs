@@ -1,0 +1,172 @@
+//! The values in a hit or a row, and where they come from.
+
+use capstan_node_resp::numbers::text::parse_float;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
+
+/// Values of different variants are ordered like the variants.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub enum Value {
+    Number(f64),
+    Text(Vec<u8>),
+    List(Vec<Self>),
+    /// The names and values of [`Source::Everything`].
+    Fields(Vec<(Vec<u8>, Vec<u8>)>),
+    Null,
+    /// Left out of the reply.
+    #[default]
+    Missing,
+}
+
+/// A named value of each hit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Column {
+    pub name: Vec<u8>,
+    pub source: Source,
+}
+
+/// The caller reads `Path` and `Everything` from the key. The index provides the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// The field of a hash, or a JSON path.
+    Path(Vec<u8>, JsonForm),
+    /// All fields of a hash, or a whole JSON document under the name `$`.
+    Everything(JsonForm),
+    Key,
+    Score,
+    Distance {
+        vector: usize,
+    },
+    Number {
+        field: usize,
+    },
+    SortText {
+        field: usize,
+    },
+    /// Missing, unless a step of an aggregation sets it.
+    Computed,
+}
+
+/// How the matches of a JSON path become a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JsonForm {
+    /// The first match: a scalar as such, and a container as JSON text.
+    FirstMatch,
+    /// The JSON text of an array of all matches, as from dialect 3 on.
+    AllMatches,
+}
+
+impl Source {
+    pub const fn is_loaded(&self) -> bool {
+        matches!(self, Self::Path(..) | Self::Everything(_))
+    }
+}
+
+impl Value {
+    pub(crate) const fn exists(&self) -> bool {
+        !matches!(self, Self::Null | Self::Missing)
+    }
+
+    pub(crate) fn to_number(&self) -> Option<f64> {
+        match self {
+            Self::Number(number) => Some(*number),
+            Self::Text(text) => parse_float(text),
+            Self::List(_) | Self::Fields(_) | Self::Null | Self::Missing => None,
+        }
+    }
+
+    pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
+        match self {
+            Self::Number(number) => Some(rounded_text(*number).into_bytes().into()),
+            Self::Text(text) => Some(text.into()),
+            Self::List(_) | Self::Fields(_) | Self::Null | Self::Missing => None,
+        }
+    }
+
+    /// Returns the elements of a list, or else the value itself.
+    pub(crate) fn elements(&self) -> &[Self] {
+        if let Self::List(elements) = self { elements } else { std::slice::from_ref(self) }
+    }
+
+    /// Returns an estimate of the memory of `values`.
+    pub fn bytes_of(values: &[Self]) -> usize {
+        let allocated = values.iter().map(|value| match value {
+            Self::Text(text) => text.len(),
+            Self::List(elements) => Self::bytes_of(elements),
+            Self::Fields(fields) => {
+                fields.iter().map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len()).sum()
+            }
+            Self::Number(_) | Self::Null | Self::Missing => 0,
+        });
+        size_of_val(values) + allocated.sum::<usize>()
+    }
+
+    const fn variant_order(&self) -> u8 {
+        match self {
+            Self::Number(_) => 0,
+            Self::Text(_) => 1,
+            Self::List(_) => 2,
+            Self::Fields(_) => 3,
+            Self::Null | Self::Missing => 4,
+        }
+    }
+}
+
+impl Ord for Value {
+    fn cmp(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            // The addition turns -0 into 0.
+            (Self::Number(left), Self::Number(right)) => (left + 0.0).total_cmp(&(right + 0.0)),
+            (Self::Text(left), Self::Text(right)) => left.cmp(right),
+            (Self::List(left), Self::List(right)) => left.cmp(right),
+            (Self::Fields(left), Self::Fields(right)) => left.cmp(right),
+            _ => self.variant_order().cmp(&other.variant_order()),
+        }
+    }
+}
+
+impl PartialOrd for Value {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Value {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Value {}
+
+impl Hash for Value {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match self {
+            Self::Number(number) => (number + 0.0).to_bits().hash(state),
+            Self::Text(text) => state.write(text),
+            Self::List(elements) => elements.hash(state),
+            Self::Fields(_) | Self::Null | Self::Missing => state.write_u8(0),
+        }
+    }
+}
+
+impl From<bool> for Value {
+    fn from(flag: bool) -> Self {
+        Self::Number(flag.into())
+    }
+}
+
+/// Writes an integer in full, and any other number with 12 significant digits, like C's `%.12g`.
+pub(crate) fn rounded_text(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:.11e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else { return scientific.to_ascii_lowercase() };
+    match exponent.parse().unwrap_or(0) {
+        -4..12 => scientific.parse().unwrap_or(number).to_string(),
+        exponent => format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.')),
+    }
+}

@@ -1,0 +1,23 @@
+//! The FT commands. [`define`] changes the definitions of indexes, and [`query`] reads the indexes.
+
+mod define;
+mod query;
+mod rows;
+
+pub(crate) use define::drop_all_for_flush;
+pub(crate) use rows::ROWS;
+
+use crate::commands::Ctx;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// Runs `work`, which may block, for a command that holds lanes and so cannot move to another thread. If this is a
+/// worker thread, its other tasks move instead.
+fn block_holding_lanes<T>(ctx: &mut Ctx<'_>, work: impl FnOnce(&Ctx<'_>) -> T) -> T {
+    ctx.data.keep_lanes();
+    crate::engine::flush::flush_gathered();
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        tokio::task::block_in_place(|| work(ctx))
+    } else {
+        work(ctx)
+    }
+}

@@ -1,0 +1,143 @@
+//! FT.SEARCH, FT.AGGREGATE, FT.CURSOR, FT.INFO and FT._LIST.
+
+use crate::acl::selector::Access;
+use crate::clients::deferred_reply::{Answer, DeferredReply, OnDisconnect};
+use crate::commands::framework::acl_check;
+use crate::commands::framework::invoke::replica;
+use crate::commands::{Args, Ctx, Outcome};
+use crate::config::Mode;
+use crate::resp::Error;
+use crate::search::{Caller, timeout_of};
+use capstan_node_indexes::{Command, Failure, Pace, Query, Schema};
+use capstan_proto::search_index::Arguments;
+use capstan_search::limits;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// After a search of this length, a pipeline lets the other connections of its worker thread run.
+const YIELD_AFTER: Duration = Duration::from_micros(200);
+
+/// `FT.SEARCH index query [options]`
+pub(super) fn search(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    run(ctx, args, Command::Search(query_arguments(args)?))
+}
+
+/// `FT.AGGREGATE index query [steps]`
+pub(super) fn aggregate(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    run(ctx, args, Command::Aggregate(query_arguments(args)?))
+}
+
+/// `FT.INFO index`
+pub(super) fn info(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    run(ctx, args, Command::Info)
+}
+
+fn query_arguments(args: Args<'_>) -> Result<Arguments, Failure> {
+    limits::ARGUMENTS.check(args.from(2).len())?;
+    limits::REQUEST_BYTES.check(args.from(2).map(<[u8]>::len).sum())?;
+    Ok(args.from(2).map(Vec::from).collect())
+}
+
+/// A node outside the shards has no definitions, and must not claim that an index does not exist.
+fn check_member(ctx: &Ctx<'_>) -> Outcome {
+    let engine = &ctx.core.engine;
+    if engine.mode == Mode::Cluster && engine.view().shard().is_none() {
+        Err(Error::ClusterDown)
+    } else {
+        Ok(())
+    }
+}
+
+fn run(ctx: &mut Ctx<'_>, args: Args<'_>, command: Command) -> Outcome {
+    check_member(ctx)?;
+    let core = ctx.core;
+    let schema = core.engine.indexes.schema(args.at(1))?;
+    acl_check::permit_prefixes(ctx, args, &schema.definition.prefixes, Access::READ)?;
+    let reads_replica = core.engine.is_in_plain_group()
+        && replica::is_replica(core)
+        && core.engine.view().is_synced_replica()
+        && !core.replication.is_too_stale(core.now());
+    if !ctx.within.may_wait() {
+        if core.engine.is_sharded {
+            return Err(Error::err(
+                "a cluster cannot search inside a transaction or script, because it asks other nodes",
+            ));
+        }
+        if !reads_replica && !core.engine.serving.covers(core.now()) {
+            return Err(Error::err(
+                "this node cannot search now: it is neither the primary nor a replica that is in sync",
+            ));
+        }
+        return run_holding_lanes(ctx, &schema, &Arc::new(command));
+    }
+    let mut reply = Box::pin(Arc::clone(&core.search).run(
+        schema,
+        command,
+        Caller { resp: ctx.out.resp(), reads_replica },
+    ));
+    let began = core.now();
+    match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(reply) => {
+            ctx.session.scripts.must_yield |= core.now().since(began) > YIELD_AFTER;
+            ctx.out.raw(&reply?);
+        }
+        Poll::Pending => {
+            let answer = async { Answer::without_data(reply.await.map(Some).map_err(Error::from)) };
+            ctx.session.later = Some(DeferredReply::new(OnDisconnect::Cancel, answer));
+        }
+    }
+    Ok(())
+}
+
+/// Searches inside a transaction or script. It holds all lanes, and the search sees its earlier writes.
+fn run_holding_lanes(ctx: &mut Ctx<'_>, schema: &Arc<Schema>, command: &Arc<Command>) -> Outcome {
+    ctx.data.report_to_indexer();
+    let (core, began) = (ctx.core, ctx.core.now());
+    let reply_to = |query: &Query, ctx: &Ctx<'_>, pace: &Pace<'_>| {
+        let answer = core.engine.indexes.answer_holding(query, ctx.data.locked(), ctx.now, pace)?;
+        core.search.reply(query, &mut vec![answer], ctx.out.resp(), began.after(timeout_of(query)), pace)
+    };
+    let pace = &Pace::on_worker();
+    let reply = match Query::parse(schema, command, pace).and_then(|query| reply_to(&query, ctx, pace)) {
+        Err(Failure::Stopped) => super::block_holding_lanes(ctx, |ctx| {
+            let query = Query::parse(schema, command, &Pace::Until(&|| false))?;
+            reply_to(&query, ctx, &Pace::Until(&|| core.now().since(began) >= timeout_of(&query)))
+        }),
+        reply => reply,
+    };
+    ctx.out.raw(&reply?);
+    Ok(())
+}
+
+/// `FT.CURSOR READ index id [COUNT count]` and `FT.CURSOR DEL index id`
+pub(super) fn cursor(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    let count = match args.len() {
+        4 if args.is(1, "READ") || args.is(1, "DEL") => None,
+        6 if args.is(1, "READ") && args.is(4, "COUNT") => Some(args.count(5)?).filter(|count| *count > 0),
+        _ => return Err(Error::Syntax),
+    };
+    let (cursors, id) = (&ctx.core.search.cursors, args.int(3)? as u64);
+    acl_check::permit_prefixes(ctx, args, &cursors.schema(id)?.definition.prefixes, Access::READ)?;
+    if args.is(1, "READ") {
+        return Ok(cursors.read(id, count, ctx.core.now(), ctx.out)?);
+    }
+    cursors.delete(id);
+    ctx.out.ok();
+    Ok(())
+}
+
+/// `FT._LIST`. Leaves out the indexes that the user may not read.
+pub(super) fn list(ctx: &mut Ctx<'_>, args: Args<'_>) -> Outcome {
+    check_member(ctx)?;
+    let (indexes, catalog) = (&ctx.core.engine.indexes, ctx.core.engine.indexes.catalog());
+    let may_read = |prefixes: &[Vec<u8>]| acl_check::may_access_prefixes(ctx, args, prefixes, Access::READ);
+    let reads_all = may_read(&[Vec::new()]);
+    let is_shown = |name: &&[u8]| {
+        reads_all || indexes.schema(name).is_ok_and(|schema| may_read(&schema.definition.prefixes))
+    };
+    let names = Vec::from_iter(catalog.iter().map(|row| row.name.as_bytes()).filter(is_shown));
+    ctx.out.set(names.len());
+    names.into_iter().for_each(|name| ctx.out.bulk(name));
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! Deletes the keys of a dropped index in some slots, for FT.DROPINDEX with DD.
+//!
+//! The index is gone by then, so this scans the slots, and deletes the keys that the definition would index.
+
+use super::Search;
+use crate::key::Key;
+use crate::persistence;
+use crate::resp::Error;
+use crate::store::events::Class;
+use crate::store::indexing::INDEXED_DB;
+use crate::store::slot_set::SlotSet;
+use crate::store::{Change, Data, Locked};
+use capstan_node_indexes::{Answer, Failure, Outcome, Pace, Part, Role, Schema, SlotScan};
+use capstan_proto::slot::Slot;
+
+impl Search {
+    pub(super) fn delete(&self, schema: &Schema, part: &Part, pace: &Pace<'_>) -> Result<Answer, Failure> {
+        let mut slots = SlotSet::default();
+        for slot in part.slots.slots() {
+            if self.delete_in_slot(schema, slot, &part.role, pace)? {
+                slots.add(slot);
+            }
+        }
+        if slots.is_empty() {
+            return Err(Failure::slots_moving());
+        }
+        Ok(Answer { slots, outcome: Outcome::Deleted, counted_keys: Vec::new() })
+    }
+
+    /// Returns whether the slot is done. Each step checks what a write does (rule `check-under-lane-lock`).
+    fn delete_in_slot(
+        &self,
+        schema: &Schema,
+        slot: Slot,
+        role: &Role,
+        pace: &Pace<'_>,
+    ) -> Result<bool, Failure> {
+        let (engine, mut scan) = (&self.engine, SlotScan::default());
+        loop {
+            pace.require_thread()?;
+            let lane = engine.lanes.lock_long(engine.lanes.of(slot));
+            let (now, access) = (engine.now(), lane.slot(slot).access());
+            if !(role.fits(access) && access.is_served() && engine.serving.covers(now)) || lane.is_stale() {
+                return Ok(false);
+            }
+            let mut keys = Vec::new();
+            let is_done = scan.step(lane.slot(slot), &mut |entry| {
+                schema
+                    .indexes(entry)
+                    .then(|| keys.push((entry.key().to_vec(), engine.lanes.hash(entry.key()))))
+                    .is_some()
+            });
+            if keys.iter().any(|(_, hash)| lane.moving.transfer_of(*hash, now).is_some()) {
+                return Ok(false);
+            }
+            if !keys.is_empty() {
+                self.check_writable()?;
+                engine.report.served(now);
+            }
+            let mut data = Data::new(&engine.lanes, Locked::One(lane), INDEXED_DB, engine.wall_time());
+            for (bytes, hash) in &keys {
+                let key = Key { bytes, slot, hash: *hash };
+                data.apply(key, Change::DELETE);
+                data.notify(Class::GENERIC, "del", key);
+            }
+            drop(data);
+            if !keys.is_empty() {
+                std::thread::park_timeout(self.services.disk.throttle_delay());
+            }
+            if is_done {
+                return Ok(true);
+            }
+        }
+    }
+
+    fn check_writable(&self) -> Result<(), Failure> {
+        if self.pause.is_on(self.engine.now()) {
+            return Err(Failure::Unavailable("CLIENT PAUSE was in force on a primary".into()));
+        }
+        let replicas = if self.engine.log.lacks_replicas() { Err(Error::NoReplicas) } else { Ok(()) };
+        persistence::refusal(&self.services.disk, (true, false), &[])
+            .and(replicas)
+            .map_err(|error| Failure::Refused(error.to_string()))
+    }
+}

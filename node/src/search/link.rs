@@ -1,0 +1,205 @@
+//! The connections on which nodes ask each other for their parts of a search.
+//!
+//! A connection carries one question at a time, and is kept for the next. Closing it cancels the question. A message
+//! is its length as a little-endian `u32`, a format byte, and the bincode of a [`Question`] or of its result.
+
+use super::{Search, TIMEOUT_MAX};
+use crate::services::search_link::{self, Searcher};
+use bytes::BytesMut;
+use capstan_node_indexes::{Answer, Command, Failure, Pace, Part, Query, Role, Schema};
+use capstan_proto::codec::{self, CodecError};
+use capstan_proto::env::{BootInstant, BoxFuture, Stream};
+use capstan_proto::ids::NodeId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+/// The format of the messages. Another one needs a feature level.
+const FORMAT: u8 = 1;
+/// The maximum number of connections to one node. Further questions wait.
+const CONNECTIONS_MAX: usize = 16;
+/// The asking node closes a connection that was idle for this long.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// How long the answering node waits for a question, or for its answer to be read.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const READ_BYTES: usize = 4096;
+
+const _: () = assert!(capstan_search::limits::RESULT_BYTES.max < codec::DECODE_LIMIT);
+
+#[derive(Serialize, Deserialize)]
+struct Question {
+    index: String,
+    fingerprint: u64,
+    command: Command,
+    part: Part,
+    timeout_us: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Pool(Mutex<BTreeMap<NodeId, Arc<Peer>>>);
+
+struct Peer {
+    permits: Semaphore,
+    /// Each with the time of its last use.
+    idle: Mutex<Vec<(Link, BootInstant)>>,
+}
+
+struct Link {
+    stream: Stream,
+    received: BytesMut,
+}
+
+impl Pool {
+    fn peer(&self, node: NodeId) -> Arc<Peer> {
+        let new_peer = || Arc::new(Peer { permits: Semaphore::new(CONNECTIONS_MAX), idle: Mutex::default() });
+        Arc::clone(self.0.lock().entry(node).or_insert_with(new_peer))
+    }
+
+    pub(super) fn sweep(&self, now: BootInstant) {
+        self.0.lock().retain(|_, peer| {
+            let mut idle = peer.idle.lock();
+            idle.retain(|(_, used)| now.since(*used) < IDLE_MAX);
+            !idle.is_empty() || Arc::strong_count(peer) > 1
+        });
+    }
+}
+
+impl Link {
+    async fn send(&mut self, message: &[u8]) -> io::Result<()> {
+        self.stream.write_all(message).await?;
+        self.stream.flush().await
+    }
+
+    /// Returns the next message without its length. Cancel safe.
+    async fn receive(&mut self) -> io::Result<BytesMut> {
+        const PREFIX_BYTES: usize = size_of::<u32>();
+        loop {
+            let len =
+                self.received.first_chunk().map_or(READ_BYTES, |prefix| u32::from_le_bytes(*prefix) as usize);
+            if len > codec::DECODE_LIMIT {
+                return Err(io::Error::other("a message of a search is too long"));
+            }
+            match (PREFIX_BYTES + len).saturating_sub(self.received.len()) {
+                // The peer sends nothing more before it has a response.
+                0 => return Ok(std::mem::take(&mut self.received).split_off(PREFIX_BYTES)),
+                missing => self.received.reserve(missing),
+            }
+            if self.stream.read_buf(&mut self.received).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}
+
+fn encode(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
+    let body = codec::encode(FORMAT, value).map_err(|error| malformed(&error))?;
+    Ok([&(body.len() as u32).to_le_bytes(), &body[..]].concat())
+}
+
+fn malformed(error: &CodecError) -> Failure {
+    Failure::Refused(format!("ERR Two nodes cannot exchange a message of this search: {error}"))
+}
+
+impl Search {
+    /// Asks `node` for its part. The caller limits the wait.
+    pub(super) async fn ask_peer(
+        &self,
+        node: NodeId,
+        query: &Query,
+        part: Part,
+        deadline: BootInstant,
+    ) -> io::Result<Result<Answer, Failure>> {
+        let peer = self.links.peer(node);
+        let _permit = peer.permits.acquire().await;
+        let key_bytes =
+            if let Role::Target { counted_keys } = &part.role { size_of_val(&counted_keys[..]) } else { 0 };
+        let bytes = query.command.bytes() + key_bytes;
+        let (index, fingerprint) = (query.schema.name.clone(), query.schema.fingerprint);
+        let timeout_us = deadline.since(self.engine.now()).as_micros() as u64;
+        let question =
+            Question { index, fingerprint, command: Command::clone(&query.command), part, timeout_us };
+        let message = match self
+            .work(deadline, Box::new(move |pace| pace.count_bytes(bytes).and_then(|()| encode(&question))))
+            .await
+        {
+            Ok(message) => message,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        let idle = peer.idle.lock().pop();
+        let mut link = match idle {
+            Some((link, _)) => link,
+            None => Link {
+                stream: Box::pin(search_link::dial(&self.services, node)).await?,
+                received: BytesMut::new(),
+            },
+        };
+        let exchanged = async {
+            link.send(&message).await?;
+            link.receive().await
+        }
+        .await;
+        // If the node has restarted, its other connections are broken too.
+        let response = exchanged.inspect_err(|_| peer.idle.lock().clear())?;
+        peer.idle.lock().push((link, self.engine.now()));
+        let decode = move |pace: &Pace<'_>| {
+            pace.count_bytes(response.len())?;
+            codec::decode(FORMAT, &response).map_err(|error| malformed(&error))?
+        };
+        Ok(self.work(deadline, Box::new(decode)).await)
+    }
+
+    async fn serve_link(self: Arc<Self>, mut link: Link) -> io::Result<Infallible> {
+        loop {
+            let message = timeout(SILENCE_MAX, link.receive()).await??;
+            let response = tokio::select! {
+                biased;
+                response = self.respond(message) => response,
+                _ = link.receive() => return Err(io::Error::other("the search was cancelled")),
+            };
+            let response = response.or_else(|failure| encode(&Err::<Answer, _>(failure)));
+            timeout(SILENCE_MAX, link.send(&response.map_err(|_| io::ErrorKind::InvalidData)?)).await??;
+        }
+    }
+
+    async fn respond(self: &Arc<Self>, message: BytesMut) -> Result<Vec<u8>, Failure> {
+        let began = self.engine.now();
+        let decode = move |pace: &Pace<'_>| {
+            pace.count_bytes(message.len())?;
+            codec::decode(FORMAT, &message).map_err(|error| malformed(&error))
+        };
+        let Question { index, fingerprint, command, part, timeout_us } =
+            self.work(began.after(SILENCE_MAX), Box::new(decode)).await?;
+        let deadline = began.after(Duration::from_micros(timeout_us).min(TIMEOUT_MAX));
+        let schema = match &command {
+            Command::Delete(parts) => Some(Schema::parse(&index, parts)?),
+            Command::Search(_) | Command::Aggregate(_) | Command::Info => {
+                self.engine.indexes.schema(index.as_bytes()).ok()
+            }
+        };
+        let schema = schema
+            .filter(|schema| schema.fingerprint == fingerprint)
+            .ok_or_else(Failure::other_definition)?;
+        let query = self.parse(schema, Arc::new(command), deadline).await?;
+        let answer = self.answer(&query, part, deadline).await?;
+        let bytes = capstan_search::limits::RESULT_BYTES.check(answer.memory_bytes(&query))?;
+        let result = Ok::<_, Failure>(answer);
+        self.work(deadline, Box::new(move |pace| pace.count_bytes(bytes).and_then(|()| encode(&result))))
+            .await
+    }
+}
+
+impl Searcher for Search {
+    fn serve(self: Arc<Self>, stream: Stream, received: BytesMut) -> BoxFuture<'static, io::Error> {
+        Box::pin(async move {
+            let Err(error) = self.serve_link(Link { stream, received }).await;
+            error
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! Lets search indexes read documents.
+
+use crate::number::Number;
+use crate::path::{Path, PathText, Search};
+use crate::text::write::to_text;
+use crate::tree::Document;
+use crate::value::{Json, Shape};
+use capstan_node_datatype::erased::AnyValue;
+use capstan_node_datatype::resp::Error;
+
+/// A document, or a value within one.
+#[derive(Debug, Clone, Copy)]
+pub struct Node<'a>(Json<'a>);
+
+#[derive(Debug, Clone, Copy)]
+pub enum Content<'a> {
+    Null,
+    Bool(bool),
+    /// The nearest `f64`. [`Node::to_text`] has all digits.
+    Integer(f64),
+    Float(f64),
+    String(&'a [u8]),
+    Array,
+    Object,
+}
+
+pub fn check_path(path: &[u8]) -> Result<(), Error> {
+    parse(path).map(drop)
+}
+
+fn parse(path: &[u8]) -> Result<Path<'_>, Error> {
+    Ok(PathText(str::from_utf8(path).map_err(|_| Error::err("the path is not UTF-8"))?).parse()?)
+}
+
+impl<'a> Node<'a> {
+    /// Returns the root of `value`, if that is a JSON document.
+    pub fn root(value: AnyValue<'a>) -> Option<Self> {
+        value.view::<Document>().flatten().map(Self)
+    }
+
+    /// Returns the matches of `path` in this document.
+    pub fn select(self, path: &[u8]) -> Result<Vec<Self>, Error> {
+        Ok(Search::new(self.0).all(&parse(path)?)?.into_iter().map(Self).collect())
+    }
+
+    pub fn content(self) -> Content<'a> {
+        match self.0.shape() {
+            Shape::Null => Content::Null,
+            Shape::Bool(flag) => Content::Bool(flag),
+            Shape::Number(Number::Float(number)) => Content::Float(number),
+            Shape::Number(number) => Content::Integer(number.to_f64()),
+            Shape::String(text) => Content::String(text.bytes),
+            Shape::Array(_) => Content::Array,
+            Shape::Object(_) => Content::Object,
+        }
+    }
+
+    /// Returns the elements of an array.
+    pub fn elements(self) -> impl Iterator<Item = Self> {
+        self.0.elements().map(Self)
+    }
+
+    /// Returns the size of the value in packed form.
+    pub fn size(self) -> usize {
+        self.0.size()
+    }
+
+    pub fn to_text(self) -> Vec<u8> {
+        to_text(self.0)
+    }
+}

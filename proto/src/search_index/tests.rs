@@ -1,0 +1,57 @@
+//! The rules and the stored form of a catalog.
+
+use super::*;
+use crate::rpc::v1;
+
+fn row(name: &str, parts: &[&str]) -> Arc<IndexRow> {
+    let parts = parts.iter().map(|part| part.split(' ').map(Vec::from).collect()).collect();
+    Arc::new(IndexRow { name: name.into(), parts, aliases: BTreeSet::new() })
+}
+
+#[test]
+fn a_name_belongs_to_one_index_and_a_rejected_change_leaves_no_trace() {
+    let mut catalog = Catalog::from_iter([row("old", &["x"]), row("new", &["x"])]);
+    let add = |alias: &str, index: &str| IndexChange::AddAlias { alias: alias.into(), index: index.into() };
+    for (change, expected) in [
+        (IndexChange::Create(row("old", &["x"])), Err(Conflict::IndexExists)),
+        (add("new", "old"), Err(Conflict::IndexExists)),
+        (add("live", "old"), Ok(())),
+        (add("live", "new"), Err(Conflict::AliasExists)),
+        (add("other", "live"), Err(Conflict::IndexNotFound("live".into()))),
+        (IndexChange::Replace(row("live", &["x"])), Err(Conflict::AliasExists)),
+        (IndexChange::UpdateAlias { alias: "live".into(), index: "new".into() }, Ok(())),
+        (IndexChange::Alter(row("new", &["x", "y"])), Ok(())),
+        (IndexChange::Alter(row("new", &["x", "z"])), Err(Conflict::Outdated)),
+        (add("live", "old"), Err(Conflict::AliasExists)),
+        (IndexChange::Drop { name: "new".into() }, Ok(())),
+        (IndexChange::DeleteAlias { alias: "live".into() }, Err(Conflict::AliasNotFound)),
+    ] {
+        let before = catalog.clone();
+        assert_eq!(IndexChange::try_from(v1::SearchIndexChange::from(&change)).unwrap(), change);
+        assert_eq!(catalog.apply(&change), expected, "{change:?}");
+        assert_eq!(catalog.is_same(&before), expected.is_err());
+    }
+    assert_eq!(catalog, Catalog::from_iter([row("old", &["x"])]));
+}
+
+#[test]
+fn limits_bound_the_encoded_catalog() {
+    let mut catalog = Catalog::default();
+    let mut create = |name: usize, bytes| {
+        catalog.apply(&IndexChange::Create(row(&name.to_string(), &[&"x".repeat(bytes)])))
+    };
+    assert_eq!(create(0, ROW_BYTES_MAX), Err(Conflict::RowTooLarge));
+    assert_eq!((0..100).try_for_each(|name| create(name, ROW_BYTES_MAX - 100)), Err(Conflict::Full));
+    assert!((encode(&catalog).len()..=CATALOG_BYTES_MAX).contains(&catalog.bytes()));
+}
+
+#[test]
+fn stored_form_is_stable_and_detects_damage() {
+    let catalog =
+        Catalog::from_iter([edited(&row("i", &["a b", "c"]), |row| _ = row.aliases.insert("j".into()))]);
+    let mut bytes = encode(&catalog);
+    assert_eq!(bytes[..bytes.len() - 4], *b"\x01\n\x13\n\x01i\x12\x06\n\x01a\n\x01b\x12\x03\n\x01c\x1a\x01j");
+    assert_eq!(decode(&bytes).unwrap(), catalog);
+    bytes[5] ^= 1;
+    assert!(decode(&bytes).is_err());
+}
