@@ -38,8 +38,8 @@ pub(crate) struct Args {
     /// Scale factor for the number of operations in each run.
     #[arg(long, global = true, default_value_t = 1.0)]
     pub(crate) scale: f64,
-    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `applications` and `security`: measure
-    /// only the figures whose name contains this text.
+    /// For `redis-benchmark`, `memory`, `failovers`, `types`, `modules`, `search`, `applications` and
+    /// `security`: measure only the figures whose name contains this text.
     #[arg(long, global = true, default_value = "")]
     pub(crate) only: String,
     /// Directory for NAME.json, which has every run with the versions and the hardware, and for NAME.svg.
@@ -95,6 +95,15 @@ pub(crate) enum Scenario {
         /// Without it, `--redis` is the peer if it has them.
         #[arg(long)]
         peer: Option<String>,
+    },
+    /// Search in WordNet (`apt install wordnet-base`): server CPU per query and per write, and index memory.
+    Search {
+        /// Command line of a Redis with the search module, with `{port}` in place of its port.
+        #[arg(long)]
+        peer: String,
+        /// How many times each of the 117,659 documents is stored.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
+        copies: u64,
     },
     /// Server CPU per EVALSHA, per PUBLISH and per SET while evicting; hit rates and resident memory of a
     /// cache.

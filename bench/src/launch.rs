@@ -6,7 +6,7 @@ use crate::report::{Report, Row};
 use crate::scenarios::tails::Phase;
 use crate::scenarios::{
     applications, collections, control, disk, failovers, held, import, kills, memory, modules, moves, ratios,
-    replica, resync, security, standalone, strict, tails, thousand, types,
+    replica, resync, search, security, standalone, strict, tails, thousand, types,
 };
 use crate::servers::{Configuration, Kind};
 use crate::{floor, page, servers, smoke};
@@ -116,6 +116,7 @@ fn measure(args: &Args, kinds: [&Kind; 2], scenario: Scenario) -> io::Result<boo
         }
         Scenario::Types { everysec, elements } => every_type(args, kinds, everysec, elements),
         Scenario::Modules { peer } => module_types(args, kinds, peer.as_deref()),
+        Scenario::Search { peer, copies } => search_index(args, kinds[0], &peer, copies),
         Scenario::Applications => for_applications(args, kinds),
         Scenario::Security => secured(args, kinds),
         Scenario::Strict => strict_mode(args, kinds),
@@ -288,6 +289,12 @@ fn every_type(args: &Args, kinds: [&Kind; 2], everysec: bool, elements: u64) -> 
     let (servers, rows) =
         types::Plan { kinds: &kinds, everysec, elements, rounds, scale, only, print: say }.run()?;
     finish(args, if everysec { "types-everysec" } else { "types" }, servers, rows)
+}
+
+fn search_index(args: &Args, capstan: &Kind, peer: &str, copies: u64) -> io::Result<bool> {
+    let (rounds, scale, only) = (args.rounds, args.scale, args.only.as_str());
+    let (servers, rows) = search::Plan { capstan, peer, copies, rounds, scale, only }.run()?;
+    finish(args, &format!("search-{copies}"), servers, rows)
 }
 
 fn module_types(args: &Args, kinds: [&Kind; 2], peer: Option<&str>) -> io::Result<bool> {

@@ -16,6 +16,7 @@ pub(crate) mod moves;
 pub(crate) mod ratios;
 pub(crate) mod replica;
 pub(crate) mod resync;
+pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod standalone;
 pub(crate) mod strict;
